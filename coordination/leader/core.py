@@ -72,6 +72,7 @@ class LeaderCore:
     kinds: Kinds
     clock: Clock
     lease_ms: int = 30_000
+    suspect_ms: int = 10_000  # a worker that is silent for this long is suspected; see `next_hosts`
     translate: Callable[[Exception], Exception] = lambda error: error  # see `Proposals`
     level: Callable[[], int] = lambda: c.LEVEL  # the entry format that all voters read; see `commands.LATER`
     voters_below: Callable[[int], Sequence[str]] = lambda level: ()  # those known to read a lower level

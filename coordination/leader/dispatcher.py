@@ -68,7 +68,8 @@ class Dispatcher(LeaderCore):
         """Creates the state that lasts for one term."""
         self.leases = LeaseTable(lease_ms=self.lease_ms)
         self.rounds = self.placement.new_rounds()
-        self.files, self.snapshots = FileHolders(self.hooks.missing_files_changed), SnapshotRecorder(self)
+        self.files = FileHolders(self.hooks.missing_files_changed)
+        self.snapshots = SnapshotRecorder(self, self.placement.next_hosts.note_snapshot)
 
     async def begin_term(self) -> None:
         """Starts leading: subscribes to events and gives every attempt in progress a full lease."""
@@ -125,6 +126,8 @@ class Dispatcher(LeaderCore):
                 must_end = fields["cause"] in MUST_STOP or fields["job"] in self.leases.gangs
                 if _may_be_the_nodes_fault(fields["cause"], self.leases.by_job.get(fields["job"])):
                     self.maintenance.ended(fields["worker"], fields["job"], well=False)
+                if type is E.WORK_RETRIED:
+                    self.placement.next_hosts.note_end(fields["job"])
                 self.attempts.give_up(fields["job"], tell=must_end)
                 if fields.get("backoff_seconds"):
                     self._job_waits()
@@ -133,6 +136,8 @@ class Dispatcher(LeaderCore):
                     wake = True
             elif type is E.WORK_CANCELLED or type is E.WORK_RELEASED:
                 for job in event.jobs:
+                    if type is E.WORK_RELEASED:
+                        self.placement.next_hosts.note_end(job)
                     self.attempts.give_up(job, tell=type is E.WORK_CANCELLED or not self.leases.take_unconfirmed(job))
                 wake = True
         if wake:

@@ -35,7 +35,7 @@ class FileQueries:
 
     async def holders(self, roots: Sequence[str]) -> dict[str, list[str]]:
         """The nodes that have each of these trees of files."""
-        return {root: sorted(self._leader.files.holders(root)) for root in roots}
+        return {root: sorted(self._leader.files.sources(root)) for root in roots}
 
     async def needed(self, roots: Sequence[str]) -> set[str]:
         """The trees among `roots` that a name or a job needs."""

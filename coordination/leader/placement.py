@@ -11,6 +11,7 @@ from coordination.leader.attempts import grace_ms_of
 from coordination.leader.core import MAX_WORKERS, LeaderCore
 from coordination.leader.endings import Ending
 from coordination.leader.leases import Notice
+from coordination.leader.next_hosts import NextHosts
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.proposals import after_events
 from coordination.leader.rounds import HUNG_UP, PlacementRounds, WorkerCapacity
@@ -55,7 +56,7 @@ class Placement:
     def new_rounds(self) -> PlacementRounds:
         """The placement state for a new term, with no nodes, running attempts or past usage."""
         leader = self._leader
-        self._scoring = RoomScoring()
+        self._scoring, self.next_hosts = RoomScoring(), NextHosts(leader, self._maintenance)
         floors = {name: kind.floor for name, kind in leader.kinds.by_name.items() if kind.floor is not None}
         candidates = Candidates(self._scoring)
         candidates.has_files = lambda node, root: leader.files.is_on(node, root)  # noqa: PLW0108 - it is replaced
@@ -111,7 +112,8 @@ class Placement:
             leader.note_contact(worker)
             notices = leader.leases.take_notices(worker, now := self._clock.mono_ms())
             # Notices must not wait for work, so only jobs that are available now are sent with them.
-            jobs = await leader.rounds.wait(worker, now if notices else until, gone)
+            has_news = bool(notices) or worker in self.next_hosts.uninformed
+            jobs = await leader.rounds.wait(worker, now if has_news else until, gone)
             if jobs and gone():
                 await leader.release_in_progress([job["id"] for job in jobs], HUNG_UP)
                 return [], notices
@@ -122,7 +124,8 @@ class Placement:
             now = self._clock.mono_ms()
             notices += leader.leases.take_notices(worker, now)
             changed = leader.rounds.unschedulable.get(worker) != excluded  # the response says if its node is cordoned
-            if jobs or notices or changed or now >= until or gone():
+            if jobs or notices or changed or worker in self.next_hosts.uninformed or now >= until or gone():
+                self.next_hosts.uninformed.discard(worker)  # the response also says whether it has hints
                 self.claims["jobs" if jobs else "nothing"] += 1
                 self.jobs_handed_out += len(jobs)
                 return jobs, notices
@@ -169,6 +172,7 @@ class Placement:
         if leader.rounds.planner.lanes:
             leader.rounds.wake(everything=True)
         await self._maintenance.look()
+        await self.next_hosts.tick()
 
     def _request_preemptions(self, node: str, reason: str, *, only_services: bool = False) -> None:
         now = self._clock.mono_ms()

@@ -63,6 +63,7 @@ from coordination.reads.files.names import FileReads
 from coordination.reads.graph import Graphs
 from coordination.reads.job_list import JobList
 from coordination.reads.job_names import NameSearch, ended_services, services_named
+from coordination.reads.next_attempts import next_attempts
 from coordination.reads.numbers import JobNumbers
 from coordination.reads.owners import OwnedJobs, condition, owners
 from coordination.reads.sources import SourceReads, shown_pipeline
@@ -161,6 +162,7 @@ class QueueReader:
         self.services_named = partial(services_named, self._execute)
         self.ended_services = partial(ended_services, self._execute)
         self.failed_attempts = partial(failed_attempts, self._execute)
+        self.next_attempts = partial(next_attempts, self._execute)
         self.resume_check = partial(resume_check_table.of_attempt, self._execute)
         self.access = AccessReads(self._execute)
         self.notifications = NotificationReads(self._execute)

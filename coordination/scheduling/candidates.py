@@ -12,6 +12,7 @@ from __future__ import annotations
 import heapq
 from collections import OrderedDict
 from collections.abc import Callable, Generator, Iterable, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import NamedTuple
@@ -249,6 +250,14 @@ class Candidates:
             for candidate in seen:
                 heapq.heappush(rank.heap, candidate)
 
+    def preferring(self, need: Need, names: Sequence[str]) -> Generator[Candidate, None, None]:
+        """Like `candidates`, but these nodes come, in their order, before all that are better only by their cost."""
+        wanted, preferred = self._rank(need).need, set(names)
+        first = filter(None, (self._candidate(wanted, self.nodes[name]) for name in names if name in self.open))
+        with closing(self.candidates(need)) as best:
+            others = (candidate for candidate in best if candidate.name not in preferred)
+            yield from heapq.merge(sorted(first, key=_before_cost), others, key=_before_cost)
+
     def best(self, need: Need) -> Candidate | None:
         """The best open node that fits now."""
         return self._top(self._rank(need))
@@ -258,6 +267,10 @@ class Candidates:
         if need.has_hints:
             need = self._first_variant(need) or need
         return need, sorted(filter(None, (self._candidate(need, self.nodes[name]) for name in names)))
+
+
+def _before_cost(candidate: Candidate) -> tuple[int, int, int]:
+    return candidate.detour, candidate.shortage, candidate.lacks_files
 
 
 def _detour(need: Need, node: Node) -> int:

@@ -222,6 +222,7 @@ class Planner:
         self.lanes: dict[int, Lane] = {}
         self.places: dict[str, int] = {}  # free job slots of each node
         self.in_flight: set[int] = set()  # jobs of decisions that are being committed
+        self.preferred: dict[int, Sequence[str]] = {}  # by job number: nodes that have its files, or are fetching them
         self.usage = RunningUsage()
         self.reserved = Reservations(candidates, self.usage, self.places)
         self._own_nodes = OwnNodes(candidates, self.places)
@@ -714,7 +715,7 @@ class Planner:
         need, placed, is_open = lane.need, this.plan.assignments, self.candidates.open
         if need.gpus or need.nodes > 1 or self.reservations or len(self.shelves) > 1:
             return
-        if len(is_open) > 1 and (need.cpu_milli or need.memory_mb or need.disk_mb):
+        if len(is_open) > 1 and (need.cpu_milli or need.memory_mb or need.disk_mb or self.preferred):
             return
         if lane.kind in this.below or name not in is_open:
             return  # the floor must be checked again after each job of this kind
@@ -756,10 +757,11 @@ class Planner:
         best = self.candidates.best(need)
         if best is None:
             return None
-        if need.nodes == 1 and best.name not in self.reserved.by_node and best.name not in with_end:
+        preferred = self.preferred.get(head.seq, ())
+        if need.nodes == 1 and not preferred and best.name not in self.reserved.by_node and best.name not in with_end:
             return [best]
         wanted = self.candidates.could(need) or need
-        with closing(self.candidates.candidates(need)) as candidates:
+        with closing(self.candidates.preferring(need, preferred)) as candidates:
             return self._first_usable(wanted, candidates, lane, head, this)
 
     def _find_among(self, names: Iterable[str], lane: Lane, head: Head, this: _Round) -> list[Candidate] | None:

@@ -99,6 +99,11 @@ class Fetches:
             if not fetch.waiting and not fetch.task.done():
                 asyncio.get_running_loop().call_later(UNWANTED_SECONDS, self._end_unwanted, fetch)
 
+    def end_unwanted(self, root: str) -> None:
+        """Cancels the fetch of this tree now, unless a caller waits for it."""
+        if (fetch := self._under_way.get(root)) is not None:
+            self._end_unwanted(fetch)
+
     def _end_unwanted(self, fetch: Fetch) -> None:
         if not fetch.waiting:
             self._forget(fetch)  # later callers start a new fetch

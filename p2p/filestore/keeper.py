@@ -124,6 +124,8 @@ class Keeper:
             if self._swept_at == float("-inf"):
                 self._sweep()
             self._free_superseded(wanted)
+            if wanted > self._room():
+                self._store.ready.discard()
             self._free_disk(wanted + self._reserve)
             why = "the others are needed, or were used within the last hour"
             if wanted > self._room():

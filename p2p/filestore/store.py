@@ -9,6 +9,7 @@
     cache/ID                 an entry of the cache of trees (`cache_entries`), which keeps its tree here
     downloads/               URLs that are being downloaded (`remote_fetch`)
     staging/                 files of a snapshot that is being taken (`p2p.worker.snapshots.capture`)
+    ready/                   private copies of objects, for a job that may move here (`ready_copies`)
     trash/                   files that are being deleted
 
 Files get their final names only once they are durable, so a crash leaves complete trees and resumable arrivals.
@@ -32,6 +33,7 @@ from typing import NamedTuple
 
 from p2p.filestore.cache_entries import CacheEntries
 from p2p.filestore.flush import sync_all
+from p2p.filestore.ready_copies import ReadyCopies
 from p2p.filestore.shared_folder import SharedFolders
 from p2p.system.job_user import as_node
 from p2p.transfer.content import CHUNK_BYTES, chunk_length, digest_of, digests_of, object_id, read_chunks, read_fully
@@ -74,6 +76,7 @@ class Store:
         self._sweeping = threading.Lock()
         self._folders = SharedFolders(folders, self)
         self.cached = CacheEntries(folder / "cache")
+        self.ready = ReadyCopies(folder / "ready", self._write_object)
         self._held: dict[str, Held] = {}
         self._decoded: dict[str, Tree] = {}  # large trees, least recently used first
         self._arrivals: dict[str, Incoming] = {}
@@ -250,6 +253,10 @@ class Store:
     def copy_object(self, entry: Entry, target: Path) -> None:
         """Writes a file to the new path `target`, with the permissions of the user that the thread is acting for.
         Raises Missing, and drops its trees, if the object is lost."""
+        if not self.ready.give(entry, target):
+            self._write_object(entry, target)
+
+    def _write_object(self, entry: Entry, target: Path) -> None:
         with as_node():
             try:
                 source = os.open(self.object_name(entry.object), os.O_RDONLY | os.O_CLOEXEC) if entry.size else -1

@@ -78,6 +78,23 @@ class TreeCache:
         finally:
             asyncio.get_running_loop().call_soon(self._entries.release, wanted.key)
 
+    async def copy(self, wanted: Wanted, bring: Callable[[str], Awaitable[None]], *, if_single: bool) -> Cached | None:
+        """Like `get`, but neither makes an entry nor waits for another node to make it. `bring` downloads a tree. With
+        `if_single`, an entry that several nodes have is not copied."""
+        async with self._turn(wanted):
+            if (cached := await self._local(wanted)) is not None:
+                return cached
+            try:
+                offers = (await self._ask(wanted, WANTS)).offers
+            finally:
+                await self._ask(wanted, DONE)
+            offer = next((one for one in offers if wanted.accept(Cached(one.root, one.note))), None)
+            if offer is None or (if_single and len(offer.nodes) > 1):
+                return None
+            self._announce(wanted, "copying it from another node")
+            await bring(offer.root)
+            return await self._record(wanted, Cached(offer.root, offer.note))
+
     async def _local(self, wanted: Wanted) -> Cached | None:
         cached = next(filter(wanted.accept, self.entries(wanted.key)), None)
         return await self._record(wanted, cached) if cached is not None else None

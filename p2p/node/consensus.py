@@ -178,6 +178,7 @@ def _make_dispatcher(node: NodeParts, state: QueueState, kinds: Kinds) -> Dispat
         clock=node.clock,
         bus=node.bus,
         lease_ms=round(queue.lease_seconds * 1000),
+        suspect_ms=round(min(2 * queue.heartbeat_seconds, (queue.heartbeat_seconds + queue.lease_seconds) / 2) * 1000),
         max_unfinished=queue.max_unfinished,
         translate=_as_queue_error,
         policy=PlanPolicy(preempt_gap=placement.preempt_gap, preempt_after_ms=preempt_after_ms),

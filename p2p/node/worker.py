@@ -29,6 +29,7 @@ from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.agent.job_snapshots import JobSnapshots
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
+from p2p.worker.agent.prefetch import Prefetcher
 from p2p.worker.allocations import Allocations
 from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.probe import probe
@@ -97,6 +98,8 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
         tls_watch.on_reload = lambda: job_site.copy_ca(settings, node.job_site)
     start_specs.credential = node.job_credentials.issue if node.job_credentials is not None else None
     start_specs.traces = settings.tracing.otlp_endpoint is not None
+    files = _make_job_files(node, allocations, start_specs.hooks)
+    start_specs.hooks.attempts.append(Prefetcher(leader, node.files, files.work, allocations, start_specs.hooks))
     worker = WorkerPullLoop(
         leader,
         allocations,
@@ -106,7 +109,7 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
         heartbeat_seconds=settings.queue.heartbeat_seconds,
         lease_seconds=settings.queue.lease_seconds,
         pause=node.leadership.change,
-        files=_make_job_files(node, allocations, start_specs.hooks),
+        files=files,
         logs=JobLogs(node.files, allocations, leader.keep_logs, lambda: not voters_below(node.cluster, KEEPING)),
         site=site,
     )

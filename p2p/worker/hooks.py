@@ -8,6 +8,9 @@ An attempt goes through these steps, in this order:
 4. Its process starts with the `AttemptHook.variables`, and `AttemptHook.watch` is called.
 5. After the exit, `MetricReader.collect` is called. Only then are its logs stored and its result reported.
 
+Before all that, the `prefetch` methods may be called for a job that is likely to move to this node. Such a job has no
+secrets and no folder, and may never come.
+
 The methods here do nothing, which is what a node without the feature needs.
 """
 
@@ -16,11 +19,12 @@ from __future__ import annotations
 import threading
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from coordination.jobs.experiments import metric_summary
 from coordination.jobs.experiments.metric_summary import Extent
 from coordination.reads.experiments.metrics import result_numbers
+from p2p.transfer.tree import Tree
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.snapshots.places import Listing
 from p2p.worker.snapshots.restore import Contents
@@ -35,12 +39,29 @@ class CannotStart(Exception):
         self.cause = cause
 
 
+class Ahead(Protocol):
+    """The means of a prefetch (`p2p.worker.agent.prefetch`). Both methods raise OSError if space is short."""
+
+    @property
+    def is_spare(self) -> bool:
+        """Whether only a second copy of the job's environment is wanted."""
+
+    async def bring(self, root: str) -> None:
+        """Downloads a tree. Raises Unavailable."""
+
+    async def copy(self, tree: Tree) -> None:
+        """Makes the private copies that the job will get of these files."""
+
+
 class AttemptHook:
     """A subclass keeps its own state for each attempt. Its methods are called on the event loop, except `variables`."""
 
     def node_features(self) -> frozenset[str]:
         """What the node advertises for this hook. Call `WorkerPullLoop.report_features` when that changes."""
         return frozenset()
+
+    async def prefetch(self, job: LocalJob) -> None:
+        """Downloads what `prepare` will need. Raises CannotStart."""
 
     async def prepare(self, job: LocalJob) -> None:
         """Called only for a job that `needs_preparation`. Raises CannotStart."""
@@ -61,6 +82,9 @@ class Setup:
 
     async def install(self, job: LocalJob, inputs: Mapping[str, str], stop: threading.Event) -> None:
         """`inputs` are roots by path, and are in the store. Raises CannotStart, NotPrepared and Missing."""
+
+    async def prefetch(self, job: LocalJob, ahead: Ahead) -> None:
+        """Copies what `install` will need from other nodes. The job's working directory is in the store."""
 
     def release(self, job: LocalJob) -> None:
         """The job's directory is complete, or has been given up."""

@@ -11,11 +11,13 @@ import os
 import re
 import subprocess
 import sys
+import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2p.system.job_user import JobUser
+from p2p.transfer.durable import delete
 from p2p.worker.folder_paths import View
 
 LAUNCHER = Path(__file__).with_name("overlay_launcher.py")
@@ -43,6 +45,15 @@ def probe(lower: Path, scratch: Path) -> str:
     """Mounts the directory `lower` in `scratch` and writes to it. Returns why that fails, or "". Blocks."""
     (scratch / "target").mkdir(parents=True, exist_ok=True)
     return _try(command_line([Mount(str(lower), str(scratch / "target"), str(scratch))], "/", ()))
+
+
+def can_mount(lower: Path, jobs: Path) -> bool:
+    """Like `probe`, for a job whose folder in `jobs` need not exist. Blocks."""
+    scratch = Path(tempfile.mkdtemp(prefix=".probe-", dir=jobs))
+    try:
+        return not probe(lower, scratch)
+    finally:
+        delete(scratch)
 
 
 def probe_view(view: View, user: JobUser | None) -> str:

@@ -1088,6 +1088,27 @@ FAULTS: dict[str, Fault] = {
         "until true ||",
         "tests/unit/p2p/features/pools/test_recipes.py::test_machine_that_has_lost_its_cluster_retries_its_deletion",
     ),
+    "placement ignores the host that has prefetched": Fault(
+        "f9bb4431",
+        "coordination/scheduling/planner.py",
+        "self.preferred.get(head.seq, ())",
+        "()",
+        "tests/unit/coordination/leader/placing/test_next_hosts.py::test_gang_keeps_its_survivors_at_their_ranks",
+    ),
+    "a prefetch continues after its hint is withdrawn": Fault(
+        "f9bb4431",
+        "p2p/worker/agent/prefetch.py",
+        "self.files.fetches.end_unwanted(root)",
+        "pass",
+        "tests/unit/p2p/worker/agent/test_prefetch.py::test_download_stops_when_the_hint_is_withdrawn",
+    ),
+    "a job gets a prefetched copy that failed its verification": Fault(
+        "f9bb4431",
+        "p2p/filestore/ready_copies.py",
+        "if copy.is_sound:",
+        "if True:",
+        "tests/unit/p2p/worker/agent/test_prefetch.py::test_copy_of_a_corrupt_object_is_not_given_to_a_job",
+    ),
 }
 
 

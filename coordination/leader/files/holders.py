@@ -47,6 +47,7 @@ class FileHolders:
         self._away: frozenset[str] = frozenset()
         self._safe: Mapping[str, int] = {}
         self.cached = CachedTrees()
+        self.suspected: Set[str] = frozenset()  # nodes with jobs that have missed heartbeats; see `next_hosts`
         self.free_bytes: dict[str, int] = {}  # for files, by node
         self.lacking_bytes: dict[str, int] = {}  # by node; see `file_expiry`
         self.missing: Mapping[str, Absence] = {}  # needed trees that no live node had in the last survey
@@ -137,6 +138,11 @@ class FileHolders:
         """The live nodes that have the tree, plus `ARCHIVE` if it is archived."""
         nodes = self.ever_had(root) - self._away
         return nodes | {ARCHIVE} if root in self.archived else nodes
+
+    def sources(self, root: str) -> Set[str]:
+        """The `holders` to download from. A suspected node would make a download wait, so it is the last resort."""
+        holders = self.holders(root)
+        return holders - self.suspected or holders
 
     def ever_had(self, root: str) -> Set[str]:
         """The nodes that have the tree, including dead ones."""

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from coordination.errors import Refused
@@ -39,8 +39,8 @@ class OldSnapshots(NamedTuple):
 class SnapshotRecorder:
     """Part of the dispatcher. Workers repeat their offers, so a new leader needs nothing from the previous one."""
 
-    def __init__(self, leader: LeaderCore) -> None:
-        self._leader, self._offers = leader, SnapshotOffers()
+    def __init__(self, leader: LeaderCore, on_recorded: Callable[[str, list[Snapshot]], None]) -> None:
+        self._leader, self._offers, self._on_recorded = leader, SnapshotOffers(), on_recorded
         self._superseded: dict[str, None] = {}  # the oldest first
 
     async def offer(self, offers: Sequence[SnapshotOffer]) -> SnapshotReceipt:
@@ -67,6 +67,7 @@ class SnapshotRecorder:
             self._note_superseded(await leader.propose(c.KeepSnapshots(now_ms, items, by_attempt=True)))
         for offer, members in chosen:
             self._offers.note_recorded(offer, members, now)
+            self._on_recorded(offer.job, [Snapshot.unpacked(one.packed) for one in members if one.packed])
         return SnapshotReceipt([self._offers.recorded_serial(offer) for offer in offers], leader.mono_ms())
 
     async def old_on(self, node: str) -> OldSnapshots:

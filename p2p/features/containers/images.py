@@ -102,6 +102,11 @@ class Images(AttemptHook):
         self._problems = problems
         return runtime
 
+    async def prefetch(self, job: LocalJob) -> None:
+        if job.spec.image is not None and not {images.USERNAME, images.PASSWORD}.isdisjoint(job.spec.secrets):
+            raise PullFailed("its image needs secrets, which only a claimed job gets")
+        await self.prepare(job)
+
     async def prepare(self, job: LocalJob) -> None:
         reference, runtime = job.spec.image, self.runtime
         if reference is None:

@@ -69,19 +69,21 @@ class EnvironmentPlacer:
             remove_conflicts(result.shared, job.work)
             self._copies.place(result.shared, job.work, attempt, stop)
 
-    def _mount(self, job: LocalJob, result: Result) -> bool:
-        """Adds the environments to `job.launch.mounts`. Returns False if the job must get copies instead."""
+    def lower_layer(self, job: LocalJob, result: Result) -> Path | None:
+        """Makes the folder that the job's overlays show. Returns None if the job cannot have overlays."""
         mode, tops = mount_rules.mode_of(job), [os.fsdecode(top) for top in result.manifest.environments]
         is_wanted = mode == "overlay" or (mode == "auto" and result.shared.size >= MOUNTED_BYTES)
         if not tops or not is_wanted or _overlaps(job, tops) or mount_rules.obstacle_in_job(job, mode):
-            return False
+            return None
         lower = self._store.shared_folder(result.tree).resolve()
-        if not self._can_mount:
-            problem = overlays.probe(lower / tops[0], scratch := mount_rules.next_scratch(job))
-            delete(scratch)
-            if problem:
-                return False
-            self._can_mount = True
+        self._can_mount = self._can_mount or overlays.can_mount(lower / tops[0], job.folder.parent)
+        return lower if self._can_mount else None
+
+    def _mount(self, job: LocalJob, result: Result) -> bool:
+        """Adds the environments to `job.launch.mounts`. Returns False if the job must get copies instead."""
+        if (lower := self.lower_layer(job, result)) is None:
+            return False
+        tops = [os.fsdecode(top) for top in result.manifest.environments]
         for top in tops:
             (target := make_parents(job.work, top)).mkdir(exist_ok=True)
             job.launch.mounts.append(overlays.Mount(str(lower / top), str(target), str(mount_rules.next_scratch(job))))

@@ -40,7 +40,7 @@ from p2p.system.tasks import cancel_all
 from p2p.transfer.durable import delete
 from p2p.worker.agent.inputs.input_paths import PathBlocked
 from p2p.worker.agent.inputs.work_folder import WorkFolders, placing
-from p2p.worker.hooks import CannotStart, Setup
+from p2p.worker.hooks import Ahead, CannotStart, Setup
 from p2p.worker.job_environment import VENV
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.start_specs import StartSpecs, memory_limit_mb
@@ -116,6 +116,17 @@ class JobSetup(Setup):
         with placing(job, "its environment cannot be placed: ", PathBlocked, NoRoom):
             self._placer.place(job, prepared, stop)
 
+    async def prefetch(self, job: LocalJob, ahead: Ahead) -> None:
+        """A `setup` is not shared between nodes, so only the environment is copied."""
+        order = await self._files.run(self._order_environment, job) if recipes.may_have_one(job.spec) else None
+        if order is None:
+            return
+        cached = await self._cache.copy(_wanted(order), ahead.bring, if_single=ahead.is_spare)
+        if cached is not None and not ahead.is_spare:
+            result = await self._files.run(self._load, cached.root)
+            if await self._files.run(self._placer.lower_layer, job, result) is None:
+                await ahead.copy(result.shared)
+
     def release(self, job: LocalJob) -> None:
         self._runs.pop(job.key, None)
 
@@ -184,9 +195,7 @@ class JobSetup(Setup):
         def on_wait(what: str) -> None:
             run.doing = f"{what} ({order.recipe.label})"
 
-        spec, is_shared = order.job.spec, order.recipe.tool is not Tool.SHELL
-        tag = environment_tag(spec.working_dir, spec.command, spec.environment, spec.setup, spec.user)
-        wanted = Wanted(order.reuse.key, order.recipe.label, is_shared, order.reuse.accepts, tag, on_wait)
+        spec, wanted = order.job.spec, _wanted(order)._replace(on_wait=on_wait)
         try:
             cached = await self._cache.get(wanted, partial(self._make, order, run))
         except BuildFailed as error:
@@ -246,6 +255,12 @@ class JobSetup(Setup):
                     for path in [folder] if is_old else folder.glob("_*"):
                         delete(path)
         self._placer.tidy()
+
+
+def _wanted(order: _Order) -> Wanted:
+    spec, is_shared = order.job.spec, order.recipe.tool is not Tool.SHELL
+    tag = environment_tag(spec.working_dir, spec.command, spec.environment, spec.setup, spec.user)
+    return Wanted(order.reuse.key, order.recipe.label, is_shared, order.reuse.accepts, tag)
 
 
 def _make_folder(folder: Path, job: LocalJob) -> None:

@@ -26,6 +26,7 @@ from coordination.leader.files.lost import Absence
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, Notice
+from coordination.leader.next_hosts import Hint
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
@@ -208,6 +209,10 @@ def _decode_remaining(sent: Body | None) -> Remaining | None:
     return Remaining(*(sent[name] for name in Remaining._fields)) if sent else None
 
 
+def _hint(row: list[Any]) -> Hint:
+    return Hint(*row[: len(Hint._fields)])
+
+
 def _encode_files(report: FilesReport) -> Body:
     """An older leader expects seven fields."""
     return {"report": report[:7], "free_bytes": report.free_bytes, "lacking_bytes": report.lacking_bytes}
@@ -270,6 +275,10 @@ class DispatcherClient:
         "secrets", lambda d: d.attempts.secrets_of, _fields(job=str, attempt=int, worker=str), _SECRETS
     )
     leave = Call("leave", lambda d: d.placement.leave, _fields(worker=str, seconds=float))
+
+    hints = Call(
+        "hints", lambda d: d.placement.next_hosts.hints, _fields(worker=str), _listed("hints", list, _each(_hint))
+    )
 
     send_metrics = Call("metrics", lambda d: d.reports.note_metrics, _fields(items=_each(_row(LiveMetrics))))
     keep_logs = SlowCall(
@@ -347,6 +356,7 @@ class DispatcherClient:
         self._claiming = False  # a claim is waiting at a leader on another node
         self._capacity_task: asyncio.Task[None] | None = None
         self._mark = ""
+        self.has_hints = asyncio.Event()  # set by the response to a claim; see `hints`
 
     @property
     def mark(self) -> str:
@@ -383,7 +393,10 @@ class DispatcherClient:
             if self._capacity is not None:
                 self._local.placement.update_capacity(self._capacity)
             self._mark = self.mark  # used from the loss of leadership until the next leader responds
-            return await self._local.placement.claim(worker, wait_seconds=wait_seconds)
+            claimed = await self._local.placement.claim(worker, wait_seconds=wait_seconds)
+            if self._local.placement.next_hosts.has_hints(worker):
+                self.has_hints.set()
+            return claimed
         assert self._capacity is not None, "a worker must report its capacity before it claims"
         self._claiming = True
         try:
@@ -395,6 +408,8 @@ class DispatcherClient:
                 self._capacity_task.cancel()
                 self._capacity_task = None
         self._mark = str(response.get("mark", ""))
+        if response.get("has_hints"):
+            self.has_hints.set()
         return response["jobs"], [Notice(*item) for item in response["doomed"]]
 
     async def _call(self, call: str, body: dict[str, Any], seconds: float, *required: str) -> dict[str, Any]:
@@ -437,7 +452,8 @@ async def serve(dispatcher: Dispatcher, name: str, body: Body, gone: Callable[[]
     worker, seconds = str(body["worker"]), min(max(float(body["wait_seconds"]), 0.0), MAX_WAIT_SECONDS)
     jobs, doomed = await dispatcher.placement.claim(worker, wait_seconds=seconds, gone=gone)
     mark = dispatcher.rounds.unschedulable.get(worker, "")
-    return {"jobs": jobs, "doomed": [list(item) for item in doomed], "mark": mark}
+    response = {"jobs": jobs, "doomed": [list(item) for item in doomed], "mark": mark}
+    return {**response, "has_hints": True} if dispatcher.placement.next_hosts.has_hints(worker) else response
 
 
 # -- capacities --------------------------------------------------------------------------------------------------------

@@ -75,16 +75,19 @@ class WorkFolders:
     def _running(self) -> list[LocalJob]:
         return [job for job in list(self._allocations.jobs.values()) if not job.ended]
 
-    async def make(self, job: LocalJob) -> None:
-        """Builds `job.work` if the job has a working directory or inputs, and sets `job.launch.mounts`."""
-        root = job.spec.working_dir
+    async def input_roots(self, job: LocalJob) -> dict[str, str]:
+        """The trees of the job's inputs, by path. Downloads URLs. Raises NotPrepared and Unavailable."""
         if job.user is not None:
             _check_urls(job)
         brought = await self._remote.brought(job)
-        inputs = {
+        return {
             path: await source_trees.root_of(self._files, one) if "trees" in one else one["root"]
             for path, one in sorted(brought.items())  # a directory before what is inside it
         }
+
+    async def make(self, job: LocalJob) -> None:
+        """Builds `job.work` if the job has a working directory or inputs, and sets `job.launch.mounts`."""
+        root, inputs = job.spec.working_dir, await self.input_roots(job)
         in_place = {
             one.get("member", one["job"]): await source_trees.root_of(self._files, one)
             for one in job.spec.in_place_sources

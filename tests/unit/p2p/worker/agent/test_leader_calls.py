@@ -19,6 +19,7 @@ from coordination.leader.files.lost import Absence
 from coordination.leader.heartbeats import Beat
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId
+from coordination.leader.next_hosts import Hint
 from coordination.leader.snapshots.offers import SnapshotOffer
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.queue import commands as c
@@ -129,6 +130,7 @@ CASES = [
         Turn((OFFER,), "m"),
         {"offers": [OFFER], "maker": "m"},
     ),
+    Case("hints", "hints", {"worker": "w"}, [Hint(JOB, ["n"])], {"hints": [(JOB, ["n"], False)]}),
     Case("holders", "holders", ROOTS, {"r": ["n"]}, {"holders": {"r": ["n"]}}),
     Case("needed_files", "needed_files", ROOTS, {"r"}, {"needed": ["r"]}),
     Case("surplus_files", "surplus_files", {"node": "n", **ROOTS, "named": True}, {"r"}, {"surplus": ["r"]}),

@@ -1,0 +1,24 @@
+"""What the next attempts of unfinished jobs would be given, if they were claimed now."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from coordination.queue.state_machine import Claimed
+from coordination.queue.tables.snapshots import SnapshotTable
+
+_JOB = (
+    "SELECT seq, id, kind, attempt, spec, (SELECT requires FROM shapes s WHERE s.shape = j.shape), "
+    "checkpoint IS NOT NULL FROM jobs j WHERE id = ? AND finished_ms IS NULL"
+)
+
+
+def next_attempts(run: Callable[..., Any], job_ids: Iterable[str]) -> list[Claimed]:
+    """Only the fields that decide which files an attempt needs are set. `run` executes a statement."""
+    found = []
+    for job_id in job_ids:
+        for seq, id, kind, attempt, spec, requires, has_checkpoint in run(_JOB, (job_id,)).fetchall():
+            snapshots = SnapshotTable(run).to_restore(seq, has_checkpoint=has_checkpoint)[:1]
+            found.append(Claimed(id, kind, attempt + 1, 0, 0, None, spec, requires, None, seq, 0, 0, (), snapshots))
+    return found

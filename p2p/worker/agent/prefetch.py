@@ -1,0 +1,233 @@
+"""Fetches the files of jobs that may move to this node, as the leader's hints say (`coordination.leader.next_hosts`).
+
+A prefetch gets no secret, builds nothing, creates no folder for the job, and uses only space that is free. It shares
+its downloads with the real attempt, which does whatever is still missing and reports any problem.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+import time
+from collections.abc import Awaitable
+from dataclasses import dataclass, field
+
+from coordination.errors import Refused, in_words
+from coordination.leader.next_hosts import MOST_PER_HOST, Hint
+from p2p.filestore.keeper import NoRoom, size_text
+from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.store import Missing
+from p2p.system.tasks import cancel_all, spawn
+from p2p.transfer.download import Unavailable
+from p2p.transfer.tree import Tree
+from p2p.worker import overlays
+from p2p.worker.agent import mount_rules
+from p2p.worker.agent.dispatcher_client import NO_ANSWER, DispatcherClient
+from p2p.worker.agent.inputs.copies import LARGE_BYTES, REUSED_BYTES, disk_bytes
+from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
+from p2p.worker.allocations import Allocations
+from p2p.worker.hooks import AttemptHook, CannotStart, Hooks
+from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.local_job import LocalJob
+
+log = logging.getLogger(__name__)
+
+POLL_SECONDS = 1.0
+LINGER_SECONDS = 1.5  # a hint may be withdrawn just before the job's claim arrives
+AT_ONCE = 2  # jobs
+FREE_SHARE = 0.5  # of the free space that prefetches may take
+_EXPECTED = (CannotStart, NotPrepared, Unavailable, Missing, OSError, *NO_ANSWER)
+
+
+@dataclass
+class _Space:
+    promised: int = 0  # bytes that prefetches are writing
+
+
+@dataclass
+class Prefetch:
+    """The work for one hint, and the `hooks.Ahead` of its job."""
+
+    files: NodeFiles
+    space: _Space
+    hint: Hint
+    job: LocalJob
+    hinted_at: float = field(default_factory=time.monotonic)
+    is_claimed: bool = False  # its attempt is here, and makes the remaining copies itself
+    stop: threading.Event = field(default_factory=threading.Event)
+    roots: set[str] = field(default_factory=set)  # that it has begun to download
+    copied: list[Tree] = field(default_factory=list)
+
+    @property
+    def is_spare(self) -> bool:
+        return self.hint.is_spare
+
+    async def bring(self, root: str) -> None:
+        if self.files.store.has(root):
+            return
+        if not set((await self.files.leader.holders([root])).get(root, ())).difference(self.hint.suspected):
+            raise Unavailable(f"no node that responds has the files {root[:12]}")
+        size, caches = (await self.files.listed_anywhere(root)).size, self.files.caches
+        if self.is_spare and caches is not None and caches.used_bytes + size > caches.limit_bytes:
+            raise NoRoom(f"{size_text(size)} would displace other caches")
+        await self._promise(size)
+        self.roots.add(root)
+        try:
+            await self.files.ensure(root)
+        finally:
+            self.space.promised -= size
+
+    async def copy(self, tree: Tree) -> None:
+        # Root must not move its files into a folder that a job user controls.
+        if self.job.user is not None or (size := disk_bytes(tree)) < REUSED_BYTES:
+            return
+        await self._promise(size)
+        try:
+            if not self.is_claimed:
+                self.copied.append(tree)
+                await self.files.run(self.files.store.ready.make, tree, self.job.folder.parent, self.stop)
+        finally:
+            self.space.promised -= size
+
+    async def _promise(self, size: int) -> None:
+        free = await self.files.free_bytes()
+        if free is not None and self.space.promised + size > free * FREE_SHARE:
+            raise NoRoom(f"{size_text(size)} would take too much of the {size_text(free)} that are free")
+        self.space.promised += size
+
+    async def undo(self) -> None:
+        """Stops the downloads that no attempt shares, and deletes the unused copies. Complete trees stay."""
+        self.stop.set()
+        self.job.ended = True
+        for root in self.roots:
+            self.files.fetches.end_unwanted(root)
+        for tree in self.copied:
+            await self.files.run(self.files.store.ready.discard, tree)
+
+
+class Prefetcher(AttemptHook):
+    """Use on the event loop."""
+
+    def __init__(
+        self, dispatcher: DispatcherClient, files: NodeFiles, work: WorkFolders, allocations: Allocations, hooks: Hooks
+    ) -> None:
+        self._dispatcher, self._files, self._work = dispatcher, files, work
+        self._allocations, self._hooks = allocations, hooks
+        self._current: dict[str, tuple[Prefetch, asyncio.Task[None]]] = {}  # by job
+        self._spares: set[asyncio.Task[None]] = set()
+        self._turns, self._spare_turn, self._space = asyncio.Semaphore(AT_ONCE), asyncio.Semaphore(1), _Space()
+
+    async def prepare(self, job: LocalJob) -> None:
+        if job.id in self._current:
+            self._current[job.id][0].is_claimed = True
+
+    async def run(self) -> None:
+        try:
+            while True:
+                if not self._current:
+                    await self._dispatcher.has_hints.wait()
+                self._dispatcher.has_hints.clear()
+                await self._follow(await self._hints())
+                await asyncio.sleep(POLL_SECONDS)
+        finally:
+            await cancel_all(self._spares)
+            for job_id in list(self._current):
+                await self._withdraw(job_id)
+
+    async def _hints(self) -> list[Hint]:
+        while True:
+            try:
+                return await self._dispatcher.hints(self._allocations.node)
+            except NO_ANSWER as error:
+                if isinstance(error, Refused) and error.status == 404:
+                    return []  # an older node has become the leader
+            await asyncio.sleep(POLL_SECONDS)
+
+    async def _follow(self, hints: list[Hint]) -> None:
+        for hint in hints:
+            job_id = hint.job["id"]
+            if hint.is_spare:
+                if len(self._spares) < MOST_PER_HOST:
+                    spawn(self._spares, self._fetch_spare(self._new(hint)), name=f"spare-for-{job_id}")
+                continue
+            if job_id in self._current and self._current[job_id][0].hint.job != hint.job:
+                await self._withdraw(job_id)  # it has another snapshot
+            if job_id not in self._current:
+                one = self._new(hint)
+                self._current[job_id] = one, asyncio.create_task(self._fetch(one), name=f"prefetch-{job_id}")
+            self._current[job_id][0].hinted_at = time.monotonic()
+        preparing = {job.id for job in self._allocations.jobs.values() if job.needs_preparation and job.moves_files}
+        for job_id, (one, _) in list(self._current.items()):
+            if time.monotonic() - one.hinted_at >= LINGER_SECONDS and not (one.is_claimed and job_id in preparing):
+                await self._withdraw(job_id)
+
+    def _new(self, hint: Hint) -> Prefetch:
+        id, attempt, here = hint.job["id"], hint.job["attempt"], self._allocations
+        spec, directory = ClaimedSpec(hint.job), here.directory_of(id, attempt)
+        job = LocalJob(id=id, attempt=attempt, spec=spec, directory=directory, user=here.user)
+        return Prefetch(self._files, self._space, hint, job)
+
+    async def _withdraw(self, job_id: str) -> None:
+        one, task = self._current.pop(job_id)
+        await cancel_all([task])
+        await one.undo()
+
+    # -- one job -----------------------------------------------------------------------------------------------------
+
+    async def _fetch(self, one: Prefetch) -> None:
+        async with self._turns:
+            began = time.monotonic()
+            parts = {"snapshot": self._snapshot, "environment": self._environment, "inputs": self._inputs}
+            if all(await asyncio.gather(*(_succeeds(one, name, part(one)) for name, part in parts.items()))):
+                log.info("job %s: its files were prefetched in %.1f s", one.job.id, time.monotonic() - began)
+
+    async def _fetch_spare(self, one: Prefetch) -> None:
+        async with self._spare_turn:
+            await _succeeds(one, "environment", self._environment(one))
+
+    async def _snapshot(self, one: Prefetch) -> None:
+        roots = [member["root"] for snapshot in one.job.spec.snapshots for member in snapshot["members"]]
+        for root in roots:
+            await one.bring(root)
+        for root in roots:
+            await one.copy(await self._files.run(self._files.listed, root))
+
+    async def _environment(self, one: Prefetch) -> None:
+        """In this order, because the key of an environment depends on the image and the working directory."""
+        for hook in self._hooks.attempts:
+            await hook.prefetch(one.job)
+        if (root := one.job.spec.working_dir) is not None:
+            await one.bring(root)
+            await self._hooks.setup.prefetch(one.job, one)
+            if not one.is_spare:
+                await one.copy(await self._files.run(self._files.listed, root))
+
+    async def _inputs(self, one: Prefetch) -> None:
+        job = one.job
+        for given in (*job.spec.inputs.values(), *job.spec.in_place_sources):
+            of_sources = (root for ranks in given.get("trees", {}).values() for root in ranks.values())
+            for root in filter(None, [given.get("root"), *of_sources]):
+                await one.bring(root)
+        for path, root in (await self._work.input_roots(job)).items():
+            tree = await self._files.run(self._files.listed, root)
+            if not await self._files.run(self._prepare_overlay, job, path, tree):
+                await one.copy(tree)
+
+    def _prepare_overlay(self, job: LocalJob, path: str, tree: Tree) -> bool:
+        """Returns whether the input will be mounted. Blocks."""
+        mode = mount_rules.mode_of(job)
+        is_wanted = mode == "overlay" or (mode == "auto" and disk_bytes(tree) >= LARGE_BYTES)
+        if not is_wanted or mount_rules.obstacle_to_input(job, path, tree, mode):
+            return False
+        return overlays.can_mount(self._files.store.shared_folder(tree).resolve(), job.folder.parent)
+
+
+async def _succeeds(one: Prefetch, name: str, work: Awaitable[None]) -> bool:
+    try:
+        await work
+    except Exception as error:
+        is_bug = not isinstance(error, _EXPECTED)
+        log.warning("job %s: cannot prefetch its %s: %s", one.job.id, name, in_words(error), exc_info=is_bug)
+        return False
+    return True
