@@ -30,7 +30,6 @@ kinds:
     description: train a model with the given command, preferably on a high-memory node
     priority: 100
     timeout_seconds: 86400
-    max_attempts: 3
     requires: {cpus: 1, memory_mb: 2048}
     prefer: memory                # the nodes with the most memory first
     grace_seconds: 120            # time to write a checkpoint after SIGTERM

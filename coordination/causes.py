@@ -12,11 +12,14 @@ from typing import Any
 
 RETRY = "retry: "  # before the cause, if another attempt follows
 RELEASED = "released: "  # before the cause, if the attempt does not count
+BY_HAND = "retried by hand"  # the reason of a manual retry
 FINAL = "is not retried"  # after the cause, if not even a service is restarted
 STOPPED_EARLY = "stopped_early"  # the cause of an attempt that was stopped by `stop_early`, and completes its job
 STOPPED_EARLY_REASON = "stopped early"  # the start of that job's reason
 SERVICE_EXITED = "service_exited"  # the cause of a service's attempt that exited with code 0
 GPU_FAILED = "gpu_failed"  # the cause of an attempt whose GPU has failed, or could not be opened
+HUNG = "hung"  # the cause of an attempt that was stopped because it made no progress
+MEMBER_LOST = "member_lost"  # the cause of a gang whose member failed while another member's node was silent
 GPU_UUIDS = "gpu_uuids"  # a job with this cause in its history gets GPU indexes
 IDLE = "idle"  # the cause with which an unused interactive job is stopped
 _BROKEN_DEPENDENCY = re.compile(r"dependency (\S+) (failed|cancelled)$")
@@ -39,6 +42,8 @@ CAUSES = {
     "machine_restarted": "its machine was restarted",
     "lease_lapsed": "its node was silent for too long",
     "lease_lost": "its node was cut off for too long",
+    HUNG: "it hung",
+    MEMBER_LOST: "its gang lost a node",
     "never_started": "its node claimed it but never started it",
     "no_sign_of_life": "it was inactive for too long",
     "preempted": "it was preempted by more urgent work",
@@ -86,6 +91,12 @@ def was_lost(job: Mapping[str, Any], attempt: int) -> bool:
             if row["state"] in ("running", "completed"):
                 break
     return False
+
+
+def not_counted(job: Mapping[str, Any], attempt: int) -> str:
+    """A remark for the description of an attempt's end, or "" if the job's record shows no renewal by that attempt."""
+    is_uncounted = attempt in job.get("uncounted_attempts", ())
+    return f" (attempt {attempt} does not count, because it saved new work)" if is_uncounted else ""
 
 
 def in_words(reason: str) -> str:

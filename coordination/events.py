@@ -118,7 +118,11 @@ EVENTS: dict[EventType, EventDoc] = {
     EventType.WORK_FAILED: EventDoc("a job failed and will not be retried", _FAILED),
     EventType.WORK_RETRIED: EventDoc(
         "an attempt failed, and the job will be retried",
-        {**_FAILED, "backoff_seconds": "minimum delay before the retry"},
+        {
+            **_FAILED,
+            "backoff_seconds": "minimum delay before the retry",
+            "renewed": "true if the attempt did not count, because it had saved new work; otherwise absent",
+        },
     ),
     EventType.WORK_TIMEOUT: EventDoc(
         "an attempt exceeded its time limit (WORK_RETRIED or WORK_FAILED follows)", _FAILED

@@ -17,7 +17,7 @@ from coordination import operation_results as results
 from coordination.access.callers import CALLER
 from coordination.alert_catalogue import FAILURE_RATE
 from coordination.alerts import AlertBook
-from coordination.causes import in_words
+from coordination.causes import RETRY, in_words, not_counted
 from coordination.daemon_manager import DaemonRecord, Supervisor
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
@@ -455,6 +455,8 @@ class Operations:
         masked(record)
         for step in record.get("history", ()):
             step["says"] = in_words(step["reason"]) if step["reason"] else None
+            if step["reason"] and step["reason"].startswith(RETRY):
+                step["says"] = f"{step['says']}{not_counted(record, step['attempt'])}"
         state = record["state"]
         if state == "pending":
             record["why_pending"] = self._dispatcher.waiting.why_pending(record, ahead, known_reasons)

@@ -35,6 +35,7 @@ class AnyRecord(_Sources, total=False):
     worker: str | None
     attempt: int
     failed_attempts: int
+    uncounted_attempts: list[int]
     max_attempts: int
     retry_backoff_seconds: float
     timeout_seconds: float | None
@@ -73,6 +74,7 @@ class AnyRecord(_Sources, total=False):
     notifications: list[JobNotification]
     history: list[Transition]
     as_of: AsOf
+    restart_crashes: bool
     cache: bool
     nodes: int
     env: dict[str, str]

@@ -14,7 +14,7 @@ from coordination.jobs.fields import DECLARED, STORED
 
 _AFFECTS = {key: DECLARED[name].affects for key, name in STORED.items()}
 # The keys of a spec that say how a job is placed and stopped.
-SETTINGS = (*(key for key, what in _AFFECTS.items() if what is Affects.RUN), "own_limit", "one_cpu")
+SETTINGS = (*(key for key, what in _AFFECTS.items() if what is Affects.RUN), "own_limit", "one_cpu", "given")
 # The keys of a spec that do not affect a job's outputs. Any other key counts, so a new field never gives stale results.
 NOT_IN_KEY = {key for key, what in _AFFECTS.items() if what is Affects.NOTHING}
 NOT_IN_KEY |= {*SETTINGS, "template", "publisher", "awaits", "indirect"}

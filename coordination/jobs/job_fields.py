@@ -127,10 +127,22 @@ class DeclaredFields(StrictModel, defer_build=True):
         "time limit of one attempt, in seconds or as `2h30m` or `1-12:00:00`", route=Route.QUEUE, checked=_VALID_TIME
     )
     max_attempts: Annotated[Whole, Field(ge=1, le=100)] | None = job_field(
-        "the job fails after this many failed attempts", route=Route.QUEUE, kind_default=3
+        "the job fails after this many failed attempts; unless it is set, an attempt that saves new work and then "
+        "loses its machine or GPU starts the count again",
+        route=Route.QUEUE,
+        kind_default=3,
+    )
+    restart_crashes: bool = job_field(
+        "unless `max_attempts` is set, an attempt that crashes or hangs after saving new work does not count, and is "
+        "retried despite the range `1-125` in `no_retry_exit_codes`; `p2pctl run` sets it",
+        False,
+        route=Route.RECORD,
+        affects=Affects.RUN,
+        is_keyword=False,
     )
     retry_backoff_seconds: Annotated[Seconds, Field(ge=0, le=600)] | None = job_field(
-        "delay before the second attempt; it doubles with each retry, up to 600",
+        "delay before the second attempt; it doubles with each retry, up to 600; unless it is set, there is none "
+        "after new work was saved, or a machine or GPU was lost",
         route=Route.QUEUE,
         kind_default=10.0,
         checked=_VALID_TIME,
@@ -215,11 +227,11 @@ class DeclaredFields(StrictModel, defer_build=True):
     )
     lost_after_seconds: Annotated[Seconds, Field(gt=0, le=86_400)] | None = job_field(
         "how long the job's node may be silent before another attempt starts; at least one lease; by default a tenth "
-        "of the attempt's run time, at most ten minutes, and for a `service` one lease",
+        "of the time since the attempt started or last saved, at most ten minutes, and for a `service` one lease",
         route=Route.RECORD,
         checked=_VALID_TIME,
         affects=Affects.RUN,
-        about_job="null: derived from the run time",
+        about_job="null: derived from the unsaved work",
     )
     fence: Literal["attempt", "strict"] = job_field(
         "behaviour of a disconnected node; strict: kill the job before its lease expires; attempt: keep it running",

@@ -28,6 +28,7 @@ from coordination.jobs.training_loops import LoopName, TrainingLoop
 from coordination.jobs.values.indexes import PLACEHOLDER
 
 MAX_TIMEOUT_SECONDS = 3650 * 86_400  # ten years: effectively unlimited, yet fits a database in ms
+RETRY_FIELDS = ("max_attempts", "retry_backoff_seconds")  # progress overrides their defaults, but no given value
 _PLACEHOLDER = re.compile(r"\{([A-Za-z_][A-Za-z0-9_]*)\}")
 
 

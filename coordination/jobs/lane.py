@@ -1,7 +1,7 @@
 """The identity of a lane: everything that placement needs to know about a job, as canonical JSON text. Pure.
 
 The queue stores each distinct text once (`shapes`) and does not interpret it. It contains the submitted requirements,
-the required `features`, the hints from failed attempts (`avoid`, `gpu_memory_above_mb`), and a `LaneKey` under
+the required `features`, the hints from failed attempts (`HINTS`), and a `LaneKey` under
 ``lane``. The key's user is under ``user``, because earlier releases read ``lane`` as exactly four values.
 
 *Tags* stand for the cached files that a job needs, so that placement can prefer the nodes that have them.
@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from config import json_text
 
 ONE_CPU = "one_cpu"  # in a job's spec: it has asked for the default number of CPUs, which its lane omits
-HINTS = ("avoid", "gpu_memory_above_mb")
+HINTS = ("avoid", "last_resort", "gpu_memory_above_mb")
 _OWN = ("lane", "user", "nodes", "prefer", "files", "features", *HINTS)  # keys that are not submitted requirements
 
 

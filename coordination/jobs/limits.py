@@ -1,4 +1,4 @@
-"""Limits on the size of submissions, and on the environment variables that a job may set."""
+"""Limits on the size of submissions, on the environment variables that a job may set, and on its exit codes."""
 
 import re
 
@@ -11,3 +11,4 @@ IDLE_SECONDS = 3_600.0  # the default of `idle_seconds`
 RESERVED_ENV = re.compile(r"^(P2P_|CUDA_VISIBLE_DEVICES$|RINGRIFT_CLUSTER_AUTH_TOKEN)")
 INPUT_MODE = "P2P_INPUT_MODE"  # the one reserved variable that a job may set
 ENV_NAME = re.compile(r"^[A-Za-z_][A-Za-z0-9_]*$")
+OWN_EXIT_CODES = "1-125"  # higher ones are those of shells and signals

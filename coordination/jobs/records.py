@@ -275,7 +275,10 @@ class _QueuedJob(TypedDict):
     ]
     worker: Annotated[str | None, says("the assigned node; for a gang, the node of rank 0")]
     attempt: Annotated[int, says("number of the newest attempt; 0 if the job was never placed")]
-    failed_attempts: Annotated[int, says("for a service, only those since it last ran for a minute")]
+    failed_attempts: Annotated[int, says("those that count; for a service, those since it last ran for a minute")]
+    uncounted_attempts: NotRequired[
+        Annotated[list[int], says("the latest failed attempts that did not count, because they had saved new work")]
+    ]
     max_attempts: Annotated[int, says("0 for a service, which has no limit")]
     retry_backoff_seconds: float
     timeout_seconds: Annotated[float | None, says("null: no limit")]

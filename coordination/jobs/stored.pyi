@@ -43,6 +43,7 @@ class SentFields:
 
 class SpecFields(TypedDict, total=False):
     params: dict[str, str | bool | int | float]
+    restart_crashes: bool
     cache: bool
     nodes: int
     env: dict[str, str]
@@ -80,6 +81,7 @@ class SpecFields(TypedDict, total=False):
     idle_seconds: float
 
 class RecordFields(TypedDict):
+    restart_crashes: bool
     cache: bool
     nodes: int
     env: dict[str, str]

@@ -9,6 +9,7 @@ from typing import Any
 from coordination.events import Event
 from coordination.jobs.fields import DEFAULTS, SENT
 from coordination.leader import job_secrets
+from coordination.leader.attempt_ends import rulings_of, with_rulings
 from coordination.leader.core import MAX_WORKERS, LeaderCore
 from coordination.leader.endings import Ending
 from coordination.leader.leases import AttemptId, Lease, Verdict
@@ -99,16 +100,17 @@ class Attempts:
         leader.leases.drop(job, tell=tell)
 
     async def expire(self, verdicts: list[Verdict]) -> int:
-        """Gives up attempts. Each counts as a failure, and its job is retried or fails. See `commands.Expire` for
+        """Gives up attempts. Each is a failure, and its job is retried or fails. See `commands.Expire` for
         attempts without a reported start."""
         leader = self._leader
         items = tuple(map(_lapse, verdicts))
         for item in items:
             if item.may_return and item.may_have_started and leader.level() >= c.UNCONFIRMED:
                 leader.leases.unconfirmed.setdefault(item.worker, set()).add(AttemptId(item.id, item.attempt))
+        _, rulings = await with_rulings(leader, list(map(_as_result, verdicts)))
         n = 0
         for part in entry_slices(items):
-            n += await leader.propose(c.Expire(self._clock.now_ms(), part))
+            n += await leader.propose(c.Expire(self._clock.now_ms(), part, rulings_of(part, rulings)))
         for verdict in verdicts:
             # Drop the lease regardless of the result. An attempt that had already finished produces no event, and would
             # otherwise expire repeatedly.
@@ -116,6 +118,19 @@ class Attempts:
             if known is not None and known.attempt == verdict.lease.attempt:
                 leader.leases.drop(verdict.lease.job, tell=verdict.cause != AWAY or known.started_ms is None)
         return n
+
+    async def note_saved_work(self) -> None:
+        """Updates `Lease.safe_ms` of the attempts whose lease is about to lapse. A snapshot is safe only if a node
+        other than the silent one has it."""
+        leader = self._leader
+        if not (silent := leader.leases.silent(self._clock.mono_ms())):
+            return
+        jobs = await leader.ask(lambda reader: reader.standings({lease.job for lease in silent}))
+        for lease in silent:
+            job = jobs.get(lease.job)
+            saved = job.saved if job is not None and job.attempt == lease.attempt else None
+            is_held = saved is not None and all(leader.files.holders(root) - {lease.worker} for root in saved.roots)
+            lease.safe_ms = saved.after_ms if saved is not None and is_held else 0
 
     def stuck(self, threshold_ms: int) -> list[Verdict]:
         """See `LeaseTable.stuck`."""
@@ -175,6 +190,13 @@ def _lapse(verdict: Verdict) -> c.Lapse:
         lease.worker,
         may_return=away and not lease.gang,
         may_have_started=away and lease.started_ms is None,
+    )
+
+
+def _as_result(verdict: Verdict) -> c.AttemptDone:
+    lease = verdict.lease
+    return c.AttemptDone(
+        lease.job, lease.attempt, lease.worker, False, None, None, None, True, lease.started_ms or 0, verdict.cause
     )
 
 

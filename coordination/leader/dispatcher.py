@@ -124,7 +124,8 @@ class Dispatcher(LeaderCore):
                         hook(job)
             elif type is E.WORK_FAILED or type is E.WORK_RETRIED:
                 must_end = fields["cause"] in MUST_STOP or fields["job"] in self.leases.gangs
-                if _may_be_the_nodes_fault(fields["cause"], self.leases.by_job.get(fields["job"])):
+                lease = self.leases.by_job.get(fields["job"])
+                if "renewed" not in fields and _may_be_the_nodes_fault(fields["cause"], lease):
                     self.maintenance.ended(fields["worker"], fields["job"], well=False)
                 if type is E.WORK_RETRIED:
                     self.placement.next_hosts.note_end(fields["job"])

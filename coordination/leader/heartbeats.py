@@ -156,7 +156,7 @@ class Heartbeats:
         if any(item.saved is not None for item in saved) and self._leader.level() < c.FILES:
             raise Refused(503, "a voter runs an earlier version that cannot store checkpoint files; nothing was done")
         check_trees(saved)
-        await self._leader.propose(c.Begin(self._clock.now_ms(), worker, saved))
+        await self._leader.propose(c.Begin(self._clock.now_ms(), worker, saved, dated=True))
 
     async def keep_some_checkpoints(self, worker: str, saved: list[c.Began]) -> None:
         """Like `keep_checkpoints`, for a worker that sends them with every heartbeat. Journals new ones at most once a

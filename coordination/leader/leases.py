@@ -59,6 +59,7 @@ class Lease:
     warning: str = ""  # see `heartbeats.LiveWarning`
     stalled: bool = False  # WORK_STALLED was published
     began_at: int | None = None  # monotonic: when its process started
+    safe_ms: int = 0  # the part of its run time that is saved elsewhere; see `Attempts.note_saved_work`
     moves_files: bool = False  # its worker is fetching inputs or storing outputs, which may take long
     lost_after_ms: int = 0  # the job's `lost_after_seconds`, or 0; see `LeaseTable.patience_ms`
     interactive: bool = False
@@ -108,7 +109,7 @@ class Verdict(NamedTuple):
 
 MOST_FIRST_BYTES = 4_096  # maximum size of `Lease.first_progress`
 TELL_AGAIN_MS = 5_000  # interval between repeated preemption notices
-# The longer an attempt has run, the longer its worker may be silent. Giving it up restarts the job, while the
+# The more unsaved work an attempt has, the longer its worker may be silent. Giving it up restarts the job, while the
 # unreachable attempt may still be running.
 INVESTED_SHARE, MOST_PATIENCE_MS = 0.1, 600_000
 # A process that only polls uses a few milliseconds per second, so less than 1 % of a core is not activity.
@@ -316,12 +317,21 @@ class LeaseTable:
         """Attempts whose lease has run out."""
         return [v for lease in self._all() if (v := self._lapse(lease, now)) is not None]
 
+    def silent(self, now: int) -> list[Lease]:
+        """Attempts that were not renewed for half a lease."""
+        return [lease for lease in self._all() if now - lease.renewed_at >= self.lease_ms // 2]
+
+    def next_lapse_ms(self, now: int) -> int | None:
+        """The time until the next of the `silent` attempts lapses."""
+        left = (lease.renewed_at + self.patience_ms(lease) - now for lease in self.silent(now))
+        return min((ms for ms in left if ms > 0), default=None)
+
     def patience_ms(self, lease: Lease) -> int:
-        """How long the worker of an attempt may be silent: a lease, or a tenth of the time that the attempt had run, up
+        """How long the worker of an attempt may be silent: a lease, or a tenth of the run time that would be lost, up
         to ten minutes. A service has no progress to lose, so its run time does not count."""
         if lease.worker in self.gone or (lease.probe is not None and not lease.lost_after_ms):
             return self.lease_ms
-        invested = lease.renewed_at - lease.began_at if lease.began_at is not None else 0
+        invested = lease.renewed_at - lease.began_at - lease.safe_ms if lease.began_at is not None else 0
         wanted = lease.lost_after_ms or min(round(invested * INVESTED_SHARE), MOST_PATIENCE_MS)
         return max(self.lease_ms, wanted)
 

@@ -1,4 +1,5 @@
-"""Records the results of attempts, with the decision whether to retry each failed job (`retry_decision`)."""
+"""Records the results of attempts, with the decision whether to retry each failed job (`retry_decision`,
+`rulings`)."""
 
 from __future__ import annotations
 
@@ -8,6 +9,7 @@ from functools import partial
 from coordination.causes import STOPPED_EARLY
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader import older_voters
+from coordination.leader.attempt_ends import rulings_of, with_rulings
 from coordination.leader.attempts import Attempts
 from coordination.leader.core import LeaderCore
 from coordination.leader.endings import Ending
@@ -60,11 +62,12 @@ class Results:
 
     async def _record_ends(self, items: tuple[c.AttemptDone, ...]) -> list[Refused | None]:
         items = await decide_retries(self._leader, items)
+        items, rulings = await with_rulings(self._leader, items)
         refusals: list[Refused | None] = []
         for some in entry_slices(items, TOGETHER * MOST_ENDS):
             now = self._clock.now_ms()
-            finish = partial(c.Finish, now, inherits=True, gang_warnings=True, late_outputs=True, gpu_faults=True)
-            parts = [finish(part) for part in entry_slices(some, MOST_ENDS)]
+            finish = partial(c.Finish, now, inherits=True, gang_warnings=True, late_outputs=True)
+            parts = [finish(part, rulings=rulings_of(part, rulings)) for part in entry_slices(some, MOST_ENDS)]
             for part, sent in zip(parts, await self._leader.send_together(parts), strict=True):
                 results: list[Refused | None] = await self._leader.proposals.answer(sent)
                 self._note_ends(part.items, results)

@@ -6,7 +6,7 @@
 - A job that exceeded its own memory limit is not retried, nor is one whose `setup` has failed on two nodes.
 - A job that ran out of memory is always retried if it saved a newer checkpoint or ran long enough to save its own.
 - A job that could not parse the UUIDs of its GPUs gets a cause for which its later attempts have indexes.
-- A job that failed for an unknown reason is retried.
+- A job that failed for an unknown reason is retried. `rulings` decides whether its attempt counts.
 - A service is always restarted, and an interactive job never is (`coordination.queue.retry`).
 
 The job's `no_retry_exit_codes` take precedence. The queue checks ordinary exit codes, and this module checks signals:
@@ -106,8 +106,8 @@ def decide(done: c.AttemptDone, job: TriedJob, fitting: FittingNodes, *, ran_ms:
         return done._replace(cause=GPU_UUIDS)
     if "services" in features or "interactive" in features:
         return done
-    got_further = job.has_saved or done.saved is not None or _got_further(done.checkpoint, job.checkpoint)
-    if done.cause in MEMORY and (ran_ms >= LONG_MS or got_further):
+    has_progressed = job.has_saved or done.saved is not None or got_further(done.checkpoint, job.checkpoint)
+    if done.cause in MEMORY and (ran_ms >= LONG_MS or has_progressed):
         return done
     if done.cause == "memory_limit":
         return _final(done, "the same limit would apply on any node: request more memory")
@@ -132,7 +132,7 @@ def _final(done: c.AttemptDone, why: str) -> c.AttemptDone:
     return done._replace(retryable=False, error=f"{(done.error or 'failed')[:MOST_ERROR]} (not tried again: {why})")
 
 
-def _got_further(saved: bytes | None, received: bytes | None) -> bool:
+def got_further(saved: bytes | None, received: bytes | None) -> bool:
     return saved is not None and (received is None or json.loads(saved) != json.loads(received))
 
 

@@ -16,7 +16,7 @@ introduced them. Every node reports its level, and the leader writes for the low
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import MISSING, dataclass, fields
+from dataclasses import MISSING, dataclass, fields, replace
 from typing import Any, NamedTuple, get_args
 
 import msgpack
@@ -39,9 +39,9 @@ NOTIFICATIONS = 12  # `SettleNotifications`
 POOLS = 15  # no new entry, but a leader of a lower level would not release the machines of pools
 EMPTY_LOGS = 16  # `KeepLogs` without a tree
 RESUMING = 17  # what is recorded about resumed attempts
-GPU_FAULTS = 18  # `Finish.gpu_faults`
+RULINGS = 18  # `Ruling` and `Begin.dated`
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(GPU_FAULTS, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(RULINGS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},
@@ -49,10 +49,11 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "Retry": {"ask": 2, "asked_ms": 3, "lost": KEEPING, "rerun": KEEPING},
     "Prune": {"made_before_ms": 2, "only": KEEPING, "only_until_ms": KEEPING},
     "Clear": {"only": TEAMS, "by": TEAMS},
-    "Begin": {"back": 2, "claims": UNCONFIRMED},
+    "Begin": {"back": 2, "claims": UNCONFIRMED, "dated": RULINGS},
+    "Expire": {"rulings": RULINGS},
     "Lapse": {"may_return": 2, "may_have_started": UNCONFIRMED},
     "Began": {"checkpoint": 2, "saved": FILES},
-    "Finish": {"inherits": 2, "gang_warnings": 7, "late_outputs": SNAPSHOTS, "gpu_faults": GPU_FAULTS},
+    "Finish": {"inherits": 2, "gang_warnings": 7, "late_outputs": SNAPSHOTS, "rulings": RULINGS},
     "PutFiles": {"user": TEAMS, "only_own": TEAMS},
     "DropFiles": {"user": TEAMS, "only_own": TEAMS},
     "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
@@ -206,6 +207,23 @@ class Lapse(NamedTuple):
     may_have_started: bool = False  # no start was reported, but its worker is silent: see `Expire`
 
 
+class Ruling(NamedTuple):
+    """The leader's decision about the failure of an attempt on `worker` (`coordination.leader.rulings`). Without one,
+    the attempt counts, the job waits for its backoff, and it avoids that worker."""
+
+    id: str
+    attempt: int
+    worker: str
+    renews: bool = False  # the job is retried whatever its exit code, and its count of failures starts again
+    is_unspent: bool = False  # the attempt is released, unless it has started
+    is_last: bool = False  # the job fails
+    at_once: bool = False  # no backoff
+    spares: bool = False  # the job does not avoid `worker`
+    clears: bool = False  # nor the workers of its earlier failures
+    lost: str = ""  # a node that ranks last for the job
+    ending: str = ""  # why the job is not tried again, for its error if it fails
+
+
 @dataclass(frozen=True, slots=True)
 class Submit:
     """Adds jobs atomically. A repetition with the same `key` and `digest` returns the first result.
@@ -277,6 +295,8 @@ class Begin:
 
     `claims` extends `back` to attempts that were given up before their start was recorded. If the item's `started_ms`
     is 0, the process has not started yet, and the job is claimed again.
+
+    `dated` notes in the job's spec when its attempt has reported a changed checkpoint.
     """
 
     at_ms: int
@@ -284,6 +304,7 @@ class Begin:
     items: tuple[Began, ...]
     back: bool = False
     claims: bool = False
+    dated: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -298,9 +319,6 @@ class Finish:
 
     `late_outputs` publishes the outputs of a cancelled attempt and of all members of a failed gang, although their
     results are rejected. It also publishes those of a preempted attempt.
-
-    `gpu_faults` retries a job whose GPU has failed without a backoff, and without avoiding the node. An attempt that
-    had not started does not count.
     """
 
     at_ms: int
@@ -308,7 +326,7 @@ class Finish:
     inherits: bool = False
     gang_warnings: bool = False
     late_outputs: bool = False
-    gpu_faults: bool = False
+    rulings: tuple[Ruling, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -387,6 +405,7 @@ class Expire:
 
     at_ms: int
     items: tuple[Lapse, ...]
+    rulings: tuple[Ruling, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -781,6 +800,8 @@ def decode(body: bytes) -> Command:
             at, item = _ITEMS[name]
             values[at] = _results(values[at]) if item is AttemptDone else _items(item, values[at])
         command: Command = kind(*values)
+        if isinstance(command, (Finish, Expire)) and command.rulings:
+            command = replace(command, rulings=_items(Ruling, command.rulings))
     except (TypeError, IndexError) as error:
         raise UnknownCommand(f"journal entry {name!r} has other fields than this build knows: {error}") from None
     return command

@@ -1,4 +1,5 @@
-"""The state machine's rules for running a job again: the backoff, restarts of a service, and retries of an array."""
+"""The state machine's rules for running a job again: the backoff, hints, restarts of a service, and retries of an
+array. It also notes in a job's spec what `coordination.leader.rulings` needs to know later."""
 
 from __future__ import annotations
 
@@ -18,6 +19,9 @@ HEALTHY_MS = 60_000  # an attempt that ran this long resets the backoff
 KEPT_ATTEMPTS = 20  # of a service: the attempts whose outputs, stored logs and metrics are kept
 # The causes for which a service is not to blame.
 HOST_LOST = frozenset({"lease_lapsed", "lease_lost", "machine_restarted", "runner_lost", "runner_stopped"})
+MAX_AVOIDED = 3  # workers that a failed job avoids
+MAX_UNCOUNTED = 40  # attempts that are noted in a spec
+ORDINARY = c.Ruling("", 0, "")
 RUNS_ONCE = "an interactive job never runs a second time"
 _FINISHED = "SELECT spec FROM jobs WHERE id = ? AND finished_ms IS NOT NULL"
 # A retry gives a job the requirements in `asked`.
@@ -54,6 +58,43 @@ def restart_of(job_id: str, base_ms: int, failures: int, cause: str, ran_ms: int
     if cause in HOST_LOST:
         return Restart(failures, 0)
     return Restart(failures + 1, backoff_ms(base_ms, failures + 1, job_id))
+
+
+def ruling_for(item: c.AttemptDone | c.Lapse, rulings: tuple[c.Ruling, ...]) -> c.Ruling:
+    key = (item.id, item.attempt, item.worker)
+    return next((ruling for ruling in rulings if ruling[:3] == key), ORDINARY)
+
+
+def add_hints(shape: dict[str, Any], failed_on: list[str], worker: str, ruling: c.Ruling) -> list[str]:
+    """Changes the nodes that a shape avoids or ranks last. Returns the new `failed_on`, which has the oldest first."""
+    if ruling.clears:
+        failed_on = []
+        shape.pop("avoid", None)
+        shape.pop("last_resort", None)
+    if ruling.lost:
+        shape["last_resort"] = [ruling.lost]
+    if not ruling.spares:
+        failed_on = [*(name for name in failed_on if name != worker), worker][-MAX_AVOIDED:]
+        shape["avoid"] = sorted(failed_on)
+    return failed_on
+
+
+def note_uncounted(run: Callable[..., Any], seq: int, attempt: int, *, is_back: bool = False) -> None:
+    """`is_back` removes the note, because the attempt continues after all."""
+    (spec,) = run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchone()
+    noted = specs.parsed(spec).get("uncounted", [])
+    attempts = [one for one in noted if one != attempt] + ([] if is_back else [attempt])
+    if attempts != noted:
+        changes = {"uncounted": attempts[-MAX_UNCOUNTED:] or None}
+        run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(spec, changes), seq))
+
+
+def note_checkpoint(run: Callable[..., Any], seq: int, item: c.Began, ran_ms: int) -> None:
+    """Notes when an attempt has changed its ``checkpoint.json``. Call this before the checkpoint is stored."""
+    spec, stored = run("SELECT spec, checkpoint FROM jobs WHERE seq = ?", (seq,)).fetchone()
+    if stored != item.checkpoint:
+        note = {"attempt": item.attempt, "after_ms": max(ran_ms, 1)}
+        run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(spec, {"checkpointed": note}), seq))
 
 
 def as_failure(item: c.AttemptDone) -> c.AttemptDone:

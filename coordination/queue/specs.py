@@ -25,6 +25,11 @@ class Resumed(TypedDict):
     warnings: str
 
 
+class Checkpointed(TypedDict):
+    attempt: int
+    after_ms: int  # of run time
+
+
 class Publisher(TypedDict):
     user: str
     only_own: bool
@@ -50,6 +55,9 @@ class StoredSpec(SpecFields, GridFields, _Sources, total=False):
     resumed: Resumed  # see `tables.resume_checks`
     template: dict[str, list[str]]  # this and `indirect`: see `coordination.jobs.provenance`
     indirect: bool
+    given: list[str]  # those of `kinds.RETRY_FIELDS` that are no defaults; absent in jobs of earlier releases
+    uncounted: list[int]  # this and `checkpointed`: see `retry`
+    checkpointed: Checkpointed
     own_limit: bool  # the time limit is not that of its kind
     one_cpu: bool  # see `coordination.jobs.lane`
 

@@ -74,7 +74,6 @@ MAX_ERROR_CHARS = 8_000
 MAX_HELD = 20_000  # cached rows of jobs in progress
 RECENT_NUMBERS = 1_024
 MAX_BULK_BYTES = 4_096  # largest result that is written in bulk
-MAX_AVOIDED = 3  # workers that a failed job avoids
 MAX_HINTED_SHAPES = 1_000  # with more shapes than this, failed jobs get no hints, because each shape slows placement
 CLOCK_STEP_MS = 60_000  # a larger step is a clock correction, because nodes with a 30 s skew cannot join
 
@@ -929,6 +928,8 @@ class QueueState:
                 row = self._begin(row, item.started_ms)
             self._hold(row)
             if item.checkpoint is not None and member[0] <= 0:  # a gang's checkpoint is that of its first member
+                if command.dated:
+                    retry.note_checkpoint(self._run, row.seq, item, self._ran(row).get("ran_ms", 0))
                 self._run(self._q["leave_checkpoint"], (item.checkpoint, row.seq))
             if item.saved is not None and member[0] <= 0:
                 self._files.save(row.seq, item.attempt, item.saved, self.now_ms)
@@ -975,6 +976,7 @@ class QueueState:
         elif command.claims and not item.started_ms:
             return False  # the worker has no record of a process that did start
         self._run(self._q["take_back_job"], (state.value, started_ms, worker, failures, BACK, row.moves + 1, row.seq))
+        retry.note_uncounted(self._run, row.seq, row.attempt, is_back=True)
         self._moved_on(row._replace(worker=worker), state, BACK)
         if state == S.RUNNING:
             started = started_ms or self.now_ms
@@ -1058,9 +1060,9 @@ class QueueState:
             self._run(self._q["leave_checkpoint"], (item.checkpoint, row.seq))
         if not item.ok and item.saved is not None and rank <= 0:
             self._files.save(row.seq, item.attempt, item.saved, self.now_ms)
-        is_blameless = command.gpu_faults and item.cause == causes.GPU_FAILED
-        if not item.ok and (item.cause in c.UNSPENT or (is_blameless and row.state == S.CLAIMED)):
-            self._release(row, item.cause)
+        ruling = retry.ruling_for(item, command.rulings)
+        if not item.ok and (item.cause in c.UNSPENT or (ruling.is_unspent and row.state == S.CLAIMED)):
+            self._release(row._replace(failures=0) if ruling.renews else row, item.cause)
             if command.late_outputs and item.outputs is not None:
                 self._publish_with_warnings(row, item, rank if rank >= 0 else None)
             return None
@@ -1105,7 +1107,7 @@ class QueueState:
                 worker=item.worker,
                 gpu_memory_mb=item.gpu_memory_mb,
                 is_final=item.is_final,
-                is_blameless=is_blameless,
+                ruling=ruling,
             )
         return None
 
@@ -1172,17 +1174,20 @@ class QueueState:
         worker: str,
         gpu_memory_mb: int = 0,
         is_final: bool = False,
-        is_blameless: bool = False,
+        ruling: c.Ruling = retry.ORDINARY,
     ) -> None:
         """Counts a failed attempt. The job is retried after its backoff if it has attempts left, and fails otherwise.
         `worker` is where the attempt failed, which may be any member of a gang. A service ignores `retryable`, and is
-        restarted unless the failure `is_final`. `is_blameless` means that neither the job nor the node is at fault."""
+        restarted unless the failure `is_final`."""
         hints = _Hints(*cast(Any, self._run(self._q["job_hints"], (row.seq,)).fetchone()))
-        if cause == "exit" and is_exit_code_of(hints.no_retry, exit_code):
+        if cause == "exit" and not ruling.renews and is_exit_code_of(hints.no_retry, exit_code):
             retryable, is_final, cause = False, True, causes.marked_final(f"exit: code {exit_code}")
             error = f"{error[: MAX_ERROR_CHARS - 200]} (exit code {exit_code} is one of no_retry_exit_codes)"
+        failures = 0 if ruling.renews else row.failures + 1
+        may_retry = retryable and not ruling.is_last and failures < row.max_attempts
+        if ruling.ending and not may_retry:
+            error = f"{error[: MAX_ERROR_CHARS - 150]} (not tried again: {ruling.ending})"
         error = error[:MAX_ERROR_CHARS]
-        failures = row.failures + 1
         fields = {"attempt": row.attempt, "worker": worker, "error": error, "exit_code": exit_code, "cause": cause}
         fields |= self._ran(row)
         if cause == "timeout":
@@ -1191,12 +1196,14 @@ class QueueState:
         if row.is_service and not is_final:
             ran_ms = self._ran(row).get("ran_ms", 0)
             restart = retry.restart_of(row.id, row.backoff_ms, row.failures, cause, ran_ms)
-            failures, wait = (min(restart.failures, row.failures), 0) if is_blameless else restart
-        elif retryable and failures < row.max_attempts:
-            wait = 0 if is_blameless else retry.backoff_ms(row.backoff_ms, failures, row.id)
+            failures, wait = (min(restart.failures, row.failures), 0) if ruling.at_once else restart
+        elif may_retry:
+            wait = 0 if ruling.at_once else retry.backoff_ms(row.backoff_ms, failures, row.id)
         if wait is not None:
-            if not is_blameless:
-                row = self._hint(row, hints, worker, gpu_memory_mb if cause == "cuda_oom" else 0)
+            row = self._hint(row, hints, worker, gpu_memory_mb if cause == "cuda_oom" else 0, ruling)
+            if ruling.renews:
+                retry.note_uncounted(self._run, row.seq, row.attempt)
+                fields["renewed"] = True
             self._requeue(row, wait=wait, failures=failures, error=error, exit_code=exit_code, reason=f"{RETRY}{cause}")
             self._tell(E.WORK_RETRIED, row.id, row.kind, **fields, backoff_seconds=wait / 1000)
             self._minutes[(self.now_ms // 60_000, row.kind, "retried")] += 1
@@ -1204,16 +1211,16 @@ class QueueState:
             self._end(row, S.FAILED, error=error, exit_code=exit_code, failures=failures, reason=cause, result=result)
             self._tell(E.WORK_FAILED, row.id, row.kind, **fields)
 
-    def _hint(self, row: _Row, hints: _Hints, worker: str, above_mb: int) -> _Row:
+    def _hint(self, row: _Row, hints: _Hints, worker: str, above_mb: int, ruling: c.Ruling) -> _Row:
         """Adds hints to the requirements of a failed job, for its next attempt: to avoid the workers where it failed,
         and, with `above_mb`, to use GPUs of more memory than that. Placement ignores hints that no node satisfies."""
+        if ruling.spares and not ruling.lost and not (ruling.clears and hints.asked):
+            return row
         if not worker or len(self.lanes.requires) >= MAX_HINTED_SHAPES:
             return row
-        before = json.loads(hints.failed_on) if hints.failed_on else []
-        failed_on = [*(name for name in before if name != worker), worker][-MAX_AVOIDED:]
         shape = json.loads(self.lanes.requires[row.shape])
         asked = hints.asked or self.lanes.requires[row.shape]
-        shape["avoid"] = sorted(failed_on)
+        failed_on = retry.add_hints(shape, json.loads(hints.failed_on or "[]"), worker, ruling)
         if above_mb > shape.get("gpu_memory_above_mb", 0):
             shape["gpu_memory_above_mb"] = above_mb
         return self._reshape(row, _canonical(shape), asked=asked, failed_on=json.dumps(failed_on))
@@ -1339,10 +1346,10 @@ class QueueState:
                 # It never ran, so it does not count as a failure.
                 self._release(row, _lapse_error(item.cause, item.worker or row.worker))
             else:
-                self._expire_attempt(row, item)
+                self._expire_attempt(row, item, retry.ruling_for(item, command.rulings))
         return n
 
-    def _expire_attempt(self, row: _Row, item: c.Lapse) -> None:
+    def _expire_attempt(self, row: _Row, item: c.Lapse, ruling: c.Ruling) -> None:
         """Gives up an attempt whose process has started, or may have. A job that may be retried anyway is not charged
         for a claim that a dead node probably never received. A job on its last attempt must not start again."""
         worker = item.worker or row.worker or ""
@@ -1352,7 +1359,7 @@ class QueueState:
             self._release(row, error)
         else:
             self._count_attempt(worker, 1)
-            self._attempt_failed(row, error, None, True, item.cause, None, worker=worker)
+            self._attempt_failed(row, error, None, True, item.cause, None, worker=worker, ruling=ruling)
         if gpus is not None:
             self._run("UPDATE jobs SET gpus = ? WHERE seq = ?", (gpus, row.seq))
 
@@ -1477,9 +1484,9 @@ class QueueState:
             self._files.forget_snapshots(row.seq)
             rung_table.forget_stop(self._run, row.seq)
             self._run(self._q["leave_checkpoint"], (None, row.seq))
-        self._run(self._q["restart_job"], (state.value, blockers, "retried by hand", row.moves + 1, row.seq))
-        self._moved_on(row._replace(worker=None), state, "retried by hand")
-        self._tell(E.WORK_QUEUED, row.id, row.kind, state=state.value, reason="retried by hand")
+        self._run(self._q["restart_job"], (state.value, blockers, causes.BY_HAND, row.moves + 1, row.seq))
+        self._moved_on(row._replace(worker=None), state, causes.BY_HAND)
+        self._tell(E.WORK_QUEUED, row.id, row.kind, state=state.value, reason=causes.BY_HAND)
         self._remember(command.key, digest, [row.id])
         return [row.id]
 

@@ -66,6 +66,7 @@ from coordination.reads.job_names import NameSearch, ended_services, services_na
 from coordination.reads.next_attempts import next_attempts
 from coordination.reads.numbers import JobNumbers
 from coordination.reads.owners import OwnedJobs, condition, owners
+from coordination.reads.saved_work import standings
 from coordination.reads.sources import SourceReads, shown_pipeline
 from coordination.reads.specs import StoredJobs
 from coordination.reads.tries import CompletedJob, HistoryStep, TriedJob
@@ -164,6 +165,7 @@ class QueueReader:
         self.failed_attempts = partial(failed_attempts, self._execute)
         self.next_attempts = partial(next_attempts, self._execute)
         self.resume_check = partial(resume_check_table.of_attempt, self._execute)
+        self.standings = partial(standings, self._execute)
         self.access = AccessReads(self._execute)
         self.notifications = NotificationReads(self._execute)
         self.metrics = MetricReads(self._execute)
@@ -331,6 +333,8 @@ class QueueReader:
             "outputs": [left.as_json() for left in self.files.left_by(seq)],
             **self.files.saved_by(seq, attempt, completed=state == "completed"),
         }
+        if "uncounted" in carried:
+            record["uncounted_attempts"] = carried["uncounted"]
         if "published" in carried:
             record["published"] = carried["published"]
         if "depends_on_list" in carried:

@@ -122,6 +122,8 @@ def body_of(stored: Stored, kinds: Kinds) -> dict[str, Any]:
     if (kind := kinds.by_name.get(job.kind)) is not None:
         defaults |= {name: getattr(kind, name) for name in fields.KIND_DEFAULTS}
         defaults["requires"] = defaults["requires"].demands()
+        # A value that was given is no default, even if it is equal to one.
+        defaults |= dict.fromkeys(set(carried.get("given", ())) - kind.model_fields_set)
         if kind.command is not None and TEMPLATE not in carried and _has_command_of_kind(values, kinds):
             values["command"] = None
     if values["interactive"]:

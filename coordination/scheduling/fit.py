@@ -79,7 +79,7 @@ class Need:
 
     `avoid` and `gpu_memory_above_mb` are hints from failed attempts. They apply only while some node could satisfy them
     (see `Candidates`). `prefer` ranks one type of node first but excludes none. A service must not wait for a busy
-    node while another is free, so its `avoid` becomes `last_resort`.
+    node while another is free, so its `avoid` becomes `last_resort`. So does the node that a job has lost.
     """
 
     cpu_milli: int = WHOLE
@@ -137,7 +137,7 @@ def compile_need(shape: Mapping[str, Any]) -> Need:
         nodes=shape.get("nodes", 1),
         prefer=shape.get("prefer"),
         avoid=frozenset() if is_service else failed_on,
-        last_resort=failed_on if is_service else frozenset(),
+        last_resort=frozenset(shape.get("last_resort", ())).union(failed_on if is_service else ()),
         gpu_memory_above_mb=shape.get("gpu_memory_above_mb", 0),
         files=tuple(shape.get("files", ())),
         shape=dict(shape),

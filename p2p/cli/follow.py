@@ -17,7 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from coordination.causes import RETRY, in_words
+from coordination.causes import RETRY, in_words, not_counted
 from coordination.errors import CoordinationError, NodeUnreachable, Refused
 from coordination.http.connection import TRANSIENT, concerns_another_node
 from coordination.http.endpoint import JsonObject
@@ -374,4 +374,4 @@ def _reason(record: AnyRecord, attempt: int) -> str:
     """Why this attempt was followed by another."""
     rows = [row for row in record.get("history", ()) if row["attempt"] == attempt and row["reason"]]
     reason = rows[-1]["reason"] if rows else record.get("error") or "no reason is known"
-    return in_words(str(reason).removeprefix(RETRY))
+    return in_words(str(reason).removeprefix(RETRY)) + not_counted(record, attempt)

@@ -46,6 +46,7 @@ class JobReaperLoop(Loop):
         super().__init__(self.config.interval_seconds)
         self._dispatcher = dispatcher
         self._last_turn_ms: int | None = None  # monotonic
+        self._alarm: asyncio.TimerHandle | None = None
         self._longest_gap_ms = int(self.config.interval_seconds * 1000) + dispatcher.leases.lease_ms // 3
         self.stats.update(jobs_reaped=0)
 
@@ -58,10 +59,12 @@ class JobReaperLoop(Loop):
         if not self._dispatcher.leads:
             self._last_turn_ms = None
             return
+        await self._dispatcher.attempts.note_saved_work()
         now = self._dispatcher.mono_ms()
         if self._last_turn_ms is not None and now - self._last_turn_ms >= self._longest_gap_ms:
             self._dispatcher.leases.extend_after_pause(now)
         self._last_turn_ms = now
+        self._set_alarm()
         verdicts = self.verdicts()
         batch = verdicts[: self.config.max_jobs_to_reap_per_cycle]
         silent = [verdict for verdict in batch if verdict.cause == "no_sign_of_life"]
@@ -76,6 +79,13 @@ class JobReaperLoop(Loop):
             self.stats[verdict.cause] += 1
         if len(verdicts) > len(batch):
             self.poke()  # the rest need not wait a whole interval
+
+    def _set_alarm(self) -> None:
+        """Starts a turn when the next lease lapses, so that its job does not wait for the rest of an interval."""
+        if self._alarm is not None:
+            self._alarm.cancel()
+        if (left_ms := self._dispatcher.leases.next_lapse_ms(self._dispatcher.mono_ms())) is not None:
+            self._alarm = asyncio.get_running_loop().call_later(left_ms / 1000, self.poke)
 
     async def _look(self, silent: list[Verdict]) -> None:
         """Requests a final inspection of these attempts from their nodes, waiting at most `LOOK_SECONDS`."""

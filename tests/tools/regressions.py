@@ -42,6 +42,27 @@ FAULTS: dict[str, Fault] = {
         "tests/cluster/nodes/test_network_home.py::test_environments_are_built_on_nfs",
     ),
     # The queue
+    "a job with a fresh snapshot waits for a tenth of its age": Fault(
+        "COMMIT",
+        "coordination/leader/leases.py",
+        " - lease.safe_ms if",
+        " if",
+        "tests/unit/coordination/leader/test_rulings.py::test_patience_follows_the_work_at_risk",
+    ),
+    "a machine that is lost after a save uses an attempt": Fault(
+        "COMMIT",
+        "coordination/leader/rulings.py",
+        "return ruling._replace(renews=True)",
+        "return ruling",
+        "tests/unit/coordination/leader/test_rulings.py::test_loss_after_new_work_renews_the_attempts",
+    ),
+    "the restored checkpoint, written again, is new work": Fault(
+        "COMMIT",
+        "p2p/worker/resume_check/new_work.py",
+        "entry.content not in self._restored and ",
+        "",
+        "tests/unit/p2p/worker/snapshots/test_new_work.py::test_restored_checkpoint_is_no_new_work_even_if_it_is_written_again",
+    ),
     "a clock correction stops the queue's time": Fault(
         "badc694",
         "coordination/queue/state_machine.py",

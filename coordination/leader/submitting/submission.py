@@ -23,7 +23,7 @@ from coordination.jobs.field_types import exit_codes
 from coordination.jobs.grids import fill
 from coordination.jobs.ids import new_ids
 from coordination.jobs.job import JobSpec
-from coordination.jobs.kinds import Kinds
+from coordination.jobs.kinds import RETRY_FIELDS, Kind, Kinds
 from coordination.jobs.lane import ONE_CPU, LaneKey, beside_files, environment_tag, lane_text, url_tag, with_features
 from coordination.jobs.limits import IDLE_SECONDS, MAX_BATCH_JOBS, MAX_JOB_BYTES
 from coordination.jobs.names import NameIndex
@@ -194,6 +194,7 @@ class Submission:
             _check_links(spec, values["outputs"])
         carried = {key: values[key] for key in OWN if values[key] is not None} | fields.to_store(values)
         carried["grace_seconds"] = values["grace_seconds"]  # released builds expect it even if it is the default
+        carried["given"] = _given_retry_fields(spec, kind)
         if "cuda_devices" in spec.model_fields_set:  # a job that has chosen UUIDs is never switched to indexes
             carried["cuda_devices"] = spec.cuda_devices
         if grid is not None:
@@ -355,6 +356,12 @@ class Submission:
         if int(digits) > n:
             raise InvalidInput(field, f"{dep} comes after job #{n}; name earlier jobs only, which keeps cycles out")
         return int(digits)
+
+
+def _given_retry_fields(spec: JobSpec, kind: Kind) -> list[str]:
+    """The list is stored even if it is empty, to distinguish the job from one of an earlier release."""
+    fixed = kind.model_fields_set | ({"max_attempts"} if spec.interactive else set())
+    return [name for name in RETRY_FIELDS if getattr(spec, name) is not None or name in fixed]
 
 
 def _with_script(carried: dict[str, Any]) -> bytes:

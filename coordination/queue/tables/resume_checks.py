@@ -39,9 +39,13 @@ def add(run: Run, items: Iterable[ResumeCheck]) -> list[ResumeCheck]:
         check = merged(known, item)
         run(f"DELETE FROM resume_checks WHERE seq = ? AND attempt < ? AND NOT {_FAILED}", (seq, item.attempt))  # noqa: S608
         run("INSERT OR REPLACE INTO resume_checks VALUES (?, ?, ?, ?, ?, ?, ?, ?)", (seq, *check[1:]))
-        if check.steps or (check.saved and not check.has_read):
+        if has_failed(check):
             warnings.append(check)
     return warnings
+
+
+def has_failed(check: ResumeCheck) -> bool:
+    return bool(check.steps or (check.saved and not check.has_read))
 
 
 def merged(known: ResumeCheck | None, new: ResumeCheck) -> ResumeCheck:

@@ -27,7 +27,10 @@ class Snapshot(NamedTuple):
     The next attempt is restored from the tree `whole`. `outputs` and `checkpoints` are the parts of it that users
     fetch, and None if they are empty. `name` is the newest entry of $P2P_CHECKPOINT_DIR. `resumes` is set if there are
     checkpoints or declared outputs, from which another attempt can continue. `metrics` is the job's summary at that
-    moment (`metric_summary.packed`)."""
+    moment (`metric_summary.packed`).
+
+    `saved_after_ms` is how long the attempt had run when it wrote its newest checkpoint, or 0 if it has saved no new
+    work. `is_only_model` means that this work is a model that was saved once, and is not named like a checkpoint."""
 
     whole: Outputs
     outputs: Outputs | None = None
@@ -36,6 +39,8 @@ class Snapshot(NamedTuple):
     resumes: bool = False
     ending: str = RUNNING
     metrics: str = ""
+    saved_after_ms: int = 0
+    is_only_model: bool = False
 
     @property
     def trees(self) -> dict[str, Outputs]:
@@ -59,7 +64,10 @@ class Snapshot(NamedTuple):
         outputs, checkpoints = (value.get(part) and Outputs.of(value[part]) for part in PARTS[1:])
         whole = Outputs.of(value.get("whole"))
         metrics = value["metrics"] if isinstance(value.get("metrics"), str) else ""
-        return cls(whole, outputs or None, checkpoints or None, name, bool(value.get("resumes")), ending, metrics)
+        after_ms = value.get("saved_after_ms")
+        work = max(after_ms, 0) if type(after_ms) is int else 0, bool(value.get("is_only_model"))
+        resumes = bool(value.get("resumes"))
+        return cls(whole, outputs or None, checkpoints or None, name, resumes, ending, metrics, *work)
 
 
 class Recorded(NamedTuple):
@@ -105,6 +113,11 @@ def _shown(tree: Outputs | None) -> FileTree | None:
     return None if tree is None else {"root": tree.root, "size": tree.size, "files": tree.files}
 
 
+def _compared(members: dict[int, Snapshot]) -> dict[int, Snapshot]:
+    """Without the fields that voters of earlier releases ignore, so that all find the same duplicates."""
+    return {rank: member._replace(saved_after_ms=0, is_only_model=False) for rank, member in members.items()}
+
+
 class _Row(NamedTuple):
     n: int
     attempt: int
@@ -136,7 +149,7 @@ class SnapshotTable:
         bodies = {rank: body for rank, body in enumerate(members) if body is not None}
         new = {rank: Snapshot.unpacked(body) for rank, body in bodies.items()}
         newest = recorded(self._run, seq)[:1]
-        if not new or (newest and (newest[0].attempt, newest[0].members) == (attempt, new)):
+        if not new or (newest and (newest[0].attempt, _compared(newest[0].members)) == (attempt, _compared(new))):
             return set()
         n = self._run("SELECT coalesce(max(n), 0) + 1 FROM snapshots WHERE seq = ?", (seq,)).fetchone()[0]
         for rank, member in new.items():

@@ -58,7 +58,7 @@ export function nameOf({ name, counts, array }) {
 }
 
 export function attemptOf(job) {
-  return job.service ? String(job.attempt) : `${job.attempt ?? 0} of ${job.max_attempts ?? NONE}`;
+  return job.service || job.attempt > job.max_attempts ? String(job.attempt) : `${job.attempt ?? 0} of ${job.max_attempts ?? NONE}`;
 }
 
 /** Empty unless the job is a service and the record came from the leader. */

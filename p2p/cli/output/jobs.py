@@ -11,6 +11,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
+from coordination.causes import not_counted
 from coordination.jobs import outcome, provenance
 from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.names import shortened_list
@@ -72,7 +73,7 @@ def _attempts(job: AnyRecord) -> str:
 
 def _has_uncounted_attempts(job: AnyRecord) -> bool:
     """Whether an earlier attempt ended without counting against `max_attempts`, as after a spot notice."""
-    return "failed_attempts" in job and bool(job["attempt"] > job["failed_attempts"] + 1)
+    return "failed_attempts" in job and bool(job["attempt"] > min(job["failed_attempts"] + 1, job["max_attempts"]))
 
 
 def _attempt_details(job: AnyRecord) -> str:
@@ -351,9 +352,10 @@ def _source(path: str, source: ReceivedSource) -> str:
 def why(record: AnyRecord, now: float) -> str:
     """Why the job is in its state; for one that is tried again, also the previous error."""
     reason = _why(record, now)
-    return (
-        reason if outcome.is_over(record) or not outcome.cause(record) else f"{reason}; before: {outcome.why(record)}"
-    )
+    if outcome.is_over(record) or not outcome.cause(record):
+        return reason
+    previous = record["attempt"] - (record["state"] in ("claimed", "running"))
+    return f"{reason}; before: {outcome.why(record)}{not_counted(record, previous)}"
 
 
 def stderr_hint(record: AnyRecord) -> str:

@@ -9,13 +9,15 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from coordination.jobs.limits import OWN_EXIT_CODES
+from p2p.cli import units
 from p2p.cli.client import Client
 from p2p.cli.run import project
 from p2p.system.errors import Failed
 
 OFF = "none"
 # The program's own exit codes. A program that is missing on a host has none, and is tried once on each host.
-OWN_FAILURES = "1-125,127"
+OWN_FAILURES = f"{OWN_EXIT_CODES},127"
 # When a gang loses a host, its other members exit with 1.
 OWN_FAILURES_OF_GANG = "2,127"
 TIME_LIMIT = "143"  # also SIGTERM, except that of a host's shutdown, which counts as a drain
@@ -77,12 +79,19 @@ def _wants_gpu(flags: Flags, client: Client) -> bool:
 
 
 def retries(flags: Flags) -> str | None:
-    if any(flags[name] for name in ("max-attempts", "no-retry-on", "kind", "service", "interactive")):
+    """`restart_crashes` overrides the range of a program's own codes, so it is not set if the user has listed that."""
+    if any(flags[name] for name in ("max-attempts", "service", "interactive")):
+        return None
+    if OWN_EXIT_CODES not in units.listed(flags["no-retry-on"] or []):
+        flags["restart-crashes"] = True
+    if flags["no-retry-on"] or flags["kind"]:
         return None
     at_limit = [TIME_LIMIT] if flags["time-limit"] else []
     if (flags["nodes"] or 1) > 1:
         flags["no-retry-on"] = [OWN_FAILURES_OF_GANG, *at_limit]
         return None
     flags["no-retry-on"] = [OWN_FAILURES, *at_limit]
-    ends = "fails or reaches its time limit" if at_limit else "fails"
-    return f"retried if its host is lost, but not if the program {ends} (--max-attempts N retries any failure)"
+    return (
+        "retried if its host is lost, or if the program fails after a new checkpoint"
+        f"{', but not at its time limit' if at_limit else ''} (--max-attempts N retries any failure)"
+    )

@@ -27,6 +27,7 @@ MOST_REUSED = 20  # jobs that are reported individually
 SHELLS = ("sh", "bash", "dash", "ksh", "zsh", "fish")
 CLUSTERS = ("dask", "ray")
 INTERPRETERS = re.compile(r"python[0-9.]*|perl|ruby|node|R|Rscript|julia")
+_OPTIONAL = {"git": "", "restart_crashes": "a crash counts as a failure even after a new checkpoint"}
 _IN_JOB_FOLDER = (
     "the new job starts in this job's folder, which exists only on this node and is deleted later; "
     "add --working-dir . to upload it, or use `p2pctl submit --no-cwd`"
@@ -37,15 +38,18 @@ _say_once = functools.cache(say)
 
 
 def post_jobs(client: Client, body: dict[str, Any], **options: str) -> dict[str, Any]:
-    """Submits a job or a batch, without the field `git` if the leader is too old to know it. `options` are those of
+    """Submits a job or a batch, without those of `_OPTIONAL` that the leader is too old to know. `options` are those of
     `Client.post_once`."""
     try:
         return client.post_once("/jobs", body, **options)
     except Failed as error:
-        if not re.fullmatch(r"(jobs\[\d+\]\.)?git", error.field):
+        field, jobs = re.sub(r"^jobs\[\d+\]\.", "", error.field), body.get("jobs", [body])
+        if field not in _OPTIONAL or not any(field in job for job in jobs):
             raise
-    jobs = [{name: value for name, value in job.items() if name != "git"} for job in body.get("jobs", [body])]
-    return client.post_once("/jobs", {"jobs": jobs} if "jobs" in body else jobs[0], **options)
+    if _OPTIONAL[field]:
+        say(f"warning: the leader runs an older release, so {_OPTIONAL[field]}")
+    jobs = [{name: value for name, value in job.items() if name != field} for job in jobs]
+    return post_jobs(client, {"jobs": jobs} if "jobs" in body else jobs[0], **options)
 
 
 def declared_outputs(paths: Sequence[str], cwd: str | None, command: Sequence[str], uploaded: Path | None) -> list[str]:

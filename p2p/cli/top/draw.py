@@ -177,7 +177,7 @@ def job_columns(style: Style, jobs: Sequence[JobRow] = ()) -> list[Column]:
 
 def _attempt(row: JobRow, width: int) -> str:
     """``1/3``, or only the attempt number if both do not fit. Empty for an array."""
-    both = f"{row.attempt}/{row.attempts}" if row.attempts else str(row.attempt)
+    both = f"{row.attempt}/{row.attempts}" if row.attempts >= max(row.attempt, 1) else str(row.attempt)
     return "" if row.members is not None else both if len(both) <= width else str(row.attempt)
 
 

@@ -17,6 +17,7 @@ from p2p.worker.local_job import Key, LocalJob
 BEAT_GAP_SECONDS = 0.05  # starts within this time are reported together
 LOOK_SECONDS = 0.5  # between checks of what jobs wait for before they start
 STRICT_SHARE = 0.8  # of a lease: a strict job is stopped this long after the last renewal
+LAST_TRIES_SECONDS = 0.5  # between heartbeats from then on, until the lease lapses
 REPEATED_BYTES = 1 << 20  # of repeated progress reports in one heartbeat; the others follow in the next ones
 
 
@@ -55,6 +56,10 @@ class Heartbeats:
         silent_ms = self._dispatcher.mono_ms() - self._renewed_at
         return bool(self._allocations.jobs) and silent_ms >= self._lease_seconds * 1000
 
+    @property
+    def _is_about_to_lapse(self) -> bool:
+        return self._dispatcher.mono_ms() - self._renewed_at >= self._lease_seconds * 1000 * STRICT_SHARE
+
     async def wait_for_renewal(self) -> None:
         """Waits until a heartbeat gets a response, for one period at most."""
         self._renewed.clear()
@@ -79,6 +84,8 @@ class Heartbeats:
             except NO_ANSWER as error:
                 self._on_error(error)
                 await self._stop_strict()
+                if self._allocations.jobs and self._is_about_to_lapse and not self.leases_lapsed:
+                    next_full = min(next_full, loop.time() + LAST_TRIES_SECONDS)
             await asyncio.sleep(BEAT_GAP_SECONDS)
             try:
                 is_preparing = any(job.moves_files and not job.started_ms for job in self._allocations.jobs.values())
@@ -129,7 +136,7 @@ class Heartbeats:
 
     async def _stop_strict(self) -> None:
         """Stops jobs with ``fence: strict`` before their lease could pass to another worker."""
-        if self._dispatcher.mono_ms() - self._renewed_at >= self._lease_seconds * 1000 * STRICT_SHARE:
+        if self._is_about_to_lapse:
             strict = [job for job in self._allocations.jobs.values() if job.spec.fence == "strict"]
             await self._stop([Notice(job.id, job.attempt, "lease_lost") for job in strict])
 

@@ -39,6 +39,7 @@ from p2p.worker.hooks import Hooks
 from p2p.worker.inspection import processes as job_processes
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.resume_check.checks import ResumeChecks
+from p2p.worker.resume_check.new_work import NewWork
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.activity import Activity, End
 from p2p.worker.snapshots.capture import STAGING, Capture
@@ -67,6 +68,7 @@ class _Attempt:
     job: LocalJob
     watcher: Watcher
     copies: SnapshotCopies
+    new_work: NewWork
     watching: asyncio.Task[None] | None = None
     copying: asyncio.Task[None] | None = None
     due_at: float = -math.inf
@@ -100,14 +102,16 @@ class JobSnapshots:
             started = time.monotonic() if job.started_ms is None else _monotonic(job.started_ms)
             activity = Activity(places, writers, started=started, borrowed=borrowed)
             capture = Capture(places, self._files.store, lambda size: self._files.make_room(size))  # noqa: PLW0108 - it is set later
+            new_work = NewWork(job)
             watcher = Watcher(
                 activity,
                 capture,
                 writers,
                 in_gang=job.nodes > 1,
                 metrics=partial(self._hooks.metrics.for_snapshot, job),
+                work=new_work.in_snapshot,
             )
-            self._attempts.setdefault(job.key, _Attempt(job, watcher, SnapshotCopies(self._files, job)))
+            self._attempts.setdefault(job.key, _Attempt(job, watcher, SnapshotCopies(self._files, job), new_work))
         return self._attempts[job.key]
 
     def _processes(self, job: LocalJob) -> list[Stat]:
@@ -140,7 +144,9 @@ class JobSnapshots:
             await self._files.run(self._hooks.metrics.record_start, job, contents)
             await self._keep_path(job, contents)
             await self._files.run(self.resume_checks.start, job, contents, self._files.store, self._hooks.metrics)
-            await self._files.run((await self._attempt(job)).watcher.start_from, contents)
+            attempt = await self._attempt(job)
+            await self._files.run(attempt.new_work.start_from, contents)
+            await self._files.run(attempt.watcher.start_from, contents)
 
     async def _keep_path(self, job: LocalJob, contents: Contents) -> None:
         unsaved = [one.job for one in self._attempts.values() if one.job.outcome.outputs is None]

@@ -24,6 +24,7 @@ _RESULT = _words(
     rb"result|output|answer|prediction|pred|submission|embedding|feature|summary|report|score|metric|eval|stat|status"
 )
 _NO_RESULT = _words(rb"checkpoint|ckpt|chkpt|state|resume")
+_RESUMING = _words(rb"checkpoint|ckpt|chkpt|optim|optimizer|state|last|latest|epoch|step|iter|resume|progress|restart")
 _SETTINGS = _words(rb"config|cfg|arg|argument|hparam|hyperparam|hyperparameter|opt(?=s?\.(?:txt|json))|option|setting")
 _SETTINGS_FORMAT = re.compile(rb"\.(?:ya?ml|toml|ini|cfg|conf|gin|env)$|(?<![a-z])params\.(?:json|txt)$")
 _NEVER = re.compile(
@@ -67,6 +68,12 @@ def has_checkpoint(paths: Iterable[bytes], *, is_training: bool) -> bool:
     """Whether one of these files, which `may_be_checkpoint`, is meant for resuming. Only in a training may that have
     any name."""
     return any(not is_result(path) and (is_training or _is_save(path) or _SAVE.search(name_of(path))) for path in paths)
+
+
+def is_for_resuming(path: bytes) -> bool:
+    """Whether a saved file is named like a checkpoint, and not only like a trained model."""
+    name = name_of(path)
+    return bool(_RESUMING.search(name) or _NO_RESULT.search(path)) and b"final" not in name
 
 
 def essential(newest_first: Sequence[bytes]) -> Sequence[bytes]:

@@ -48,6 +48,13 @@ class Metrics(NamedTuple):
     summary: str = ""
 
 
+class Work(NamedTuple):
+    """The attempt's new work in a snapshot. The fields are those of `Snapshot`."""
+
+    saved_after_ms: int = 0
+    is_only_model: bool = False
+
+
 class Step(NamedTuple):
     """`delay` is the seconds until the next scan."""
 
@@ -72,7 +79,7 @@ class Final(NamedTuple):
 
 class Watcher:
     """May be called from any thread. With `in_gang`, the first snapshot is taken even if nothing has changed.
-    `metrics` reads the metrics that belong to a listing."""
+    `metrics` reads the metrics that belong to a listing, and `work` finds the new work among its files."""
 
     def __init__(
         self,
@@ -83,8 +90,9 @@ class Watcher:
         in_gang: bool = False,
         clock: Callable[[], float] = monotonic,
         metrics: Callable[[Listing], Metrics] = lambda listing: Metrics(),
+        work: Callable[[Files, Collection[bytes]], Work] = lambda files, without: Work(),
     ) -> None:
-        self._metrics = metrics
+        self._metrics, self._work = metrics, work
         self._activity, self.capture, self._writers, self._clock = activity, capture, writers, clock
         self._lock = threading.Lock()
         self._in_gang = self.is_wanted = in_gang  # `is_wanted`: take a snapshot even if nothing has changed
@@ -272,6 +280,7 @@ class Watcher:
             resumes=_resumes(files),
             ending=ending,
             metrics=metrics.summary,
+            **self._work(files, without)._asdict(),
         )
 
     # -- when it has finished ------------------------------------------------------------------------------------------

@@ -56,6 +56,13 @@ def test_failed_program_is_not_retried_and_its_files_come_back(node: NodeProcess
     assert (project / "out/last/model").read_text() == "a\n"
 
 
+def test_crashes_after_new_checkpoints_do_not_count(node: NodeProcess, project: Path) -> None:
+    script = "sleep 0.1; echo x >> train.log; n=$(cat step.ckpt); echo $((n + 1)) > step.ckpt; test 0$n -ge 4"
+    said = run(node, project, "sh", "-c", script)
+    assert (said.code, (project / "step.ckpt").read_text()) == (0, "5\n"), said.err
+    assert "does not count, because it saved new work" in said.err
+
+
 def test_detached_run_says_that_it_fits_nowhere(node: NodeProcess, project: Path) -> None:
     said = run(node, project, "-d", "--gpus", 2, "true")
     assert "warning: the job fits on no node" in said.err, said.err

@@ -12,7 +12,8 @@ import pytest
 from coordination.events import EventType as E
 from coordination.jobs.field_types import exit_codes, is_exit_code_of
 from coordination.queue import commands as c
-from coordination.queue.state_machine import MAX_AVOIDED, MAX_ERROR_CHARS
+from coordination.queue.retry import MAX_AVOIDED
+from coordination.queue.state_machine import MAX_ERROR_CHARS
 from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import Queue, new_job
 
@@ -237,10 +238,10 @@ def test_late_preemption_report_changes_nothing(queue: Queue) -> None:
 @pytest.mark.parametrize(
     ("level", "started_ms", "attempts", "expected"),
     [
-        (c.GPU_FAULTS, 1, 3, ("pending", "retry: gpu_failed", {})),
-        (c.GPU_FAULTS, 1, 1, ("failed", "gpu_failed", {})),
-        (c.GPU_FAULTS, 0, 1, ("pending", "released: gpu_failed", {})),
-        (c.GPU_FAULTS - 1, 1, 3, ("waiting", "retry: gpu_failed", {"avoid": ["w1"]})),
+        (c.RULINGS, 1, 3, ("pending", "retry: gpu_failed", {})),
+        (c.RULINGS, 1, 1, ("failed", "gpu_failed", {})),
+        (c.RULINGS, 0, 1, ("pending", "released: gpu_failed", {})),
+        (c.RULINGS - 1, 1, 3, ("waiting", "retry: gpu_failed", {"avoid": ["w1"]})),
     ],
     ids=["retried", "last attempt", "never started", "older voter"],
 )
@@ -250,6 +251,7 @@ def test_failed_gpu_causes_no_backoff_and_spares_its_node(
     queue.submit(new_job("a", max_attempts=attempts, backoff_ms=10_000))
     queue.claim("a")
     done = c.AttemptDone("a", 1, "w1", False, None, "GPU G1 failed", -9, True, started_ms, "gpu_failed")
-    queue.apply(c.decode(c.encode(c.Finish(queue.now, (done,), gpu_faults=True), level)))
+    ruling = c.Ruling("a", 1, "w1", is_unspent=True, at_once=True, spares=True)
+    queue.apply(c.decode(c.encode(c.Finish(queue.now, (done,), rulings=(ruling,)), level)))
     found = record(queue, "a")
     assert (found["state"], found["reason"], found.get("placement_hints", {})) == expected

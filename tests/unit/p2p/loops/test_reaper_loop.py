@@ -27,6 +27,9 @@ class FakeDispatcher:
     def steady_ms(self) -> int:
         return self.mono
 
+    async def note_saved_work(self) -> None:
+        pass
+
     async def expire(self, verdicts: list[Verdict]) -> int:
         self.expired.extend(verdict.lease.job for verdict in verdicts)
         for verdict in verdicts:

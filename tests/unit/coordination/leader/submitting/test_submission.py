@@ -50,6 +50,7 @@ def test_job_takes_its_defaults_from_its_kind() -> None:
     assert shown_requires(job.requires) == {"cpus": 2.0, "gpus": 1}
     assert lane_key(job.requires) == LaneKey("default", "train", 60_000 + 99_000, True)
     carried = json.loads(job.spec)
+    assert carried.pop("given") == ["max_attempts", "retry_backoff_seconds"]
     assert carried == {"command": ["train", "hex"], "env": {"MODE": "kind", "KEEP": "1"}, "grace_seconds": 99.0}
 
 
@@ -71,6 +72,7 @@ def test_job_without_a_name_is_encoded_as_in_earlier_builds() -> None:
         "6c616e65223a5b2264656661756c74222c22636f6d6d616e64222c302c747275655d7d03cd27100000c090c4297b22636f6d6d616e64"
         "223a5b2274727565225d2c2267726163655f7365636f6e6473223a33302e307da0a0a16ba164"
     )
+    job = job._replace(spec=job.spec.replace(b',"given":[]', b""))  # earlier builds ignore this key
     assert decode(written_by_an_earlier_build) == Submit(NOW, (job,), "k", "d")
 
 
@@ -89,6 +91,7 @@ def test_job_fields_override_the_kind() -> None:
         "command": ["train", "go"], "params": {"game": "go"}, "env": {"MODE": "job", "KEEP": "1"}, "cwd": "/data",
         "grace_seconds": 1.0, "fence": "strict", "signal": "group", "nodes": 2,
             "own_limit": True,
+            "given": ["max_attempts", "retry_backoff_seconds"],
     }  # fmt: skip
 
 

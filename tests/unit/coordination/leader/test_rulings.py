@@ -1,0 +1,208 @@
+"""Saved work shortens the wait for a silent node, renews a job's attempts, and skips its backoff."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from coordination.jobs.kinds import Kind, Kinds
+from coordination.leader.files.holders import FilesReport
+from coordination.leader.rulings import MOST_CRASHES
+from coordination.leader.submitting.submission import Submission
+from coordination.queue import commands as c
+from coordination.queue.tables.files import Outputs
+from coordination.queue.tables.snapshots import Snapshot
+from coordination.reads.specs import Stored, body_of
+from p2p.cli.output.jobs import _attempts, why
+from p2p.loops.job_reaper import JobReaperLoop
+from tests.unit.coordination.leader.harness import LeaderWithWorkers
+from tests.unit.coordination.leader.test_new_leader import LEASE
+
+HOUR = 3_600_000
+ROOT = "a" * 64
+KINDS = Kinds({"twice": Kind(max_attempts=2)}, {})
+RUN = {"restart_crashes": True, "no_retry_exit_codes": ["1-125", 127, 143]}
+
+
+def job_of(**body: Any) -> c.NewJob:
+    submission = Submission(KINDS, 0, batch=False)
+    submission.add({"command": ["train"], **body})
+    return submission.finish()[0][0]._replace(id="a")
+
+
+class Leader(LeaderWithWorkers):
+    """Has one job, "a"."""
+
+    def add(self, **body: Any) -> None:
+        self.apply(c.Submit(self.clock.now, (job_of(**body),), "", ""))
+        self.seqs["a"] = 1
+
+    async def start(self, *workers: str) -> None:
+        self.apply(c.Wake(self.clock.now, 1))
+        self.give("a", *workers)
+        for worker in workers:
+            self.apply(c.Begin(self.clock.now, worker, (c.Began("a", self.attempts["a"], self.clock.now),)))
+            self.dispatcher.note_contact(worker)
+        await asyncio.sleep(0)
+
+    def save(self, after_ms: int = 1, **more: Any) -> None:
+        packed = Snapshot(Outputs(ROOT, 1, 1), resumes=True, saved_after_ms=after_ms, **more).packed()
+        self.apply(c.KeepSnapshots(self.clock.now, (c.JobSnapshot("a", self.attempts["a"], 0, (packed,)),)))
+
+    async def fail(self, cause: str = "exit", code: int | None = 1, error: str = "boom") -> Any:
+        done = c.AttemptDone("a", self.attempts["a"], "n1", False, None, error, code, True, 1, cause)
+        assert await self.dispatcher.results.finish((done,)) == [None]
+        await asyncio.sleep(0)
+        return self.reader.job("a")
+
+    async def lapse(self) -> Any:
+        self.clock.advance(LEASE)
+        await JobReaperLoop(self.dispatcher).turn()
+        return self.reader.job("a")
+
+
+@pytest.fixture
+async def leader(tmp_path: Path) -> AsyncIterator[Leader]:
+    leader = Leader(str(tmp_path / "state.db"))
+    await leader.dispatcher.begin_term()
+    yield leader
+    leader.close()
+
+
+@pytest.mark.parametrize(
+    ("case", "state"),
+    [("fresh", "pending"), ("checkpoint.json", "pending"), ("old", "running"), ("only logs", "running"),
+     ("no copy", "running"), ("started over", "running"), ("lost_after", "running")],
+)  # fmt: skip
+async def test_patience_follows_the_work_at_risk(leader: Leader, case: str, state: str) -> None:
+    """The leader is new, and knows only what the queue has."""
+    leader.add(**({"lost_after_seconds": 300} if case == "lost_after" else {}))
+    await leader.start("n1")
+    await leader.fail("drained")
+    await leader.start("n1")
+    leader.clock.advance(HOUR)
+    if case == "checkpoint.json":
+        await leader.dispatcher.heartbeats.keep_checkpoints("n1", (c.Began("a", 2, 1, b"{}"),))
+    else:
+        leader.save({"old": 1_000, "only logs": 0}.get(case, HOUR - 1_000))
+    if case == "started over":
+        leader.apply(c.KeepResumeChecks(leader.clock.now, (c.ResumeCheck("a", 2, False, "'last.pt'", "", 1, ""),)))
+    await leader.dispatcher.begin_term()
+    leader.dispatcher.files.report(FilesReport("n1" if case == "no copy" else "n2", "", 1, (ROOT,), whole=True))
+    assert (await leader.lapse())["state"] == state
+
+
+async def test_reaper_wakes_when_a_lease_lapses(leader: Leader) -> None:
+    leader.add()
+    await leader.start("n1")
+    leader.clock.advance(LEASE - 1)
+    reaper, poked = JobReaperLoop(leader.dispatcher), asyncio.Event()
+    reaper.poke = poked.set
+    await reaper.turn()
+    await poked.wait()
+
+
+async def test_loss_after_new_work_renews_the_attempts(leader: Leader) -> None:
+    leader.add()
+    counts = []
+    for saves in (False, False, True, False, False, False):
+        await leader.start("n1")
+        if saves:
+            leader.save()
+        record = await leader.lapse()
+        counts.append((record["failed_attempts"], record["state"]))
+        assert record["placement_hints"] == {"last_resort": ["n1"]}
+        assert ("attempt 3 does not count" in why(record, 0)) == saves
+    assert counts == [(n, "pending") for n in (1, 2, 0, 1, 2)] + [(3, "failed")]
+    assert record["error"].endswith("3 attempts have failed since new work last renewed them)")
+    assert _attempts(record) == "6"
+
+
+@pytest.mark.parametrize(
+    ("body", "ending", "expected"),
+    [
+        ({}, ("gpu_failed", -9), ("pending", 0)),
+        ({}, ("exit", 1), ("pending", 1)),
+        ({"max_attempts": 3}, ("machine_restarted", None), ("pending", 1)),
+        ({"kind": "twice"}, ("machine_restarted", None), ("pending", 1)),
+        ({"retry_backoff_seconds": 10}, ("machine_restarted", None), ("waiting", 0)),
+        (RUN, ("exit", 1), ("pending", 0)),
+        (RUN, ("exit", -11), ("pending", 0)),
+        (RUN, ("hung", -9), ("pending", 0)),
+        (RUN, ("timeout", -15), ("failed", 1)),
+        (RUN, ("exit", 1, "exit code 1: Traceback\nNameError: name 'plt' is not defined"), ("failed", 1)),
+        ({**RUN, "no_retry_exit_codes": [3]}, ("exit", 3), ("failed", 1)),
+    ],
+)
+async def test_failure_after_new_work(leader: Leader, body: dict[str, Any], ending: Any, expected: Any) -> None:
+    leader.add(**body)
+    await leader.start("n1")
+    leader.save()
+    record = await leader.fail(*ending)
+    assert (record["state"], record["failed_attempts"]) == expected
+    assert "avoid" not in record["placement_hints"]
+
+
+@pytest.mark.parametrize("saved", [{"after_ms": 0}, {"is_only_model": True}], ids=["only logs", "only a model"])
+async def test_own_exit_code_is_final_without_a_checkpoint(leader: Leader, saved: dict[str, Any]) -> None:
+    leader.add(**RUN)
+    await leader.start("n1")
+    leader.save(**saved)
+    assert (await leader.fail())["state"] == "failed"
+
+
+async def test_job_that_saves_and_crashes_forever_fails_and_is_not_blamed_on_its_node(leader: Leader) -> None:
+    leader.add(**RUN)
+    for _ in range(MOST_CRASHES):
+        await leader.start("n1")
+        leader.save()
+        record = await leader.fail()
+    assert record["state"] == "failed" and "it crashed 20 times within an hour" in record["error"]
+    assert leader.dispatcher.maintenance._failing.failed_last("n1", 1) == []
+
+
+async def test_preemption_after_new_work_restarts_the_count(leader: Leader) -> None:
+    leader.add()
+    await leader.start("n1")
+    await leader.lapse()
+    await leader.start("n1")
+    leader.save()
+    assert (await leader.fail("drained"))["failed_attempts"] == 0
+
+
+@pytest.mark.parametrize(("responds", "expected"), [(False, ("retry: member_lost", 0)), (True, ("retry: exit", 1))])
+async def test_gang_member_that_fails_before_the_loss_of_another_shows(
+    leader: Leader, responds: bool, expected: Any
+) -> None:
+    leader.add(nodes=2)
+    await leader.start("n1", "n2")
+    leader.save()
+    leader.clock.advance(1)
+    nudged = asyncio.Event()
+    leader.dispatcher.rounds.nudge = lambda worker: nudged.set()
+    failing = asyncio.create_task(leader.fail())
+    await nudged.wait()
+    leader.clock.advance(LEASE // 2)
+    if responds:
+        leader.dispatcher.note_contact("n2")
+    record = await failing
+    assert (record["reason"], record["failed_attempts"]) == expected
+
+
+async def test_job_of_an_earlier_release_keeps_its_limit_and_backoff(leader: Leader) -> None:
+    leader.submit("a", max_attempts=3, backoff_ms=10_000)
+    await leader.start("n1")
+    leader.save()
+    record = await leader.lapse()
+    assert (record["state"], record["failed_attempts"]) == ("waiting", 1)
+
+
+@pytest.mark.parametrize("body", [{}, {"max_attempts": 3}, {"retry_backoff_seconds": 10}, {"kind": "twice"}])
+def test_rerun_keeps_what_was_given(body: dict[str, Any]) -> None:
+    again = job_of(**body_of(Stored(job_of(**body), None, {}), KINDS))
+    assert json.loads(again.spec)["given"] == json.loads(job_of(**body).spec)["given"]
