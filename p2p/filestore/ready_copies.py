@@ -29,7 +29,7 @@ class ReadyCopies:
 
     def __init__(self, folder: Path, write: Callable[[Entry, Path], None]) -> None:
         self._folder, self._write = folder, write
-        self._copies: dict[str, _Copy] = {}  # by object; whoever removes an item owns its file
+        self._copies: dict[str, _Copy] = {}  # by object; the thread that removes an item owns its file
         delete(folder)
 
     def make(self, tree: Tree, jobs: Path, stop: threading.Event) -> None:

@@ -1,4 +1,4 @@
-"""The likely next host of a job on a suspected node is told to fetch its files, and then gets the job."""
+"""The likely next host of a job on a suspected node gets a hint to fetch its files, and then gets the job."""
 
 from __future__ import annotations
 

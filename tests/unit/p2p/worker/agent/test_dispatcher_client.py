@@ -337,9 +337,8 @@ async def test_former_leader_keeps_its_latest_cordon_or_drain_mark() -> None:
     async def nothing(worker: str, *, wait_seconds: float) -> tuple[list[Any], list[Any]]:
         return [], []
 
-    own: Any = SimpleNamespace(
-        leads=True, rounds=SimpleNamespace(unschedulable={}), placement=SimpleNamespace(claim=nothing)
-    )
+    placement = SimpleNamespace(claim=nothing, next_hosts=SimpleNamespace(has_hints=lambda worker: False))
+    own: Any = SimpleNamespace(leads=True, rounds=SimpleNamespace(unschedulable={}), placement=placement)
     unused: Any = None
     client = DispatcherClient("n1", own, unused, unused)
     client._mark = "draining"
