@@ -137,3 +137,4 @@ nav:
       - "0027. Submit and claim a single job in one write": decisions/0027-submit-and-claim-in-one-write.md
       - "0028. Replace voters quickly, using a standby": decisions/0028-fast-voter-replacement.md
       - "0029. Job steps are run by processes of the job": decisions/0029-steps-run-inside-the-job.md
+      - "0030. Measure routes only for the gang that is about to start": decisions/0030-routes-are-measured-on-demand.md

@@ -35,6 +35,7 @@ OLD_IMAGE = "it ran in the node's own copy of its image, which may be outdated: 
 NOT_SENT = "missing from its working directory: "
 LFS_POINTER = "Git LFS pointer in its working directory: "
 BROKEN_LINK = "broken link in its working directory: "
+NO_ROUTE = "it was started although its nodes are not connected: "
 # It must come first in a result. Voters that do not know it then split the warnings of a gang in the same places.
 GPU_CONFLICT = "GPU conflict: "
 GPU_NAMES = "its CUDA_VISIBLE_DEVICES: "  # likewise, so the two are joined into one warning
@@ -59,6 +60,7 @@ _OTHERS = (
     GPU_NAMES,
     INPUTS,
     OLD_IMAGE,
+    NO_ROUTE,
     GPU_CONFLICT,
 )
 

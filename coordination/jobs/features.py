@@ -36,6 +36,8 @@ FEATURES = {feature.name: feature for feature in (*(row[-1] for row in _OF_FIELD
 
 # Advertised like a feature, but no job waits for it: a gang gets a key only if all its members can use one.
 GANG_KEY = "gang_key"
+# Likewise: the worker measures its routes to other nodes on request.
+ROUTE_CHECKS = "route_checks"
 # Added to the features of a worker that claims jobs through the HTTP API. Upgrading the cluster does not change it.
 EXTERNAL = "external_worker"
 

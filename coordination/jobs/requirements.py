@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
@@ -56,6 +56,12 @@ class Requires(StrictModel):
         feature=Feature("not_nodes", "excluded nodes", level=11, when=bool),
     )
     anti_affinity: ShortWord | None = Field(None, description="a node runs at most one job with this value at a time")
+    routes: Literal["prefer", "require", "ignore"] = job_field(
+        "whether the nodes of a gang must be able to connect to each other; with `prefer`, a gang for which there are "
+        "no such nodes starts on others after a while",
+        "prefer",
+        feature=Feature("routes", "a choice about the routes of a gang", level=18),
+    )
 
     @model_validator(mode="after")
     def _share_is_of_one_gpu(self) -> Requires:

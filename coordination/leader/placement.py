@@ -111,8 +111,9 @@ class Placement:
                 return [], []  # before anything is placed: an attempt that no worker received would stay in the history
             leader.note_contact(worker)
             notices = leader.leases.take_notices(worker, now := self._clock.mono_ms())
+            summoned = leader.rounds.route_checks.summoned
             # Notices must not wait for work, so only jobs that are available now are sent with them.
-            has_news = bool(notices) or worker in self.next_hosts.uninformed
+            has_news = bool(notices) or worker in self.next_hosts.uninformed or worker in summoned
             jobs = await leader.rounds.wait(worker, now if has_news else until, gone)
             if jobs and gone():
                 await leader.release_in_progress([job["id"] for job in jobs], HUNG_UP)
@@ -124,17 +125,19 @@ class Placement:
             now = self._clock.mono_ms()
             notices += leader.leases.take_notices(worker, now)
             changed = leader.rounds.unschedulable.get(worker) != excluded  # the response says if its node is cordoned
-            if jobs or notices or changed or worker in self.next_hosts.uninformed or now >= until or gone():
+            has_news = changed or worker in self.next_hosts.uninformed or worker in summoned
+            if jobs or notices or has_news or now >= until or gone():
                 self.next_hosts.uninformed.discard(worker)  # the response also says whether it has hints
                 self.claims["jobs" if jobs else "nothing"] += 1
                 self.jobs_handed_out += len(jobs)
                 return jobs, notices
 
     def _complete_gang(self, job: dict[str, Any]) -> None:
-        """Adds the addresses of a gang's members, in rank order."""
+        """Adds the addresses of a gang's members, in rank order, unless they were measured."""
         gang = job.get("gang")
         if gang is not None:
-            gang["addresses"] = [self._leader.address_of(member) for member in gang["members"]]
+            if "addresses" not in gang:
+                gang["addresses"] = [self._leader.address_of(member) for member in gang["members"]]
             gang["master_addr"] = gang["addresses"][0]
 
     # -- periodic work -----------------------------------------------------------------------------------------
@@ -161,6 +164,10 @@ class Placement:
         waiting = [(lane.need, lane.count) for lane in leader.rounds.planner.lanes.values()]
         if self._scoring.due() or (waiting and self._scoring.epoch == 0):
             self._scoring.renew(list(candidates.nodes.values()), waiting)
+        lanes = leader.rounds.planner.lanes.values()
+        gangs = [(lane.need, lane.bound_ms) for lane in lanes if lane.need.nodes > 1]
+        leader.rounds.planner.gangs.review(gangs, now, self._expects_nodes)
+        leader.rounds.route_checks.tick()
         for node in self._maintenance.overdue():
             self._request_preemptions(node, "drained")
         for node in [mark.node for mark in self._maintenance.marks.values() if mark.draining]:
@@ -173,6 +180,12 @@ class Placement:
             leader.rounds.wake(everything=True)
         await self._maintenance.look()
         await self.next_hosts.tick()
+
+    def _expects_nodes(self) -> bool:
+        """Whether a worker is absent, as during a reboot, or a pool may add one."""
+        leader = self._leader
+        is_absent = len(leader.rounds.capacities) > len(leader.rounds.planner.candidates.nodes)
+        return is_absent or any(supply.may_add_nodes for supply in leader.hooks.node_supplies)
 
     def _request_preemptions(self, node: str, reason: str, *, only_services: bool = False) -> None:
         now = self._clock.mono_ms()

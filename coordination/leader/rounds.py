@@ -26,6 +26,7 @@ from coordination.jobs.fields import ALWAYS_SENT, SENT
 from coordination.jobs.lane import ONE_CPU, Head, lane_key
 from coordination.leader.endings import Endings
 from coordination.leader.leases import Lease, LeaseTable
+from coordination.leader.route_checks import RouteChecks
 from coordination.queue import commands as c
 from coordination.queue.pending_lanes import ChangedLanes, ReadyLane
 from coordination.queue.specs import StoredSpec
@@ -111,6 +112,7 @@ class PlacementRounds:
         self._lanes_upto = 0  # the last change of the lanes that has been read; 0 forces a full read
         self._quotas_version = -1
         self.endings = Endings()
+        self.route_checks = RouteChecks(planner, mono_ms, nudge=self.nudge, reconsider=self._reconsider)
         self.late_features = LateFeatures()
         # Lanes, by number, in which jobs were skipped because their last attempt is still exiting.
         self._thinned: dict[int, ReadyLane] = {}
@@ -231,7 +233,10 @@ class PlacementRounds:
 
     def _dropped(self, lease: Lease) -> None:
         self.planner.ended(lease.job, lease.worker, self._mono_ms())
-        self._stale.add(lease.worker)
+        self._reconsider(lease.worker)
+
+    def _reconsider(self, worker: str) -> None:
+        self._stale.add(worker)
         if self._parked:
             self.wake()
 
@@ -303,6 +308,8 @@ class PlacementRounds:
         lanes = None if everything else [lane.shape for lane in changed]
         plan = self.planner.plan(self._mono_ms(), lanes, thorough=thorough)
         self._carry_out(plan)
+        if self.planner.gangs.routes.has_requests:
+            self.route_checks.dispatch()
         return not plan.unfinished
 
     def place_new(self, seq: int, job: c.NewJob) -> Placed | None:
@@ -448,9 +455,9 @@ class PlacementRounds:
             for assignment in decided.assignments:
                 began: list[StartedAttempt] = []
                 if (job := claimed.get(assignment.seq)) is not None:
-                    meeting = self._meeting(assignment, job) if _is_gang(assignment) else None
+                    meetings = self._meetings(assignment, job) if _is_gang(assignment) else (None,)
                     for rank, (worker, _) in enumerate(assignment.members):
-                        jobs[worker].append(self._job_to_send(job, assignment, rank, began, now, meeting))
+                        jobs[worker].append(self._job_to_send(job, assignment, rank, began, now, meetings[rank]))
                     if assignment.slow:
                         planner.safety_net.record(job.id, assignment.members[0][0], now)
                 planner.settled(assignment, began, now)
@@ -480,14 +487,20 @@ class PlacementRounds:
                     found[job["id"]] = job
         return list(found.values())
 
-    def _meeting(self, decision: Assignment, claimed: Claimed) -> dict[str, Any]:
-        """What all members of a gang need to connect to each other. They authenticate each other with the key, which
+    def _meetings(self, decision: Assignment, claimed: Claimed) -> list[dict[str, Any]]:
+        """What each member of a gang needs to connect to the others. They authenticate each other with the key, which
         is sent only to them and is not stored."""
         meeting: dict[str, Any] = {"master_port": self._meeting_port(decision, claimed)}
         capacities = [self.capacities.get(worker) for worker, _ in decision.members]
         if all(capacity is None or GANG_KEY in capacity.free.features for capacity in capacities):
             meeting["key"] = secrets.token_hex(32)
-        return meeting
+        routes, names = self.planner.gangs.routes, [worker for worker, _ in decision.members]
+        if need_of(claimed.requires).routes != "ignore":
+            if (by_rank := routes.addresses(names)) is not None:
+                return [{**meeting, "addresses": addresses} for addresses in by_rank]
+            if missing := routes.missing(names):
+                meeting["missing_route"] = missing
+        return [meeting] * len(names)
 
     def _meeting_port(self, decision: Assignment, claimed: Claimed) -> int:
         """The port on which rank 0 of a gang listens: one that its node reported as free, if there is any."""

@@ -38,7 +38,8 @@ class Backlog:
             counts = self._counts[lane.number] = before.get(lane.number) or deque()
             counts.append((now_ms, lane.undecided))
             if jobs := allowance.take(lane, _still_pending(counts, soon_ms)):
-                found.append(Waiting(need, jobs, lane.bound_ms))
+                minds_routes = planner.gangs.pools_see_gaps and not planner.gangs.ignores_routes(lane.need)
+                found.append(Waiting(need, jobs, lane.bound_ms, planner.gangs.are_apart if minds_routes else None))
         return found
 
 

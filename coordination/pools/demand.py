@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from coordination.pools.facts import Room, Waiting
+from coordination.scheduling.routes import first_group
 
 
 @dataclass(slots=True)
@@ -56,22 +57,25 @@ class _Packing:
 
     def add_gang(self, waiting: Waiting) -> bool:
         """Finds a node for every member or for none. The new ones come from one pool, so that they share a network."""
-        members = _with_space(self._rooms, waiting)
-        if len(members) < waiting.need.nodes:
-            for supply in self._supplies:
-                found = members | _with_space(supply.delayed, waiting)
-                missing = waiting.need.nodes - len(found)
-                if missing <= supply.machines and supply.template.accepts(waiting):
-                    members = found
-                    for _ in range(missing):
+        rooms = _with_space(self._rooms, waiting)
+        if members := _members(rooms, waiting):
+            self._take(rooms, members, waiting)
+            return True
+        for supply in self._supplies:
+            if supply.template.accepts(waiting):
+                present = rooms | _with_space(supply.delayed, waiting)
+                new = {f"#{n}": supply.template for n in range(min(supply.machines, waiting.need.nodes))}
+                if members := _members(present | new, waiting):
+                    self._take(present, [name for name in members if name not in new], waiting)
+                    for _ in new.keys() & members:
                         self._request(supply).take(waiting, 1)
-                    break
-            else:
-                return False
-        for name, room in list(members.items())[: waiting.need.nodes]:
-            room.take(waiting, 1)
+                    return True
+        return False
+
+    def _take(self, rooms: dict[str, Room], members: list[str], waiting: Waiting) -> None:
+        for name in members:
+            rooms[name].take(waiting, 1)
             self.demand.wanted.add(name)
-        return True
 
     def _fill(self, rooms: dict[str, Room], waiting: Waiting, jobs: int) -> int:
         """Returns how many of the jobs are left."""
@@ -88,6 +92,19 @@ class _Packing:
         self.demand.new[supply.pool] += 1
         room = self._rooms[f"{supply.pool} {self.demand.new[supply.pool]}"] = supply.template.copy()
         return room
+
+
+def _members(rooms: dict[str, Room], waiting: Waiting) -> list[str] | None:
+    """The first of these rooms that are enough for a gang and are not known to be apart."""
+    size, are_apart = waiting.need.nodes, waiting.are_apart
+    if are_apart is None:
+        return list(rooms)[:size] if len(rooms) >= size else None
+
+    def apart_from(name: str) -> set[str]:
+        node = rooms[name].node.name
+        return {other for other, room in rooms.items() if other != name and are_apart(node, room.node.name)}
+
+    return first_group(list(rooms), size, apart_from)
 
 
 def _with_space(rooms: dict[str, Room], waiting: Waiting) -> dict[str, Room]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -11,11 +11,13 @@ from coordination.scheduling.fit import Need, Node
 
 
 class Waiting(NamedTuple):
-    """Equal pending jobs. `bound_ms` is how long each may run, or 0 if there is no limit."""
+    """Equal pending jobs. `bound_ms` is how long each may run, or 0 if there is no limit. `are_apart` is set for
+    gangs that must avoid missing routes, and takes the names of two nodes."""
 
     need: Need
     jobs: int
     bound_ms: int = 0
+    are_apart: Callable[[str, str], bool] | None = None
 
 
 @dataclass(slots=True)

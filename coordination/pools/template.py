@@ -6,6 +6,7 @@ from coordination.jobs.features import FEATURES, GANG_KEY, OF_MACHINE
 from coordination.pools.facts import Room
 from coordination.pools.records import Pool
 from coordination.scheduling.fit import POOL_LABEL, GpuOffer, Node, Offer
+from coordination.scheduling.gangs import new_node_of
 from coordination.scheduling.wall_time import longest_bound_ms
 
 START_MARGIN = 1.2
@@ -27,7 +28,7 @@ def template(pool: Pool) -> Room:
         for number in range(resources.gpus)
     )
     offer = Offer(
-        node=f"pool {pool.name}",
+        node=new_node_of(pool.name),
         cpus=resources.cpus,
         memory_mb=resources.memory_mb or UNKNOWN_MB,
         disk_mb=resources.disk_mb or UNKNOWN_MB,

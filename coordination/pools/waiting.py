@@ -12,7 +12,7 @@ from coordination.pools.facts import Room, Waiting
 from coordination.pools.limits import Headroom
 from coordination.pools.records import Machine, Pool
 from coordination.scheduling.fit import need_of, without_hints
-from coordination.scheduling.pending_reasons import NEVER_FITS, shape_of
+from coordination.scheduling.pending_reasons import NEVER_FITS, NO_ROUTE, shape_of
 from coordination.scheduling.quotas import OVER_QUOTA
 from coordination.scheduling.reasons import tally
 from coordination.scheduling.wall_time import bound_ms_of
@@ -37,6 +37,8 @@ def explain(reason: str, record: JobRecord, outlooks: Sequence[Outlook]) -> str:
     bound_ms = bound_ms_of(record.get("timeout_seconds"), record.get("grace_seconds") or 0)
     job = Waiting(without_hints(need_of(shape_of(record)))[-1], 1, bound_ms)
     fitting = [outlook for outlook in outlooks if outlook.template.accepts(job)]
+    if NO_ROUTE in reason:  # a pool that can help has requested machines
+        return "; ".join([reason, *(_note(job, outlook) for outlook in fitting[:MOST_POOLS] if outlook.coming)])
     if not fitting:
         misfits = [_misfit(job, outlook) for outlook in outlooks[:MOST_POOLS]] if NEVER_FITS in reason else []
         return "; ".join([reason, *misfits])

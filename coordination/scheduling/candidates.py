@@ -18,6 +18,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from coordination.scheduling.fit import MAX_KNOWN_NEEDS, NO_END, WHOLE, Need, Node, Scoring, without_hints
+from coordination.scheduling.routes import Routes
 from coordination.scheduling.space import shortage
 
 MAX_RANKS = 2_048  # cached rankings; the least recently used is evicted
@@ -56,6 +57,7 @@ class Candidates:
         self.open: set[str] = set()
         self.pooled: set[str] = set()  # the nodes of pools
         self.with_end: set[str] = set()  # nodes that leave at a known time
+        self.routes = Routes()
         self._ranks: OrderedDict[Need, _Rank] = OrderedDict()
         self._could: dict[Need, Need | None] = {}
         self._by_disk: set[Need] = set()  # needs with hints, whose variant depends on the total disk of the nodes
@@ -81,7 +83,7 @@ class Candidates:
             low, high = sorted((known.total_disk_mb, node.total_disk_mb))
             crossed = low < high and any(low < need.disk_mb <= high for need in self._by_disk)
             if crossed or len(self._by_disk) > MAX_KNOWN_NEEDS:
-                self._forget_derived()
+                self.forget_derived()
             known.become(node)
             self._touch(node.name)
             self.news.add(node.name)
@@ -90,7 +92,7 @@ class Candidates:
         self.nodes[node.name] = node
         (self.pooled.add if node.pool else self.pooled.discard)(node.name)
         (self.with_end.add if node.leaves_ms < NO_END else self.with_end.discard)(node.name)
-        self._forget_derived()
+        self.forget_derived()
         return node
 
     def remove(self, name: str) -> None:
@@ -98,10 +100,11 @@ class Candidates:
             for names in (self.open, self.pooled, self.with_end):
                 names.discard(name)
             self._changed.pop(name, None)
-            self._forget_derived()
+            self.routes.forget(name)
+            self.forget_derived()
 
-    def _forget_derived(self) -> None:
-        """Clears the caches that depend on the set of nodes."""
+    def forget_derived(self) -> None:
+        """Clears the caches that depend on the set of nodes, or on their routes."""
         self._ranks.clear()
         self._could.clear()
         self._by_disk.clear()
@@ -158,10 +161,15 @@ class Candidates:
     def could_among(self, need: Need, is_usable: Callable[[Node], bool]) -> Need | None:
         """Like `could`, for some of the nodes only. It is not cached."""
         nodes = list(filter(is_usable, self.nodes.values()))
-        variants = without_hints(need)
-        return next((one for one in variants if sum(node.admits(one) is not None for node in nodes) >= one.nodes), None)
+        names = {one: [node.name for node in nodes if node.admits(one) is not None] for one in without_hints(need)}
+        variants = [one for one in names if len(names[one]) >= need.nodes]
+        if need.nodes > 1 and need.routes != "ignore" and self.routes.has_gaps:  # a hint must not split a gang
+            variants.sort(key=lambda one: self.routes.group(names[one], need.nodes) is None)
+        return next(iter(variants), None)
 
     def _first_variant(self, need: Need) -> Need | None:
+        if need.nodes > 1 and need.has_hints:
+            return self.could_among(need, lambda node: True)
         return next((variant for variant in without_hints(need) if self._any_admits(variant)), None)
 
     def _any_admits(self, need: Need) -> bool:

@@ -97,6 +97,7 @@ class Need:
     not_nodes: frozenset[str] = frozenset()
     anti_affinity: str | None = None  # at most one running job with this value on a node
     nodes: int = 1  # the size of a gang; the other fields apply to each node
+    routes: str = "prefer"  # between the members of a gang; see `gangs`
     prefer: str | None = None  # "gpus" or "memory"
     avoid: frozenset[str] = frozenset()
     last_resort: frozenset[str] = frozenset()  # nodes that rank behind all others
@@ -135,6 +136,7 @@ def compile_need(shape: Mapping[str, Any]) -> Need:
         not_nodes=frozenset(shape.get("not_nodes", ())),
         anti_affinity=shape.get("anti_affinity"),
         nodes=shape.get("nodes", 1),
+        routes=shape.get("routes", "prefer"),
         prefer=shape.get("prefer"),
         avoid=frozenset() if is_service else failed_on,
         last_resort=frozenset(shape.get("last_resort", ())).union(failed_on if is_service else ()),

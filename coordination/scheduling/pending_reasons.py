@@ -8,9 +8,11 @@ from collections.abc import Callable, Iterable, Sequence, Set
 from typing import Any, NamedTuple
 
 from coordination.jobs.features import needed_by
+from coordination.jobs.names import shortened_list
 from coordination.jobs.records import JobRecord
 from coordination.reads.reader import NodeMark
 from coordination.scheduling.fit import Need, Node, Offer, need_of, without_hints
+from coordination.scheduling.gangs import Wait
 from coordination.scheduling.late_features import LateFeatures
 from coordination.scheduling.planner import SPARED_AFTER, Planner
 from coordination.scheduling.reasons import tally
@@ -19,6 +21,7 @@ from coordination.scheduling.wall_time import bound_ms_of, may_run
 from coordination.wording import count, span
 
 NEVER_FITS = "even when idle"  # marks the reason of a job that no current node can ever run
+NO_ROUTE = "that can connect to each other"  # marks the reason of a gang that waits for a route
 ABSENT_MS = 3_600_000  # a node that has not responded for longer is not expected back
 MOST_NAMED = 3
 
@@ -55,7 +58,7 @@ class PendingReasons(NamedTuple):
         text = shape_of(record, self.late_features.of_job(record))
         need = need_of(text)  # interned, because nodes cache `admits` by identity
         candidates, bound_ms, now = self.planner.candidates, 0, self.now_ms
-        could = candidates.could(need)
+        could, wait = candidates.could(need), self.planner.gangs.wait_like(need)
         if candidates.with_end:
             bound_ms = bound_ms_of(record.get("timeout_seconds"), record.get("grace_seconds") or 0)
             text += f" {bound_ms}"
@@ -72,6 +75,9 @@ class PendingReasons(NamedTuple):
                 cache[text].append(waits_for(need, need.nodes - (total - failed), self.absent()))
             if awaited := cache[text][2]:
                 return str(awaited)
+        if wait.missing and not wait.is_waived:
+            return self._no_route(need, wait, excluded)
+        if total - failed < need.nodes:
             many = f"needs {need.nodes} nodes simultaneously; " if need.nodes > 1 else ""
             fits = "none" if failed == total else f"{total - failed}"
             where = "no node" if failed == total == 1 else f"{fits} of {count(total, 'node')}"
@@ -83,7 +89,28 @@ class PendingReasons(NamedTuple):
         if total - failed < need.nodes:
             many = f"needs {need.nodes} nodes simultaneously, {total - failed} fit now; " if need.nodes > 1 else ""
             room = f"waits for resources: {many}{words}{excluded}{self._what_stays(record)}"
+        elif need.nodes > 1 and need.routes != "ignore" and not wait.is_waived:
+            room = self._routes_now(need, wait) or room
         return "; ".join(filter(None, [room, self._whose_turn(record, ahead), self._what_is_kept(record)]))
+
+    def _no_route(self, need: Need, wait: Wait, excluded: str) -> str:
+        text = (
+            f"needs {need.nodes} nodes {NO_ROUTE}, and there are none, {NEVER_FITS}: {wait.missing}{excluded}; put "
+            "the nodes on one network or VPN and allow TCP between them on all ports, or request fewer nodes"
+        )
+        if wait.starts_ms is None:
+            return text
+        left = span(max(wait.starts_ms - self.now_ms, 0) / 1000)
+        return f"{text}; it starts in {left} in case it needs no such route (--routes require or ignore)"
+
+    def _routes_now(self, need: Need, wait: Wait) -> str:
+        """What holds back a gang for which enough nodes are free."""
+        routes, names = self.planner.gangs.routes, [node.name for node in self.nodes if node.fitting(need) is not None]
+        if routes.has_gaps and routes.group(names, need.nodes) is None:
+            return f"waits for resources: {len(names)} nodes fit now, but {routes.missing(names)}"
+        if routes.is_measuring(wait.proposed):
+            return f"waits for a test of the routes between {shortened_list(wait.proposed)}"
+        return ""
 
     def _what_stays(self, record: JobRecord) -> str:
         """Names the lower-priority work that cannot be preempted: gangs, because stopping one member stops all, and

@@ -12,7 +12,8 @@ of the other lanes in this order:
 
 Each head gets the best open node (`candidates`). A head that would exceed its user's quota (`quotas`) is skipped: it
 gets no node, no reservation and no preemption. A head gets no node that leaves before its time limit expires
-(`wall_time`), and no pool node if one of the cluster's own is about to request work (`own_nodes`).
+(`wall_time`), and no pool node if one of the cluster's own is about to request work (`own_nodes`). A gang gets,
+reserves and preempts only nodes that can connect to each other (`gangs`).
 
 If a head fits nowhere now and a later job is about to take a node that could serve it, capacity is reserved where the
 head will fit soonest. Other jobs may use that capacity only if they do not delay the head (`reservations`). A head
@@ -39,10 +40,12 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import NamedTuple
 
+from coordination.jobs.features import EXTERNAL, ROUTE_CHECKS
 from coordination.jobs.lane import Head
 from coordination.scheduling.candidates import Candidate, Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import MAX_KNOWN_NEEDS, NO_END, WHOLE, Need, Node, Offer
+from coordination.scheduling.gangs import Gangs
 from coordination.scheduling.own_nodes import CLAIM_GAP_MS, ClosedNodes, OwnNodes
 from coordination.scheduling.quotas import NO_LIMITS, Quotas, Records
 from coordination.scheduling.reservations import Reservation, Reservations
@@ -226,6 +229,7 @@ class Planner:
         self.usage = RunningUsage()
         self.reserved = Reservations(candidates, self.usage, self.places)
         self._own_nodes = OwnNodes(candidates, self.places)
+        self.gangs, self._routes_version = Gangs(candidates), 0
         self._waiting: dict[int, _Waiting] = {}
         self._fresh: dict[int, None] = {}  # lanes that have been set since the last round
         self.shelves = Shelves()
@@ -270,6 +274,10 @@ class Planner:
         if self.candidates.put(node) is not known:
             self._drop_reservations(node.name)
             self._count_totals()
+            if ROUTE_CHECKS in node.features and EXTERNAL not in node.features:
+                self.gangs.routes.measurable.add(node.name)
+            else:
+                self.gangs.routes.forget(node.name)
         self.reserved.drop_occupied(node)
         # not yet in the node's report
         uncounted = sum(1 for attempt in self.usage.attempts(node.name) if not attempt.attempt)
@@ -288,6 +296,16 @@ class Planner:
             self.places.pop(name, None)
             self.usage.forget(name)
             self._count_totals()
+
+    def note_routes(self) -> None:
+        """Takes account of new measurements."""
+        routes = self.gangs.routes
+        if self._routes_version != routes.version:
+            self._routes_version = routes.version
+            self.candidates.forget_derived()
+            for number, reservation in list(self.reservations.items()):
+                if not self.gangs.ignores_routes(self.lanes[number].need) and not routes.is_whole(reservation.nodes):
+                    self.reserved.drop(number)
 
     def _drop_reservations(self, name: str) -> None:
         for reservation in list(self.reserved.by_node.get(name, ())):
@@ -774,7 +792,7 @@ class Planner:
         self, need: Need, candidates: Iterable[Candidate], lane: Lane, head: Head, this: _Round
     ) -> list[Candidate] | None:
         """The first `need.nodes` candidates on which the head has enough time and delays no reserved job; None if there
-        are fewer."""
+        are fewer. Those of a gang must also have been shown to connect."""
         key, nodes = self._key(lane, head, this), self.candidates.nodes
 
         def may_ignore(reservation: Reservation) -> bool:
@@ -787,9 +805,14 @@ class Planner:
             usable = self.reserved.usable(candidate, need, lane.number, this.now, lane.bound_ms, may_ignore)
             if usable is not None:
                 found.append(usable)
-                if len(found) == need.nodes:
+                if len(found) == need.nodes and (
+                    need.nodes == 1 or self.gangs.may_start(lane.need, [one.name for one in found], this.now)
+                ):
                     return found
-        return None
+        if len(found) < need.nodes:
+            return None
+        by_name = {one.name: one for one in found}
+        return [by_name[name] for name in self.gangs.choose(lane.need, list(by_name), this.now) or ()] or None
 
     def _may_ignore(self, head: Head, key: Key, reservation: Reservation, this: _Round) -> bool:
         """Whether a job may ignore a reservation for another."""
@@ -817,6 +840,7 @@ class Planner:
             this.below = self._below(this.now)
         self.in_flight.add(head.seq)
         self.reserved.started(lane.number, attempts)
+        self.gangs.started(lane.need)
         self._waiting.pop(lane.number, None)
         self.safety_net.forget(lane.number)
         return Assignment(head.seq, lane.number, tuple(placed), owed, slow)
@@ -939,11 +963,14 @@ class Planner:
         if need is None:
             self.reserved.drop(lane.number)
             return
-        about = (lane.number, head.seq, need, lane.bound_ms, this.now)
-        found = self.reserved.look(*about)
+        about, connected = (
+            (lane.number, head.seq, need, lane.bound_ms, this.now),
+            not self.gangs.ignores_routes(lane.need),
+        )
+        found = self.reserved.look(*about, connected=connected)
         if found is None and need.nodes > 1 and not this.passed_over and not self._any_is_behind(lane):
             # Enough nodes for a gang may never be unreserved at the same time, so it queues behind others.
-            found = self.reserved.look(*about, behind=True)
+            found = self.reserved.look(*about, connected=connected, behind=True)
         if found is None:
             this.passed_over = True
             self.reserved.drop(lane.number)
@@ -954,6 +981,9 @@ class Planner:
             reservation is not None and reservation.preempts and reservation.members.keys() == found.members.keys()
         )
         self.reserved.keep(found)
+        if connected:  # `note_routes` drops the reservation if a route turns out to be missing
+            nodes = self.candidates.nodes.values()
+            self.gangs.survey(found.nodes, (node.name for node in nodes if node.admits(need) is not None))
 
     def _any_is_behind(self, lane: Lane) -> bool:
         return any(on[-1].lane != lane.number for on in self.reserved.by_node.values() if len(on) > 1)
@@ -989,9 +1019,12 @@ class Planner:
                 option = self._victims(node, need, stoppable, this.now) if stoppable or need.nodes > 1 else None
                 if option is not None and may_run(lane.bound_ms, node, this.now + option.grace_ms + SETTLE_MS):
                     options.append(option)
-        best = heapq.nsmallest(need.nodes, options, key=lambda option: option[:4])
+        by_node = {option.node: option for option in sorted(options, key=lambda option: option[:4])}
+        best = [by_node[name] for name in self.gangs.choose(lane.need, list(by_node), this.now) or ()]
         victims = tuple(victim for option in best for victim in option.stopped)
-        if len(best) < need.nodes or not victims:
+        if not victims:
+            if not best and self.gangs.is_measuring(lane.need):
+                self._waiting[lane.number].stop_again_ms = this.now
             return False
         reservation = Reservation(
             lane=lane.number,

@@ -129,17 +129,22 @@ class Reservations:
     # -- where and when ---------------------------------------------------------------------------------------------
 
     def look(
-        self, lane: int, seq: int, need: Need, bound_ms: int, now: int, *, behind: bool = False
+        self, lane: int, seq: int, need: Need, bound_ms: int, now: int, *, connected: bool, behind: bool = False
     ) -> Reservation | None:
         """Finds the nodes where a job will fit soonest. Returns None if it never will, because foreign processes hold
         the resources. A node is reserved for one job at a time, so that the next job is chosen as late as possible.
-        `behind` allows a reservation behind the existing one."""
-        own, earliest = self.by_lane.get(lane), now
+        `connected` rules out nodes that are apart, and `behind` allows a reservation behind the existing one."""
+        own, earliest, routes = self.by_lane.get(lane), now, self._candidates.routes
         while True:
             nodes: Iterable[Node] = self._candidates.nodes.values()
             if self._candidates.with_end:
                 nodes = [node for node in nodes if may_run(bound_ms, node, earliest)]
-            best = self._best(nodes, need, now, own, behind=behind)
+            if connected and routes.has_gaps:
+                every = self._best(nodes, need, len(self._candidates.nodes), now, own, behind=behind)
+                options = {option.name: option for option in every}
+                best = [options[name] for name in routes.group(list(options), need.nodes) or ()]
+            else:
+                best = self._best(nodes, need, need.nodes, now, own, behind=behind)
             if len(best) < need.nodes:
                 return None
             until = max(option.until_ms for option in best)
@@ -158,20 +163,20 @@ class Reservations:
         )
 
     def _best(
-        self, nodes: Iterable[Node], need: Need, now: int, own: Reservation | None, *, behind: bool
+        self, nodes: Iterable[Node], need: Need, most: int, now: int, own: Reservation | None, *, behind: bool
     ) -> list[Option]:
-        """The earliest options on these nodes, up to as many as the job needs."""
+        """The earliest options on these nodes."""
         best: list[Option] = []
         for node in nodes:
             on_node = self.by_node.get(node.name)
             if on_node is not None and not behind and on_node[0] is not own:
                 continue
             if node.admits(need) is not None:
-                full = len(best) == need.nodes
+                full = len(best) == most
                 option = self._soonest(node, need, now, best[-1].until_ms if full else NEVER, own)
                 if option is not None:
                     insort(best, option, key=lambda option: option[:4])
-                    del best[need.nodes :]
+                    del best[most:]
         return best
 
     @staticmethod

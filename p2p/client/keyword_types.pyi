@@ -17,6 +17,7 @@ class Fields(TypedDict, total=False):
     not_labels: Mapping[str, str | float | bool]
     not_nodes: Sequence[str]
     anti_affinity: str
+    routes: str
     priority: int
     group: str
     timeout_seconds: float | str

@@ -21,6 +21,7 @@ from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponen
 from config.settings import WorkerSettings
 from coordination.causes import GPU_FAILED
 from coordination.errors import Refused
+from coordination.jobs.features import ROUTE_CHECKS
 from coordination.leader.leases import Notice
 from p2p.loops.base import Loop
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerBusy, RunnerClient, RunnerUnavailable
@@ -40,6 +41,7 @@ from p2p.worker.agent.job_snapshots import TURN_SECONDS
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.outputs.undeclared import watch_unprotected
 from p2p.worker.agent.resume_reports import ResumeReports
+from p2p.worker.agent.route_checks import RouteChecks
 from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import CannotStart
 from p2p.worker.job_spec import ClaimedSpec
@@ -116,6 +118,7 @@ class WorkerPullLoop(Loop):
         # Whether the runner is connected and the leader knows its attempts, which are then all attempts of this node.
         self._synced = False
         self.poll_provider: Callable[[], Awaitable[None]] | None = None  # checks for a spot notice
+        self.route_checks: RouteChecks | None = None
         self._early: dict[Key, AttemptReport] | None = None  # reports that came during `_restore`
         self._stop_jobs_at: float | None = None  # monotonic; set by `leave`
         self._kill_jobs_at = math.inf  # monotonic; no grace period lasts beyond this
@@ -220,6 +223,7 @@ class WorkerPullLoop(Loop):
             ("report", self._report),
             ("logs", self._store_logs),
             ("tidy", self._prune_folders),
+            *([("routes", self.route_checks.run)] if self.route_checks is not None else []),
             *((type(hook).__name__, hook.run) for hook in self.hooks.attempts),
         ]
 
@@ -337,7 +341,10 @@ class WorkerPullLoop(Loop):
         self._lost.set()
 
     def _set_features(self) -> None:
-        self._capacity.set_features(self.runner.start_fields, (hook.node_features() for hook in self.hooks.attempts))
+        more = [hook.node_features() for hook in self.hooks.attempts]
+        if self.route_checks is not None:
+            more.append(frozenset({ROUTE_CHECKS}))
+        self._capacity.set_features(self.runner.start_fields, more)
 
     def report_features(self) -> None:
         """Notifies the leader that the `node_features` of a hook have changed."""

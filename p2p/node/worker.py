@@ -6,6 +6,7 @@ import asyncio
 from contextlib import suppress
 from dataclasses import replace
 
+from config.settings import is_loopback
 from coordination.daemon_types import DaemonType
 from coordination.errors import Refused
 from coordination.queue.commands import KEEPING
@@ -30,6 +31,7 @@ from p2p.worker.agent.job_snapshots import JobSnapshots
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.agent.prefetch import Prefetcher
+from p2p.worker.agent.route_checks import RouteChecks
 from p2p.worker.allocations import Allocations
 from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.probe import probe
@@ -114,12 +116,22 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
         site=site,
     )
     worker.poll_provider = node.shutdown.poll_provider
+    worker.route_checks = _route_checks(node, worker, site)
     node.add_daemon(DaemonType.WORKER_PULL, worker)
     node.add_daemon(DaemonType.GPU_RECORDER, GpuRecorderLoop(node.gpu_record, allocations, gpu_reading))
     node.add_daemon(DaemonType.PROCESS_WATCH, ProcessWatchLoop(worker, gpu_reading))
     _add_gpu_watch(node, worker)
     _limit_caches(node, worker)
     return worker
+
+
+def _route_checks(node: NodeParts, worker: WorkerPullLoop, site: Site) -> RouteChecks | None:
+    """A node without a token listens on loopback only. If others reach it through a proxy, it cannot be measured."""
+    host = (node.cluster.address or "").rpartition(":")[0].strip("[]") or site.host or "127.0.0.1"
+    only_host = node.token.current is None
+    if only_host and not is_loopback(host):
+        return None
+    return RouteChecks(node.settings.node_id, worker.dispatcher, host, only_host=only_host)
 
 
 def _limit_caches(node: NodeParts, worker: WorkerPullLoop) -> None:

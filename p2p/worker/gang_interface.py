@@ -17,6 +17,7 @@ import psutil
 from p2p.worker.job_spec import Gang
 
 NCCL_FILES = ("~/.nccl.conf", "/etc/nccl.conf")  # the environment would override a choice made in these
+_LOCAL_BRIDGES = ("docker", "br-", "virbr", "podman", "cni", "lxdbr")
 _NCCL_CHOICE = re.compile(rb"^\s*NCCL_SOCKET_IFNAME\s*=", re.MULTILINE)
 
 
@@ -47,6 +48,21 @@ def own_host(peers: Iterable[str]) -> str:
     if not sources:
         sources = [a.address for found in psutil.net_if_addrs().values() for a in found if a.family == socket.AF_INET]
     return next((source for source in sources if not ip_address(source).is_loopback), "")
+
+
+def own_addresses() -> list[str]:
+    """Return the addresses at which other machines might reach this one. Blocks.
+
+    IPv4 comes first, and the bridges of containers last, because only the first few addresses are tried.
+    """
+    found = [
+        (one.family == socket.AF_INET6, name.startswith(_LOCAL_BRIDGES), ip_address(one.address))
+        for name, own in psutil.net_if_addrs().items()
+        for one in own
+        if one.family in (socket.AF_INET, socket.AF_INET6)
+    ]
+    found.sort(key=lambda one: (one[1], one[0]))
+    return [str(address) for *_, address in found if not address.is_loopback and not address.is_link_local]
 
 
 def _source_address(host: str) -> str | None:

@@ -32,6 +32,7 @@ class Gang(TypedDict):
     master_addr: str
     master_port: int
     key: NotRequired[str]
+    missing_route: NotRequired[str]  # the gang was started in spite of it
 
 
 class Input(TypedDict, total=False):

@@ -203,6 +203,11 @@ class LocalJob:
         return self.gpu_use.given_ms or self.started_ms
 
     @property
+    def route_warning(self) -> str:
+        gang = self.spec.gang
+        return job_warnings.NO_ROUTE + gang["missing_route"] if gang is not None and "missing_route" in gang else ""
+
+    @property
     def needs_preparation(self) -> bool:
         """Whether it must get secrets, an image or files before it starts."""
         spec = self.spec

@@ -62,6 +62,7 @@ _OTHER_HELP = {  # for the options whose defaults differ from those of submit
     "name": "Name of the job (default: the project folder's).",
     "gpus": "Number of GPUs per node (default: 1 if the cluster has any).",
     "cuda_devices": "Format of CUDA_VISIBLE_DEVICES: index (default) or uuid.",
+    "routes": "Network routes between the job's nodes: require (default), prefer or ignore.",
     "max_attempts": "Maximum number of attempts, also after the program's own failure.",
     "working_dir": "Directory to upload, or none (default: the project).",
     "environment": "File that defines the packages, or none (default: the nearest requirements.txt or similar).",
@@ -175,6 +176,7 @@ def _submit(call: Call, options: dict[str, Any], *, continues: bool) -> tuple[Cl
     submitting.resolve(client, flags, options)
     flags["name"] = top.name if flags["name"] is None else flags["name"] or None
     decisions = [defaults.resources(flags, client), defaults.gpu_names(flags), defaults.retries(flags)]
+    decisions.append(defaults.routes(flags))
     if uploads:
         body = _upload(client, flags, options, started, top, decisions, continues=continues)
     else:

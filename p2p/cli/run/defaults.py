@@ -59,6 +59,13 @@ def resources(flags: Flags, client: Client) -> str | None:
     return "; ".join(chosen)
 
 
+def routes(flags: Flags) -> str | None:
+    if flags["routes"] or (flags["nodes"] or 1) == 1:
+        return None
+    flags["routes"] = "require"
+    return "it starts only on nodes that can connect to each other (--routes ignore)"
+
+
 def gpu_names(flags: Flags) -> str | None:
     """Many programs accept only indexes. A node gives UUIDs anyway where an index might select the wrong GPU."""
     if flags["cuda-devices"] or not (flags["gpus"] or flags["kind"]):

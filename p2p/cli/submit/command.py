@@ -159,6 +159,10 @@ def submit(
     nodes: Annotated[
         int | None, _flag("nodes", "N", "Number of nodes that start the job together (default: 1).", NEEDS)
     ] = None,
+    routes: Annotated[
+        str | None,
+        _flag("routes", "RULE", "Network routes between the job's nodes: prefer (default), require or ignore.", NEEDS),
+    ] = None,
     cluster: Annotated[
         str | None,
         _flag("cluster", "ENGINE", "Start a dask or ray cluster for the command on the job's nodes.", PLACE),

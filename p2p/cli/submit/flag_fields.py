@@ -24,6 +24,7 @@ SINGLE: dict[str, Target] = {
     "gpu-share": ("requires.gpu_share", None),
     "min-compute-capability": ("requires.min_compute_capability", None),
     "anti-affinity": ("requires.anti_affinity", None),
+    "routes": ("requires.routes", None),
     "node": ("requires.node", None),
     "time-limit": ("timeout_seconds", units.seconds),
     "grace": ("grace_seconds", units.seconds),

@@ -261,6 +261,7 @@ def result_of(
             outcome.logs_problem,
             outcome.restore_warning,
             outcome.image_warning,
+            job.route_warning if not ok or (job.spec.gang and job.spec.gang["rank"] == 0) else "",  # once for a gang
         ]
     )
     if outcome.has_folder:

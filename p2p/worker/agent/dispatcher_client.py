@@ -28,6 +28,7 @@ from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, Notice
 from coordination.leader.next_hosts import Hint
 from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.route_checks import Listener, Probe, ProbeResult
 from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.queue.commands import AttemptDone, AttemptLog, Began, ResumeCheck, Rung, SpareSnapshot
@@ -227,6 +228,12 @@ def _decode_files(body: Body) -> dict[str, FilesReport]:
 _ATTEMPT, _TEXTS = _row(AttemptId, str, int), _each(str, tuple)
 _SNAPSHOT_OFFER = _row(SnapshotOffer, str, int, int, int, bool, _each(_row(Candidate), tuple))
 _CACHE_REPORT = _row(CacheReport, str, bool, _each(_row(Listing, str, _TEXTS, str, str, bytes), tuple), _TEXTS)
+_LISTENER = _row(Listener, int, bytes, _TEXTS)
+_PROBES = _Response(
+    lambda probes: {"probes": probes or [], "over": probes is None},
+    lambda response, _: None if response["over"] else [Probe(node, _LISTENER(at)) for node, at in response["probes"]],
+    ("probes",),
+)
 _REFUSALS = _listed(
     "answers",
     _each(lambda no: None if no is None else [no.status, no.detail, no.field]),
@@ -275,6 +282,14 @@ class DispatcherClient:
         "secrets", lambda d: d.attempts.secrets_of, _fields(job=str, attempt=int, worker=str), _SECRETS
     )
     leave = Call("leave", lambda d: d.placement.leave, _fields(worker=str, seconds=float))
+    next_probes = SlowCall(
+        "probes", lambda d: d.rounds.route_checks.next_probes, _fields(worker=str, listener=_LISTENER), _PROBES
+    )
+    report_routes = Call(
+        "routes",
+        lambda d: d.rounds.route_checks.report,
+        _fields(worker=str, results=_each(_row(ProbeResult, str, _TEXTS, str))),
+    )
 
     hints = Call(
         "hints", lambda d: d.placement.next_hosts.hints, _fields(worker=str), _listed("hints", list, _each(_hint))
@@ -357,6 +372,7 @@ class DispatcherClient:
         self._capacity_task: asyncio.Task[None] | None = None
         self._mark = ""
         self.has_hints = asyncio.Event()  # set by the response to a claim; see `hints`
+        self.summoned = asyncio.Event()  # set when the leader wants this node to measure routes
 
     @property
     def mark(self) -> str:
@@ -396,6 +412,8 @@ class DispatcherClient:
             claimed = await self._local.placement.claim(worker, wait_seconds=wait_seconds)
             if self._local.placement.next_hosts.has_hints(worker):
                 self.has_hints.set()
+            if self._local.rounds.route_checks.take_summons(worker):
+                self.summoned.set()
             return claimed
         assert self._capacity is not None, "a worker must report its capacity before it claims"
         self._claiming = True
@@ -410,6 +428,8 @@ class DispatcherClient:
         self._mark = str(response.get("mark", ""))
         if response.get("has_hints"):
             self.has_hints.set()
+        if response.get("summoned"):
+            self.summoned.set()
         return response["jobs"], [Notice(*item) for item in response["doomed"]]
 
     async def _call(self, call: str, body: dict[str, Any], seconds: float, *required: str) -> dict[str, Any]:
@@ -452,8 +472,10 @@ async def serve(dispatcher: Dispatcher, name: str, body: Body, gone: Callable[[]
     worker, seconds = str(body["worker"]), min(max(float(body["wait_seconds"]), 0.0), MAX_WAIT_SECONDS)
     jobs, doomed = await dispatcher.placement.claim(worker, wait_seconds=seconds, gone=gone)
     mark = dispatcher.rounds.unschedulable.get(worker, "")
-    response = {"jobs": jobs, "doomed": [list(item) for item in doomed], "mark": mark}
-    return {**response, "has_hints": True} if dispatcher.placement.next_hosts.has_hints(worker) else response
+    response: Body = {"jobs": jobs, "doomed": [list(item) for item in doomed], "mark": mark}
+    if dispatcher.placement.next_hosts.has_hints(worker):
+        response["has_hints"] = True
+    return {**response, "summoned": True} if dispatcher.rounds.route_checks.take_summons(worker) else response
 
 
 # -- capacities --------------------------------------------------------------------------------------------------------

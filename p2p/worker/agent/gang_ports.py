@@ -12,7 +12,8 @@ from __future__ import annotations
 import errno
 import random
 import socket
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
 
 # Just below the ephemeral range, and above the ports that services (including a restarting node) usually use.
 PORTS: Sequence[int] = range(32_000, 32_768)
@@ -61,6 +62,19 @@ class GangPorts:
             self._claims.popitem()[1].close()
 
 
+@contextmanager
+def one_port(host: str) -> Iterator[socket.socket]:
+    """A socket on a port that no gang has, at a loopback address or ("") at all addresses. Raises OSError."""
+    for port in random.sample(PORTS, min(TRIES, len(PORTS))):
+        if (claim := _claimed(port)) is not None:
+            with claim:
+                if (bound := _bound(port, host)) is not None:
+                    with bound:
+                        yield bound
+                    return
+    raise OSError(f"no port from {PORTS[0]} to {PORTS[-1]} is free")
+
+
 def _claimed(port: int) -> socket.socket | None:
     """None if a node has claimed the port already. Without abstract sockets (macOS), every claim succeeds."""
     claim = socket.socket(socket.AF_UNIX)
@@ -73,14 +87,14 @@ def _claimed(port: int) -> socket.socket | None:
     return claim
 
 
-def _bound(port: int) -> socket.socket | None:
-    """A socket bound to all addresses (dual-stack if possible), or None if the port is in use."""
-    dual_stack = socket.has_dualstack_ipv6()
-    bound = socket.socket(socket.AF_INET6 if dual_stack else socket.AF_INET)
+def _bound(port: int, host: str = "") -> socket.socket | None:
+    """A socket bound to `host` or to all addresses (dual-stack if possible), or None if the port is in use."""
+    dual_stack = not host and socket.has_dualstack_ipv6()
+    bound = socket.socket(socket.AF_INET6 if dual_stack or ":" in host else socket.AF_INET)
     try:
         if dual_stack:
             bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        bound.bind(("", port))
+        bound.bind((host, port))
     except OSError:
         bound.close()
         return None

@@ -203,6 +203,7 @@ def test_every_flag_reaches_the_record(idle_node: NodeProcess) -> None:
     flags = {
         "name": "[red]one[/red]", "group": "team", "priority": "7", "cpus": "1.5", "memory": "2G", "disk": "1500M",
         "gpus": "1", "gpu-memory": "16G", "gpu-model": "A100|H100", "gpu-share": "0.5", "min-compute-capability": "8.0",
+        "routes": "require",
         "anti-affinity": "alone", "node": "n1", "nodes": "2", "time-limit": "1h30m", "grace": "90s",
         "max-attempts": "5", "retry-backoff": "20s", "unique-key": "the only one", "fence": "strict",
         "signal": "group",
@@ -220,7 +221,7 @@ def test_every_flag_reaches_the_record(idle_node: NodeProcess) -> None:
     assert record["requires"] == {
         "cpus": 1.5, "memory_mb": 2048, "disk_mb": 1500, "gpus": 1, "gpu_memory_mb": 16_384, "gpu_share": 0.5,
         "gpu_model": "A100|H100", "min_compute_capability": "8.0", "labels": {"zone": "eu"},
-        "not_labels": {"kind": "spot"}, "anti_affinity": "alone", "node": "n1",
+        "not_labels": {"kind": "spot"}, "anti_affinity": "alone", "node": "n1", "routes": "require",
     }  # fmt: skip
     told = {name: record[name] for name in ("name", "group", "priority", "nodes", "fence", "unique_key", "depends_on")}
     assert told == {

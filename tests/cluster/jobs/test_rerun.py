@@ -64,7 +64,7 @@ def examples(node: NodeProcess, project: Path) -> list[dict[str, Any]]:
     requires = {
         **NOWHERE, "gpus": 1, "gpu_memory_mb": 5, "gpu_model": "A100", "gpu_share": 0.5, "cpus": 2.0, "memory_mb": 6,
         "min_compute_capability": "8.0", "disk_mb": 7, "node": "here", "not_labels": {"a": "b"}, "not_nodes": ["there"],
-        "anti_affinity": "tag",
+        "anti_affinity": "tag", "routes": "require",
     }  # fmt: skip
     assert requires.keys() == Requires.model_fields.keys()
     single = {

@@ -45,6 +45,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "stop_early": {"array": 1, "stop_early": "val"},
     "resume_with": {"resume_with": "--resume"},
     "not_nodes": {"requires": {"not_nodes": ["elsewhere"]}},
+    "routes": {"requires": {"routes": "require"}},
     "job_sources": {"from": "source"},
     "publish_outputs": {"publish": "models/best"},
     "notify": {"notify": ["end"]},

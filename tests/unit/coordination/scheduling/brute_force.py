@@ -68,6 +68,7 @@ FIELDS = {
     "gpu_memory_above_mb": Field([16_000, 40_000], gpu=lambda mb, gpu: mb < gpu.total_mb),
     # These exclude no node. They specify how many nodes are needed and which are preferred.
     "nodes": Field([2, 3]),
+    "routes": Field(["require", "ignore"]),  # these nodes do not measure routes; see test_gangs.py
     "prefer": Field(["gpus", "memory"]),
     "files": Field([["tree"]]),
 }

@@ -36,8 +36,8 @@ class Cluster(Workers):
         self.dispatcher.placement._policy = PlanPolicy(reservations=0, preempt_gap=101)  # no capacity is held back
         self.dice = random.Random(seed)
         offers = [random_offer(self.dice, name) for name in NAMES]
-        # A submitted job needs this feature if it has the field, which the brute force does not model.
-        self.offers = {one.node: replace(one, features=one.features | {"not_nodes"}) for one in offers}
+        # A submitted job needs these features if it has the fields, which the brute force does not model.
+        self.offers = {one.node: replace(one, features=one.features | {"not_nodes", "routes"}) for one in offers}
         self.shapes = [random_requires(self.dice, sorted(Requires.model_fields)) for _ in range(12)]
         self.pending: dict[str, dict[str, Any]] = {}
         self.running: dict[str, dict[str, dict[str, Any]]] = {name: {} for name in NAMES}

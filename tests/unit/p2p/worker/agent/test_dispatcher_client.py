@@ -338,7 +338,8 @@ async def test_former_leader_keeps_its_latest_cordon_or_drain_mark() -> None:
         return [], []
 
     placement = SimpleNamespace(claim=nothing, next_hosts=SimpleNamespace(has_hints=lambda worker: False))
-    own: Any = SimpleNamespace(leads=True, rounds=SimpleNamespace(unschedulable={}), placement=placement)
+    rounds = SimpleNamespace(unschedulable={}, route_checks=SimpleNamespace(take_summons=lambda worker: False))
+    own: Any = SimpleNamespace(leads=True, rounds=rounds, placement=placement)
     unused: Any = None
     client = DispatcherClient("n1", own, unused, unused)
     client._mark = "draining"

@@ -20,6 +20,7 @@ from coordination.leader.heartbeats import Beat
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId
 from coordination.leader.next_hosts import Hint
+from coordination.leader.route_checks import Listener, Probe, ProbeResult
 from coordination.leader.snapshots.offers import SnapshotOffer
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.queue import commands as c
@@ -43,6 +44,7 @@ FILES = ("n", "life", 2, ("r",), (), True, False)
 JOB, ATTEMPT, SPARE = {"id": "j", "attempt": 1}, AttemptId("j", 1), c.SpareSnapshot("j", 1, 2)
 ROOTS, OFFER = {"roots": ["r"]}, CacheOffer("i", "r", b"", ("n",))
 REMAINING = {"reasons": ["why"], "blocked": False, "vote": False, "jobs": 1, "files": 0, "bytes": 0}
+LISTENER = Listener(1, b"key", ("host",))
 CASES = [
     Case(
         "heartbeat",
@@ -65,6 +67,14 @@ CASES = [
         request={"worker": "w", "saved": [("j", 1, 5, b"1")]},
     ),
     Case("finish", "finish", {"items": (c.AttemptDone(*DONE),)}, [None], {"answers": [None]}, {"items": [DONE]}),
+    Case(
+        "next_probes",
+        "probes",
+        {"worker": "w", "listener": LISTENER},
+        [Probe("n", LISTENER)],
+        {"probes": [("n", LISTENER)], "over": False},
+    ),
+    Case("report_routes", "routes", {"worker": "w", "results": [ProbeResult("n", ("host",))]}),
     Case("describe", "describe", {"keys": [ATTEMPT]}, {ATTEMPT: JOB}, {"jobs": [JOB]}),
     Case(
         "secrets_of",
