@@ -41,6 +41,28 @@ FAULTS: dict[str, Fault] = {
         "os.O_WRONLY | os.O_CREAT, fcntl.LOCK_SH",
         "tests/cluster/nodes/test_network_home.py::test_environments_are_built_on_nfs",
     ),
+    # Gangs
+    "a gang starts on nodes that cannot connect": Fault(
+        "COMMIT",
+        "coordination/scheduling/gangs.py",
+        "self.routes.have_worked(names, now - FRESH_MS)",
+        "True",
+        "tests/unit/coordination/scheduling/test_gangs.py::test_gang_gets_the_best_nodes_that_all_connect",
+    ),
+    "a machine with the same private address passes for a member": Fault(
+        "COMMIT",
+        "p2p/worker/route_probe.py",
+        '_proof(listener.key, nonce, writer.get_extra_info("peername")[0])',
+        "answer",
+        "tests/unit/p2p/worker/test_route_probe.py::test_other_node_at_the_same_address_and_port_is_not_a_route",
+    ),
+    "a pool rents machines for a gang that cannot connect": Fault(
+        "COMMIT",
+        "coordination/pools/backlog.py",
+        "planner.gangs.are_apart if minds_routes else None",
+        "None",
+        "tests/unit/coordination/scheduling/test_gangs.py::test_pool_rents_only_machines_that_the_gang_could_use",
+    ),
     # The queue
     "a job with a fresh snapshot waits for a tenth of its age": Fault(
         "COMMIT",
