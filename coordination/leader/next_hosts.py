@@ -175,7 +175,9 @@ class NextHosts:
                 continue
             full = [host for host, count in counts.items() if count >= MOST_PER_HOST]
             count = sum(member in leaving for member in members)
-            free = iter(self._free_hosts(claimed, count, {*leaving, *members, *full}, later))
+            routes = self._leader.rounds.planner.gangs.routes
+            apart = [name for member in members if member not in leaving for name in routes.apart.get(member, ())]
+            free = iter(self._free_hosts(claimed, count, {*leaving, *members, *full, *apart}, later))
             hosts = list(filter(None, (next(free, "") if member in leaving else member for member in members)))
             counts.update(hosts)
             if hosts and (known is None or known.hosts != hosts):
