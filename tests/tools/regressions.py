@@ -43,21 +43,21 @@ FAULTS: dict[str, Fault] = {
     ),
     # Gangs
     "a gang starts on nodes that cannot connect": Fault(
-        "COMMIT",
+        "81f8589b",
         "coordination/scheduling/gangs.py",
         "self.routes.have_worked(names, now - FRESH_MS)",
         "True",
         "tests/unit/coordination/scheduling/test_gangs.py::test_gang_gets_the_best_nodes_that_all_connect",
     ),
     "a machine with the same private address passes for a member": Fault(
-        "COMMIT",
+        "81f8589b",
         "p2p/worker/route_probe.py",
         '_proof(listener.key, nonce, writer.get_extra_info("peername")[0])',
         "answer",
         "tests/unit/p2p/worker/test_route_probe.py::test_other_node_at_the_same_address_and_port_is_not_a_route",
     ),
     "a pool rents machines for a gang that cannot connect": Fault(
-        "COMMIT",
+        "81f8589b",
         "coordination/pools/backlog.py",
         "planner.gangs.are_apart if minds_routes else None",
         "None",
@@ -65,21 +65,21 @@ FAULTS: dict[str, Fault] = {
     ),
     # The queue
     "a job with a fresh snapshot waits for a tenth of its age": Fault(
-        "COMMIT",
+        "81f8589b",
         "coordination/leader/leases.py",
         " - lease.safe_ms if",
         " if",
         "tests/unit/coordination/leader/test_rulings.py::test_patience_follows_the_work_at_risk",
     ),
     "a machine that is lost after a save uses an attempt": Fault(
-        "COMMIT",
+        "81f8589b",
         "coordination/leader/rulings.py",
         "return ruling._replace(renews=True)",
         "return ruling",
         "tests/unit/coordination/leader/test_rulings.py::test_loss_after_new_work_renews_the_attempts",
     ),
     "the restored checkpoint, written again, is new work": Fault(
-        "COMMIT",
+        "81f8589b",
         "p2p/worker/resume_check/new_work.py",
         "entry.content not in self._restored and ",
         "",
