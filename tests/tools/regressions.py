@@ -65,21 +65,21 @@ FAULTS: dict[str, Fault] = {
     ),
     # The queue
     "a job with a fresh snapshot waits for a tenth of its age": Fault(
-        "81f8589b",
+        "8a74efd2",
         "coordination/leader/leases.py",
         " - lease.safe_ms if",
         " if",
         "tests/unit/coordination/leader/test_rulings.py::test_patience_follows_the_work_at_risk",
     ),
     "a machine that is lost after a save uses an attempt": Fault(
-        "81f8589b",
+        "8a74efd2",
         "coordination/leader/rulings.py",
         "return ruling._replace(renews=True)",
         "return ruling",
         "tests/unit/coordination/leader/test_rulings.py::test_loss_after_new_work_renews_the_attempts",
     ),
     "the restored checkpoint, written again, is new work": Fault(
-        "81f8589b",
+        "8a74efd2",
         "p2p/worker/resume_check/new_work.py",
         "entry.content not in self._restored and ",
         "",
