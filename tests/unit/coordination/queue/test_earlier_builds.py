@@ -228,4 +228,7 @@ def test_earlier_build_applies_the_same_entries_identically(name: str, tmp_path:
         for (answer, events), (their_answer, their_events) in zip(mine, done, strict=True):
             assert events == their_events or not build.events
             # These journals have no snapshots, and an earlier build has neither of these fields.
-            assert re.sub(r", snapshots=\(\)|, array_seq=\d+", "", answer) == their_answer or not build.answers
+            assert (
+                re.sub(r", snapshots=\(\)|, (array_seq|needs_gpu_indexes)=\d+", "", answer) == their_answer
+                or not build.answers
+            )
