@@ -29,6 +29,7 @@ nav:
       - Results and the best run: how-to/results.md
       - Rerun and compare jobs: how-to/rerun.md
       - Resuming after an interruption: how-to/resume.md
+      - Goodput and slow nodes: how-to/goodput.md
       - Stopping poor runs early: how-to/stop-early.md
       - Pipelines: how-to/pipelines.md
       - Slurm scripts: how-to/slurm.md

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 RETRY = "retry: "  # before the cause, if another attempt follows
 RELEASED = "released: "  # before the cause, if the attempt does not count
@@ -21,7 +21,9 @@ GPU_FAILED = "gpu_failed"  # the cause of an attempt whose GPU has failed, or co
 HUNG = "hung"  # the cause of an attempt that was stopped because it made no progress
 MEMBER_LOST = "member_lost"  # the cause of a gang whose member failed while another member's node was silent
 GPU_UUIDS = "gpu_uuids"  # a job with this cause in its history gets GPU indexes
+HUNG = "hung"  # the cause of an attempt that was killed because it made no progress
 IDLE = "idle"  # the cause with which an unused interactive job is stopped
+_HANG = re.compile(rf"(?:{RETRY}|{RELEASED})?{HUNG}: no progress for (\d+) s at point (\w+)")
 _BROKEN_DEPENDENCY = re.compile(r"dependency (\S+) (failed|cancelled)$")
 
 NOT_RETRIED = "is not retried"  # the description of `FINAL`
@@ -46,6 +48,7 @@ CAUSES = {
     MEMBER_LOST: "its gang lost a node",
     "never_started": "its node claimed it but never started it",
     "no_sign_of_life": "it was inactive for too long",
+    HUNG: "it hung",
     "preempted": "it was preempted by more urgent work",
     "drained": "its node was drained",
     "files_missing": "its files were unavailable",
@@ -79,6 +82,24 @@ def broken_dependency(id: str, state: str) -> str:
 def broken_dependency_in(reason: str) -> str | None:
     """The id of the failed or cancelled job in a `broken_dependency`."""
     return found[1] if (found := _BROKEN_DEPENDENCY.match(reason)) else None
+
+
+class Hang(NamedTuple):
+    """How long a hung attempt had made no progress when it was killed. Attempts that got equally far have the same
+    `point`."""
+
+    silent_seconds: int
+    point: str
+
+
+def hung(hang: Hang) -> str:
+    """The cause of a hung attempt."""
+    return f"{HUNG}: no progress for {hang.silent_seconds} s at point {hang.point}"
+
+
+def hang_in(reason: str) -> Hang | None:
+    """The details of a cause or a reason that `hung` has made."""
+    return Hang(int(found[1]), found[2]) if (found := _HANG.match(reason)) else None
 
 
 def was_lost(job: Mapping[str, Any], attempt: int) -> bool:

@@ -13,6 +13,7 @@ from coordination.jobs.records import StateCounts
 from coordination.jobs.schedules import ScheduleRecord
 from coordination.reads.error_groups import Failure
 from coordination.reads.failed_attempts import FailedAttempt, NodeFailures
+from coordination.reads.timeline.slow_nodes import SlowNode
 from coordination.responses import AsOf, At, says
 
 
@@ -94,6 +95,10 @@ class FailuresByNode(TypedDict):
     nodes: Annotated[list[NodeFailures], says("suspect nodes first, then by number of failed attempts")]
     attempts: Annotated[list[FailedAttempt], says("newest first")]
     whole: Annotated[bool, says("false if only the newest jobs were examined")]
+
+
+class SlowNodeList(TypedDict):
+    nodes: Annotated[list[SlowNode], says("the slowest first")]
 
 
 class FailureReason(TypedDict):

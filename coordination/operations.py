@@ -267,6 +267,11 @@ class Operations:
         here = [one for one in found if node in (None, one["node"])]
         return {"nodes": by_node(here), "attempts": here[:n], "whole": whole}
 
+    async def slow_nodes(self) -> results.SlowNodeList:
+        """The nodes on which comparable runs were much slower in the last week."""
+        now_ms = self._dispatcher.now_ms()
+        return {"nodes": await self._dispatcher.ask(lambda reader: reader.timelines.slow_nodes(now_ms))}
+
     async def reasons(self, minutes: Any = 60) -> results.ReasonGroups:
         """The distinct reasons for failures in the last `minutes` and for pending jobs, with job counts. Only the
         newest failures and the most common requirements are examined."""
@@ -297,12 +302,14 @@ class Operations:
 
     async def job(self, id: str) -> Found:
         """The whole record of a job, with its history and, while it is pending, `why_pending`. Raises Refused (404)."""
-        limit = self._dispatcher.retention.count_limit
+        limit, now_ms = self._dispatcher.retention.count_limit, self._dispatcher.now_ms()
 
         def read(reader: QueueReader) -> tuple[JobRecord | None, int | None, RetentionFields, list[JobNotification]]:
             job, ahead = reader.job(id), None
             if job is not None and job["state"] == "pending":
                 ahead = reader.ahead(job["priority"], job["number"])
+            if job is not None and (timeline := reader.timelines.of_job(job, now_ms)):
+                job["timeline"] = timeline
             kept = reader.retention.fields(id)
             if limit is not None and any(j.has_unfetched and not j.is_pinned for j in reader.retention.finished([id])):
                 kept["files_expire_after_jobs"] = limit

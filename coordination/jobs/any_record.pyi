@@ -1,6 +1,7 @@
 # Generated from `JobSpec` by `python -m p2p.reference`. Do not edit.
 # ruff: noqa: I001
 from coordination.jobs.compound_fields import GitState
+from coordination.jobs.experiments.timeline import Timeline
 from coordination.jobs.records import DroppedSnapshot
 from coordination.jobs.records import FilesDeleted
 from coordination.jobs.records import HowFar
@@ -72,6 +73,7 @@ class AnyRecord(_Sources, total=False):
     members: list[Member]
     missing_files: list[MissingTree]
     notifications: list[JobNotification]
+    timeline: Timeline
     history: list[Transition]
     as_of: AsOf
     restart_crashes: bool

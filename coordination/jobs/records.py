@@ -11,6 +11,7 @@ from typing import Annotated, Any, Literal, NotRequired, final
 from pydantic import GetPydanticSchema
 from typing_extensions import TypedDict
 
+from coordination.jobs.experiments.timeline import Timeline
 from coordination.jobs.states import JobState
 from coordination.jobs.stored import ArrayFields, RecordFields
 from coordination.responses import AbsenceState, AsOf, At, FilesRole, says
@@ -325,6 +326,7 @@ class _QueuedJob(TypedDict):
     members: NotRequired[Annotated[list[Member], says("for a gang, the members of its newest attempt")]]
     missing_files: NotRequired[Annotated[list[MissingTree], says("files that no live node has; omitted in lists")]]
     notifications: NotRequired[Annotated[list[JobNotification], says("the 10 newest, if any; omitted in lists")]]
+    timeline: NotRequired[Annotated[Timeline, says("omitted in lists, and for a short job with one attempt")]]
     history: NotRequired[Annotated[list[Transition], says("state changes, oldest first; omitted in lists")]]
     as_of: NotRequired[AsOf]
 

@@ -15,6 +15,7 @@ from coordination.errors import Refused
 from coordination.jobs.experiments import halving
 from coordination.jobs.limits import MAX_JOB_BYTES
 from coordination.leader.core import LeaderCore
+from coordination.leader.monitoring import attempt_notes
 from coordination.queue import commands as c
 from coordination.queue.tables.logs import EMPTY
 from coordination.queue.tables.resume_checks import merged
@@ -85,6 +86,10 @@ class AttemptReports:
             raise Refused(422, "are longer than a job may be", field="arguments")
         if self._leader.level() >= c.RESUMING:
             await self._leader.propose(c.NoteResume(self._leader.now_ms(), job, attempt, tuple(arguments), warnings))
+
+    async def note_attempts(self, worker: str, clock_ms: int, items: Sequence[attempt_notes.WorkerNote]) -> None:
+        """See `attempt_notes.from_worker`."""
+        await attempt_notes.from_worker(self._leader, worker, clock_ms, items)
 
     async def keep_resume_checks(self, items: Sequence[c.ResumeCheck]) -> None:
         """Records whether attempts resumed. Raises Refused as `keep_logs` does."""

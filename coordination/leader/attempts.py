@@ -13,6 +13,7 @@ from coordination.leader.attempt_ends import rulings_of, with_rulings
 from coordination.leader.core import MAX_WORKERS, LeaderCore
 from coordination.leader.endings import Ending
 from coordination.leader.leases import AttemptId, Lease, Verdict
+from coordination.leader.monitoring import attempt_notes
 from coordination.leader.proposals import entry_slices
 from coordination.queue import commands as c
 from coordination.queue.specs import StoredSpec, parsed
@@ -107,6 +108,7 @@ class Attempts:
         for item in items:
             if item.may_return and item.may_have_started and leader.level() >= c.UNCONFIRMED:
                 leader.leases.unconfirmed.setdefault(item.worker, set()).add(AttemptId(item.id, item.attempt))
+        notes = attempt_notes.of_verdicts(leader, verdicts)
         _, rulings = await with_rulings(leader, list(map(_as_result, verdicts)))
         n = 0
         for part in entry_slices(items):
@@ -117,6 +119,7 @@ class Attempts:
             known = leader.leases.by_job.get(verdict.lease.job)
             if known is not None and known.attempt == verdict.lease.attempt:
                 leader.leases.drop(verdict.lease.job, tell=verdict.cause != AWAY or known.started_ms is None)
+        await attempt_notes.keep(leader, notes)
         return n
 
     async def note_saved_work(self) -> None:

@@ -157,6 +157,9 @@ class Heartbeats:
             raise Refused(503, "a voter runs an earlier version that cannot store checkpoint files; nothing was done")
         check_trees(saved)
         await self._leader.propose(c.Begin(self._clock.now_ms(), worker, saved, dated=True))
+        for item in saved:
+            if item.checkpoint and (lease := self._leader.leases.of(worker, item.id)) and lease.attempt == item.attempt:
+                lease.checkpointed_at = self._clock.mono_ms()
 
     async def keep_some_checkpoints(self, worker: str, saved: list[c.Began]) -> None:
         """Like `keep_checkpoints`, for a worker that sends them with every heartbeat. Journals new ones at most once a

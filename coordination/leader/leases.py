@@ -45,6 +45,7 @@ class Lease:
     seq: int = 0  # the job's number; 0: not known
     saved: bytes | None = None  # its newest checkpoint that `Heartbeats` has journaled, and when
     saved_at: int = 0
+    checkpointed_at: int = 0  # when its last ``checkpoint.json`` arrived
     grace_until_ms: int = 0  # not given up before this time, because a new leader grants a full lease
     own_limit: bool = False  # the job may be inactive, usually because it has an explicit time limit
     cpu_seconds: float = -1.0

@@ -40,6 +40,7 @@ POOLS = 15  # no new entry, but a leader of a lower level would not release the 
 EMPTY_LOGS = 16  # `KeepLogs` without a tree
 RESUMING = 17  # what is recorded about resumed attempts
 RULINGS = 18  # `Ruling` and `Begin.dated`
+TIMELINES = 18  # `NoteAttempts`
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
 LEVEL = max(RULINGS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
@@ -187,6 +188,14 @@ class ResumeCheck(NamedTuple):
     restored_from: int  # the attempt that took the snapshot; 0 if unknown
     checkpoint: str  # the path or pattern of a restored checkpoint, or ""
     got_arguments: bool | None = None  # those of `resume_with`; None if the job has none. The leader sets it
+
+
+class AttemptNote(NamedTuple):
+    """Facts about an attempt for its job's timeline."""
+
+    id: str
+    attempt: int
+    facts: str  # JSON, see `attempt_notes.Facts`
 
 
 class Rung(NamedTuple):
@@ -380,6 +389,14 @@ class KeepResumeChecks:
 
     at_ms: int
     items: tuple[ResumeCheck, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class NoteAttempts:
+    """Adds to the notes about attempts (`attempt_notes`), whatever the state of their jobs. Needs level `TIMELINES`."""
+
+    at_ms: int
+    items: tuple[AttemptNote, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -706,7 +723,7 @@ Command = (
     Submit | Claim | Begin | Finish | Expire | Release | Cancel | Retry | Wake | Clear | Prune | ForgetWorkers
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
     | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | Bind | ReachRungs
-    | SettleNotifications | NoteResume | RetryArray | DropSnapshots | KeepResumeChecks
+    | SettleNotifications | NoteResume | RetryArray | DropSnapshots | KeepResumeChecks | NoteAttempts
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in get_args(Command)}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {
@@ -721,6 +738,7 @@ _ITEMS: dict[str, tuple[int, type[Any]]] = {
     "KeepLogs": (1, AttemptLog),
     "ReachRungs": (1, Rung),
     "KeepResumeChecks": (1, ResumeCheck),
+    "NoteAttempts": (1, AttemptNote),
     "RunSchedule": (4, NewJob),
     "ChangeAccess": (1, AccessChange),
     "Audit": (1, AuditRecord),

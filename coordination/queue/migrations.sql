@@ -133,6 +133,15 @@ CREATE TABLE IF NOT EXISTS resume_checks (
     restored_from INTEGER NOT NULL, checkpoint TEXT NOT NULL, got_arguments INTEGER,
     PRIMARY KEY (seq, attempt)
 ) WITHOUT ROWID;
+-- For timelines (coordination/queue/tables/attempt_notes). `long_history` has rows that `history` may drop.
+CREATE TABLE IF NOT EXISTS attempt_notes (
+    seq INTEGER NOT NULL, attempt INTEGER NOT NULL, facts TEXT NOT NULL, PRIMARY KEY (seq, attempt)
+) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS long_history (
+    seq INTEGER NOT NULL, n INTEGER NOT NULL, at_ms INTEGER NOT NULL, state TEXT NOT NULL,
+    attempt INTEGER NOT NULL, worker TEXT, reason TEXT,
+    PRIMARY KEY (seq, n)
+) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS access (
     kind TEXT NOT NULL, name TEXT NOT NULL, body TEXT NOT NULL, PRIMARY KEY (kind, name)
 ) WITHOUT ROWID;

@@ -5,7 +5,7 @@ state machine. A caller passes a function to `Dispatcher.ask`, and that function
 result reflects the entries that this node has applied. The API layer decides whether that is recent enough.
 
 - `job_list`, `ended_jobs` and `failed_attempts` list and count jobs.
-- `files` reports stored files, and `experiments` metrics and results.
+- `files` reports stored files, `experiments` metrics and results, and `timeline` where a job's time went.
 - `progress`, `trace` and `error_groups` compute reports from records, without any I/O.
 - `tries` defines the records by which `coordination.scheduling.blame` judges nodes.
 

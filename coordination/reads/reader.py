@@ -69,6 +69,7 @@ from coordination.reads.owners import OwnedJobs, condition, owners
 from coordination.reads.saved_work import standings
 from coordination.reads.sources import SourceReads, shown_pipeline
 from coordination.reads.specs import StoredJobs
+from coordination.reads.timeline.stored import TimelineReads
 from coordination.reads.tries import CompletedJob, HistoryStep, TriedJob
 
 MAX_PAGE = 1_000
@@ -177,6 +178,7 @@ class QueueReader:
         self.sources = SourceReads(self._execute)
         self.list = JobList(self._execute, lambda id: self.job(id, history=False), self.array_row)
         self.runs = RunReads(self._execute, self.array_row)
+        self.timelines = TimelineReads(self._execute, self.array_row)
         self._ended = EndedJobs(self._execute, lambda id: self.job(id, history=False))
 
     def _open(self) -> None:

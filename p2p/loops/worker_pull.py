@@ -28,6 +28,7 @@ from p2p.runner.client import ActivitySample, AttemptReport, RunnerBusy, RunnerC
 from p2p.runner.protocol import RunnerError
 from p2p.worker import gang_interface
 from p2p.worker.agent import resuming
+from p2p.worker.agent.attempt_notes import AttemptNotes
 from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.capacity import CapacityReporter, Site
 from p2p.worker.agent.checkpoints import Checkpoints
@@ -113,7 +114,10 @@ class WorkerPullLoop(Loop):
         self._folders = asyncio.Lock()  # one thread at a time deletes job folders
         resume_checks = files.snapshots.resume_checks if files is not None else ResumeChecks()
         self._resumes = ResumeReports(resume_checks, allocations, dispatcher)
-        self._outbox = ResultOutbox(dispatcher, allocations, self.stats, self.hooks, files, logs, self._resumes)
+        self._notes = AttemptNotes(resume_checks, allocations, dispatcher)
+        self._outbox = ResultOutbox(
+            dispatcher, allocations, self.stats, self.hooks, files, logs, self._resumes, self._notes
+        )
         self._lost = asyncio.Event()
         # Whether the runner is connected and the leader knows its attempts, which are then all attempts of this node.
         self._synced = False
@@ -219,6 +223,7 @@ class WorkerPullLoop(Loop):
             ("snapshot", self._take_snapshots),
             ("warn", self._warn_of_unprotected_files),
             ("resumes", self._resumes.run),
+            ("notes", self._notes.run),
             ("faults", lambda: self.gpu_faults.run(self._on_report)),
             ("report", self._report),
             ("logs", self._store_logs),

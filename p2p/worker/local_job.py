@@ -18,6 +18,7 @@ from p2p.worker.folder_layout import CHECKPOINTS, OUTPUTS
 from p2p.worker.gpu.accounting import CpuWork, GpuGrant
 from p2p.worker.gpu.devices import Fault
 from p2p.worker.job_spec import ClaimedSpec, Shape
+from p2p.worker.reports.pace import Pace
 
 Key = tuple[str, int]
 NO_MASK = Mask()
@@ -92,6 +93,7 @@ class Resumption:
 
     has_read_restored: bool | None = None  # None if no checkpoint was restored, or reads cannot be seen
     read_checkpoint_at: float = 0.0  # when the checkpoint that it has read was saved, if that is known
+    newest_checkpoint_at: float = 0.0  # likewise, of the newest one that was restored
     replaced_unread: bool = False  # it has replaced restored checkpoints without having read any
     steps_restarted: str = ""  # such as "its epoch went back from 7 to 1"
 
@@ -134,6 +136,7 @@ class LocalJob:
     gpu_use: GpuUse = field(default_factory=GpuUse)
     heartbeat: Heartbeat = field(default_factory=Heartbeat)
     resumption: Resumption = field(default_factory=Resumption)
+    pace: Pace | None = None  # once its metrics have been read
     outcome: Outcome = field(default_factory=Outcome)
     # Cached, because they are read whenever any job starts or finishes.
     key: Key = field(init=False)

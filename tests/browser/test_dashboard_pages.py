@@ -121,6 +121,20 @@ def test_job_page_shows_history_result_and_log(tab: Watched, ids: dict[str, str]
     expect(page.get_by_label("stderr", exact=True)).to_have_text("err\n")
 
 
+def test_retried_job_has_a_timeline_and_a_short_one_has_none(
+    tab: Watched, node: NodeProcess, ids: dict[str, str]
+) -> None:
+    id = node.submit(command=["sh", "-c", 'sleep 0.1; [ "$P2P_ATTEMPT" = 2 ]'], retry_backoff_seconds=0)
+    node.wait_for(id, "completed")
+    card = tab.go(f"#/jobs/{id}").get_by_label("Timeline")
+    expect(card).to_contain_text(re.compile(r"Goodput: \d+ % of .* repeated work.*attempt 2: got no checkpoint"))
+    expect(card.locator("tbody td:last-child")).to_have_text([re.compile("its process failed"), "completed"])
+    expect(card.locator(".times:not(.key) .repeated")).to_have_count(1)
+    page = tab.go(f"#/jobs/{ids['completed']}")
+    expect(page.locator("h1")).to_have_text("a named job")
+    expect(page.get_by_label("Timeline")).to_be_hidden()
+
+
 def test_curves_of_one_job_and_of_several_overlaid(tab: Watched, node: NodeProcess) -> None:
     line = 'echo "{\\"losses\\": [3, 2, $0], \\"accuracy\\": 0.$0}" > $P2P_JOB_DIR/result.json'
     first, second = (node.submit(command=["sh", "-c", line, end], name=f"run {end}") for end in ("1", "0"))

@@ -1,1 +1,1 @@
-"""The pure rules of experiments: metrics and their summaries, the best run, and early stopping."""
+"""The pure rules of experiments: metrics and their summaries, the best run, early stopping and timelines."""

@@ -17,6 +17,7 @@ import { activityOf, attemptOf, farBar, farOf, nameOf, readiness, waitsFor } fro
 import { choiceOf } from "./results.js";
 import { answered } from "./source.js";
 import { now, refresh, state } from "./store.js";
+import { timelineOf } from "./timeline.js";
 
 const EVERY_MS = 2_000;
 const OVER = new Set(["completed", "failed", "cancelled"]);
@@ -61,11 +62,12 @@ export function mount(root, { id }) {
   const left = outputs(id, going.signal);
   const curves = curvesOf(id, going.signal);
   const pipeline = pipelineOf(id, going.signal);
+  const timeline = timelineOf(going.signal);
   const doings = doing(id, going.signal);
   const connecting = connect(id, going.signal);
   const head = [h("p", { class: "crumbs" }, h("a", { href: "#/jobs" }, "Jobs"), " / ", id), h("div", { class: "row" }, title, badge, h("span", { class: "push" }), actions), why, error, warnings, pipeline.node, array];
   const both = h("div", { class: "two" }, facing, h("div", { class: "stack" }, telling, outcome));
-  const body = [curves.node, connecting.node, doings.node, both, gang, left.node];
+  const body = [curves.node, connecting.node, doings.node, timeline.node, both, gang, left.node];
   /** Arranges the cards. For a failed job the log comes first. */
   const arrange = (failed) => place(root, failed ? [...head, logCard, ...body] : [...head, ...body, logCard]);
   arrange(false);
@@ -127,6 +129,7 @@ export function mount(root, { id }) {
     if (job.counts) return drawArray(job);
     showFacts(factsOf(job));
     drawStory(job);
+    timeline.update(job);
     drawOutcome(job);
     curves.update(job);
     doings.update(job);

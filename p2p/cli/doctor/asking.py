@@ -129,6 +129,7 @@ def ask_cluster(
         f"/jobs?state=pending&limit={PENDING_LOOKED_AT}",
         "/alerts",
         "/admin/archive",
+        "/work_queue/slow_nodes",
     )
     say("querying the voters, the queue and the nodes")
     calls: list[Callable[[], Any]] = [partial(asker.get, address, path) for path in pages]

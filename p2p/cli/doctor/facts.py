@@ -171,6 +171,7 @@ class ClusterFacts:
     pending: tuple[PendingJob, ...] | None = None
     alerts: tuple[Alert, ...] = ()
     archive: ArchiveFacts | None = None
+    slow_nodes: dict[str, str] = field(default_factory=dict)  # the evidence, by node
     elections: int | None = None  # changes of leader in the last ten minutes
     term_later: int | None = None
     unanswered: tuple[str, ...] = ()  # endpoints that did not respond

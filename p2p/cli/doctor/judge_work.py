@@ -143,6 +143,9 @@ def gpus(c: ClusterFacts) -> list[Finding]:
     for m in c.members:
         if m.state != "alive":
             continue
+        if m.node in c.slow_nodes:
+            fix = f"check its cooling, power limit and load; to keep jobs off it: p2pctl nodes cordon {m.node}"
+            found.append(warning("gpus", c.slow_nodes[m.node], fix, m.node))
         if m.gpus_left_out:
             fix = "if that is not intended, restart the node with another value, or without the variable"
             found.append(warning("gpus", f"it {m.gpus_left_out}", fix, m.node))

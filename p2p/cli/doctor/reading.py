@@ -76,6 +76,10 @@ def cluster(asked: SelfReport, status: dict[str, Any], pages: Pages) -> ClusterF
         pending=_pending(pages["/jobs"]) if "/jobs" in pages else None,
         alerts=_alerts(pages.get("/alerts"), queue),
         archive=_archive(pages.get("/admin/archive", {})),
+        slow_nodes={
+            plain(row.get("node"), 80): plain(row.get("says"), 400)
+            for row in rows(pages.get("/work_queue/slow_nodes", {}).get("nodes"))
+        },
     )
 
 

@@ -120,7 +120,17 @@ def job(
         return _as_file(client, id)
     record = get_record(client.read, full_id(client, id, ask=client.read))
     shown = record | {"reason": errors} if (errors := _member_errors(client, record)) else record
+    if slow := _slow_nodes(client, record):
+        shown = shown | {"warnings": [*record["warnings"], *slow]}
     return Answer(record, show_jobs.job(shown, time.time(), _node_trouble(client, record)))
+
+
+def _slow_nodes(client: Client, record: AnyRecord) -> list[str]:
+    """Warnings about the slow nodes among those on which a job with GPUs has run."""
+    if "timeline" not in record or not record["requires"].get("gpus"):
+        return []
+    nodes = {node for attempt in record["timeline"]["attempts"] for node in attempt["nodes"]}
+    return [one["says"] for one in client.read("/work_queue/slow_nodes")["nodes"] if one["node"] in nodes]
 
 
 def _as_file(client: Client, id: str) -> Answer:

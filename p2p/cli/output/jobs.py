@@ -20,6 +20,7 @@ from coordination.jobs.values.sources import is_in_place
 from coordination.reads.progress import PREPARING, WAITS_FOR_UPGRADE
 from coordination.wording import clock, files_of, last_line, size_of, span
 from p2p.cli.job_numbers import shown_id
+from p2p.cli.output import timeline as show_timeline
 from p2p.cli.output.arrays import grid_of, members, name_of, time_left
 from p2p.cli.output.cluster import age
 from p2p.cli.output.terminal import Table, plain
@@ -168,6 +169,8 @@ def job(record: AnyRecord, now: float, node_trouble: str = "") -> list[str | Tab
         says = history[-1].get("says") if (history := record.get("history")) else None
         head += f" ({says or record['reason']})"
     lines = [plain(head), *_facts(record, now)]
+    if timeline := record.get("timeline"):
+        lines += (_fact(name, text) for name, text in show_timeline.facts(timeline))
     if outcome.is_over(record) and record["state"] != "completed":
         lines.append(_fact("why", outcome.why(record)))
     elif record.get("stopped_early"):
@@ -199,6 +202,8 @@ def job(record: AnyRecord, now: float, node_trouble: str = "") -> list[str | Tab
     if deleted := record.get("files_deleted"):
         lines.append(_fact("files", deletion(deleted) + ", including its logs" * deleted["logs"]))
     shown: list[str | Table] = [*lines, *(_fact("left", text) for text in files_left(record))]
+    if timeline:
+        shown += show_timeline.table(timeline)
     if record.get("history"):
         story = [
             [

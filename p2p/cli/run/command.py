@@ -8,7 +8,7 @@ import os
 import re
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, get_args
@@ -26,6 +26,7 @@ from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
 from p2p.cli.jobs.logs import Interrupted, sinks_of
 from p2p.cli.output import jobs as show_jobs
+from p2p.cli.output import timeline as show_timeline
 from p2p.cli.output.terminal import say
 from p2p.cli.run import defaults, earlier_runs, grid, ledger, project
 from p2p.cli.run.bring_back import Destination
@@ -221,7 +222,7 @@ def _upload(
     )
 
 
-def _say_all(lines: list[str | None]) -> None:
+def _say_all(lines: Sequence[str | None]) -> None:
     for line in filter(None, lines):
         say(line)
 
@@ -238,6 +239,7 @@ def _attach(call: Call, client: Client, id: str, top: Path, within: float | None
             record = grid.follow_grid(client, id, into, tell, until)
         elif outcome.is_over(record := _follow_job(client, record, tell, until, quiet=call.as_json)):
             into.bring(record)
+            _say_all(show_timeline.losses(record.get("timeline")))
         shown = grid.table(client, id) if is_array else ()
     except KeyboardInterrupt:
         raise Interrupted(f"detached from job {short}", _how_to_attach(call, short)) from None

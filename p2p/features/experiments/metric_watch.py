@@ -32,6 +32,7 @@ from p2p.worker.folder_layout import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, STDI
 from p2p.worker.hooks import NO_REPORTS, NOTHING, AttemptHook, Collected, MetricReader
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.reports import progress_log, report_file
+from p2p.worker.reports.pace import Pace
 from p2p.worker.snapshots.places import Listing
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.watcher import Metrics
@@ -166,9 +167,13 @@ class MetricWatch(AttemptHook, MetricReader):
             attempt = self._attempt(job)
             with attempt.lock:
                 is_behind |= not self._read(job, attempt, time.monotonic() + SLICE_SECONDS)
-                summary, warnings = metric_summary.packed(attempt.collector.extents()), attempt.collector.warnings()
+                extents = attempt.collector.extents()
+                summary, warnings = metric_summary.packed(extents), attempt.collector.warnings()
                 warnings += not_compared.while_running(job, attempt.collector)
                 counts = attempt.collector.counts()
+                steps = {name: one.step for name, one in extents.items() if counts.get(name) and one.step is not None}
+                job.pace = job.pace or Pace()
+                job.pace.note(steps, time.monotonic())
                 if any(count > attempt.saved_counts.get(name, count) for name, count in counts.items()):
                     attempt.saved_counts = {}
                     self.on_ahead(job)

@@ -77,6 +77,9 @@ FAMILIES: tuple[Family, ...] = (
     _family("p2p_job_wait_seconds", "histogram", "Time from a job becoming pending to its claim", "kind", by="voter"),
     _family("p2p_job_run_seconds", "histogram", "Running time of attempts' processes, whatever their outcome", "kind",
             by="voter"),
+    _family("p2p_job_time_seconds", "gauge",
+            "Time of unfinished jobs and of those that finished in the last day (500 at most), by part of their "
+            "timelines", "kind", "part", by="voter"),
     # -- the dispatcher
     _family("p2p_leases", "gauge", "Attempts in progress, each under a lease", by="leader"),
     _family("p2p_jobs_over_quota", "gauge", "Pending jobs that wait for their user's quota", by="leader"),

@@ -8,6 +8,7 @@ from coordination.jobs.states import JobState
 from coordination.leader.monitoring import queue_stats
 from coordination.leader.monitoring.queue_stats import BOUNDS_SECONDS
 from coordination.reads.reader import QueueReader
+from coordination.reads.timeline.account import PARTS
 from p2p.loops.job_reaper import JobReaperLoop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.monitoring.alerting.health_monitor import HealthMonitorLoop
@@ -38,6 +39,9 @@ def add_queue(parts: Parts, reader: QueueReader, page: Renderer) -> None:
         label = kinds(kind)
         ages[label] = max(ages.get(label, 0.0), now - created_ms / 1000)
     page.add_all("p2p_oldest_pending_job_age_seconds", ages.items())
+    for kind, spent in reader.timelines.totals(round(now * 1000)).items():
+        for part in PARTS:
+            page.add("p2p_job_time_seconds", spent[part] / 1000, kinds(kind), part)
     if (last := reader.last_completion_ms()) is not None:
         page.add("p2p_last_completion_timestamp_seconds", last / 1000)
 

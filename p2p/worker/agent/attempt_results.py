@@ -23,6 +23,7 @@ from p2p.runner.logs import tail
 from p2p.system.job_user import acting
 from p2p.worker import input_notes
 from p2p.worker.agent import same_path
+from p2p.worker.agent.attempt_notes import AttemptNotes
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.gpu_faults import trusted_until
 from p2p.worker.agent.job_files import JobFiles, completed, ran_to_end
@@ -70,9 +71,11 @@ class ResultOutbox:
         files: JobFiles | None = None,
         logs: JobLogs | None = None,
         resumes: ResumeReports | None = None,
+        notes: AttemptNotes | None = None,
     ) -> None:
         self._dispatcher, self._allocations, self._stats = dispatcher, allocations, stats
         self._files, self._logs, self._hooks, self._resumes = files, logs, hooks, resumes
+        self._notes = notes
         self._logs_seen: set[Key] = set()
         # Results that wait for their logs. The report is here once it waits for nothing else.
         self._awaiting_logs: dict[Key, AttemptReport | None] = {}
@@ -167,6 +170,8 @@ class ResultOutbox:
             return
         if self._resumes is not None:
             items = await self._resumes.before_results(items)
+        if self._notes is not None:
+            await self._notes.before_results((self._reports[item.id, item.attempt], item.ok) for item in items)
         answers = await self._dispatcher.finish(items)
         refused = sum(answer is not None for answer in answers)
         self._stats["jobs_reported"] += len(keys) - refused

@@ -27,6 +27,7 @@ from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, Notice
 from coordination.leader.next_hosts import Hint
+from coordination.leader.monitoring.attempt_notes import WorkerNote
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.route_checks import Listener, Probe, ProbeResult
 from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
@@ -310,6 +311,11 @@ class DispatcherClient:
     )
     keep_resume_checks = SlowCall(
         "resume_checks", lambda d: d.reports.keep_resume_checks, _fields(items=_each(_row(ResumeCheck)))
+    )
+    note_attempts = SlowCall(
+        "notes",
+        lambda d: d.reports.note_attempts,
+        _fields(worker=str, clock_ms=int, items=_each(_row(WorkerNote, str, int, dict))),
     )
 
     offer_snapshots = SlowCall(

@@ -85,6 +85,8 @@ class ResumeChecks:
             option = _option(job, paths) if has_checkpoint else ""
             check.details = Details(restored_from, option, has_checkpoint=has_checkpoint)
             job.resumption.has_read_restored = False if versions else None
+            for path in roles.essential(paths)[:1]:
+                job.resumption.newest_checkpoint_at = checkpoints[path].mtime_ns / 1e9
             _write(job, [check.details, job.resumption.has_read_restored, 0.0, list(listing), versions])
             if not versions:
                 _close(check)

@@ -29,6 +29,18 @@ def test_short_attempt_has_the_warning_with_its_result(
     assert caplog.text.count(WARNING) == 1
 
 
+def test_timeline_counts_the_work_before_a_checkpoint_only_if_that_was_read(running_node: NodeProcess) -> None:
+    first = "mkdir -p out; [ -e out/last.txt ] || { sleep 0.5; echo 7 > out/last.txt; exit 1; }; "
+    job = {"outputs": ["out"], "retry_backoff_seconds": 0, "requires": {"cpus": 0.1}}
+    ids = [
+        running_node.submit(command=["sh", "-c", f"{first}{then} out/last.txt"], **job) for then in ("cat", "date >")
+    ]
+    resumed, restarted = (running_node.wait_for(id, "completed")["timeline"] for id in ids)
+    assert (resumed["notes"], resumed["seconds"]["unknown"]) == ([], 0)
+    assert "productive" not in restarted["attempts"][0]["seconds"]
+    assert f"goodput:     {resumed['says']}" in p2pctl("job", ids[0], via=running_node).out
+
+
 def test_running_job_has_the_warning_and_keeps_it_when_cancelled(running_node: NodeProcess) -> None:
     id = submit(running_node, "echo 1 > out/last.txt; exec sleep 600")
     wait_until(lambda: WARNING in p2pctl("why", id, via=running_node).out)

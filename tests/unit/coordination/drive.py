@@ -47,6 +47,8 @@ TABLES = (
     "metrics",
     "rungs",
     "resume_checks",
+    "attempt_notes",
+    "long_history",
     "kept_jobs",
     "deleted_files",
     "watched",

@@ -122,6 +122,12 @@ class FailureList(results.Failures):
     as_of: AsOf
 
 
+class SlowNodes(results.SlowNodeList):
+    """The nodes on which comparable runs were much slower."""
+
+    as_of: AsOf
+
+
 class FailedAttempts(results.FailuresByNode):
     """Failed attempts, by the node on which they ran."""
 
@@ -189,6 +195,14 @@ async def failed_attempts(request: web.Request) -> Json[FailedAttempts]:
         FAILED_ON.of(request), HOURS.of(request) or DAY_HOURS, LIMIT.of(request)
     )
     return answer(request, {**found, "as_of": as_of}, as_of=as_of)
+
+
+@routes.get("/work_queue/slow_nodes", Policy(VIEWER))
+@operation("slowNodes", fresh(), query=FRESHNESS)
+async def slow_nodes(request: web.Request) -> Json[SlowNodes]:
+    """Lists the nodes on which comparable runs were much slower in the last week."""
+    as_of = await context(request).read_point(request)
+    return answer(request, {**await context(request).operations.slow_nodes(), "as_of": as_of}, as_of=as_of)
 
 
 @routes.get("/work_queue/reasons", Policy(VIEWER, PAGE))

@@ -57,6 +57,7 @@ EVERY_COMMAND = [
     c.NoteResume(1, "a.1", 2, ("--resume", "out/last.pt"), ""),
     c.ReachRungs(1, (c.Rung(2, 0.5), c.Rung(6, None)), "a.1", 1, "val", False, 3),
     c.KeepResumeChecks(1, (c.ResumeCheck("a", 2, False, "out/last.pt", "", 1, "out/last.pt"),)),
+    c.NoteAttempts(1, (c.AttemptNote("a", 2, '{"started": 1}'),)),
     c.Bind(1, 2, b"{}", ("0" * 64,), "no outputs", cancel=True),
     c.DeleteFiles(1, ("a",), "by hand", logs=True, inputs=True, force=True),
     c.Lay(1, (), (), (), "", "", "", (422, "there is no job 'b'", "jobs[3].depends_on[0]")),

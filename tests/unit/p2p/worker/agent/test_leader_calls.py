@@ -21,6 +21,7 @@ from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId
 from coordination.leader.next_hosts import Hint
 from coordination.leader.route_checks import Listener, Probe, ProbeResult
+from coordination.leader.monitoring.attempt_notes import WorkerNote
 from coordination.leader.snapshots.offers import SnapshotOffer
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.queue import commands as c
@@ -94,6 +95,7 @@ CASES = [
         {"stop": True},
     ),
     Case("note_resume", "resume", {"job": "j", "attempt": 1, "arguments": ["-r"], "warnings": ""}),
+    Case("note_attempts", "notes", {"worker": "w", "clock_ms": 5, "items": [WorkerNote("j", 2, {"started": 1})]}),
     Case("keep_resume_checks", "resume_checks", {"items": [c.ResumeCheck("j", 2, True, "", "", 1, "")]}),
     Case(
         "offer_snapshots",

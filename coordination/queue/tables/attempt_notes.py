@@ -1,0 +1,61 @@
+"""What a job's history lacks for its timeline (`coordination.reads.timeline`): the tables ``attempt_notes`` and
+``long_history``. The queue only stores them, and they decide nothing."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable
+from typing import Any, Literal
+
+from typing_extensions import TypedDict
+
+from coordination.queue.commands import AttemptNote
+
+MOST_ATTEMPTS, MOST_TRANSITIONS = 300, 1_000  # of one job, the newest
+COPY_FROM = 50  # transitions; ``history`` drops some from 100 on
+
+# "read": it read a restored checkpoint. "given": it got a ``checkpoint.json``. "restarted": it started again in spite
+# of a checkpoint. "nothing": no checkpoint was restored. "unseen": none of these was observed.
+Resumed = Literal["read", "given", "restarted", "nothing", "unseen"]
+
+
+class Facts(TypedDict, total=False):
+    """Times are unix milliseconds of the leader's clock. A later note replaces only the keys that it has."""
+
+    # From its worker, which for a gang is that of rank 0:
+    started: int  # its process
+    working: int  # see `p2p.worker.reports.first_work`
+    checkpointed: int  # it last wrote ``checkpoint.json``
+    ended: int  # its process
+    is_rough: bool  # `ended` or `silent` is only an estimate
+    resumed: Resumed
+    save: int  # when the checkpoint that it read was written, by the clock of the node that wrote it
+    gpu: str  # the models of its GPUs
+    paces: dict[str, float]  # steps per second, by metric
+    # From the leader:
+    noted: int
+    clock_offset: int  # what the leader's clock is ahead of the worker's
+    nodes: list[str]  # the first few, by rank
+    silent: int  # the last contact of its node, if it was given up for that
+    inactive: int  # its last activity, if it was given up for that
+
+
+def add(run: Callable[..., Any], items: Iterable[AttemptNote]) -> None:
+    for id, attempt, facts in items:
+        job = run("SELECT seq, attempt, moves FROM jobs WHERE id = ? AND attempt >= ?", (id, attempt)).fetchone()
+        if job is None:
+            continue
+        seq, newest, moves = job
+        known = run("SELECT facts FROM attempt_notes WHERE seq = ? AND attempt = ?", (seq, attempt)).fetchone()
+        merged = (json.loads(known[0]) if known else {}) | json.loads(facts)
+        run("INSERT OR REPLACE INTO attempt_notes VALUES (?,?,?)", (seq, attempt, json.dumps(merged)))
+        if moves > COPY_FROM:
+            run("INSERT OR IGNORE INTO long_history SELECT * FROM history WHERE seq = ?", (seq,))
+            run("DELETE FROM long_history WHERE seq = ? AND n <= ?", (seq, moves - MOST_TRANSITIONS))
+            run("DELETE FROM attempt_notes WHERE seq = ? AND attempt <= ?", (seq, newest - MOST_ATTEMPTS))
+
+
+def of_job(run: Callable[..., Any], seq: int) -> dict[int, Facts]:
+    """By attempt."""
+    rows = run("SELECT attempt, facts FROM attempt_notes WHERE seq = ?", (seq,))
+    return {attempt: json.loads(facts) for attempt, facts in rows}

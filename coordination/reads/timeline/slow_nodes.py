@@ -1,0 +1,153 @@
+"""Finds nodes on which comparable runs are much slower. Pure.
+
+Runs are comparable if they do the same work on whole GPUs of the same model, each on one node. Even then a program may
+slow down over time, or get more data, so one slow run names no node.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from statistics import median
+from typing import Annotated, Any, NamedTuple
+
+from typing_extensions import TypedDict
+
+from coordination.jobs.cache_keys import NOT_IN_KEY, TRACE_VARIABLE
+from coordination.queue.specs import StoredSpec
+from coordination.queue.tables.attempt_notes import Facts
+from coordination.reads.timeline.attempts import Attempt
+from coordination.responses import says
+from coordination.wording import figure, span
+
+SLOWER = 1.5  # than three quarters of the runs on other nodes
+LEAST_SLOW, SLOW_SHARE, NEWEST = 2, 0.75, 8  # of a node's comparable runs
+LEAST_MS = 60_000  # of a run that is compared by its duration
+_SEED = re.compile(r"(?:\w+[_.])?seed|rep|repeat|repetition|replicate", re.IGNORECASE)
+
+
+class SlowNode(TypedDict):
+    """A node on which comparable runs were much slower than on other nodes."""
+
+    node: str
+    slowdown: Annotated[float, says("median ratio of the speed elsewhere to the speed on this node")]
+    slow_runs: int
+    compared_runs: int
+    says: Annotated[str, says("human-readable evidence")]
+
+
+class Run(NamedTuple):
+    """An attempt. Those with equal `work` are comparable. With `is_whole`, so are their durations."""
+
+    job: str
+    attempt: int
+    work: str
+    facts: Facts
+    is_whole: bool = False
+
+    @property
+    def node(self) -> str:
+        return self.facts["nodes"][0]
+
+    def speeds(self) -> dict[str, float]:
+        """By metric. The key of whole runs per second is empty."""
+        ms = self.facts.get("ended", 0) - self.facts.get("started", 0)
+        return self.facts.get("paces") or ({"": 1000 / ms} if self.is_whole and ms >= LEAST_MS else {})
+
+
+class Comparison(NamedTuple):
+    """`others` are the runs on other nodes, and `elsewhere` their median speed."""
+
+    run: Run
+    metric: str
+    others: Sequence[Run]
+    elsewhere: float
+    is_slow: bool
+
+    @property
+    def slowdown(self) -> float:
+        return self.elsewhere / self.run.speeds()[self.metric]
+
+    def in_words(self) -> str:
+        here, there = self.run.speeds()[self.metric], self.elsewhere
+        if self.metric:
+            return f"made {figure(here)} steps/s on {self.run.node}, and {figure(there)} elsewhere"
+        return f"took {span(1 / here)} on {self.run.node}, and {span(1 / there)} elsewhere"
+
+
+def work_of(id: str, spec: StoredSpec, requires: Mapping[str, Any], *, in_grid: bool) -> str | None:
+    """What a job's attempts compute, or None if they are not comparable even with each other. Any parameter but a seed
+    may change the speed, and so may the index of an array, or code that is not uploaded."""
+    if "service" in spec or "interactive" in spec:
+        return None
+    if in_grid:
+        params = {name: value for name, value in spec.get("params", {}).items() if not _SEED.fullmatch(name)}
+        return json.dumps([id.partition(".")[0], params], sort_keys=True)
+    if "array" in spec or not spec.get("working_dir"):
+        return id
+    same = {key: value for key, value in spec.items() if key not in NOT_IN_KEY and key not in ("resumed", "published")}
+    same["env"] = {name: text for name, text in spec.get("env", {}).items() if name != TRACE_VARIABLE}
+    return json.dumps([same, requires.get("cpus")], sort_keys=True)
+
+
+def among(runs: Iterable[Run]) -> list[SlowNode]:
+    """The slowest first."""
+    by_node = defaultdict(list)
+    for one in _comparisons(runs):
+        by_node[one.run.node].append(one)
+    found = (_judge(sorted(some, key=lambda one: one.run.facts["noted"])[-NEWEST:]) for some in by_node.values())
+    return sorted(filter(None, found), key=lambda one: -one["slowdown"])
+
+
+def within_job(attempts: Sequence[Attempt]) -> list[str]:
+    """Describes the newest attempt of a job that was much slower than those on other nodes."""
+    runs = (Run("", one.number, "", one.facts) for one in attempts)
+    slow = sorted((one for one in _comparisons(runs) if one.is_slow), key=lambda one: one.run.attempt)
+    return [f"attempt {one.run.attempt}: the job {one.in_words()} with the same GPU model" for one in slow[-1:]]
+
+
+def _comparisons(runs: Iterable[Run]) -> Iterator[Comparison]:
+    groups = defaultdict(list)
+    for run in runs:
+        if "gpu" in run.facts and "nodes" in run.facts and run.speeds():
+            groups[run.work, run.facts["gpu"]].append(run)
+    for group in groups.values():
+        counts = Counter(name for run in group for name in run.speeds())
+        metric = max(sorted(counts), key=counts.__getitem__)
+        by_speed = sorted((run for run in group if metric in run.speeds()), key=lambda run: run.speeds()[metric])
+        for node in {run.node for run in by_speed}:
+            yield from _of_node(node, by_speed, metric)
+
+
+def _of_node(node: str, by_speed: Sequence[Run], metric: str) -> Iterator[Comparison]:
+    """The slowest quarter of the other runs is ignored, so that two slow nodes do not hide each other."""
+    if others := [run for run in by_speed if run.node != node]:
+        slowest, usual = (others[at].speeds()[metric] for at in (len(others) // 4, (len(others) - 1) // 2))
+        for run in by_speed:
+            if run.node == node:
+                yield Comparison(run, metric, others, usual, run.speeds()[metric] * SLOWER <= slowest)
+
+
+def _judge(compared: Sequence[Comparison]) -> SlowNode | None:
+    slow = [one for one in compared if one.is_slow]
+    if len(slow) < max(LEAST_SLOW, SLOW_SHARE * len(compared)):
+        return None
+    if len({one.run.work for one in slow}) == 1 and not _alternate([one.run for one in slow], slow[0].others):
+        return None
+    last, slowdown = slow[-1], round(median(one.slowdown for one in slow), 1)
+    text = (
+        f"{len(slow)} of {len(compared)} comparable runs were about {slowdown:g} times slower on {last.run.node} than "
+        f"on other nodes with {last.run.facts['gpu']}; for example, job {last.run.job} {last.in_words()}"
+    )
+    return SlowNode(node=last.run.node, slowdown=slowdown, slow_runs=len(slow), compared_runs=len(compared), says=text)
+
+
+def _alternate(slow: Sequence[Run], fast: Sequence[Run]) -> bool:
+    """Whether neither kind came wholly before the other, as it would if the work had changed."""
+
+    def starts_before_end(some: Sequence[Run], others: Sequence[Run]) -> bool:
+        return min(run.facts.get("started", 0) for run in some) < max(run.facts["noted"] for run in others)
+
+    return len(fast) >= LEAST_SLOW and starts_before_end(slow, fast) and starts_before_end(fast, slow)
