@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from urllib.request import urlopen
+
 import pytest
 
 from p2p import Client
@@ -39,6 +41,8 @@ def test_timeline_counts_the_work_before_a_checkpoint_only_if_that_was_read(runn
     assert (resumed["notes"], resumed["seconds"]["unknown"]) == ([], 0)
     assert "productive" not in restarted["attempts"][0]["seconds"]
     assert f"goodput:     {resumed['says']}" in p2pctl("job", ids[0], via=running_node).out
+    with urlopen(f"{running_node.url}/metrics") as page:
+        assert b'p2p_job_time_seconds{kind="command",part="repeated"}' in page.read()
 
 
 def test_running_job_has_the_warning_and_keeps_it_when_cancelled(running_node: NodeProcess) -> None:
