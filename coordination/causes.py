@@ -21,7 +21,6 @@ GPU_FAILED = "gpu_failed"  # the cause of an attempt whose GPU has failed, or co
 HUNG = "hung"  # the cause of an attempt that was stopped because it made no progress
 MEMBER_LOST = "member_lost"  # the cause of a gang whose member failed while another member's node was silent
 GPU_UUIDS = "gpu_uuids"  # a job with this cause in its history gets GPU indexes
-HUNG = "hung"  # the cause of an attempt that was killed because it made no progress
 IDLE = "idle"  # the cause with which an unused interactive job is stopped
 _HANG = re.compile(rf"(?:{RETRY}|{RELEASED})?{HUNG}: no progress for (\d+) s at point (\w+)")
 _BROKEN_DEPENDENCY = re.compile(r"dependency (\S+) (failed|cancelled)$")
@@ -48,7 +47,6 @@ CAUSES = {
     MEMBER_LOST: "its gang lost a node",
     "never_started": "its node claimed it but never started it",
     "no_sign_of_life": "it was inactive for too long",
-    HUNG: "it hung",
     "preempted": "it was preempted by more urgent work",
     "drained": "its node was drained",
     "files_missing": "its files were unavailable",

@@ -68,7 +68,7 @@ class Attempt:
             return "silent" in self.facts and not self.facts.get("is_rough")
         if self.cause.startswith(("machine_restarted", "runner_lost")):
             return "ended" in self.facts and not self.facts.get("is_rough")
-        return True
+        return not self.cause.startswith(causes.MEMBER_LOST)
 
     @property
     def started(self) -> int:

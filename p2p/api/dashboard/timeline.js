@@ -2,7 +2,7 @@
 
 import { get } from "./api.js";
 import { changed, h, place, say, svg, table } from "./dom.js";
-import { NONE, clock, duration, exact } from "./format.js";
+import { NONE, clock, duration as roundedDown, exact } from "./format.js";
 
 // Each part's name, and the top and height of its bar, so that colour is not the only signal.
 const PARTS = {
@@ -18,6 +18,9 @@ const PARTS = {
 };
 const COLUMNS = [["Start-up", "first_startup", "startup"], ["Kept", "productive"], ["Unknown", "unknown"], ["Repeated", "repeated"], ["Hung", "hung"], ["Waiting", "waiting"]];
 const LEAST_SECONDS = 0.05;
+
+/** Rounds as the node does in `says`. */
+const duration = (seconds) => roundedDown(seconds < 10 ? seconds : Math.round(seconds));
 
 export function timelineOf(signal) {
   const says = h("p");

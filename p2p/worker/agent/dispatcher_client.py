@@ -26,8 +26,8 @@ from coordination.leader.files.lost import Absence
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, Notice
-from coordination.leader.next_hosts import Hint
 from coordination.leader.monitoring.attempt_notes import WorkerNote
+from coordination.leader.next_hosts import Hint
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.route_checks import Listener, Probe, ProbeResult
 from coordination.leader.snapshots.offers import Candidate, SnapshotOffer

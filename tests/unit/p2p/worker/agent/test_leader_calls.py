@@ -22,6 +22,7 @@ from coordination.leader.leases import ActivityReport, AttemptId
 from coordination.leader.next_hosts import Hint
 from coordination.leader.route_checks import Listener, Probe, ProbeResult
 from coordination.leader.monitoring.attempt_notes import WorkerNote
+from coordination.leader.next_hosts import Hint
 from coordination.leader.snapshots.offers import SnapshotOffer
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.queue import commands as c
