@@ -19,10 +19,9 @@ from coordination.leader.files.lost import Absence
 from coordination.leader.heartbeats import Beat
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId
-from coordination.leader.next_hosts import Hint
-from coordination.leader.route_checks import Listener, Probe, ProbeResult
 from coordination.leader.monitoring.attempt_notes import WorkerNote
 from coordination.leader.next_hosts import Hint
+from coordination.leader.route_checks import Listener, Probe, ProbeResult
 from coordination.leader.snapshots.offers import SnapshotOffer
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.queue import commands as c
