@@ -21,21 +21,21 @@ class Fault(NamedTuple):
 FAULTS: dict[str, Fault] = {
     # Timelines
     "a save is timed by another node's clock": Fault(
-        "d85ffa3e",
+        "6233aea6",
         "coordination/reads/timeline/kept_work.py",
         'save + one.facts.get("clock_offset", 0)',
         "save",
         "tests/unit/coordination/reads/timeline/test_account.py::test_crash_and_lost_node_add_up_whatever_the_clocks_of_the_nodes",
     ),
     "the wait for a lost node counts as work": Fault(
-        "d85ffa3e",
+        "6233aea6",
         "coordination/leader/attempts.py",
         "await attempt_notes.keep(leader, notes)",
         "pass",
         "tests/unit/coordination/reads/timeline/test_account.py::test_checkpoint_json_of_a_lost_node_keeps_the_work_before_it",
     ),
     "a node is called slow for its smaller GPU": Fault(
-        "d85ffa3e",
+        "6233aea6",
         "coordination/reads/timeline/slow_nodes.py",
         'groups[run.work, run.facts["gpu"]]',
         "groups[run.work]",
