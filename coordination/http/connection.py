@@ -310,8 +310,9 @@ class Connection:
         return _checked(node, status, body, write=write)
 
     def _connect(self, node: Endpoint) -> http.client.HTTPConnection:
+        handshake_seconds = self.policy.read if len(self.nodes) == 1 else 0.0  # or else another node may be faster
         try:
-            return self.target.connect(node, self.policy.connect)
+            return self.target.connect(node, self.policy.connect, handshake_seconds)
         except NETWORK_ERRORS as error:
             raise NodeUnreachable(f"no node responds at {node.url}: {reason(error)}") from None
 

@@ -61,17 +61,22 @@ class Endpoint:
     def url(self) -> str:
         return f"{self.scheme}://{self.address}"
 
-    def connect(self, seconds: float) -> http.client.HTTPConnection:
-        """Open a connection, waiting for at most `seconds`. Raises OSError."""
+    def connect(self, seconds: float, handshake_seconds: float = 0.0) -> http.client.HTTPConnection:
+        """Open a connection, waiting for at most `seconds`. A machine that accepts it is alive, so the TLS handshake of
+        a busy node may take `handshake_seconds` if that is longer. Raises OSError."""
         connection = (
             http.client.HTTPConnection(self.host, self.port, timeout=seconds)
             if self.tls is None
             else http.client.HTTPSConnection(self.host, self.port, timeout=seconds, context=self.tls)
         )
         try:
-            connection.connect()
+            http.client.HTTPConnection.connect(connection)
         except UnicodeError as error:  # the host name cannot be encoded
             raise OSError(str(error)) from None
+        if self.tls is not None:
+            connection.sock.settimeout(max(seconds, handshake_seconds))
+            with connection.sock:  # the TLS socket takes over its descriptor
+                connection.sock = self.tls.wrap_socket(connection.sock, server_hostname=self.host)
         return connection
 
     def probe(self, path: str, seconds: float) -> tuple[int, JsonObject] | None:

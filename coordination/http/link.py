@@ -60,7 +60,8 @@ def address(
 
     def connect() -> http.client.HTTPConnection:
         try:
-            return Endpoint.parse(f"{'https' if tls else 'http'}://{host_and_port}", tls).connect(CONNECT_SECONDS)
+            endpoint = Endpoint.parse(f"{'https' if tls else 'http'}://{host_and_port}", tls)
+            return endpoint.connect(CONNECT_SECONDS, SILENCE_SECONDS)
         except InvalidInput as error:
             raise OSError(error.detail) from None
 

@@ -93,9 +93,9 @@ class Target:
             return replace(other, token=None)
         return other
 
-    def connect(self, node: Endpoint, seconds: float) -> http.client.HTTPConnection:
+    def connect(self, node: Endpoint, seconds: float, handshake_seconds: float = 0.0) -> http.client.HTTPConnection:
         """Open a connection on which the token may be sent. Raises NETWORK_ERRORS or NeedsTls."""
-        connection = node.connect(seconds)
+        connection = node.connect(seconds, handshake_seconds)
         if node.tls is not None or not self.token or self.warn is None or node in self._plain:
             return connection
         try:

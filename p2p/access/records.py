@@ -131,7 +131,9 @@ class AccessRecords:
         if (address := self._leadership.leader.address) is None:
             return False
         path = f"/peer/access?version={self.copy.tag}&wait={wait_seconds}"
-        request = self._peers.call("GET", address, path, seconds=wait_seconds + REQUEST_SECONDS)
+        request = self._peers.call(
+            "GET", address, path, seconds=wait_seconds + REQUEST_SECONDS, patient=wait_seconds > 0
+        )
         if answer := await self._leadership.unless_deposed(request):
             await self.take(Copy(**answer))
         return True

@@ -16,6 +16,7 @@ import msgpack
 from coordination.http.endpoint import bearer
 from p2p.cluster.lock_out import LockOut
 from p2p.cluster.refused_nodes import ASKER, CLOCK, ROTATED
+from p2p.cluster.slow_peers import Connector, Patience
 from p2p.system.tls import describe_error
 
 PACKED = "application/msgpack"
@@ -71,6 +72,7 @@ class PeerClient:
         self._session: aiohttp.ClientSession | None = None
         self._relay_session: aiohttp.ClientSession | None = None
         self.lock_out = LockOut()
+        self._patience = Patience()
         self.on_rotated: Callable[[str], None] = lambda address: None  # that peer rejected the token as rotated
         self.requests = 0
         self.failures = dict.fromkeys(FAILURES, 0)
@@ -79,7 +81,9 @@ class PeerClient:
         self._session, self._relay_session = self._new_session(KEPT_CONNECTIONS), self._new_session(RELAY_CONNECTIONS)
 
     def _new_session(self, most: int) -> aiohttp.ClientSession:
-        connector = aiohttp.TCPConnector(limit=0, limit_per_host=most, keepalive_timeout=30.0, ssl=self._tls or True)
+        connector = Connector(
+            self._patience, limit=0, limit_per_host=most, keepalive_timeout=30.0, ssl=self._tls or True
+        )
         return aiohttp.ClientSession(
             connector=connector,
             headers=self._headers,
@@ -137,8 +141,14 @@ class PeerClient:
         *,
         seconds: float,
         headers: Mapping[str, str] | None = None,
+        patient: bool = False,
     ) -> Any:
-        """The decoded body of a 2xx response. Raises PeerUnreachable or PeerRefused."""
+        """The decoded body of a 2xx response. Raises PeerUnreachable or PeerRefused.
+
+        A `patient` call gets more than `seconds` if the peer has been slow. It suits a caller that would only retry.
+        """
+        extra = self._patience.extra_seconds(address) if patient else 0.0
+        seconds += extra
         raw = msgpack.packb(body) if body is not None else None
         self.requests += 1
         try:
@@ -171,6 +181,8 @@ class PeerClient:
             raise PeerUnreachable(address, describe_error(error), sent=False) from None
         except TimeoutError:
             self.failures["timeout"] += 1
+            if patient:
+                self._patience.timed_out(address, extra)
             raise PeerUnreachable(address, f"no response within {seconds:g} s", sent=True) from None
         except (aiohttp.ClientError, OSError, ValueError) as error:
             self.failures["broken"] += 1

@@ -50,6 +50,7 @@ T = TypeVar("T")
 THREADS = 16  # for serving reads and hashing
 HOLD_SECONDS = 4.0  # a slower request gets a progress response, since tunnels time out after five seconds
 HEARD_SECONDS = 60.0  # how long a verification result is kept for its caller
+HOLDERS_SECONDS = 3.0  # a transfer does not wait for a slow leader, because it can try the other nodes instead
 KNOWN_TREES = 8
 ASK_THREADS = 64  # more than the leader's repairs occupy, so that the outputs of its own jobs do not wait for them
 SPACE_SECONDS = 60.0  # how long another node's reported free space stays valid
@@ -176,8 +177,9 @@ class NodeFiles:
 
     async def _known_holders(self, root: str) -> list[str] | None:
         try:
-            return (await self.leader.holders([root])).get(root, [])
-        except (Refused, OutcomeUnknown):
+            async with asyncio.timeout(HOLDERS_SECONDS):
+                return (await self.leader.holders([root])).get(root, [])
+        except (Refused, OutcomeUnknown, TimeoutError):
             return None
 
     async def surplus(self, roots: Sequence[str], *, named: bool) -> set[str]:

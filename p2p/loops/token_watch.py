@@ -66,7 +66,9 @@ class TokenWatchLoop(Loop):
 
     async def _fetch(self, address: str) -> bool:
         try:
-            response = await self._cluster.peers.call("POST", address, FETCH_PATH, {}, seconds=REQUEST_SECONDS)
+            response = await self._cluster.peers.call(
+                "POST", address, FETCH_PATH, {}, seconds=REQUEST_SECONDS, patient=True
+            )
         except (PeerUnreachable, PeerRefused):
             return False
         # The records come first: the node must know who was removed meanwhile before it sends the new token to anyone.

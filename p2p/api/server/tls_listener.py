@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 
 HANDSHAKE = 22  # RFC 8446 §5.1: the type of the first record
 FIRST_BYTE_SECONDS = 10.0  # shorter than aiohttp's idle timeout, which applies after the handshake
-HANDSHAKE_SECONDS = 10.0
+HANDSHAKE_SECONDS = 20.0  # longer than a node waits for one (`p2p.cluster.slow_peers`)
 MAX_HANDSHAKES = 512  # limit on concurrent handshakes; beyond it the oldest is closed
 ACCEPT_PAUSE_SECONDS = 0.5
 PLAIN_BYTES = 16 << 10

@@ -1,6 +1,7 @@
 """The HTTP client for gossip.
 
 Pings are hedged on a second connection after 300 ms, since one lost packet would use up most of a probe's timeout.
+A slow peer gets more time before that, because the losing connection is closed and costs it another handshake.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from coordination.http.endpoint import bearer
 from p2p.cluster.lock_out import LockOut
 from p2p.cluster.membership.config import MAX_MESSAGE_BYTES
 from p2p.cluster.refused_nodes import ASKER
+from p2p.cluster.slow_peers import Connector, Patience
 from p2p.system.tasks import cancel_all
 from p2p.system.tls import describe_error
 
@@ -54,10 +56,12 @@ class Poster:
         self._headers = {"Content-Type": CONTENT_TYPE, ASKER: node, **bearer(token)}
         self._scheme = "https" if tls else "http"
         self._tls = tls
+        self._patience = Patience()
         self._session: aiohttp.ClientSession | None = None
 
     async def open(self) -> None:
-        connector = aiohttp.TCPConnector(
+        connector = Connector(
+            self._patience,
             limit=MAX_CONNECTIONS,
             limit_per_host=MAX_CONNECTIONS_PER_HOST,
             keepalive_timeout=KEEP_ALIVE_SECONDS,
@@ -83,11 +87,13 @@ class Poster:
     async def post(self, address: str, body: bytes, seconds: float, *, hedged: bool) -> bytes:
         """Returns the response body, or raises ExchangeFailed. `hedged` adds a second connection if the first is
         slow."""
+        extra = self._patience.extra_seconds(address)
         try:
             async with asyncio.timeout(seconds):
                 attempt = partial(self._request, "POST", address, PATH, {}, body)
-                return await (_hedged(attempt) if hedged else attempt())
+                return await (_hedged(attempt, SECOND_CONNECTION_SECONDS + extra) if hedged else attempt())
         except TimeoutError:
+            self._patience.timed_out(address, extra)
             raise ExchangeFailed(f"no response within {seconds:.1f} s") from None
 
     async def get(self, address: str, path: str, query: Mapping[str, str], seconds: float) -> bytes:
@@ -143,12 +149,12 @@ async def _read(answer: aiohttp.ClientResponse) -> bytes:
     return bytes(received)
 
 
-async def _hedged(attempt: Callable[[], Coroutine[Any, Any, bytes]]) -> bytes:
+async def _hedged(attempt: Callable[[], Coroutine[Any, Any, bytes]], after_seconds: float) -> bytes:
     """The first response of two attempts. The second starts only if the first is slow."""
     tasks = {asyncio.create_task(attempt())}
     try:
         waiting: set[asyncio.Task[bytes]]
-        done, waiting = await asyncio.wait(tasks, timeout=SECOND_CONNECTION_SECONDS)
+        done, waiting = await asyncio.wait(tasks, timeout=after_seconds)
         if not done:
             second = asyncio.create_task(attempt())
             tasks.add(second)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import socket
 import ssl
 import time
 from collections import Counter
@@ -18,6 +17,7 @@ from aiohttp import WSMsgType, web
 from yarl import URL
 
 from coordination.http.endpoint import bearer
+from p2p.cluster.slow_peers import Connector, Patience
 from p2p.cluster.transport import MAX_FRAME_BYTES
 from p2p.cluster.transport.dialer import Timing, race
 from p2p.cluster.transport.hello import (
@@ -70,6 +70,7 @@ class Handshake:
         self._headers = bearer(token)
         self._tls = tls
         self._timing = timing
+        self._patience = Patience()
         self._rivals, self._displace, self._on_clone = rivals, displace, on_clone
         self._limited_log = RateLimitedLog(log, timing.log_every_seconds, time.monotonic)
         self._unidentified: set[Any] = set()  # accepted sockets on which no hello has come yet
@@ -79,7 +80,7 @@ class Handshake:
     async def start(self) -> None:
         assert self._session is None, "a node's links start once"
         self._session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=0, force_close=True, socket_factory=_tuned_socket),
+            connector=Connector(self._patience, tune=tune, limit=0, force_close=True),
             cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(total=None),
             headers=self._headers,
@@ -110,14 +111,18 @@ class Handshake:
 
     async def connect(self, address: str, channel: str, *, own: Own) -> Socket:
         """A new connection, before the hellos. Raises ClientError, OSError, ValueError (not an address)."""
-        timing = self._timing
+        timing, extra = self._timing, self._patience.extra_seconds(address)
 
         def discard(ws: Socket) -> None:
             own(close(ws, timing.close_seconds, code=DONE, reason=b"the other attempt was faster"))
 
-        async with asyncio.timeout(timing.connect_seconds):
-            attempt = partial(self._connect, address, channel)
-            return await race(attempt, timing.second_attempt_seconds, own=own, discard=discard)
+        try:
+            async with asyncio.timeout(timing.connect_seconds + extra):
+                attempt = partial(self._connect, address, channel)
+                return await race(attempt, timing.second_attempt_seconds + extra, own=own, discard=discard)
+        except TimeoutError:
+            self._patience.timed_out(address, extra)
+            raise
 
     async def _connect(self, address: str, channel: str) -> Socket:
         assert self._session is not None
@@ -133,9 +138,9 @@ class Handshake:
 
     async def greet(self, ws: Socket, target: str, channel: str, address: str) -> Hello | None:
         """Exchanges hellos on an outgoing connection. Returns the peer's, or None after closing the connection."""
-        ours = self.hello(target)
+        ours, extra = self.hello(target), self._patience.extra_seconds(address)
         try:
-            async with asyncio.timeout(self._timing.hello_seconds):
+            async with asyncio.timeout(self._timing.hello_seconds + extra):
                 await ws.send_bytes(encode(ours))
                 peer = await receive_hello(ws)
                 await self._admit(peer, ours, _always_alive)  # it has just replied, so it is alive
@@ -143,6 +148,8 @@ class Handshake:
         except HelloRefused as refused:
             await self._refuse(ws, refused, f"{target} at {address}")
         except (aiohttp.ClientError, OSError) as error:
+            if isinstance(error, TimeoutError):
+                self._patience.timed_out(address, extra)
             self.log_limited(
                 ("no hello", target), "no %s link with %s: %s", channel, target, str(error) or "no hello in time"
             )
@@ -171,8 +178,9 @@ class Handshake:
         self._unidentified.add(connection)
         if self._closing:
             sever(connection)
+        extra = self._patience.extra_seconds(remote)
         try:
-            async with asyncio.timeout(self._timing.hello_seconds):
+            async with asyncio.timeout(self._timing.hello_seconds + extra):
                 peer = await receive_hello(ws)
                 if not known:
                     raise HelloRefused("channel", f"there is no channel {channel!a} here")
@@ -180,7 +188,9 @@ class Handshake:
                 return peer
         except HelloRefused as refused:
             await self._refuse(ws, refused, remote)
-        except (aiohttp.ClientError, OSError):
+        except (aiohttp.ClientError, OSError) as error:
+            if isinstance(error, TimeoutError):
+                self._patience.timed_out(remote, extra)
             # A port scanner, the slower of two attempts, or a peer that died: not worth a line in the log.
             await close(ws, self._timing.close_seconds, code=UNPROVEN, reason=b"no hello in time")
         finally:
@@ -226,13 +236,6 @@ class Handshake:
 
 async def _always_alive() -> bool:
     return True
-
-
-def _tuned_socket(address: Any) -> socket.socket:
-    family, kind, protocol, _, _ = address
-    connection = socket.socket(family, kind, protocol)
-    tune(connection)
-    return connection
 
 
 async def receive_hello(ws: Socket) -> Hello:

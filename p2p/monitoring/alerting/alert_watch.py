@@ -123,7 +123,7 @@ class AlertWatchLoop(Loop):
         if position.life:
             query += f"&life={quote(position.life, safe='')}&number={position.number}&changes={position.changes}"
         try:
-            return await self._peers.call("GET", address, f"/peer/alerts?{query}", seconds=ASK_SECONDS)
+            return await self._peers.call("GET", address, f"/peer/alerts?{query}", seconds=ASK_SECONDS, patient=True)
         except PeerRefused as error:
             if error.status != 400:
                 raise

@@ -379,6 +379,7 @@ class DispatcherClient:
         self._mark = ""
         self.has_hints = asyncio.Event()  # set by the response to a claim; see `hints`
         self.summoned = asyncio.Event()  # set when the leader wants this node to measure routes
+        self.has_strict_jobs = False  # their fence needs a heartbeat to fail in time, however slow the leader is
 
     @property
     def mark(self) -> str:
@@ -443,7 +444,8 @@ class DispatcherClient:
         leader = self._leadership.leader
         if leader.node is None or leader.address is None or leader.node == self._node:
             raise Refused(503, "no leader is known; nothing was done")
-        request = self._peers.call("POST", leader.address, f"{PATH}/{call}", body, seconds=seconds)
+        patient = not (self.has_strict_jobs and call == "heartbeat")
+        request = self._peers.call("POST", leader.address, f"{PATH}/{call}", body, seconds=seconds, patient=patient)
         try:
             response = await self._leadership.unless_deposed(request)
         except Deposed as error:

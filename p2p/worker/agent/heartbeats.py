@@ -109,6 +109,7 @@ class Heartbeats:
         use = gpu_use_of(self._allocations)
         signs = (activity_of(job, samples.get(job.key), progress.get(job.key), use.get(job.key)) for job in jobs)
         beats = [Beat(sign, job.started_ms) for sign, job in zip(signs, jobs, strict=True)]
+        self._dispatcher.has_strict_jobs = bool(self._strict_jobs())
         sent_at = self._dispatcher.mono_ms()
         stale, cancelled = await self._dispatcher.heartbeat(
             self._allocations.node,
@@ -137,8 +138,10 @@ class Heartbeats:
     async def _stop_strict(self) -> None:
         """Stops jobs with ``fence: strict`` before their lease could pass to another worker."""
         if self._is_about_to_lapse:
-            strict = [job for job in self._allocations.jobs.values() if job.spec.fence == "strict"]
-            await self._stop([Notice(job.id, job.attempt, "lease_lost") for job in strict])
+            await self._stop([Notice(job.id, job.attempt, "lease_lost") for job in self._strict_jobs()])
+
+    def _strict_jobs(self) -> list[LocalJob]:
+        return [job for job in self._allocations.jobs.values() if job.spec.fence == "strict"]
 
 
 def _warning_of(job: LocalJob) -> str:

@@ -282,6 +282,25 @@ async def test_connection_reset_reports_the_link_down_immediately(network: OverS
         await a.inbox.until(lambda: a.inbox.hints == [("x", True), ("x", False)])
 
 
+@pytest.mark.parametrize("step", ["serve", "_accept"], ids=["upgrade", "hello"])
+async def test_peer_that_is_slower_than_the_limits_gets_a_link(
+    network: OverSockets, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    a = await network.start("a@1", timing=replace(QUICK, connect_seconds=0.05, hello_seconds=0.05))
+    b = Endpoint(network.links("b@1"), VoterId("b@1"))
+    prompt = getattr(b.transport, step)
+
+    async def slow(*arguments: Any) -> Any:
+        await asyncio.sleep(0.15)  # the peer's slowness; it synchronises nothing
+        with suppress(ConnectionError):  # the caller has given up
+            return await prompt(*arguments)
+        return web.Response()
+
+    monkeypatch.setattr(b.transport, step, slow)
+    await network.listen(b)
+    await persist(lambda: a.send(b, b"x"), lambda: b.inbox.received)
+
+
 async def test_a_silent_address_gets_a_second_attempt_and_no_third(network: OverSockets) -> None:
     """The listener never responds, which looks like a lost SYN to the dialer."""
     a = await network.start("a@1", timing=replace(QUICK, second_attempt_seconds=0.02, connect_seconds=0.3))

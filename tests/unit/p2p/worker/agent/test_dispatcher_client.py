@@ -190,7 +190,8 @@ class CannedPeerClient(PeerClient):
     def __init__(self, told: Any) -> None:
         self._told = told
 
-    async def call(self, *_: Any, **__: Any) -> Any:
+    async def call(self, *_: Any, patient: bool = False, **__: Any) -> Any:
+        self.was_patient = patient
         if isinstance(self._told, Exception):
             raise self._told
         return self._told
@@ -202,6 +203,15 @@ async def test_unreadable_response_is_an_unknown_outcome(led: Boxes, told: Any) 
     client.update_capacity(ROOM)
     with pytest.raises(OutcomeUnknown, match="cannot read"):
         await client.claim(WORKER, wait_seconds=0)
+
+
+@pytest.mark.parametrize("strict", [False, True])
+async def test_heartbeat_waits_longer_for_a_slow_leader_unless_a_job_is_strict(led: Boxes, strict: bool) -> None:
+    peers = CannedPeerClient({"stale": [], "cancelled": []})
+    client = DispatcherClient("b", led.b.dispatcher, led.b.leadership, peers)
+    client.has_strict_jobs = strict
+    await client.heartbeat(WORKER, [], first=False)
+    assert peers.was_patient is not strict
 
 
 async def test_cancelled_claim_gets_no_jobs(led: Boxes, client: DispatcherClient) -> None:
