@@ -173,9 +173,8 @@ class WorkerPullLoop(Loop):
         """Stops all jobs from `stop_at` (monotonic) on, so that they can save their work even without a leader."""
         await asyncio.sleep(max(stop_at - time.monotonic(), 0.0))
         while True:
-            for job in list(self.allocations.jobs.values()):
-                if not job.ended:
-                    await self.end_attempt(job.key, "drained", TAKEN_AWAY)
+            running = [key for key, job in self.allocations.jobs.items() if not job.ended]
+            await asyncio.gather(*(self.end_attempt(key, "drained", TAKEN_AWAY) for key in running))
             await asyncio.sleep(RETRY_SECONDS)
 
     @property
@@ -439,6 +438,11 @@ class WorkerPullLoop(Loop):
             raise
 
     async def _start(self, jobs: list[LocalJob]) -> None:
+        if self._stop_jobs_at is not None and time.monotonic() >= self._stop_jobs_at:
+            for job in jobs:  # a busy leader placed them before it recorded the notice
+                job.outcome.stop_reason = TAKEN_AWAY
+                self._end_unstarted(job, "drained", "it was stopped before it started")
+            return
         if self.files is not None:
             for job in jobs:
                 if job.needs_preparation:

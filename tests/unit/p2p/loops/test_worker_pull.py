@@ -104,7 +104,7 @@ class FakeDispatcher:
         self.describing.set()
         self.finish_errors: list[Exception] = []
         self.leaves: list[float] = []
-        self.has_no_leader = False
+        self.has_no_leader = self.has_strict_jobs = False
         self.leaders_seen = 1
         self.room: WorkerCapacity | None = None
 
@@ -221,6 +221,16 @@ async def test_an_outdated_runner_is_replaced_once_idle_and_its_undelivered_resu
     assert {(item.id, item.ok) for item in worker.dispatcher.finished} == {("a", True), ("b", True)}
     await worker.holds("c")
     assert worker.runner.started == [("a", 1), ("b", 1), ("c", 1)]
+
+
+async def test_heartbeats_tell_the_client_of_strict_jobs(worker: Worker) -> None:
+    await worker.holds("a")
+    assert not worker.dispatcher.has_strict_jobs
+    strict = {"id": "b", "attempt": 1, "command": ["true"], "requires": {}, "fence": "strict"}
+    worker.dispatcher.claims.put_nowait(([strict], []))
+    await worker.until(lambda: ("b", 1) in worker.runner.started)
+    worker.runner.report(running("b"))
+    await worker.until(lambda: worker.dispatcher.has_strict_jobs)
 
 
 async def test_gang_port_is_reserved_until_the_first_member_starts(worker: Worker) -> None:
@@ -520,6 +530,30 @@ async def test_leaving_node_stops_its_jobs_in_time_without_a_leader(worker: Work
     assert not leaving.done()
     leaving.cancel()
     await asyncio.gather(leaving, return_exceptions=True)
+
+
+async def test_leaving_node_stops_all_its_jobs_together(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy machine each stop takes a second, which would use up the notice of the last job."""
+    stopping = []
+
+    async def slow_stop(job: str, attempt: int, **_: Any) -> None:
+        stopping.append(job)
+        await asyncio.Event().wait()
+
+    await worker.holds("a")
+    await worker.holds("b")
+    monkeypatch.setattr(worker.runner, "stop", slow_stop)
+    leaving = asyncio.create_task(worker.loop.leave(10))
+    await worker.until(lambda: stopping == ["a", "b"])
+    await cancel_all([leaving])
+
+
+async def test_job_that_arrives_when_the_notice_is_running_out_is_returned_unstarted(worker: Worker) -> None:
+    await worker.until(lambda: worker.dispatcher.first_beats)
+    await worker.loop.leave(0)
+    worker.dispatcher.give("late")
+    await worker.until(lambda: worker.dispatcher.finished or worker.runner.started)
+    assert [(item.id, item.cause, item.started_ms) for item in worker.dispatcher.finished] == [("late", "drained", 0)]
 
 
 async def test_late_leader_is_sent_the_remaining_time(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
