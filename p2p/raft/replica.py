@@ -431,13 +431,15 @@ class Replica:
         if self._leader_state is None or self.config.voters == (self.me,):
             return
         began = self.journal.write_began
-        if began is not None and now - began >= self.timers.disk_stall:
+        if began is not None and now - began >= self.timers.disk_stall + self.election.extra_seconds:
             self._step_down(now, "its disk does not answer")
+            self.election.led_too_slowly(now)
         elif now - self._leader_state.quorum_contact >= self.election.timeout:
             # The cached time is never too late, so it is recomputed only here.
             self._leader_state.quorum_contact = self._quorum_contact(now)
             if now - self._leader_state.quorum_contact >= self.election.timeout:
                 self._step_down(now, "a majority does not answer")
+                self.election.led_too_slowly(now)
 
     def _quorum_contact(self, now: float) -> float:
         """The send time of the newest round that a majority, including this node, has acknowledged."""

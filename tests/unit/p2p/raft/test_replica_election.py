@@ -386,6 +386,18 @@ def test_timeout_rises_with_a_slow_majority_and_recovers() -> None:
     assert leader.election.timeout == n1.election.timeout == cluster.timers.election
 
 
+@pytest.mark.parametrize(("led_seconds", "factor"), [(0, 2), (8, 1)])
+def test_timeout_doubles_if_a_leader_misses_it_before_it_could_adapt(led_seconds: float, factor: int) -> None:
+    cluster = Cluster(3)
+    cluster.elect("n3")
+    beat(cluster, led_seconds, {"n1": 0, "n2": 0})
+    leader = cluster.nodes["n3"].replica
+    cluster.now += leader.election.timeout + 0.01
+    cluster.tick("n3")
+    assert leader.role == FOLLOWER
+    assert leader.election.timeout == factor * cluster.timers.election
+
+
 def test_one_slow_follower_of_two_does_not_raise_the_timeout() -> None:
     """The leader and the faster follower form a majority."""
     cluster = Cluster(3)
