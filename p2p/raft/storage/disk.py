@@ -96,7 +96,7 @@ class DiskLog:
             "wal_autocheckpoint=0",
             f"journal_size_limit={KEPT_LOG_BYTES}",
             "mmap_size=0",
-            "cache_size=-4000",
+            "cache_size=-1000",  # KiB; recent entries are read from `Log`, not from these pages
         ):
             self._run(f"PRAGMA {pragma}").fetchall()
         empty = not self._run("SELECT 1 FROM sqlite_master").fetchone()
