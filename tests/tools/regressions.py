@@ -346,7 +346,7 @@ FAULTS: dict[str, Fault] = {
     "jobs lose their work when a machine is reclaimed while there is no leader": Fault(
         "96c23b4",
         "p2p/loops/worker_pull.py",
-        'await self.end_attempt(job.key, "drained", TAKEN_AWAY)',
+        'await asyncio.gather(*(self.end_attempt(key, "drained", TAKEN_AWAY) for key in running))',
         "pass",
         "tests/unit/p2p/loops/test_worker_pull.py::test_leaving_node_stops_its_jobs_in_time_without_a_leader",
     ),
