@@ -253,6 +253,7 @@ class _LeaderState:
     handover: _Handover | None = None
     established: bool = False
     adapt_timeout_at: float = 0.0
+    has_adapted: bool = False  # the election timeout follows the response times of this term
     answers_at_once: bool = False  # all followers have responded quickly lately
     quorum_contact: float = float("-inf")  # send time of the newest round that a majority acknowledged
 
@@ -432,14 +433,21 @@ class Replica:
             return
         began = self.journal.write_began
         if began is not None and now - began >= self.timers.disk_stall + self.election.extra_seconds:
-            self._step_down(now, "its disk does not answer")
-            self.election.led_too_slowly(now)
+            self._step_down_slow(now, "its disk does not answer")
         elif now - self._leader_state.quorum_contact >= self.election.timeout:
             # The cached time is never too late, so it is recomputed only here.
             self._leader_state.quorum_contact = self._quorum_contact(now)
             if now - self._leader_state.quorum_contact >= self.election.timeout:
-                self._step_down(now, "a majority does not answer")
-                self.election.led_too_slowly(now)
+                self._step_down_slow(now, "a majority does not answer")
+
+    def _step_down_slow(self, now: float, why: str) -> None:
+        """Doubles the election timeout if the term ended before it could be adapted, as every term would on overloaded
+        machines. The next message from a leader replaces it."""
+        assert self._leader_state is not None
+        has_adapted = self._leader_state.has_adapted
+        self._step_down(now, why)
+        if not has_adapted:
+            self.election.set_timeout(2 * self.election.timeout)
 
     def _quorum_contact(self, now: float) -> float:
         """The send time of the newest round that a majority, including this node, has acknowledged."""
@@ -864,6 +872,7 @@ class Replica:
         state.answers_at_once = len(known) == len(others) and all(seconds <= self.timers.at_once for seconds in known)
         needed = majority(len(self.config.voters)) - (self.me in self.config.voters)
         if needed and len(known) >= needed:
+            state.has_adapted = True
             self.election.set_timeout(self.timers.slow_factor * known[needed - 1])
 
     def _timeout_ms(self) -> int:

@@ -17,7 +17,6 @@ from p2p.system.ids import Term, VoterId
 REMEMBERED_CHANGES = 16
 MOST_ROUNDS = 64  # the backoff stops growing after this many rounds
 CHANGES_SECONDS = 3_600.0
-MEASURING_HEARTBEATS = 50  # a new leader needs this many to measure the response times
 
 
 class ElectionCore:
@@ -65,12 +64,6 @@ class ElectionCore:
     def extra_seconds(self) -> float:
         """How much longer than usual the election timeout is."""
         return self.timeout - self.timers.election
-
-    def led_too_slowly(self, now: float) -> None:
-        """Doubles the timeout if this voter's term ran into it before it could be adapted. On overloaded machines every
-        term would otherwise end like that. The next message from a leader replaces it."""
-        if self.since_change(now) < MEASURING_HEARTBEATS * self.timers.heartbeat:
-            self.set_timeout(2 * self.timeout)
 
     def extend_after_pause(self, now: float) -> bool:
         """Extends a deadline missed during a process pause, at most once per timeout. Returns whether it did."""
