@@ -87,21 +87,21 @@ FAULTS: dict[str, Fault] = {
     ),
     # Overload
     "each retry starts another TLS handshake": Fault(
-        "6779780c",
+        "d5eb9f72",
         "p2p/cluster/slow_peers.py",
         "if self.closed or not dial.is_accepted:",
         "if True:",
         "tests/unit/p2p/cluster/test_slow_peers.py::test_retries_continue_one_handshake",
     ),
     "a leaving node stops its jobs one after another": Fault(
-        "5c4d8a24",
+        "62640b61",
         "p2p/loops/worker_pull.py",
         'await asyncio.gather(*(self.end_attempt(key, "drained", TAKEN_AWAY) for key in running))',
         '[await self.end_attempt(key, "drained", TAKEN_AWAY) for key in running]',
         "tests/unit/p2p/loops/test_worker_pull.py::test_leaving_node_stops_all_its_jobs_together",
     ),
     "no term lasts long enough to adapt the election timeout": Fault(
-        "e5c96bbc",
+        "1b51cc0d",
         "p2p/raft/replica.py",
         "self.election.set_timeout(2 * self.election.timeout)",
         "pass",
