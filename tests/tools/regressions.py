@@ -87,21 +87,21 @@ FAULTS: dict[str, Fault] = {
     ),
     # Overload
     "each retry starts another TLS handshake": Fault(
-        "d5eb9f72",
+        "ff2267d4",
         "p2p/cluster/slow_peers.py",
         "if self.closed or not dial.is_accepted:",
         "if True:",
         "tests/unit/p2p/cluster/test_slow_peers.py::test_retries_continue_one_handshake",
     ),
     "a leaving node stops its jobs one after another": Fault(
-        "62640b61",
+        "11c9372c",
         "p2p/loops/worker_pull.py",
         'await asyncio.gather(*(self.end_attempt(key, "drained", TAKEN_AWAY) for key in running))',
         '[await self.end_attempt(key, "drained", TAKEN_AWAY) for key in running]',
         "tests/unit/p2p/loops/test_worker_pull.py::test_leaving_node_stops_all_its_jobs_together",
     ),
     "no term lasts long enough to adapt the election timeout": Fault(
-        "1b51cc0d",
+        "e3253409",
         "p2p/raft/replica.py",
         "self.election.set_timeout(2 * self.election.timeout)",
         "pass",
