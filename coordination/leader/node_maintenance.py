@@ -232,9 +232,11 @@ class NodeMaintenance:
             return reader.tried(jobs), Elsewhere(node, reader.done_since(now_ms - WINDOW_MS, MOST_DONE), made_of_kinds)
 
         tried, elsewhere = await self._leader.ask(read)
-        others = [other for name, other in self._leader.rounds.planner.candidates.nodes.items() if name != node]
+        candidates = self._leader.rounds.planner.candidates
+        others = [other for name, other in candidates.nodes.items() if name != node]
 
         def fits_another(need: Need) -> bool:
+            need = candidates.could(need) or need
             return any(other.admits(need) is not None for other in others)
 
         if not is_the_nodes_fault(node, tried, elsewhere, fits_another=fits_another, now_ms=now_ms):

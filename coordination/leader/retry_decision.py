@@ -152,6 +152,7 @@ async def decide_retries(leader: LeaderCore, items: tuple[c.AttemptDone, ...]) -
 def _decide(leader: LeaderCore, done: c.AttemptDone, job: TriedJob, *, whole: bool) -> c.AttemptDone:
     ran_ms = leader.now_ms() - done.started_ms if done.started_ms else 0
     alone = not leader.leases.by_worker.get(done.worker, {}).keys() - {done.id}
-    need, nodes = need_of(job.requires), leader.rounds.planner.candidates.nodes
-    names = frozenset(name for name, node in nodes.items() if node.admits(need) is not None)
+    asked, candidates = need_of(job.requires), leader.rounds.planner.candidates
+    need = candidates.could(asked) or asked
+    names = frozenset(name for name, node in candidates.nodes.items() if node.admits(need) is not None)
     return decide(done, job, FittingNodes(names, need.nodes, whole), ran_ms=ran_ms, alone=alone)

@@ -80,6 +80,9 @@ class Need:
     `avoid` and `gpu_memory_above_mb` are hints from failed attempts. They apply only while some node could satisfy them
     (see `Candidates`). `prefer` ranks one type of node first but excludes none. A service must not wait for a busy
     node while another is free, so its `avoid` becomes `last_resort`. So does the node that a job has lost.
+
+    `avoids_mig` excludes the MIG instances that `model` does not ask for, because NCCL cannot combine them. It applies
+    in the same way as a hint.
     """
 
     cpu_milli: int = WHOLE
@@ -102,6 +105,7 @@ class Need:
     avoid: frozenset[str] = frozenset()
     last_resort: frozenset[str] = frozenset()  # nodes that rank behind all others
     gpu_memory_above_mb: int = 0
+    avoids_mig: bool = False
     files: tuple[str, ...] = ()  # roots of large trees; nodes that have them are preferred
     shape: Shape = field(default_factory=dict)  # as it was written, for explanations
 
@@ -112,8 +116,8 @@ class Need:
 
     @property
     def has_hints(self) -> bool:
-        """Whether failed attempts have added to the requirements."""
-        return bool(self.avoid or self.gpu_memory_above_mb)
+        """Whether it has fallbacks, see `without_hints`."""
+        return bool(self.avoid or self.gpu_memory_above_mb or self.avoids_mig)
 
 
 def compile_need(shape: Mapping[str, Any]) -> Need:
@@ -141,6 +145,7 @@ def compile_need(shape: Mapping[str, Any]) -> Need:
         avoid=frozenset() if is_service else failed_on,
         last_resort=frozenset(shape.get("last_resort", ())).union(failed_on if is_service else ()),
         gpu_memory_above_mb=shape.get("gpu_memory_above_mb", 0),
+        avoids_mig=shape["gpus"] > 1,
         files=tuple(shape.get("files", ())),
         shape=dict(shape),
     )
@@ -162,11 +167,15 @@ def _need_of(requires: str) -> Need:
 
 @lru_cache(maxsize=MAX_KNOWN_NEEDS)
 def without_hints(need: Need) -> tuple[Need, ...]:
-    """The need, followed by fallbacks with progressively fewer hints from failed attempts."""
-    if not need.has_hints:
-        return (need,)
-    larger, elsewhere = replace(need, avoid=frozenset()), replace(need, gpu_memory_above_mb=0)
-    return (need, larger, elsewhere, replace(larger, gpu_memory_above_mb=0))
+    """The need, followed by fallbacks with progressively fewer hints from failed attempts, and then by the same
+    with MIG instances."""
+    variants = [need]
+    if need.avoid or need.gpu_memory_above_mb:
+        larger, elsewhere = replace(need, avoid=frozenset()), replace(need, gpu_memory_above_mb=0)
+        variants += [larger, elsewhere, replace(larger, gpu_memory_above_mb=0)]
+    if need.avoids_mig:
+        variants += [replace(variant, avoids_mig=False) for variant in variants]
+    return tuple(variants)
 
 
 def _up(value: float) -> int:
@@ -413,12 +422,15 @@ def _may_serve(need: Need, gpu: Gpu) -> bool:
 
 
 def may_combine(need: Need, gpu: Gpu) -> bool:
-    """Whether a job may get this GPU beside its others. NCCL cannot use a MIG instance, so the job's `gpu_model` must
-    ask for instances: by the word MIG, or by a profile that the name of the whole GPU does not match."""
-    whole, is_instance, _ = gpu.model.partition(" MIG")
-    if need.gpus == 1 or not is_instance:
-        return True
-    return need.model is not None and ("mig" in need.model.pattern.lower() or need.model.search(whole) is None)
+    """Whether a job may get this GPU beside its others."""
+    return not (need.avoids_mig and is_unasked_instance(gpu.model, need.model))
+
+
+def is_unasked_instance(model: str, asked: re.Pattern[str] | None) -> bool:
+    """Whether a GPU of this model is a MIG instance, although the job's `gpu_model` does not ask for one: by the word
+    MIG, or by a profile that the name of the whole GPU does not match."""
+    whole, is_instance, _ = model.partition(" MIG")
+    return bool(is_instance) and (asked is None or ("mig" not in asked.pattern.lower() and bool(asked.search(whole))))
 
 
 class Scoring(Protocol):

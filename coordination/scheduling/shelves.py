@@ -63,7 +63,7 @@ START: Place = (-ALL, 0)
 # rule out a node. Every other field is copied unchanged.
 _NOT_OF_FAMILY = frozenset(
     {"cpu_milli", "memory_mb", "disk_mb", "gpus", "share", "gpu_memory_mb", "nodes"}
-    | {"avoid", "last_resort", "gpu_memory_above_mb", "prefer", "files", "shape"}
+    | {"avoid", "last_resort", "gpu_memory_above_mb", "avoids_mig", "prefer", "files", "shape"}
 )
 _OF_FAMILY = tuple(field.name for field in fields(Need) if field.name not in _NOT_OF_FAMILY)
 _family_values = attrgetter(*_OF_FAMILY)

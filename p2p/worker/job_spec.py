@@ -15,6 +15,7 @@ class Requires(TypedDict, total=False):
     """The resources that the job has asked for. `LocalJob.shape` adds the defaults."""
 
     cpus: float
+    gpu_model: str
 
 
 class Shape(TypedDict):

@@ -679,6 +679,13 @@ FAULTS: dict[str, Fault] = {
         "if False:",
         "tests/unit/p2p/worker/gpu/test_nvml.py::test_invalid_utilization_samples_are_ignored",
     ),
+    "a job with several GPUs waits for ever on a cluster that has only MIG instances": Fault(
+        "c77cb494",
+        "coordination/scheduling/fit.py",
+        "if need.avoids_mig:",
+        "if False:",
+        "tests/unit/coordination/scheduling/test_occupied_gpus.py::test_mig_instances_are_combined_if_no_node_has_enough_whole_gpus",
+    ),
     "a job gets two MIG instances and sees one": Fault(
         "f23c05b",
         "coordination/scheduling/fit.py",

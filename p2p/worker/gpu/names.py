@@ -10,12 +10,17 @@ import re
 from collections.abc import Sequence
 
 from coordination.job_warnings import GPU_NAMES, UNPARSED_UUID
+from coordination.jobs.names import model_pattern
+from coordination.scheduling.fit import is_unasked_instance
 from coordination.scheduling.gpu_uuids import is_unparsed_uuid, needs_index
 from p2p.worker.gpu.devices import Gpu, Reading
 from p2p.worker.job_spec import ClaimedSpec
 
 ORDER, AS_NVML = "CUDA_DEVICE_ORDER", "PCI_BUS_ID"
 _SHIFTED = "a GPU with a lower index is lost, inaccessible or in MIG mode, so an index might select the wrong GPU"
+_INSTANCES = (
+    "it got MIG instances for lack of whole GPUs, and NCCL cannot use them (--gpu-model MIG avoids this warning)"
+)
 _NO_SLOT = re.compile(r"No slot '\d+' specified on host 'localhost'")  # deepspeedai/DeepSpeed issue 5818
 
 
@@ -32,6 +37,10 @@ def variables(spec: ClaimedSpec, reading: Reading | None) -> dict[str, str]:
 
 def warning(spec: ClaimedSpec, reading: Reading | None) -> str:
     """How `variables` differ from what the job's author asked for. Empty if they do not."""
+    if len(spec.gpus) > 1 and reading is not None:
+        asked = model_pattern(model) if (model := spec.requires.get("gpu_model")) else None
+        if any(is_unasked_instance(gpu.model, asked) for gpu in reading.gpus if gpu.uuid in spec.gpus):
+            return GPU_NAMES + _INSTANCES
     if spec.cuda_devices != "index":
         return ""
     if why := _why_no_indexes(spec.gpus, reading):  # `run` asks for indexes, and must not always warn under MIG

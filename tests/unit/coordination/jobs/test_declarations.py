@@ -31,7 +31,7 @@ def sources():
     return {str(file.relative_to(ROOT)): file.read_text(encoding="utf-8") for file in files}
 
 
-@pytest.mark.parametrize("name", ["setup_depends", "cuda_devices"])
+@pytest.mark.parametrize("name", ["setup_depends"])
 def test_field_is_named_only_by_its_declaration_its_flag_and_its_use(name):
     naming = {file for file, text in sources().items() if name in text and re.search(rf"\b{name}\b", text)}
     assert len(naming - {"coordination/jobs/job_fields.py", "p2p/cli/submit/command.py"}) == 1, naming

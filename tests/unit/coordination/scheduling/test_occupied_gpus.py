@@ -8,7 +8,7 @@ import pytest
 
 from coordination.pools.backlog import free_soon
 from coordination.pools.facts import Waiting
-from coordination.scheduling.fit import GpuOffer
+from coordination.scheduling.fit import GpuOffer, Offer
 from coordination.scheduling.reasons import tally
 from tests.unit.coordination.scheduling.placing import gpu, need, node
 from tests.unit.coordination.scheduling.test_planner import PlannedCluster, gpus_of
@@ -83,10 +83,32 @@ def test_reason_names_the_occupant_and_the_setting() -> None:
         ({"gpus": 3, "gpu_model": "A100|MIG"}, (0, 1, 2)),
     ],
 )
-def test_mig_instances_are_combined_only_on_request(
+def test_mig_instances_are_a_first_choice_only_on_request(
     requires: dict[str, object], usable: tuple[int, ...] | None
 ) -> None:
     instances = (GpuOffer(uuid=f"MIG-{n}", model="NVIDIA A100-SXM4-40GB MIG 3g.20gb") for n in (1, 2))
     mixed = node("n1", gpu("GPU-0"), *instances)
     assert mixed.admits(need(**requires)) == usable
     assert ("--gpu-model MIG" in tally(need(**requires), [mixed], idle=True)[0]) == (usable is None)
+
+
+def divided(name: str) -> Offer:
+    offer = box(name, gpus=2)
+    return replace(offer, gpus=tuple(replace(one, model="A100 MIG 3g.20gb") for one in offer.gpus))
+
+
+def test_mig_instances_are_combined_if_no_node_has_enough_whole_gpus() -> None:
+    cluster = PlannedCluster(divided("mig"), box("small", gpus=1))
+    cluster.runs("mig", need(gpus=1))
+    (job,) = cluster.jobs(need(gpus=2, avoid=["mig"]))
+    cluster.jobs(need(gpus=1, node="mig"))
+    assert (cluster.places(), list(cluster.reserved)) == ({}, [job])
+    cluster = PlannedCluster(divided("mig"), box("small", gpus=1))
+    (job,) = cluster.jobs(need(gpus=2))
+    assert cluster.places() == {job: "mig"}
+
+
+def test_job_waits_for_whole_gpus_although_mig_instances_are_free() -> None:
+    cluster = PlannedCluster(divided("mig"), box("whole", gpus=2))
+    first, _ = cluster.jobs(need(gpus=2), 2)
+    assert cluster.places() == {first: "whole"}

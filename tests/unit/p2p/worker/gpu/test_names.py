@@ -72,3 +72,12 @@ def test_gpu_whose_id_cuda_does_not_know_is_named_by_index(uuid: str) -> None:
     reading = Reading(gpus=(Gpu(uuid=uuid, index=2),))
     assert names.variables(ClaimedSpec({"gpus": [uuid]}), reading)["CUDA_VISIBLE_DEVICES"] == "2"
     assert GpuAccess(option="--gpus").options([uuid], ["2"]) == ["--gpus", '"device=2"']
+
+
+@pytest.mark.parametrize(
+    ("gpus", "model", "warns"), [(2, None, True), (2, "a100", True), (2, "3g.20gb", False), (1, None, False)]
+)
+def test_job_is_warned_of_mig_instances_that_it_did_not_ask_for(gpus: int, model: str | None, warns: bool) -> None:
+    reading = Reading(gpus=(Gpu(uuid="MIG-0", model="A100 MIG 3g.20gb"), Gpu(uuid="GPU-0", model="A100")))
+    spec = ClaimedSpec({"gpus": ["MIG-0", "GPU-0"][:gpus], "requires": {"gpu_model": model} if model else {}})
+    assert ("NCCL cannot" in names.warning(spec, reading)) == warns
