@@ -1,4 +1,4 @@
-"""Checks whether a new process can open the NVIDIA driver.
+"""Asks a new process whether it can open the NVIDIA driver, and which GPUs CUDA shows it.
 
 After an upgrade of the driver, or when a container has lost its devices, processes that have opened the driver keep
 working and only new ones fail (NVIDIA/nvidia-container-toolkit#48). The node's own readings therefore show nothing.
@@ -6,6 +6,7 @@ working and only new ones fail (NVIDIA/nvidia-container-toolkit#48). The node's 
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 
@@ -27,6 +28,22 @@ if code := nvml.nvmlInit_v2():
     sys.exit({FAILED})
 nvml.nvmlShutdown()
 """
+CUDA_SECONDS = 8.0  # less than the default deadline of a reading, which waits for it
+# It creates no context, so it takes no GPU memory. Only the second version of the function tells MIG instances apart.
+CUDA_PROGRAM = """
+import ctypes, sys, uuid
+def call(name, *arguments):
+    if code := getattr(cuda, name)(*arguments):
+        sys.exit(f"{name} returned {code}")
+cuda = ctypes.CDLL("libcuda.so.1")
+count, device, name = ctypes.c_int(), ctypes.c_int(), ctypes.create_string_buffer(16)
+call("cuInit", 0)
+call("cuDeviceGetCount", ctypes.byref(count))
+for ordinal in range(count.value):
+    call("cuDeviceGet", ctypes.byref(device), ordinal)
+    call("cuDeviceGetUuid_v2" if hasattr(cuda, "cuDeviceGetUuid_v2") else "cuDeviceGetUuid", name, device)
+    print(uuid.UUID(bytes=name.raw))
+"""
 REMEDY = "Reboot the machine if its driver was upgraded, or restart the node's container if it has lost its devices"
 
 
@@ -37,19 +54,32 @@ class NoVerdict(Exception):
 def probe() -> str | None:
     """Why new processes cannot use the GPUs, or None if they can. Raises NoVerdict. Blocks until its process is gone,
     so that a hung driver collects no more than one."""
-    command = [sys.executable, "-I", "-S", "-c", PROGRAM]
     for _ in range(TRIES):
-        try:
-            done = subprocess.run(
-                command, stdin=subprocess.DEVNULL, capture_output=True, cwd="/", timeout=DEADLINE_SECONDS, check=False
-            )
-        except subprocess.TimeoutExpired:
-            raise NoVerdict(f"it did not finish within {DEADLINE_SECONDS:g} s") from None
-        except OSError as error:
-            raise NoVerdict(str(error)) from None
+        done = _run(PROGRAM, DEADLINE_SECONDS)
         if done.returncode == 0:
             return None
         if done.returncode != FAILED:
             raise NoVerdict(f"exit code {done.returncode}: {done.stderr[-MOST_CHARS:].decode(errors='replace')}")
     printed = done.stdout[:MOST_CHARS].decode(errors="replace").strip()
     return f"new processes cannot open the NVIDIA driver ({printed}). {REMEDY}"
+
+
+def seen_by_cuda() -> list[str]:
+    """The UUIDs, without prefixes, of the GPUs that CUDA shows to this node. Raises NoVerdict. Blocks."""
+    done = _run(CUDA_PROGRAM, CUDA_SECONDS)
+    if done.returncode:
+        last = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+        raise NoVerdict(last[:MOST_CHARS] or f"exit code {done.returncode}")
+    return done.stdout.decode(errors="replace").split()
+
+
+def _run(program: str, seconds: float) -> subprocess.CompletedProcess[bytes]:
+    command, env = [sys.executable, "-I", "-S", "-c", program], os.environ
+    try:
+        return subprocess.run(
+            command, stdin=subprocess.DEVNULL, capture_output=True, cwd="/", env=env, timeout=seconds, check=False
+        )
+    except subprocess.TimeoutExpired:
+        raise NoVerdict(f"it did not finish within {seconds:g} s") from None
+    except OSError as error:
+        raise NoVerdict(str(error)) from None

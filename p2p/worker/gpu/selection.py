@@ -1,27 +1,31 @@
 """Narrows readings to the GPUs that a node may offer: those of ``only_gpus``, or of its own ``CUDA_VISIBLE_DEVICES``,
-which NVML ignores (CUDA Programming Guide, "CUDA Environment Variables"). Does no I/O."""
+which NVML ignores (CUDA Programming Guide, "CUDA Environment Variables")."""
 
 from __future__ import annotations
 
+import math
 import re
 import shlex
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from p2p.worker.gpu.devices import Reading, Slot
+from p2p.worker.gpu.probe import NoVerdict, seen_by_cuda
 
 VISIBLE, ORDER = "CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER"
 SHORT_UUID = len("GPU-12345678")
 SHOWN_CHARS = 200
+RETRY_SECONDS = 60.0  # after CUDA could not be asked
 _INDEX = re.compile(r"\+?([0-9]{1,9})")  # as with strtoul, anything may follow
 _UNLIKE = (
-    "the GPUs are of different models, so CUDA may not number them as nvidia-smi does: "
+    "the GPUs are of different models, and CUDA could not be asked how it numbers them ({}): "
     f"use UUIDs, or also set {ORDER}=PCI_BUS_ID"
 )
 
 
 class Selection:
-    """Not thread-safe. `only` overrides the variable in `env`.
+    """Not thread-safe, and `of` may block. `only` overrides the variable in `env`.
 
     Names are looked up among all GPUs seen so far. Otherwise, when a GPU vanishes and NVML renumbers the rest, an index
     would select someone else's GPU.
@@ -29,10 +33,14 @@ class Selection:
 
     def __init__(self, only: Sequence[str] | None, env: Mapping[str, str]) -> None:
         self._only, self._visible = only, env.get(VISIBLE) if only is None else None
+        if self._visible == "all":  # the syntax of NVIDIA_VISIBLE_DEVICES. CUDA would show no GPU, which nobody means
+            self._visible = None
         self._entries = [entry.strip() for entry in (self._visible or "").split(",")]
         self._in_pci_order = env.get(ORDER) == "PCI_BUS_ID"
         self._slots: tuple[Slot, ...] = ()
         self._parents: dict[str, str] = {}  # of MIG instances
+        self._seen: list[str] = []  # by CUDA
+        self._asked_at, self._cuda_error = -math.inf, ""
 
     @property
     def is_empty(self) -> bool:
@@ -90,7 +98,20 @@ class Selection:
             chosen.add(found[0])
         # By default CUDA puts the fastest GPU first, by a rule that is not published.
         is_ambiguous = not self._in_pci_order and len({slot.model for slot in numbered if slot.model}) > 1
-        return (set(), _UNLIKE) if by_index and is_ambiguous and 0 < len(chosen) < len(numbered) else (chosen, problem)
+        if by_index and is_ambiguous and 0 < len(chosen) < len(numbered):
+            chosen = self._by_cuda()
+            problem = problem if chosen else _UNLIKE.format(self._cuda_error or "it sees none of them")
+        return chosen, problem
+
+    def _by_cuda(self) -> set[str]:
+        """The first answer stays, so that the node keeps its GPUs when others fail."""
+        if not self._seen and time.monotonic() - self._asked_at >= RETRY_SECONDS:
+            try:
+                self._seen, self._cuda_error = seen_by_cuda(), ""
+            except NoVerdict as error:
+                self._cuda_error = str(error)
+            self._asked_at = time.monotonic()
+        return {uuid for uuid in self._starting_with("") if uuid.partition("-")[2] in self._seen}
 
     def _starting_with(self, prefix: str) -> list[str]:
         return [uuid for uuid in (*(slot.uuid for slot in self._slots), *self._parents) if uuid.startswith(prefix)]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -11,9 +12,11 @@ from typing import Any
 import pytest
 
 from p2p.worker import resources
+from p2p.worker.gpu import selection
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.gpu.recordings import Recorded
 from tests.support.nodes import ROOT
+from tests.support.platforms.fake_cuda import FakeCuda
 
 LOST = {"nvmlDeviceGetHandleByIndex": {"error": 15, "text": "GPU is lost"}}
 UUIDS = ["GPU-a1111111-0", "GPU-a2222222-0", "GPU-b3333333-0", "GPU-c4444444-0"]
@@ -33,6 +36,7 @@ class Machine:
 
     def start(self, visible: str | None, order: str = "", **file: Any) -> Callable[[], Reading]:
         variables = {"CUDA_VISIBLE_DEVICES": visible, "CUDA_DEVICE_ORDER": order or None}
+        variables["LD_LIBRARY_PATH"] = str(self._folder)  # for a `FakeCuda`
         self._monkeypatch.setattr(os, "environ", {name: text for name, text in variables.items() if text is not None})
         library = Recorded(self._folder / "unused")
         library._refresh = lambda: library._body.update(devices=self.devices)
@@ -68,7 +72,7 @@ def uuids(reading: Reading) -> list[str]:
         ("", [], "offers no GPU, because it was started with CUDA_VISIBLE_DEVICES=''"),
         ("-1", [], "offers no GPU"),
         ("NoDevFiles", [], "offers no GPU"),
-        ("all", [], "offers no GPU"),
+        ("all", [0, 1, 2, 3], None),
     ],
 )
 def test_node_reads_its_variable_as_cuda_does(machine, visible, indexes, note):
@@ -83,7 +87,25 @@ def test_resources_file_overrides_the_variable(machine):
     assert uuids(machine.start("", gpus=[{"model": "T4", "memory_mb": 1}])()) == ["GPU-0"]
 
 
-def test_indexes_of_unlike_gpus_need_the_order_of_nvidia_smi(machine):
+@pytest.mark.system
+def test_cuda_decides_what_the_indexes_of_unlike_gpus_mean(machine, tmp_path, monkeypatch):
+    real = [f"GPU-{n}0000000-0000-0000-0000-000000000000" for n in range(4)]
+    for device, uuid in zip(machine.devices, real, strict=True):
+        device["nvmlDeviceGetUUID"] = uuid
+    machine.devices[1]["nvmlDeviceGetName"] = "NVIDIA T400"
+    cuda = FakeCuda(tmp_path)  # its fastest GPU is the last
+    cuda.show(real, init=-signal.SIGKILL)
+    look = machine.start("0")
+    assert uuids(reading := look()) == [] and "CUDA could not be asked" in reading.left_out
+    cuda.show(real)
+    assert uuids(look()) == []
+    monkeypatch.setattr(selection, "RETRY_SECONDS", 0)
+    assert uuids(look()) == real[3:]
+    cuda.show(real, init=999)
+    assert uuids(look()) == real[3:], "CUDA is asked only once"
+
+
+def test_without_cuda_indexes_of_unlike_gpus_need_the_order_of_nvidia_smi(machine):
     machine.devices[1]["nvmlDeviceGetName"] = "NVIDIA T400"
     reading = machine.start("0")()
     assert uuids(reading) == [] and "CUDA_DEVICE_ORDER=PCI_BUS_ID" in reading.left_out
