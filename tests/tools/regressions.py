@@ -672,6 +672,13 @@ FAULTS: dict[str, Fault] = {
         "if True:",
         "tests/unit/p2p/worker/gpu/test_selection.py::test_selection_keeps_its_gpus_when_others_fail",
     ),
+    "the page cache of a GH200 keeps jobs off its GPU": Fault(
+        "c77cb494",
+        "p2p/worker/gpu/nvml.py",
+        " or fixed.is_numa_node",
+        "",
+        "tests/unit/p2p/worker/gpu/test_nvml.py::test_page_cache_does_not_occupy_a_gpu_that_is_a_numa_node",
+    ),
     "an invalid utilization sample makes a busy job look idle": Fault(
         "c503794a",
         "p2p/worker/gpu/nvml.py",

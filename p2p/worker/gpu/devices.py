@@ -56,7 +56,7 @@ class Gpu:
     memory_mb: int = 0
     reserved_mb: int = 0
     used_mb: int = 0
-    lends_memory: bool = False  # `used_mb` includes what the operating system uses: unified memory, or WSL2
+    lends_memory: bool = False  # `used_mb` includes what the operating system uses: unified or coherent memory, WSL2
     compute_capability: str = "0.0"
     numa_node: int = -1
     links: tuple[str, ...] = ()  # uuids of its NVLink peers

@@ -10,7 +10,7 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from p2p.worker.gpu.devices import Fault, Gpu, Reading
+from p2p.worker.gpu.devices import UNIDENTIFIED, Fault, Gpu, Reading
 from p2p.worker.gpu.library import GPU_IS_LOST, RESET_REQUIRED
 
 # Errors for which NVIDIA's catalogue (https://docs.nvidia.com/deploy/xid-errors/) may require a GPU reset or a reboot.
@@ -78,7 +78,8 @@ class Health:
         # A MIG instance disappears when the GPU is reconfigured, which is not a fault.
         gone = [gpu for uuid, gpu in self._known.items() if uuid not in seen and gpu.parent is None]
         checked += [replace(gpu, holders=(), utilization=None, why=GONE, fault=GONE) for gpu in gone]
-        self._known = {gpu.uuid: gpu for gpu in checked}
+        # A GPU without a uuid may be listed under its real one next time.
+        self._known = {gpu.uuid: gpu for gpu in checked if not gpu.uuid.startswith(UNIDENTIFIED)}
         self._note_faults(checked, now)
         return replace(reading, gpus=tuple(checked), faults=self._faults)
 

@@ -29,6 +29,7 @@ class _Fixed(NamedTuple):
     compute_capability: str
     bus: str
     numa_node: int
+    is_numa_node: bool  # as on a GH200: the kernel manages its memory, and keeps freed pages and caches there
     remotes: frozenset[str]  # PCI addresses at the other ends of its NVLinks; "switch" for an NVSwitch
 
 
@@ -133,7 +134,7 @@ class NvmlReader:
         mode = self._optional("nvmlDeviceGetMigMode", handle)
         shared = self._shared(handle)
         if not mode or not mode[0]:
-            whole = self._part(handle, uuid=uuid, model=fixed.model, numa_node=fixed.numa_node, **shared)
+            whole = self._part(handle, fixed, uuid=uuid, model=fixed.model, **shared)
             return [self._with_use(whole, handle)]
         parts = []
         for n in range(self._optional("nvmlDeviceGetMaxMigDeviceCount", handle) or 0):
@@ -141,8 +142,7 @@ class NvmlReader:
             if part is not None:
                 name = str(self._nvml.call("nvmlDeviceGetUUID", part))
                 model = str(self._optional("nvmlDeviceGetName", part) or f"{fixed.model} MIG")
-                part_of = {"uuid": name, "model": model, "numa_node": fixed.numa_node, "parent": uuid}
-                parts.append(self._part(part, **part_of, **shared))
+                parts.append(self._part(part, fixed, uuid=name, model=model, parent=uuid, **shared))
         return parts
 
     def _read_fixed(self, handle: Any) -> _Fixed:
@@ -155,6 +155,7 @@ class NvmlReader:
             bus=bus,
             # nvmlDeviceGetNumaNodeId "only applies to platforms where the GPUs are NUMA nodes", each its own.
             numa_node=self._nvml.numa_node(bus) if bus else -1,
+            is_numa_node=self._optional("nvmlDeviceGetNumaNodeId", handle) is not None,
             remotes=frozenset(self._remotes(handle)),
         )
 
@@ -190,14 +191,15 @@ class NvmlReader:
         milliwatts = self._optional(name, handle)
         return milliwatts / 1000 if milliwatts is not None else None
 
-    def _part(self, handle: Any, **known: Any) -> Gpu:
+    def _part(self, handle: Any, fixed: _Fixed, **known: Any) -> Gpu:
         memory = self._memory(handle, whole=known.get("parent") is None)
         reserved = memory.get("reserved", 0)
         return Gpu(
             memory_mb=memory["total"] // MIB,
             reserved_mb=reserved // MIB,
             used_mb=max(memory["total"] - memory["free"] - reserved, 0) // MIB,
-            lends_memory=IS_WSL or "unified" in memory,
+            lends_memory=IS_WSL or "unified" in memory or fixed.is_numa_node,
+            numa_node=fixed.numa_node,
             holders=self._holders(handle),
             **known,
         )

@@ -76,3 +76,9 @@ def test_gpu_that_was_lost_before_the_node_started_is_matched_to_its_job():
     assert kills(lost, lost) == [False, True]
     assert kills(lost, lost, of="G2") == [False, False]
     assert kills((G2,), (G2,)) == [False, False], "the node may have been restarted with other GPUs"
+
+
+def test_gpu_that_answers_after_the_node_started_leaves_no_lost_twin():
+    health = Health()
+    health.judge(Reading(gpus=(failing(Gpu(uuid="GPU-at-index-0"), 999), G2)))
+    assert health.judge(Reading(gpus=(G1, G2))).gpus == (G1, G2)

@@ -18,6 +18,7 @@ from p2p.worker.gpu.devices import Gpu, Holder, Reading
 from p2p.worker.gpu.health import Health
 from p2p.worker.gpu.library import Library, NvmlAbsent
 from p2p.worker.gpu.nvml import NvmlReader
+from p2p.worker.gpu.occupants import computing
 from p2p.worker.gpu.recordings import Recorded, Recorder, main, record
 from tests.support.nodes import ROOT, wait_until
 from tests.support.platforms.gpus import HAS_GPU
@@ -165,6 +166,14 @@ def test_failed_optional_query_leaves_the_gpu_healthy(recording: Path, change: C
 def test_gpu_that_is_its_own_numa_node_uses_the_kernels_affinity(recording: Path, change: Change) -> None:
     change(lambda body: [device.update(nvmlDeviceGetNumaNodeId=8 + n) for n, device in enumerate(body["devices"])])
     assert [gpu.numa_node for gpu in NvmlReader(Recorded(recording)).read().gpus] == [0, 1]
+
+
+def test_page_cache_does_not_occupy_a_gpu_that_is_a_numa_node(recording: Path, change: Change) -> None:
+    memory = {"total": 96 << 30, "free": 30 << 30}
+    change(lambda body: [device.update(nvmlDeviceGetMemoryInfo_v2=memory) for device in body["devices"]])
+    change(lambda body: body["devices"][0].update(nvmlDeviceGetNumaNodeId=0))
+    gpus = NvmlReader(Recorded(recording)).read().gpus
+    assert [any(one.holder is None for one in computing(gpu)) for gpu in gpus] == [False, True]
 
 
 def test_gpu_in_mig_mode_without_instances_is_not_lost(recording: Path, change: Change) -> None:
