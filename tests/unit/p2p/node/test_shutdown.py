@@ -132,7 +132,8 @@ async def test_only_sigint_stops_a_reclaimed_machine_early(worker: Any, settings
     notice = partial(shutdown.on_provider_notice, HUNG, "gcp")
 
     async def poll() -> None:
-        notice()
+        if "notice" not in events:  # a notice is delivered only once
+            notice()
 
     shutdown.poll_provider = poll
     for event in events.split():
