@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import errno
 import os
+import re
 import shutil
 import stat
 import sys
@@ -18,6 +19,8 @@ from p2p.system import portable
 WINDOW_BYTES = 8 << 20  # dirty bytes allowed per file
 LEAST_BYTES = 1 << 20  # smaller writes are left to the kernel
 _WAIT_BEFORE, _WRITE, _WAIT_AFTER = 1, 2, 4  # flags of sync_file_range(2)
+# NFS keeps a deleted file under such a name while it is open, and removes it afterwards.
+NFS_PLACEHOLDER = re.compile(rb"\.nfs[0-9A-Fa-f]{4,}\Z")
 
 
 def write_behind(handle: int, offset: int, length: int) -> None:
@@ -69,6 +72,5 @@ def delete(path: Path) -> None:
     try:
         path.unlink(missing_ok=True)
     except OSError as error:
-        # NFS keeps a deleted file under such a name while it is open, and removes it afterwards.
-        if error.errno != errno.EBUSY or not path.name.startswith(".nfs"):
+        if error.errno != errno.EBUSY or not NFS_PLACEHOLDER.match(os.fsencode(path.name)):
             raise

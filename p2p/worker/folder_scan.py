@@ -13,6 +13,7 @@ import msgpack
 
 from p2p.system.portable import READ_NO_FOLLOW
 from p2p.transfer.content import read_fully
+from p2p.transfer.durable import NFS_PLACEHOLDER
 from p2p.transfer.sending.choose import MARKS, OF_A_NODE
 from p2p.worker.reports.small_files import opened
 
@@ -77,7 +78,7 @@ def walk(
         folder, folder_stamp, location = waiting.pop()
         try:
             with os.scandir(location) as listed:
-                entries = {entry.name: entry for entry in listed}
+                entries = {entry.name: entry for entry in listed if not NFS_PLACEHOLDER.match(entry.name)}
         except OSError as error:
             if folder:
                 yield Found(folder, folder_stamp, is_unreadable=not isinstance(error, _GONE))

@@ -13,6 +13,7 @@ from typing import cast
 
 from p2p.system.portable import READ_NO_FOLLOW, permissions, pread, with_slashes
 from p2p.transfer.content import CHUNK_BYTES, digest_of, hash_file, read_fully
+from p2p.transfer.durable import NFS_PLACEHOLDER
 from p2p.transfer.sending.remembered import RememberedFolder
 from p2p.transfer.tree import MAX_PATH, BadTree, Entry, Tree, check_entry, shown, tree_of
 
@@ -56,7 +57,7 @@ def all_files(folder: Path) -> Iterator[bytes]:
         at = waiting.pop()
         try:
             with os.scandir(os.path.join(top, at)) as found:  # noqa: PTH118 - bytes
-                entries = list(found)
+                entries = [entry for entry in found if not NFS_PLACEHOLDER.match(entry.name)]
         except _GONE:
             continue
         except OSError:

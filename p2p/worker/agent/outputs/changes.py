@@ -20,6 +20,7 @@ from typing import NamedTuple
 
 import msgpack
 
+from p2p.transfer.durable import NFS_PLACEHOLDER
 from p2p.transfer.sending.choose import NEVER_SENT
 from p2p.worker.folder_layout import JUPYTER
 from p2p.worker.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, UNKNOWN, Stamp, read_manifest, walk
@@ -95,7 +96,7 @@ def strays(job: LocalJob) -> Iterator[Change]:
     beside = [path for path in job.folder.glob("*") if path not in own]
     for top in [*beside, *(job.work / path for path in job.spec.inputs)]:
         for place, _, names in os.walk(os.fsencode(top)) if not os.path.islink(top) else ():  # noqa: PTH114
-            for path in (place + b"/" + name for name in names):
+            for path in (place + b"/" + name for name in names if not NFS_PLACEHOLDER.match(name)):
                 status = _status(path)
                 if status and stat.S_ISREG(status.st_mode) and status.st_mtime_ns > job.started_ms * 1_000_000:
                     yield Change(os.path.relpath(path, os.fsencode(job.folder)), status.st_size, is_link=False)

@@ -153,3 +153,9 @@ def test_single_file_may_be_a_link_but_not_a_pipe(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
     with pytest.raises(BadTree, match="pipe' is neither a file nor a folder"):
         scan(tmp_path / "pipe")
+
+
+def test_placeholder_of_a_deleted_file_on_nfs_is_left_out(tmp_path: Path) -> None:
+    (tmp_path / "logs").mkdir()
+    (tmp_path / "logs/.nfs00000000012a4f3c00000007").touch()
+    assert contents(scan(tmp_path)) == {"logs": ""}

@@ -71,6 +71,13 @@ def test_an_open_log_does_not_delay_snapshots(job, name):
     assert job.pauses == 0
 
 
+def test_placeholder_of_a_deleted_file_on_nfs_is_left_out(job):
+    for name in (".nfs00000000012a4f3c00000007", ".nfs-notes", "model.pt"):
+        job.write(name, b"1")
+    job.run(30)
+    assert set(read(job.next_attempt().out)) == {".nfs-notes", "model.pt"}
+
+
 def test_a_stalled_write_is_waited_for_and_reported(job):
     saved(job, model=b"complete")
     job.start(job.write_slowly("model.pt", b"the next", 400))
