@@ -33,7 +33,7 @@ class Selection:
 
     def __init__(self, only: Sequence[str] | None, env: Mapping[str, str]) -> None:
         self._only, self._visible = only, env.get(VISIBLE) if only is None else None
-        if self._visible == "all":  # the syntax of NVIDIA_VISIBLE_DEVICES. CUDA would show no GPU, which nobody means
+        if self._visible == "all":  # meant as in NVIDIA_VISIBLE_DEVICES, although CUDA would show no GPU
             self._visible = None
         self._entries = [entry.strip() for entry in (self._visible or "").split(",")]
         self._in_pci_order = env.get(ORDER) == "PCI_BUS_ID"
