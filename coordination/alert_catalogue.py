@@ -91,6 +91,8 @@ FITS_NOWHERE = AlertType("fits_nowhere", "work", 11, INFO, 600,
 SLOW_PLACEMENT = AlertType("slow_placement", "work", 12, WARNING, None,
     "The scheduler overlooked a job for 30 s, and [a fallback](../placement.md#scheduling-order) started it. The alert "
     "stays active for an hour.", "Report it as a bug.")
+HUNG_JOBS = AlertType("hung_jobs", "work", 13, INFO, 600,
+    "A job has made no progress for far longer than ever before.", "Read the evidence with `p2pctl why`.")
 SILENT_JOBS = AlertType("silent_jobs", "work", 13, INFO, 600,
     "A job has been inactive for an hour, or for 10 minutes if it holds GPUs.", "Inspect it with `p2pctl why`.")
 STUCK_JOBS = AlertType("stuck_jobs", "queue", 13, WARNING, None,

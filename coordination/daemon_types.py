@@ -34,6 +34,7 @@ class DaemonType(StrEnum):
     WORKER_PULL = "worker_pull"
     GPU_RECORDER = "gpu_recorder"
     PROCESS_WATCH = "process_watch"
+    HANG_WATCH = "hang_watch"
     GPU_WATCH = "gpu_watch"
 
 

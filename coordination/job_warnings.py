@@ -40,6 +40,7 @@ NO_ROUTE = "it was started although its nodes are not connected: "
 GPU_CONFLICT = "GPU conflict: "
 GPU_NAMES = "its CUDA_VISIBLE_DEVICES: "  # likewise, so the two are joined into one warning
 UNPARSED_UUID = "it cannot parse the UUIDs in CUDA_VISIBLE_DEVICES: "  # a marker that the leader reads
+MAY_HANG = "it may be hung: "  # only while the attempt runs; see `coordination.leader.hangs`
 _HINTS = (NOT_SENT, LFS_POINTER, BROKEN_LINK, UNPARSED_UUID)  # likely causes of a failure
 _DROPPED = (RESULT_DROPPED, OUTPUTS_DROPPED, SOME_OUTPUTS_DROPPED)
 _OTHERS = (

@@ -85,6 +85,7 @@ class AnyRecord(_Sources, total=False):
     grace_seconds: float
     lost_after_seconds: float | None
     fence: Literal["attempt", "strict"]
+    on_hang: Literal["warn", "restart", "resume"]
     signal: Literal["main", "group"]
     cuda_devices: Literal["uuid", "index"]
     working_dir: str | None

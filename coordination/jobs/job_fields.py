@@ -239,6 +239,14 @@ class DeclaredFields(StrictModel, defer_build=True):
         route=Route.WORKER_ALWAYS,
         affects=Affects.RUN,
     )
+    on_hang: Literal["warn", "restart", "resume"] = job_field(
+        "response to a hang; warn: only report it; restart: also start another attempt; resume: restart only if the "
+        "job has a snapshot",
+        "warn",
+        route=Route.RECORD,
+        feature=Feature("hang_restarts", "restarts of hung jobs", level=18),
+        affects=Affects.RUN,
+    )
     # The first release always signals the whole process group, which is acceptable for both values.
     signal: Literal["main", "group"] = job_field(
         "which processes get SIGTERM; main: the main process first, and the others when it has exited or is idle "

@@ -52,6 +52,7 @@ class SpecFields(TypedDict, total=False):
     grace_seconds: float
     lost_after_seconds: float
     fence: Literal["attempt", "strict"]
+    on_hang: Literal["warn", "restart", "resume"]
     signal: Literal["main", "group"]
     cuda_devices: Literal["uuid", "index"]
     working_dir: str
@@ -90,6 +91,7 @@ class RecordFields(TypedDict):
     grace_seconds: float
     lost_after_seconds: float | None
     fence: Literal["attempt", "strict"]
+    on_hang: Literal["warn", "restart", "resume"]
     signal: Literal["main", "group"]
     cuda_devices: Literal["uuid", "index"]
     working_dir: str | None

@@ -7,7 +7,7 @@
 3. `waiting_jobs` makes the job pending when it is due, once `awaited_files` has chosen the files of its sources.
 4. `placement` serves workers' claims. They wait in `rounds`, which runs the planner and sends each worker its jobs.
 5. `attempts` grants each attempt a lease (`leases`), and `heartbeats` renews it. `attempt_reports` and `snapshots`
-   record what else its worker reports.
+   record what else its worker reports, and `hangs` responds if it makes no progress.
 6. `results` records how it finished, and `retry_decision` decides whether a failed job is retried.
 
 The other modules handle operators' commands (`operator_commands`, `node_maintenance`), jobs that the cluster submits

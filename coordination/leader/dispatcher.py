@@ -21,6 +21,7 @@ from coordination.leader.attempts import Attempts
 from coordination.leader.core import LeaderCore
 from coordination.leader.file_queries import FileQueries
 from coordination.leader.files.holders import FileHolders
+from coordination.leader.hangs import Hangs
 from coordination.leader.heartbeats import Heartbeats
 from coordination.leader.leases import Lease, LeaseTable
 from coordination.leader.node_maintenance import NodeMaintenance
@@ -54,7 +55,8 @@ class Dispatcher(LeaderCore):
         self.waiting = WaitingJobs(self, self.maintenance)
         self.placement = Placement(self, self.maintenance, self.policy, self.group_weights)
         self.attempts = Attempts(self)
-        self.results = Results(self, self.attempts)
+        self.hangs = Hangs(self)
+        self.results = Results(self, self.attempts, self.hangs)
         self.heartbeats = Heartbeats(self, self.attempts, self.results, self.maintenance)
         self.reports = AttemptReports(self)
         self.file_queries = FileQueries(self, self.maintenance)

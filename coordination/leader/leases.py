@@ -23,6 +23,25 @@ class AttemptId(NamedTuple):
     attempt: int
 
 
+class HangReport(NamedTuple):
+    """A worker's report on the progress of an attempt (`coordination.leader.hangs`)."""
+
+    job: str
+    attempt: int
+    rank: int
+    progress_age_seconds: float | None  # None if this member has never shown progress
+    silent_seconds: float  # of the whole job, without the time in which it was paused or cut off
+    longest_seconds: float  # of its earlier silences
+    point: str  # identifies how far it has come
+    evidence: str = ""  # empty unless it is suspected to hang
+    doubt: str = ""  # why it may be healthy after all
+    in_collective: bool = False
+
+    @property
+    def is_certain(self) -> bool:
+        return bool(self.evidence) and not self.doubt
+
+
 @dataclass(slots=True, kw_only=True)
 class Lease:
     """The leader's record of an attempt in progress. Times are in milliseconds. `*_at` is monotonic, and `*_ms` is unix
@@ -58,6 +77,9 @@ class Lease:
     metrics: bytes | None = None  # its summary so far, see `attempt_reports`
     metric_warnings: tuple[str, ...] = ()
     warning: str = ""  # see `heartbeats.LiveWarning`
+    hang_report: HangReport | None = None
+    hang_reported_at: int = 0
+    hang_warning: str = ""  # in a gang, only the first member has it
     stalled: bool = False  # WORK_STALLED was published
     began_at: int | None = None  # monotonic: when its process started
     safe_ms: int = 0  # the part of its run time that is saved elsewhere; see `Attempts.note_saved_work`
@@ -299,6 +321,10 @@ class LeaseTable:
     def _all(self) -> list[Lease]:
         """An atomic copy, because the operators' API calls from other threads."""
         return [lease for leases in list(self.by_worker.values()) for lease in list(leases.values())]
+
+    def suspected(self) -> list[Lease]:
+        """The attempts that may be hung."""
+        return [lease for lease in self.by_job.values() if lease.hang_warning]
 
     def services(self) -> list[Lease]:
         """The attempts of services. For a gang, that of its first member."""

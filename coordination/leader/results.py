@@ -13,6 +13,7 @@ from coordination.leader.attempt_ends import rulings_of, with_rulings
 from coordination.leader.attempts import Attempts
 from coordination.leader.core import LeaderCore
 from coordination.leader.endings import Ending
+from coordination.leader.hangs import Hangs
 from coordination.leader.leases import AttemptId
 from coordination.leader.proposals import MOST_ENDS, TOGETHER, entry_slices
 from coordination.leader.retry_decision import decide_retries
@@ -22,8 +23,8 @@ from coordination.reads.masking import masked_text
 
 
 class Results:
-    def __init__(self, leader: LeaderCore, attempts: Attempts) -> None:
-        self._leader, self._clock, self._attempts = leader, leader.clock, attempts
+    def __init__(self, leader: LeaderCore, attempts: Attempts, hangs: Hangs) -> None:
+        self._leader, self._clock, self._attempts, self._hangs = leader, leader.clock, attempts, hangs
 
     async def finish(self, items: tuple[c.AttemptDone, ...]) -> list[Refused | None]:
         """Records the results of attempts. Returns None for each, or its rejection (409 for a stale attempt).
@@ -37,7 +38,7 @@ class Results:
             await self.finish(tuple(item for item in items if not older_voters.has_files(item)))
             self._show_held(held)
             raise OutcomeUnknown("results with files are recorded once every voter is upgraded")
-        items = tuple(_without_passwords(self._warn_of_no_outputs(item)) for item in items)
+        items = tuple(_without_passwords(self._warn_of_no_outputs(self._hangs.explained(item))) for item in items)
         refusals = await self._record_ends(items)
         if any(refusals) and (late := await self._resume_late(items, refusals)):
             for n, refusal in zip(late, await self._record_ends(tuple(items[n] for n in late)), strict=True):
@@ -64,7 +65,7 @@ class Results:
         items = await decide_retries(self._leader, items)
         items, rulings = await with_rulings(self._leader, items)
         refusals: list[Refused | None] = []
-        for some in entry_slices(items, TOGETHER * MOST_ENDS):
+        for some in entry_slices(tuple(map(self._hangs.with_details, items)), TOGETHER * MOST_ENDS):
             now = self._clock.now_ms()
             finish = partial(c.Finish, now, inherits=True, gang_warnings=True, late_outputs=True)
             parts = [finish(part, rulings=rulings_of(part, rulings)) for part in entry_slices(some, MOST_ENDS)]

@@ -41,6 +41,7 @@ EMPTY_LOGS = 16  # `KeepLogs` without a tree
 RESUMING = 17  # what is recorded about resumed attempts
 RULINGS = 18  # `Ruling` and `Begin.dated`
 TIMELINES = 18  # `NoteAttempts`
+HANGS = 18  # `NoteHang`
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
 LEVEL = max(RULINGS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
@@ -400,6 +401,17 @@ class NoteAttempts:
 
 
 @dataclass(frozen=True, slots=True)
+class NoteHang:
+    """Adds the notification that an attempt may be hung, or is restarted for that. Needs level `HANGS`."""
+
+    at_ms: int
+    id: str
+    attempt: int
+    text: str
+    is_restart: bool
+
+
+@dataclass(frozen=True, slots=True)
 class ReachRungs:
     """Records an array member's `values` at rungs of early stopping, and compares each with those of the other members
     (`rung_table`). The result is whether the job must stop. It is False for an attempt that is not the newest."""
@@ -723,7 +735,7 @@ Command = (
     Submit | Claim | Begin | Finish | Expire | Release | Cancel | Retry | Wake | Clear | Prune | ForgetWorkers
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
     | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | Bind | ReachRungs
-    | SettleNotifications | NoteResume | RetryArray | DropSnapshots | KeepResumeChecks | NoteAttempts
+    | SettleNotifications | NoteResume | RetryArray | DropSnapshots | KeepResumeChecks | NoteAttempts | NoteHang
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in get_args(Command)}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {

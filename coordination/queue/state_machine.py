@@ -224,6 +224,7 @@ class QueueState:
             c.NoteResume: lambda _, command: resume_check_table.add_note(self._run, command),
             c.KeepResumeChecks: self._on_keep_resume_checks,
             c.NoteAttempts: lambda _, command: attempt_notes.add(self._run, command.items),
+            c.NoteHang: lambda _, command: self._notifications.on_hang(command, self.now_ms),
             c.SettleNotifications: lambda _, command: self._notifications.settle(command),
             c.Audit: lambda _, command: audit_table.add(self._run, command),
             c.ChangeAccess: lambda _, command: access_table.change(self._run, command),

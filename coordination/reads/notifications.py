@@ -33,6 +33,8 @@ def summary(one: Notification) -> str:
     """The subject with the counts of an array, or with the node, run time and error of a job."""
     facts = one.facts
     text = subject(one)
+    if "hang" in facts:
+        return plain(f"{text}: {masked_text(facts['text'])}")
     if facts["event"] == notify.WARNING:
         check = ResumeCheck(*facts["check"])
         member = f"{check.id}: " if facts["array"] else ""

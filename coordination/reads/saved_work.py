@@ -106,5 +106,5 @@ def _uncounted(run: Run, seq: int, attempts: list[int]) -> tuple[Uncounted, ...]
         if reason == BY_HAND:
             found.clear()
         elif attempt in attempts and reason.startswith(RETRY):
-            found.append(Uncounted(at_ms, reason.removeprefix(RETRY)))
+            found.append(Uncounted(at_ms, reason.removeprefix(RETRY).partition(":")[0]))
     return tuple(found)

@@ -37,7 +37,8 @@ AGAIN_SECONDS = 0.3
 LAST_WORDS_SECONDS = 15.0
 NOT_FOUND = 404
 
-_NOT_RESUMED = re.compile(r"warning: \S+ attempt \d+ did not resume: ")  # see `coordination.reads.resume_warnings`
+# See `coordination.reads.resume_warnings` and `coordination.leader.hangs`.
+_URGENT = re.compile(r"warning: \S+ (?:attempt \d+ did not resume|it may be hung): ")
 _NUMBER = re.compile(r"[0-9.]+")
 Sink = Callable[[bytes], None]
 Say = Callable[[str], None]
@@ -67,18 +68,23 @@ class WaitNotice:
             self._say(f"{record['id']} is {record['state']}: {why}")
 
 
-class ResumeNotice:
-    """Prints that a job did not resume while the user can still cancel it. Other warnings are shown when it ends."""
+class WarningNotice:
+    """Prints that a job did not resume, or may be hung, while the user can still cancel it. Other warnings are shown
+    when it ends."""
 
     def __init__(self, say: Say) -> None:
         self._say = say
         self._shown: set[str] = set()
 
     def update(self, record: AnyRecord) -> None:
-        for line in () if outcome.is_over(record) else outcome.warning_lines(record):
-            if (found := _NOT_RESUMED.match(line)) and found[0] not in self._shown:
-                self._shown.add(found[0])
+        lines = () if outcome.is_over(record) else outcome.warning_lines(record)
+        urgent = {found[0]: line for line in lines if (found := _URGENT.match(line))}
+        for start, line in urgent.items():
+            if start not in self._shown:
                 self._say(line)
+        # A warning of a hang is withdrawn when the job continues, and the next one is shown again.
+        withdrawn = {start for start in self._shown if start.startswith(f"warning: {record['id']}: it may be hung")}
+        self._shown = (self._shown - withdrawn) | urgent.keys()
 
 
 class LaterJobs:
@@ -272,7 +278,7 @@ class Output:
 
     def _watch(self, threads: list[threading.Thread], notice: WaitNotice, *, strict: bool, until: float | None) -> None:
         """Poll the record until the job finishes, or until `until`."""
-        began, resumed = time.monotonic(), ResumeNotice(self._say)
+        began, resumed = time.monotonic(), WarningNotice(self._say)
         while not outcome.is_over(self._record):
             notice.update(self._record)
             resumed.update(self._record)

@@ -33,6 +33,7 @@ class Fields(TypedDict, total=False):
     grace_seconds: float | str
     lost_after_seconds: float | str
     fence: str
+    on_hang: str
     signal: str
     cuda_devices: str
     image: str

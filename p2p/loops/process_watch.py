@@ -49,6 +49,7 @@ class JobView(NamedTuple):
     left_out: int  # processes that are not described
     gpus: int
     gpu_percent: float | None  # of its busiest GPU; None if it has none or the value is unknown
+    hang: str = ""  # the evidence, if it is suspected to hang
 
 
 class ProcessWatchLoop(Loop):
@@ -102,7 +103,7 @@ class ProcessWatchLoop(Loop):
         use = utilization(grant, reading, ownership(grants)) if grant is not None else None
         found, left_out = await self._read(lambda: self._describe(self._sample(roots), before, reading))
         found = [replace(process, command=job.mask.text(process.command, cut=True)) for process in found]
-        return JobView(found, left_out, len(job.gpus), use)
+        return JobView(found, left_out, len(job.gpus), use, job.progress.hang)
 
     async def pids(self, key: Key) -> list[int]:
         """The live processes of an attempt, likely Python processes first. Raises Refused (503) on timeout."""

@@ -18,6 +18,7 @@ from p2p.filestore.package_caches import PackageCaches
 from p2p.filestore.tree_cache import TreeCache
 from p2p.loops.gpu_recorder import GpuRecorderLoop
 from p2p.loops.gpu_watch import GpuWatchLoop
+from p2p.loops.hang_watch import HangWatchLoop
 from p2p.loops.process_watch import ProcessWatchLoop
 from p2p.loops.tls_watch import TlsWatchLoop
 from p2p.loops.worker_pull import WorkerPullLoop
@@ -119,7 +120,9 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
     worker.route_checks = _route_checks(node, worker, site)
     node.add_daemon(DaemonType.WORKER_PULL, worker)
     node.add_daemon(DaemonType.GPU_RECORDER, GpuRecorderLoop(node.gpu_record, allocations, gpu_reading))
-    node.add_daemon(DaemonType.PROCESS_WATCH, ProcessWatchLoop(worker, gpu_reading))
+    processes = ProcessWatchLoop(worker, gpu_reading)
+    node.add_daemon(DaemonType.PROCESS_WATCH, processes)
+    node.add_daemon(DaemonType.HANG_WATCH, HangWatchLoop(worker, gpu_reading, processes.final_stacks.take))
     _add_gpu_watch(node, worker)
     _limit_caches(node, worker)
     return worker

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -88,6 +89,15 @@ class Heartbeat:
 
 
 @dataclass(slots=True)
+class Progress:
+    """The signs of progress that other parts of the worker have seen (`p2p.loops.hang_watch`). Times are monotonic."""
+
+    saved_at: float = -math.inf
+    measured_at: float = -math.inf  # when it last reported a metric
+    hang: str = ""  # the evidence, while it is suspected to hang
+
+
+@dataclass(slots=True)
 class Resumption:
     """Whether the attempt continues from its restored files (`resume_check`)."""
 
@@ -135,6 +145,7 @@ class LocalJob:
     launch: Launch = field(default_factory=Launch)
     gpu_use: GpuUse = field(default_factory=GpuUse)
     heartbeat: Heartbeat = field(default_factory=Heartbeat)
+    progress: Progress = field(default_factory=Progress)
     resumption: Resumption = field(default_factory=Resumption)
     pace: Pace | None = None  # once its metrics have been read
     outcome: Outcome = field(default_factory=Outcome)

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from config import email_address
 
 BEGIN, END, FAIL = EVENTS = ("begin", "end", "fail")
-WARNING = "warning"  # an attempt did not resume; every job with `notify` gets this event
+WARNING = "warning"  # an attempt did not resume, or may be hung; every job with `notify` gets this event
 MAX_ADDRESSES = 5
 
 

@@ -1,4 +1,4 @@
-"""Warnings about running jobs whose recent work is in no snapshot or checkpoint, and about their metrics and GPUs.
+"""Warnings about running jobs whose recent work is in no snapshot or checkpoint, and about hangs, metrics and GPUs.
 
 A worker reports the problem as ``checkpoint_error`` in the job's progress, so only the leases have it, and the warning
 disappears when the problem is solved. The warnings of finished attempts are `coordination.job_warnings`.
@@ -18,12 +18,15 @@ NOT_TAKEN, NOT_KEPT = "no snapshot can be taken: ", "the newest snapshot is not 
 
 def of_job(leases: LeaseTable, job: str) -> list[str]:
     """The warnings of a job's current attempt. Those of a gang name the node of the member."""
-    return [
+    if (first := leases.by_job.get(job)) is None:
+        return []
+    of_members = [
         f"on {lease.worker}: {warning}" if lease.gang else warning
         for lease in leases.members(job)
         for warning in (_snapshot_warning(lease), lease.warning)
         if warning
-    ][:MOST_NAMED] + list(leases.by_job[job].metric_warnings if job in leases.by_job else ())
+    ]
+    return [*filter(None, [first.hang_warning]), *of_members[:MOST_NAMED], *first.metric_warnings]
 
 
 def of_array(leases: LeaseTable, array: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""Alerts about single jobs: those that fit on no node, that placement overlooked, or that are stalled. Pure.
+"""Alerts about single jobs: those that fit on no node, that placement overlooked, or that are stalled or hung. Pure.
 
 `coordination.health` only checks totals, so it would miss one forgotten job that holds all GPUs.
 """
@@ -10,8 +10,16 @@ from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import Any
 
-from coordination.alert_catalogue import FITS_NOWHERE, NO_WORKER, NODE_LACKS, SILENT_JOBS, SLOW_PLACEMENT, AlertName
-from coordination.leader.leases import Verdict
+from coordination.alert_catalogue import (
+    FITS_NOWHERE,
+    HUNG_JOBS,
+    NO_WORKER,
+    NODE_LACKS,
+    SILENT_JOBS,
+    SLOW_PLACEMENT,
+    AlertName,
+)
+from coordination.leader.leases import Lease, Verdict
 from coordination.leader.monitoring.stalls import GPUS_IDLE
 from coordination.scheduling.pending_reasons import NEVER_FITS
 from coordination.scheduling.quotas import OVER_QUOTA
@@ -31,6 +39,7 @@ def work_alerts(
     name: str = "",
     lacking: Mapping[str, str] = MappingProxyType({}),
     slow: SlowPlacements | None = None,
+    hung: Sequence[Lease] = (),
 ) -> dict[AlertName, str]:
     """Returns alert name -> message. `pending` comes from `Operations.pending_reasons`. `stalled` starts with the
     longest stalled job, whose name is `name`. `workers` counts the nodes that request work. `lacking` maps nodes to
@@ -64,6 +73,9 @@ def work_alerts(
             f"{named} is inactive: {reason}{others}{more}. Look with p2pctl why {lease.job}; "
             f"to stop it: p2pctl cancel {lease.job}"
         )
+    if hung:
+        job, more = hung[0].job, f" ({len(hung) - 1} more may be hung)" if len(hung) > 1 else ""
+        found[HUNG_JOBS.name] = f"job {job}{more}: {hung[0].hang_warning}. Look with p2pctl why {job}"
     for node, what in lacking.items():
         found[NODE_LACKS.about(node)] = (
             f"jobs fail on {node} and run elsewhere: {what}. Install it there, or give that node no more work: "

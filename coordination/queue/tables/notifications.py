@@ -29,7 +29,8 @@ _FINAL = {E.WORK_COMPLETED: "completed", E.WORK_FAILED: "failed", E.WORK_CANCELL
 _OF_JOB = ("worker", "reason", "error", "exit_code", "started_ms")
 _JOB = f"SELECT {', '.join(_OF_JOB)} FROM jobs WHERE seq = ?"  # noqa: S608 - constants
 _WATCHED = "SELECT w.id, w.seq, w.began, w.facts FROM json_each(?) e CROSS JOIN watched w ON w.id = e.value"
-_WARNED = "SELECT 1 FROM notifications WHERE seq = ? AND json_extract(facts, '$.event') = ?"
+_WARNED = "SELECT 1 FROM notifications WHERE seq = ? AND json_extract(facts, '$.check') IS NOT NULL"
+_HANG_NOTED = "SELECT 1 FROM notifications WHERE seq = ? AND json_extract(facts, '$.hang') = ?"
 _COLUMNS = "at_ms, seq, n, state, facts, deliveries"
 
 
@@ -103,10 +104,21 @@ class NotificationTable:
     def on_not_resumed(self, check: c.ResumeCheck, now_ms: int) -> None:
         """Adds a warning, unless the job or its array has had one."""
         for one in self._find([check.id.partition(".")[0]]).values():
-            if not self._run(_WARNED, (one.seq, notify.WARNING)).fetchone():
+            if not self._run(_WARNED, (one.seq,)).fetchone():
                 (state,) = self._run("SELECT state FROM jobs WHERE id = ?", (check.id,)).fetchone()
                 facts = {"state": state, "array": "." in check.id, "check": check}
                 self._add(one, notify.WARNING, facts, now_ms)
+
+    def on_hang(self, command: c.NoteHang, now_ms: int) -> None:
+        """Adds a warning and a notice of the restart, each once for an attempt, and only once for a whole array."""
+        id, dot, _ = command.id.partition(".")
+        hang = f"{0 if dot else command.attempt}:{command.is_restart:d}"
+        for one in self._find([id]).values():
+            if not self._run(_HANG_NOTED, (one.seq, hang)).fetchone():
+                text = f"{command.id}: {command.text}" if dot else command.text
+                self._add(
+                    one, notify.WARNING, {"state": "running", "array": bool(dot), "hang": hang, "text": text}, now_ms
+                )
 
     def settle(self, command: c.SettleNotifications) -> None:
         for item in command.items:

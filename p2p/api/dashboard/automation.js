@@ -27,6 +27,7 @@ const DAEMONS = {
   gpu_watch: ["monitors the GPUs, and kills processes left by finished jobs", false],
   gpu_recorder: ["records GPU allocations", false],
   process_watch: ["tracks how long job processes have been idle", false],
+  hang_watch: ["detects jobs that hang", false],
   file_report: ["reports this node's files to the leader", false],
   file_copies: ["maintains the replicas of files", true],
   file_keeper: ["deletes unused files and detects corrupt ones", false],

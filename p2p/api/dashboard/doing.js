@@ -39,9 +39,9 @@ export function doing(job, signal) {
     update({ state, user = null, history = [] }) {
       runs = state === "running";
       needs(button, ...(runs ? ["member", user] : ["viewer"]));
-      node.hidden = !runs && !history.some(({ reason }) => /no_sign_of_life|timeout/.test(reason));
+      node.hidden = !runs && !history.some(({ reason }) => /no_sign_of_life|timeout|hung/.test(reason));
       if (runs) asks.look();
-      else if (!node.hidden) draw({ says: "the job is not running. Its stack trace is kept if it was terminated for its time limit or for inactivity.", processes: [] });
+      else if (!node.hidden) draw({ says: "the job is not running. Its stack trace is kept if it was terminated for its time limit, for inactivity or for a hang.", processes: [] });
     },
     /** Selects a gang member. */
     ofMember(n) {

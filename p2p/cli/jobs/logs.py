@@ -22,10 +22,10 @@ from p2p.cli.follow import (
     LaterJobs,
     Output,
     Part,
-    ResumeNotice,
     Sink,
     Source,
     WaitNotice,
+    WarningNotice,
     get_with_retries,
     job_record,
     wait,
@@ -189,7 +189,7 @@ def wait_for(
 def until_over(client: Client, ids: Sequence[str], within: float | None = None) -> Answer:
     """Wait at most `within` seconds for all jobs to finish. Raises Interrupted on Ctrl-C."""
     until = None if within is None else time.monotonic() + within
-    contact, resumed = Contact(say), ResumeNotice(say)
+    contact, resumed = Contact(say), WarningNotice(say)
     later = LaterJobs(client, ids, resumed.update)
     records = []
     try:

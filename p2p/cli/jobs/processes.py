@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 from urllib.parse import quote, urlencode
 
+from coordination.causes import hang_in
 from coordination.http.endpoint import JsonObject
 from coordination.jobs.received import AnyRecord
 from coordination.wording import size_of, span
@@ -73,8 +74,9 @@ def stack_path(id: str, *, rank: int | None = None, attempt: int | None = None) 
 
 
 def stack_hint(client: Client, record: AnyRecord) -> list[str | Table]:
-    """A hint about the trace saved for a job that was terminated for inactivity. A timeout's error has its own hint."""
-    if all("no_sign_of_life" not in str(row["reason"]) for row in record.get("history") or ()):
+    """A hint about the trace saved for an inactive or hung job. A timeout's error has its own hint."""
+    reasons = [str(row["reason"]) for row in record.get("history") or ()]
+    if not any("no_sign_of_life" in reason or hang_in(reason) for reason in reasons):
         return []
     with suppress(CliError):
         attempt = client.get(stack_path(record["id"]))["attempt"]

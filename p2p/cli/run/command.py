@@ -177,7 +177,7 @@ def _submit(call: Call, options: dict[str, Any], *, continues: bool) -> tuple[Cl
     submitting.resolve(client, flags, options)
     flags["name"] = top.name if flags["name"] is None else flags["name"] or None
     decisions = [defaults.resources(flags, client), defaults.gpu_names(flags), defaults.retries(flags)]
-    decisions.append(defaults.routes(flags))
+    decisions += [defaults.hangs(flags), defaults.routes(flags)]
     if uploads:
         body = _upload(client, flags, options, started, top, decisions, continues=continues)
     else:

@@ -102,3 +102,10 @@ def retries(flags: Flags) -> str | None:
         "retried if its host is lost, or if the program fails after a new checkpoint"
         f"{', but not at its time limit' if at_limit else ''} (--max-attempts N retries any failure)"
     )
+
+
+def hangs(flags: Flags) -> str | None:
+    if any(flags[name] for name in ("on-hang", "service", "interactive")):
+        return None
+    flags["on-hang"] = "resume"
+    return "restarted if it hangs and has a snapshot (--on-hang warn)"

@@ -26,7 +26,7 @@ SPARE_LINES = 6  # of the terminal, beside the rows of the live table
 
 def follow_grid(client: Client, id: str, into: Destination, say: follow.Say, until: float | None) -> AnyRecord:
     """Brings back each run's files when it finishes. Returns the array's record at its end, or at `until`."""
-    contact, waits, resumed = follow.Contact(say), follow.WaitNotice(say), follow.ResumeNotice(say)
+    contact, waits, resumed = follow.Contact(say), follow.WaitNotice(say), follow.WarningNotice(say)
 
     def ask(path: str) -> JsonObject:
         return follow.get_with_retries(client, path, contact)

@@ -271,6 +271,16 @@ def submit(
             LIFE,
         ),
     ] = None,
+    on_hang: Annotated[
+        str | None,
+        _flag(
+            "on-hang",
+            "ACTION",
+            "Response to a hang: `warn`, `restart`, or `resume`, which restarts only a job that has a snapshot "
+            "(default: warn; for run, resume).",
+            LIFE,
+        ),
+    ] = None,
     signal: Annotated[
         str | None,
         _flag("signal", "WHOM", "Who gets SIGTERM first: the `main` process (default) or the whole `group`.", LIFE),

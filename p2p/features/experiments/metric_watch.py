@@ -68,6 +68,7 @@ class _Attempt:
     collected: Collected | None = None  # once everything is read
     sent: LiveMetrics | None = None
     sent_at: float = 0.0
+    values: int = 0  # of all metrics
     listed: frozenset[bytes] = frozenset()  # the files with metrics in its last snapshot
     saved_counts: dict[str, int] = field(default_factory=dict)  # of metrics that had no value after the last save then
     _collector: Collector | None = None
@@ -174,6 +175,8 @@ class MetricWatch(AttemptHook, MetricReader):
                 steps = {name: one.step for name, one in extents.items() if counts.get(name) and one.step is not None}
                 job.pace = job.pace or Pace()
                 job.pace.note(steps, time.monotonic())
+                if (values := sum(counts.values())) > attempt.values:
+                    attempt.values, job.progress.measured_at = values, time.monotonic()
                 if any(count > attempt.saved_counts.get(name, count) for name, count in counts.items()):
                     attempt.saved_counts = {}
                     self.on_ahead(job)

@@ -88,8 +88,9 @@ class HealthMonitorLoop(Loop):
         if self._dispatcher.leads:
             name = await self._name_of(stalled[0].lease.job) if stalled else ""
             slow = self._dispatcher.rounds.planner.safety_net.recent(self._dispatcher.mono_ms())
+            workers, hung = status["active_workers"], self._dispatcher.leases.suspected()
             breaches = work_alerts(
-                waiting, stalled, workers=status["active_workers"], name=name, lacking=self._lacking(), slow=slow
+                waiting, stalled, workers=workers, name=name, lacking=self._lacking(), slow=slow, hung=hung
             )
             self._alerts.reconcile(FITS_NOWHERE.source, breaches, now_ms)
         self._report(stalled, now_ms)

@@ -23,7 +23,7 @@ REASONS = (
     "exit", "timeout", "cuda_oom", "memory_limit", "out_of_memory", "gpu_memory", "spawn_failed", "runner_lost",
     "runner_stopped", "machine_restarted", "lease_lapsed", "lease_lost", "never_started", "no_sign_of_life",
     "preempted", "drained", "cancelled", "stale", "files_missing", "setup_failed", "outputs_not_stored",
-    "secret_missing", "image_missing", "idle", "gpu_failed", "gpu_uuids", OTHER,
+    "secret_missing", "image_missing", "idle", "gpu_failed", "hung", "gpu_uuids", OTHER,
 )  # fmt: skip
 # Reasons that occur in every cluster are initialized to 0, because `rate` and `increase` miss the start of a series.
 FORESEEN_REASONS = ("exit", "timeout", "lease_lapsed")
@@ -85,6 +85,7 @@ FAMILIES: tuple[Family, ...] = (
     _family("p2p_jobs_over_quota", "gauge", "Pending jobs that wait for their user's quota", by="leader"),
     _family("p2p_parked_claims", "gauge", "Claims waiting for a job", by="leader"),
     _family("p2p_stuck_jobs", "gauge", "Attempts that count as stuck, such as those inactive for an hour", by="leader"),
+    _family("p2p_hung_jobs", "gauge", "Running jobs that are suspected to hang", by="leader"),
     _family("p2p_workers", "gauge", "Workers that were in contact within one lease (heard), or not (silent)", "state",
             by="leader"),
     _family("p2p_marked_nodes", "gauge", "Nodes that are cordoned or draining", "mark", by="leader"),

@@ -85,6 +85,7 @@ def add_dispatcher(parts: Parts, page: Renderer) -> None:
         return
     leases, now = dispatcher.leases, dispatcher.mono_ms()
     page.add("p2p_leases", len(leases.by_job))
+    page.add("p2p_hung_jobs", len(leases.suspected()))
     page.add("p2p_jobs_over_quota", dispatcher.rounds.planner.jobs_over_quota())
     page.add("p2p_parked_claims", dispatcher.rounds.parked_claims())
     active = sum(now - at <= leases.lease_ms for at in leases.seen_at.values())

@@ -23,9 +23,10 @@ from coordination.leader.files.cached_trees import CacheOffer, CacheReport, List
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import Absence
+from coordination.leader.hangs import HangAnswer
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
-from coordination.leader.leases import ActivityReport, AttemptId, Notice
+from coordination.leader.leases import ActivityReport, AttemptId, HangReport, Notice
 from coordination.leader.monitoring.attempt_notes import WorkerNote
 from coordination.leader.next_hosts import Hint
 from coordination.leader.rounds import WorkerCapacity
@@ -296,6 +297,12 @@ class DispatcherClient:
         "hints", lambda d: d.placement.next_hosts.hints, _fields(worker=str), _listed("hints", list, _each(_hint))
     )
 
+    report_hangs = Call(
+        "hangs",
+        lambda d: d.hangs.receive,
+        _fields(worker=str, reports=_each(_row(HangReport))),
+        _listed("answers", list, _each(_row(HangAnswer))),
+    )
     send_metrics = Call("metrics", lambda d: d.reports.note_metrics, _fields(items=_each(_row(LiveMetrics))))
     keep_logs = SlowCall(
         "logs", lambda d: d.reports.keep_logs, _fields(worker=str, root=str, items=_each(_row(AttemptLog)))

@@ -206,6 +206,7 @@ class JobSnapshots:
             is_copying = attempt.copying is not None and not attempt.copying.done()
             due_in = max(attempt.due_at - time.monotonic(), TURN_SECONDS if is_copying else 0.0)
             delay, taken = await self._files.run(attempt.watcher.step, due_in)
+            attempt.job.progress.saved_at = attempt.watcher.saved_at
             if taken is not None:
                 attempt.due_at = taken.at + SLOT_SECONDS - (taken.at + self._leader_clock) % SLOT_SECONDS
                 attempt.copying = self._spawn(self._copy(attempt, taken), attempt.job)

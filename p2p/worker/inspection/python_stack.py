@@ -6,6 +6,7 @@ py-spy does not pause the process. It needs ptrace permission, and the returned 
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import re
 import shutil
@@ -16,7 +17,9 @@ from asyncio.subprocess import DEVNULL, PIPE, STDOUT
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Any, NamedTuple
 
+from p2p.system.tasks import in_thread
 from p2p.worker.reports.small_files import read_end
 
 FILE = ".stack.txt"
@@ -26,24 +29,71 @@ SECONDS = 3.0  # in total, as the processes are read concurrently
 SCOPE = Path("/proc/sys/kernel/yama/ptrace_scope")
 _DENIED = ("Permission Denied", "Operation not permitted", "EPERM")
 NO_PYTHON = "none of its processes is Python"
+_NOT_INSTALLED = "py-spy is not installed beside this node: pip install py-spy"
+MOST_JSON_BYTES, JSON_SECONDS, JSON_TRIES = 4 << 20, 20.0, 3  # a process that runs may change under the reader
 _UNRECOGNIZED = "Failed to find python version"  # for another program, but also for a Python newer than py-spy
 _INTERPRETER = re.compile(rb"/(lib)?python\d[^/\n]*$", re.MULTILINE)  # among the files that a process maps
 
 
+class Unreadable(Exception):
+    """The stacks of a process cannot be read. The message says why."""
+
+
+class Frame(NamedTuple):
+    file: str
+    function: str
+    line: int
+    variables: int = 0  # a hash of its local variables, whose values may be secret
+
+
+class Stack(NamedTuple):
+    frames: tuple[Frame, ...]  # the innermost first
+    has_gil: bool = False
+
+
 async def stacks(pids: Sequence[int]) -> str:
     """Returns the stacks of the Python processes among `pids`, or why there are none. Takes at most `SECONDS`."""
-    program = _program()
+    program = await in_thread(_program)
     if program is None:
-        return "py-spy is not installed beside this node: pip install py-spy"
+        return _NOT_INSTALLED
     stacks = await asyncio.gather(*(_stack(program, pid) for pid in pids[:MOST_PROCESSES]))
     if any(word in text for text in stacks for word in _DENIED):
         return may_not_look()
     return "\n".join(text for text in stacks if text)[:MOST_BYTES] or NO_PYTHON
 
 
+async def of_threads(pid: int, *, with_locals: bool = False) -> tuple[Stack, ...]:
+    """The stacks of a process, that of its main thread first, or none if it does not run Python. Raises Unreadable."""
+    if not await in_thread(_runs_python, pid):
+        return ()
+    if (program := await in_thread(_program)) is None:
+        raise Unreadable(_NOT_INSTALLED)
+    options = ["--json", "--full-filenames", *["--locals"] * with_locals]
+    for _ in range(JSON_TRIES):
+        text = await _dump(program, pid, options, most_bytes=MOST_JSON_BYTES, seconds=JSON_SECONDS)
+        with suppress(ValueError):
+            oldest_first = json.loads(text)[::-1]  # threads have names only if `threading` is imported
+            threads = sorted(oldest_first, key=lambda thread: thread["thread_name"] != "MainThread")
+            return tuple(Stack(tuple(map(_frame, thread["frames"])), thread["owns_gil"]) for thread in threads)
+        if any(word in text for word in _DENIED):
+            raise Unreadable(may_not_look())
+    raise Unreadable(f"py-spy cannot read process {pid}")
+
+
+def _frame(frame: dict[str, Any]) -> Frame:
+    variables = tuple((one["name"], one["repr"]) for one in frame["locals"] or ())
+    return Frame(frame["filename"], frame["name"].rpartition(".")[2], frame["line"], hash(variables))
+
+
 def _program() -> str | None:
-    beside = Path(sysconfig.get_path("scripts"), "py-spy")
-    return str(beside) if beside.exists() else shutil.which("py-spy")
+    """``fleet up`` may reuse the packages of another environment, whose programs are not beside this Python. Blocks."""
+    from importlib import metadata  # its import takes long
+
+    with suppress(metadata.PackageNotFoundError):
+        for file in metadata.files("py-spy") or ():
+            if file.name == "py-spy" and os.access(file.locate(), os.X_OK):
+                return str(file.locate())
+    return shutil.which("py-spy", path=sysconfig.get_path("scripts")) or shutil.which("py-spy")
 
 
 async def _stack(program: str, pid: int) -> str:
@@ -66,21 +116,25 @@ def _runs_python(pid: int) -> bool:
         return False
 
 
-async def _dump(program: str, pid: int) -> str:
+async def _dump(
+    program: str, pid: int, options: Sequence[str] = (), *, most_bytes: int = MOST_BYTES, seconds: float | None = None
+) -> str:
+    seconds = seconds or SECONDS
     process = await asyncio.create_subprocess_exec(
-        program, "dump", "--nonblocking", "--pid", str(pid), stdin=DEVNULL, stdout=PIPE, stderr=STDOUT
+        program, "dump", "--nonblocking", "--pid", str(pid), *options, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT
     )
     assert process.stdout is not None
     text = bytearray()
     try:
-        async with asyncio.timeout(SECONDS):
-            while len(text) < MOST_BYTES and (chunk := await process.stdout.read(MOST_BYTES)):
+        async with asyncio.timeout(seconds):
+            while len(text) < most_bytes and (chunk := await process.stdout.read(MOST_BYTES)):
                 text += chunk
     except TimeoutError:
-        text += f"Process {pid}: it could not be read within {SECONDS:g} s\n".encode()
+        text += f"Process {pid}: it could not be read within {seconds:g} s\n".encode()
     finally:
-        with suppress(ProcessLookupError):
-            process.kill()  # it has exited, timed out or printed too much
+        if not process.stdout.at_eof():  # it has timed out or printed too much
+            with suppress(ProcessLookupError):
+                process.kill()
         await process.communicate()  # `wait` alone would hang if there is unread output
     return text.decode(errors="replace")
 

@@ -27,7 +27,8 @@ _WAITS: tuple[tuple[str, str, str], ...] = (
     (r"^nfs|^rpc_|cifs|smb|ceph|lustre|^ll_|^cl_", "network disk", "waits for a network file system"),
     (r"fuse|request_wait_answer", "network disk", "waits for a file system that another program provides (FUSE)"),
     (r"poll_schedule|ep_poll|do_select|do_poll|io_cqring", "input", "waits for input, or for a connection"),
-    (r"wait_woken|sk_wait|skb_|inet_|tcp_|^unix_", "network", "waits for the other end of a connection"),
+    (r"accept|skb_|^unix_", "socket", "waits for the other end of a connection"),  # it listens, or is local
+    (r"wait_woken|sk_wait|inet_|tcp_", "network", "waits for the other end of a connection"),
     (r"sigsuspend|sigtimedwait|^do_pause|sys_pause", "signal", "waits for a signal"),
     (r"do_signal_stop|ptrace_stop", "stopped", "is stopped"),
     (r"nvidia|^uvm|_nv\d+rm|os_acquire", "driver", "waits for the GPU's driver"),
@@ -53,6 +54,7 @@ class Wait(NamedTuple):
     kind: str = ""
     words: str = "sleeps"
     file: str = ""
+    has_timeout: bool = False  # known only for a lock
 
     def __str__(self) -> str:
         return f"{self.words}: {self.file}" if self.file else self.words
@@ -63,12 +65,13 @@ def wait_of(pid: int, thread: int, *, disk: bool) -> Wait:
     function = _read(f"/proc/{pid}/task/{thread}/wchan").decode(errors="replace")
     otherwise = ("disk", "waits for the disk") if disk else ("", "sleeps")
     kind, words = next(((kind, words) for known, kind, words in _KNOWN if known.search(function)), otherwise)
-    return Wait(kind, words, "" if kind == CHILD else _file(pid, thread))
+    call = _read(f"/proc/{pid}/task/{thread}/syscall").split()  # empty if permission is denied
+    has_timeout = kind == "lock" and call[4:5] not in ([], [b"0x0"])  # the fourth argument of futex(2)
+    return Wait(kind, words, "" if kind == CHILD else _file(pid, call), has_timeout)
 
 
-def _file(pid: int, thread: int) -> str:
-    """The file of the thread's current system call, or "" if there is none or permission is denied."""
-    fields = _read(f"/proc/{pid}/task/{thread}/syscall").split()
+def _file(pid: int, fields: list[bytes]) -> str:
+    """The file of a system call, or "" if there is none."""
     if len(fields) < 3 or not fields[0].isdigit():
         return ""  # it runs, or is in no system call
     what, place = _HERE.get(int(fields[0]), ("", 0))

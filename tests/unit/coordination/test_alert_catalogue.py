@@ -27,7 +27,7 @@ RELEASED = {  # by source
     "node": "node_dead:n1 node_dead:*",
     "cordon": "node_cordoned:n1",
     "other_code": "other_code",
-    "work": "node_lacks:n1 fits_nowhere no_worker silent_jobs",
+    "work": "node_lacks:n1 fits_nowhere no_worker hung_jobs silent_jobs",
     "queue": "stuck_jobs failure_rate time_since_completion queue_depth",
     "daemon": "daemon_failed:job_reaper",
     "gpu": "gpu_error gpu_leftovers gpu_unhealthy_GPU-1 gpu_memory_j1.1",

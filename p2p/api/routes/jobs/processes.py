@@ -126,7 +126,7 @@ async def look(node_context: Context, job: str, attempt: int) -> JobProcesses:
         "job": job,
         "attempt": attempt,
         "node": node_context.settings.node_id,
-        "says": summary.story(view.processes, gpus=view.gpus, gpu_percent=view.gpu_percent),
+        "says": view.hang or summary.story(view.processes, gpus=view.gpus, gpu_percent=view.gpu_percent),
         "gpu_percent": view.gpu_percent,
         "processes": [_shown(process) for process in view.processes],
         "left_out": view.left_out,

@@ -48,6 +48,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "routes": {"requires": {"routes": "require"}},
     "job_sources": {"from": "source"},
     "publish_outputs": {"publish": "models/best"},
+    "hang_restarts": {"on_hang": "restart"},
     "notify": {"notify": ["end"]},
     "images": {"image": "python:3.12"},
     "environments": {"working_dir": ROOT, "environment": "uv.lock", "setup": "make", "setup_depends": ["Makefile"]},

@@ -79,7 +79,7 @@ async def test_array_has_one_warning_and_one_notification(leader):
     assert others == f"other members did not resume either: {id}.2, {id}.3, {id}.4, and 1 more"
     assert leader.events(id) == ["warning"]
     said = []
-    notice = follow.ResumeNotice(said.append)
+    notice = follow.WarningNotice(said.append)
     for _ in range(2):
         notice.update(leader.reader.array(id))
     assert said == [f"warning: {first}"]

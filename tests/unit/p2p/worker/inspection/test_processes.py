@@ -23,7 +23,7 @@ from p2p.worker.inspection.processes import ENDED, STOPPED, WAITS, WORKS, Idle, 
 from p2p.worker.inspection.summary import story
 from p2p.worker.inspection.waits import CHILD, Wait, wait_of
 from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import NO_MASK
+from p2p.worker.local_job import NO_MASK, Progress
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
 
@@ -108,6 +108,7 @@ def test_file_that_blocks_a_process_is_identified(tmp_path: Path) -> None:
 
 def watch_of(pid: int, **more: Any) -> ProcessWatchLoop:
     job = SimpleNamespace(pid=pid, ended=False, key=("j", 1), gpus=(), spec=ClaimedSpec({}), mask=NO_MASK)
+    job.progress = Progress()
     jobs = SimpleNamespace(jobs={("j", 1): job}, gpu_grants=list, node="n1")
     worker: Any = SimpleNamespace(allocations=jobs, runner=SimpleNamespace(runner_pid=None))
     return ProcessWatchLoop(worker, Reading, **more)

@@ -31,6 +31,12 @@ def pretend(monkeypatch: pytest.MonkeyPatch, folder: Path, script: str) -> None:
     monkeypatch.setattr(python_stack, "_program", lambda: str(program))
 
 
+def test_py_spy_of_a_reused_environment_is_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(python_stack.sysconfig, "get_path", lambda _: str(tmp_path))
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert python_stack._program() is not None
+
+
 async def test_stack_shows_the_waiting_line_and_the_process_continues() -> None:
     code = "def train():\n  print('here', flush=True); input()\ntrain(); print('done')"
     with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:

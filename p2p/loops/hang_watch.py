@@ -1,0 +1,183 @@
+"""Watches the progress of this node's attempts, reports those that seem to hang, and kills them if the leader says so.
+
+`p2p.worker.hangs` gathers the evidence. The members of a gang always report, and learn the gang's progress in return.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from coordination.causes import HUNG
+from coordination.errors import Refused
+from coordination.leader.hangs import HangAnswer
+from coordination.leader.leases import HangReport
+from coordination.wording import span
+from p2p.loops.base import Loop
+from p2p.loops.worker_pull import WorkerPullLoop
+from p2p.system.tasks import cancel_all, in_thread
+from p2p.worker.agent.dispatcher_client import NO_ANSWER
+from p2p.worker.gpu.devices import Reading
+from p2p.worker.hangs import probes, samples
+from p2p.worker.hangs.activity import Activity
+from p2p.worker.hangs.inquiry import Inquiry
+from p2p.worker.hangs.output import Output
+from p2p.worker.hangs.rhythm import LEAST_SECONDS, Rhythm
+from p2p.worker.hangs.verdict import Finding
+from p2p.worker.inspection.processes import members
+from p2p.worker.local_job import Key, LocalJob
+
+TURNS = 12  # in the shortest suspicious silence
+LATE_TURNS = 3  # if a turn is this late, the node was frozen or the machine suspended
+HURRY_SHARE = 0.2  # of the interval, while the leader may order a gang's restart
+MOST_PROBES = 4  # at a time
+
+
+@dataclass(slots=True)
+class _Attempt:
+    job: LocalJob
+    output: Output
+    inquiry: Inquiry
+    own_progress_at: float = -math.inf
+    gang_progress_at: float = -math.inf
+    probing: asyncio.Task[None] | None = None
+    reported: tuple[bool, float] | None = None  # to the leader: whether it is suspected, and its longest silence
+
+
+class HangWatchLoop(Loop):
+    name = "HangWatchLoop"
+
+    def __init__(
+        self,
+        worker: WorkerPullLoop,
+        gpus: Callable[[], Reading],
+        save_stacks: Callable[[Key, str], Awaitable[object]],
+        *,
+        least_seconds: float = LEAST_SECONDS,
+    ) -> None:
+        super().__init__(least_seconds / TURNS)
+        self._worker, self._gpus, self._save_stacks, self._least_seconds = worker, gpus, save_stacks, least_seconds
+        self._attempts: dict[Key, _Attempt] = {}
+        self._probing: set[asyncio.Task[None]] = set()
+        self._turn_at = math.inf  # on a clock that advances during a suspend
+        self.stats.update(probes=0, kills=0)
+
+    async def clean_up(self) -> None:
+        await cancel_all(self._probing)
+
+    async def turn(self) -> None:
+        self.interval_seconds = turn_seconds = self._least_seconds / TURNS
+        if not (attempts := self._running(turn_seconds)):
+            return
+        progress = await in_thread(lambda: [attempt.output.progress_at() for attempt in attempts])
+        now, last_turn_at, self._turn_at = time.monotonic(), self._turn_at, time.clock_gettime(time.CLOCK_BOOTTIME)
+        for attempt, printed_at in zip(attempts, progress, strict=True):
+            attempt.own_progress_at = max(printed_at, attempt.job.progress.saved_at, attempt.job.progress.measured_at)
+            if self._turn_at - last_turn_at >= LATE_TURNS * max(turn_seconds, 1.0):
+                attempt.inquiry.excuse(now)
+            attempt.inquiry.note_progress(max(attempt.own_progress_at, attempt.gang_progress_at), now)
+        await self._sample([attempt for attempt in attempts if attempt.inquiry.wants_sample(now)])
+        for attempt in sorted(attempts, key=lambda attempt: attempt.inquiry.probed_at):  # so that each gets its turn
+            self._start_probe(attempt)
+        await self._report(attempts)
+
+    def _running(self, least_age_seconds: float) -> list[_Attempt]:
+        """The attempts to watch. Short jobs cost nothing, and services and sessions are silent by nature."""
+        now, started_by_ms, known = time.monotonic(), (time.time() - least_age_seconds) * 1000, self._attempts
+        self._attempts = {
+            key: known.get(key) or _Attempt(job, Output(job.folder), Inquiry(Rhythm(now, self._least_seconds)))
+            for key, job in self._worker.allocations.jobs.items()
+            if job.pid is not None and not job.ended and (key in known or (job.started_ms or 0) <= started_by_ms)
+            if not (job.spec.service or job.spec.interactive)
+        }
+        for key in known.keys() - self._attempts.keys():
+            if (probing := known[key].probing) is not None:
+                probing.cancel()
+        return list(self._attempts.values())
+
+    # -- evidence ------------------------------------------------------------------------------------------------------
+
+    async def _sample(self, attempts: list[_Attempt]) -> None:
+        roots = {attempt.job.pid: attempt.job.key for attempt in attempts if attempt.job.pid is not None}
+        gpus = {attempt.job.key: samples.gpus_of(attempt.job.gpu_grant, self._gpus()) for attempt in attempts}
+
+        def take() -> list[samples.Sample]:
+            found = members(roots, self._worker.runner.runner_pid)
+            return [samples.take((stat for stat, owner in found if owner == key), gpus[key]) for key in gpus]
+
+        for attempt, sample in zip(attempts, await in_thread(take) if attempts else (), strict=True):
+            attempt.inquiry.add_sample(sample)
+
+    def _start_probe(self, attempt: _Attempt) -> None:
+        is_free = len(self._probing) < MOST_PROBES and attempt.probing not in self._probing
+        if is_free and (activity := attempt.inquiry.due_probe(time.monotonic())) is not None:
+            attempt.probing = asyncio.create_task(self._probe(attempt, activity), name=f"probe-of-{attempt.job.id}")
+            self._probing.add(attempt.probing)
+            attempt.probing.add_done_callback(self._probing.discard)
+
+    async def _probe(self, attempt: _Attempt, activity: Activity) -> None:
+        self.stats["probes"] += 1
+        began_at = time.monotonic()
+        try:
+            attempt.inquiry.add_probe(activity, await probes.take(activity), began_at)
+        except OSError as error:
+            self._failed(error)
+
+    # -- the leader ----------------------------------------------------------------------------------------------------
+
+    async def _report(self, attempts: list[_Attempt]) -> None:
+        now, due = time.monotonic(), []
+        for attempt in attempts:
+            job, finding = attempt.job, attempt.inquiry.finding(now)
+            report = _report_of(attempt, finding, now)
+            silence = span(report.silent_seconds)
+            job.progress.hang = report.evidence and f"it has made no progress for {silence}: {report.evidence}"
+            if finding is not None or job.nodes > 1 or attempt.reported != (False, report.longest_seconds):
+                due.append((attempt, report))
+        if not due:
+            return
+        try:
+            answers = await self._worker.dispatcher.report_hangs(self._worker.allocations.node, [one for _, one in due])
+        except NO_ANSWER:  # there is no leader, or it runs an earlier release
+            answers = [HangAnswer(is_incomplete=True)] * len(due)
+        for (attempt, report), answer in zip(due, answers, strict=True):
+            await self._follow(attempt, report, answer, now)
+
+    async def _follow(self, attempt: _Attempt, report: HangReport, answer: HangAnswer, sent_at: float) -> None:
+        job, inquiry = attempt.job, attempt.inquiry
+        if answer.is_incomplete:
+            if job.nodes > 1:  # it may be waiting for a member that is cut off
+                inquiry.excuse(time.monotonic())
+            return
+        attempt.reported = (bool(report.evidence), report.longest_seconds)
+        inquiry.rhythm.longest_seconds = max(inquiry.rhythm.longest_seconds, answer.longest_seconds)
+        if job.nodes > 1 and answer.progress_age_seconds is not None:
+            attempt.gang_progress_at = sent_at - answer.progress_age_seconds
+        if answer.restart:
+            with suppress(Refused):
+                await self._save_stacks(job.key, "before it was killed because it hung")
+            self.stats["kills"] += 1
+            await self._worker.kill_attempt(job, HUNG, answer.restart)
+        elif job.nodes > 1 and report.is_certain and report.silent_seconds < 2 * inquiry.limit_seconds:
+            self.interval_seconds = HURRY_SHARE * self._least_seconds / TURNS
+
+
+def _report_of(attempt: _Attempt, finding: Finding | None, now: float) -> HangReport:
+    job, rhythm = attempt.job, attempt.inquiry.rhythm
+    evidence, doubt, in_collective = finding or Finding("", "")
+    return HangReport(
+        job.id,
+        job.attempt,
+        job.rank,
+        progress_age_seconds=now - attempt.own_progress_at if attempt.own_progress_at > -math.inf else None,
+        silent_seconds=now - rhythm.silent_since,
+        longest_seconds=rhythm.longest_seconds,
+        point=attempt.output.point,
+        evidence=job.mask.text(evidence),
+        doubt=job.mask.text(doubt),
+        in_collective=in_collective,
+    )

@@ -1,0 +1,113 @@
+"""Collects the evidence about one attempt, and says when more is needed. Pure. Times are monotonic seconds.
+
+The steps are fractions of the job's limit for a silence, so that the evidence is complete when the limit is reached.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+
+from p2p.worker.hangs import probes, verdict
+from p2p.worker.hangs.activity import Activity
+from p2p.worker.hangs.probes import Probe
+from p2p.worker.hangs.rhythm import Rhythm
+from p2p.worker.hangs.samples import Sample
+from p2p.worker.hangs.verdict import Finding
+
+SAMPLE_SHARE, PROBE_SHARE = 1 / 15, 1 / 4  # between samples, and between probes
+USUAL_SHARE = 1 / 6  # a shorter silence is not examined, and samples that are closer together are not compared
+STILL_SHARE = 1 / 2  # nothing may have advanced for this long
+TIMES_LIMIT = 10  # for a job that is active, or that has never made regular progress
+EARLIER_SAMPLES = 5
+
+
+class Inquiry:
+    def __init__(self, rhythm: Rhythm) -> None:
+        self.rhythm = rhythm
+        self._earlier: deque[Sample] = deque(maxlen=EARLIER_SAMPLES)  # each was followed by progress
+        self._unconfirmed: Sample | None = None
+        self._silent: deque[Sample] = deque()  # since the last sign of work
+        self._probes: deque[Probe] = deque(maxlen=2)  # likewise
+        self._sampled_at = self.probed_at = -math.inf
+        self._work = ""
+
+    @property
+    def limit_seconds(self) -> float:
+        rhythm = self.rhythm
+        return max(rhythm.limit_seconds, 0.0 if len(self._earlier) > 1 else TIMES_LIMIT * rhythm.least_seconds)
+
+    def _is_unusual(self, now: float) -> bool:
+        return now - self.rhythm.silent_since >= USUAL_SHARE * self.limit_seconds
+
+    def note_progress(self, progress_at: float, now: float) -> None:
+        self.rhythm.note(progress_at, now)
+        if self._unconfirmed is not None and self._unconfirmed.at <= self.rhythm.progress_at:
+            self._earlier.append(self._unconfirmed)
+            self._unconfirmed = None
+        if not self._is_unusual(now):
+            self._restart("")
+
+    def excuse(self, now: float) -> None:
+        """See `Rhythm.excuse`."""
+        self.rhythm.excuse(now)
+        self._restart("")
+
+    def _restart(self, work: str) -> None:
+        self._work = work
+        self._silent.clear()
+        self._probes.clear()
+
+    def wants_sample(self, now: float) -> bool:
+        if self._is_unusual(now):
+            return now - self._sampled_at >= SAMPLE_SHARE * self.limit_seconds
+        if self._unconfirmed is not None or self.rhythm.progress_at == -math.inf:
+            return False
+        covered_seconds = self._earlier[-1].at - self._earlier[0].at if self._earlier else 0.0
+        return now - self._sampled_at >= min(covered_seconds / 2, self.rhythm.least_seconds)
+
+    def add_sample(self, sample: Sample) -> None:
+        self._sampled_at = sample.at
+        if sample.is_paused or not sample.processes:
+            self.excuse(sample.at)
+        elif not self._is_unusual(sample.at):
+            self._unconfirmed = sample
+        else:
+            self._silent.append(sample)
+            while len(self._silent) > 2 and sample.at - self._silent[1].at >= self.limit_seconds:
+                self._silent.popleft()
+            if (activity := self._activity()) is not None and (work := activity.work()):
+                self._restart(work)
+                self._silent.append(sample)
+
+    def _activity(self) -> Activity | None:
+        if not self._silent or self._silent[-1].at - self._silent[0].at < USUAL_SHARE * self.limit_seconds:
+            return None
+        return Activity(tuple(self._earlier), tuple(self._silent))
+
+    def due_probe(self, now: float) -> Activity | None:
+        """What to probe, if a probe is due. Probes become rare once the job has been reported."""
+        limit = self.limit_seconds
+        is_settled = now - self.rhythm.silent_since >= 2 * limit and len(self._probes) != 1
+        return self._activity() if now - self.probed_at >= limit * (1.0 if is_settled else PROBE_SHARE) else None
+
+    def add_probe(self, activity: Activity, probe: Probe, began_at: float) -> None:
+        self.probed_at = began_at
+        if not self._silent or self._silent[0].at > activity.last.at:
+            return  # the job has advanced in the meantime
+        if probe.work or (self._probes and probes.has_moved(self._probes[-1], probe)):
+            self._restart(probe.work or "its Python code runs")
+        else:
+            self._probes.append(probe)
+
+    def finding(self, now: float) -> Finding | None:
+        """Why the attempt is suspected to hang, or None."""
+        silent_seconds, limit, activity = now - self.rhythm.silent_since, self.limit_seconds, self._activity()
+        if silent_seconds < limit:
+            return None
+        is_still = activity is not None and activity.seconds >= STILL_SHARE * limit and len(self._probes) > 1
+        if is_still and activity is not None and self._probes[-1].processes.keys() == activity.last.processes.keys():
+            return verdict.judge(activity, self._probes[-1], self.rhythm.silent_since)
+        if silent_seconds < TIMES_LIMIT * limit or len(self._earlier) < 2:
+            return None
+        return Finding(self._work or "its processes could not be examined", "it may still be working")

@@ -1,0 +1,83 @@
+"""Recognizes progress in what a job prints and in its ``progress.json``.
+
+A hung program may keep printing: a watchdog repeats its warning, and the clock of a progress bar ticks while its
+counter stands. Such lines are not progress.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+import time
+import zlib
+from collections import deque
+from contextlib import suppress
+from pathlib import Path
+
+from p2p.worker.reports.small_files import last_bytes
+
+FILES = ("stdout", "stderr", "progress.json")
+MOST_BYTES, MOST_LINES = 4_096, 16  # of the end of a file
+_CLOCKS = re.compile(
+    rb"\d{4}-\d\d-\d\d[T ]?|\d+(?::\d\d)+(?:[.,]\d+)?"  # dates and times
+    rb"|\b\d+(?:\.\d+)? ?(?:[kMG]?[a-zA-Z]+/s|s/[a-z]+|ms|s|secs?|seconds?|mins?|minutes?)\b"  # rates and durations
+)
+_ALARM = re.compile(rb"(?i)watchdog|timed out|stuck|stalled|still waiting|no progress")
+_DECIMALS = re.compile(rb"\d*\.\d+(?:e[-+]?\d+)?")
+_NUMBER = re.compile(rb"\d")
+
+
+class Lines:
+    """The recent lines of one file, without their clocks. Pure."""
+
+    def __init__(self) -> None:
+        self._recent: deque[bytes] = deque(maxlen=MOST_LINES)
+        self.position = b""  # the last line with a whole number, such as a step
+
+    def add(self, text: bytes) -> bool:
+        """Returns whether the new text shows progress."""
+        has_progress = False
+        for line in [line for line in text.splitlines() if line.strip()][-MOST_LINES:]:
+            timeless, clocks = _CLOCKS.subn(b"", line)
+            timeless = b" ".join(timeless.split())
+            if _ALARM.search(line) or (clocks and timeless in self._recent):
+                continue
+            has_progress = True
+            self._recent.append(timeless)
+            if _NUMBER.search(whole := _DECIMALS.sub(b"", timeless)):
+                self.position = whole
+        return has_progress
+
+
+class Output:
+    def __init__(self, folder: Path) -> None:
+        self._lines = {folder / name: Lines() for name in FILES}
+        self._seen: dict[Path, os.stat_result] = {}
+        self._progress_at = -math.inf
+
+    @property
+    def point(self) -> str:
+        """Identifies how far the job has come. Attempts that stop at the same step have the same point."""
+        return f"{zlib.crc32(b'|'.join(lines.position for lines in self._lines.values())):08x}"
+
+    def progress_at(self) -> float:
+        """When the job last showed progress (monotonic), or -inf. Blocks."""
+        for path, lines in self._lines.items():
+            with suppress(OSError):
+                now, before = path.lstat(), self._seen.get(path)
+                self._seen[path] = now
+                if before is not None and (now.st_size, now.st_mtime_ns) == (before.st_size, before.st_mtime_ns):
+                    continue
+                is_appended = before is not None and not path.suffix and now.st_size >= before.st_size
+                if lines.add(_new_text(path, before.st_size if before is not None and is_appended else 0)):
+                    age_seconds = max(time.time() - now.st_mtime, 0.0)
+                    self._progress_at = max(self._progress_at, time.monotonic() - age_seconds)
+        return self._progress_at
+
+
+def _new_text(path: Path, offset: int) -> bytes:
+    """The end of what follows `offset`, without a line whose start is cut off."""
+    size = path.lstat().st_size - offset
+    text = last_bytes(path, min(max(size, 0), MOST_BYTES))
+    return text if size <= MOST_BYTES else b"\n".join(text.splitlines()[1:]) or text

@@ -1,0 +1,111 @@
+"""Examines a silent job closely: whether its busy processes compute, where they are, and what they wait for."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from p2p.system.tasks import in_thread
+from p2p.worker.hangs import memory
+from p2p.worker.hangs.activity import Activity
+from p2p.worker.hangs.samples import Sample
+from p2p.worker.inspection import python_stack
+from p2p.worker.inspection.processes import command_of
+from p2p.worker.inspection.python_stack import Stack, Unreadable
+from p2p.worker.inspection.waits import Wait, wait_of
+from p2p.worker.reports.small_files import opened
+
+MOST_PROCESSES = 128  # whose stacks are read
+DUMPS = 4  # that must be equal if a process waits for a stuck GPU
+MOST_SOURCE_BYTES = 1 << 20
+_LOOP = re.compile(rb"\s*(while|pass|continue)\b")
+
+
+class ProbedProcess(NamedTuple):
+    command: str
+    rank: str = ""  # its $RANK
+    stacks: tuple[Stack, ...] = ()  # the main thread's first; none unless it runs Python
+    problem: str = ""  # why it could not be read
+    is_looping: bool = False  # its interpreter is at a loop statement, and so not in a long native call
+
+
+class Probe(NamedTuple):
+    """`work` is what shows that the job advances. The other fields are then empty."""
+
+    work: str = ""
+    processes: Mapping[int, ProbedProcess] = {}
+    waits: Mapping[int, Wait] = {}  # by thread
+
+
+async def take(activity: Activity) -> Probe:
+    """Never returns if a process is stuck in the kernel."""
+    sample, problems = activity.last, {}
+    busy = {sample.threads[thread].pid for thread in activity.busy}
+    for pid in busy:
+        if waits_for_gpu(activity, pid):  # the driver and NCCL count their spins, so only Python must stand still
+            if await _python_moves(pid):
+                return Probe("its Python code runs")
+            continue
+        threads = [thread for thread in activity.busy if sample.threads[thread].pid == pid]
+        if changes := await in_thread(memory.changes, pid, threads):
+            return Probe("its processes compute")
+        if changes is None:
+            problems[pid] = "the memory of a busy process could not be read"
+    waits, processes = await in_thread(_from_proc, sample)
+    for n, (pid, process) in enumerate(processes.items()):
+        try:
+            if n >= MOST_PROCESSES:
+                raise Unreadable(f"it has more than {MOST_PROCESSES} processes")
+            stacks = await python_stack.of_threads(pid, with_locals=pid in busy)
+            is_looping = pid in busy and await in_thread(_is_looping, pid, stacks)
+            processes[pid] = process._replace(stacks=stacks, problem=problems.get(pid, ""), is_looping=is_looping)
+        except Unreadable as error:
+            processes[pid] = process._replace(problem=str(error))
+    return Probe("", processes, waits)
+
+
+def waits_for_gpu(activity: Activity, pid: int) -> bool:
+    gpus = zip(activity.gpus, activity.last.gpus, strict=True)
+    return any(state == "stuck" and pid in gpu.pids for state, gpu in gpus)
+
+
+def has_moved(before: Probe, after: Probe) -> bool:
+    """Whether a local variable of a busy process has changed. This finds loops that are too slow for `memory`."""
+    for pid in before.processes.keys() & after.processes.keys():
+        for old, new in zip(before.processes[pid].stacks[:1], after.processes[pid].stacks[:1], strict=False):
+            frames = zip(reversed(old.frames), reversed(new.frames), strict=False)
+            if any(one.function == other.function and one.variables != other.variables for one, other in frames):
+                return True
+    return False
+
+
+async def _python_moves(pid: int) -> bool:
+    with suppress(Unreadable):  # the next read reports it
+        dumps = [await python_stack.of_threads(pid, with_locals=True) for _ in range(DUMPS)]
+        return len({stacks[0].frames for stacks in dumps if stacks}) > 1
+    return False
+
+
+def _is_looping(pid: int, stacks: tuple[Stack, ...]) -> bool:
+    for frame in (frame for stack in stacks if stack.has_gil for frame in stack.frames):
+        path = f"/proc/{pid}/{'root' if frame.file.startswith('/') else 'cwd'}/{frame.file}"
+        with suppress(OSError, IndexError), opened(path) as source:
+            if source is not None and _LOOP.match(os.read(source, MOST_SOURCE_BYTES).splitlines()[frame.line - 1]):
+                return True
+    return False
+
+
+def _from_proc(sample: Sample) -> tuple[dict[int, Wait], dict[int, ProbedProcess]]:
+    waits = {id: wait_of(thread.pid, id, disk=thread.state == "D") for id, thread in sample.threads.items()}
+    return waits, {pid: ProbedProcess(command_of(stat), _rank_of(pid)) for pid, stat in sample.processes.items()}
+
+
+def _rank_of(pid: int) -> str:
+    entries: Collection[bytes] = ()
+    with suppress(OSError):
+        entries = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
+    return next((entry[5:].decode() for entry in entries if entry.startswith(b"RANK=") and entry[5:].isdigit()), "")

@@ -1,0 +1,91 @@
+"""Reads the kernel's counters of a job's threads, and the state of its GPUs. This needs no ptrace permission."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from p2p.runner.linux import processes
+from p2p.runner.linux.processes import Stat
+from p2p.worker.gpu.accounting import GpuGrant, ownership, utilization
+from p2p.worker.gpu.devices import Reading
+
+
+class Counters(NamedTuple):
+    """What a thread has used: in total, or per second."""
+
+    cpu_seconds: float = 0.0
+    queued_seconds: float = 0.0  # waiting for a core
+    wakes: float = 0.0
+    moved_bytes: float = 0.0  # read or written, including pipes
+    written_bytes: float = 0.0
+
+
+class Thread(NamedTuple):
+    pid: int
+    state: str
+    started_at: float  # monotonic
+    counters: Counters
+
+
+class GpuSample(NamedTuple):
+    """A field is None if it cannot be measured."""
+
+    percent: float | None
+    watts: float | None = None
+    limit_watts: float | None = None
+    pids: frozenset[int] = frozenset()
+
+
+class Sample(NamedTuple):
+    """A job at one moment. The id of a process is also that of its main thread."""
+
+    at: float  # monotonic
+    processes: Mapping[int, Stat]
+    threads: Mapping[int, Thread]
+    gpus: tuple[GpuSample, ...] = ()
+
+    @property
+    def is_paused(self) -> bool:
+        return any(process.state in "Tt" for process in self.processes.values())
+
+
+def take(stats: Iterable[Stat], gpus: tuple[GpuSample, ...]) -> Sample:
+    """Blocks."""
+    living, now = {stat.pid: stat for stat in stats if stat.alive}, time.monotonic()
+    booted_at = now - time.clock_gettime(time.CLOCK_BOOTTIME)
+    threads = {}
+    for pid in living:
+        with suppress(OSError):  # it has exited
+            for id in map(int, os.listdir(f"/proc/{pid}/task")):  # noqa: PTH208 - only the names are needed
+                if (stat := processes.read_stat(f"{pid}/task/{id}")) is not None:
+                    started_at = booted_at + stat.start / processes.TICKS_PER_SECOND
+                    threads[id] = Thread(pid, stat.state, started_at, counters_of(pid, id))
+    return Sample(now, living, threads, gpus)
+
+
+def counters_of(pid: int, thread: int) -> Counters:
+    """A counter that the kernel does not show is zero. Blocks."""
+    cpu_ns, queued_ns, wakes = map(int, _fields(f"/proc/{pid}/task/{thread}/schedstat") or (0, 0, 0))
+    read, written = map(int, _fields(f"/proc/{pid}/task/{thread}/io")[1:4:2] or (0, 0))
+    return Counters(cpu_ns / 1e9, queued_ns / 1e9, wakes, read + written, written)
+
+
+def gpus_of(grant: GpuGrant, reading: Reading) -> tuple[GpuSample, ...]:
+    found, owner = [], ownership([grant])
+    for uuid in grant.gpus:
+        percent, gpu = utilization(grant._replace(gpus=(uuid,)), reading, owner), reading.by_uuid(uuid)
+        pids = frozenset(holder.pid for holder in gpu.holders) if gpu else frozenset()
+        found.append(GpuSample(percent, gpu.watts, gpu.limit_watts, pids) if gpu else GpuSample(None))
+    return tuple(found)
+
+
+def _fields(path: str) -> list[bytes]:
+    try:
+        return Path(path).read_bytes().split()
+    except OSError:
+        return []

@@ -1,0 +1,138 @@
+"""How the leader responds to the hangs that workers suspect."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from coordination import causes
+from coordination.leader.hangs import FRESH_MS, HangAnswer
+from coordination.leader.leases import HangReport
+from coordination.leader.monitoring import snapshot_warnings
+from coordination.leader.monitoring.work_alerts import work_alerts
+from coordination.queue import commands as c
+from coordination.reads import notifications
+from tests.unit.coordination.leader.harness import LeaderWithWorkers
+
+SPINS = "it spins"
+
+
+@pytest.fixture
+async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
+    leader = LeaderWithWorkers(str(tmp_path / "state.db"))
+    await leader.dispatcher.begin_term()
+    yield leader
+    leader.close()
+
+
+async def start(leader: LeaderWithWorkers, *workers: str, max_attempts: int = 20, **fields: Any) -> None:
+    if "a" not in leader.seqs:
+        spec = json.dumps({"command": ["train"], **fields}, separators=(",", ":")).encode()
+        leader.submit("a", spec=spec, max_attempts=max_attempts, requires=f'{{"cpus":1,"nodes":{len(workers)}}}')
+    leader.give("a", *workers)
+    await asyncio.sleep(0)
+
+
+async def report(leader: LeaderWithWorkers, worker: str, evidence: str = SPINS, **changes: Any) -> HangAnswer:
+    said = HangReport("a", leader.attempts["a"], 0, 63.0, 63.0, 2.0, "step 5", evidence)._replace(**changes)
+    return (await leader.dispatcher.hangs.receive(worker, [said]))[0]
+
+
+async def finish(leader: LeaderWithWorkers, worker: str, cause: str = causes.HUNG) -> Any:
+    done = c.AttemptDone("a", leader.attempts["a"], worker, False, None, "killed", -9, True, 1, cause)
+    assert await leader.dispatcher.results.finish((done,)) == [None]
+    await asyncio.sleep(0)
+    return leader.reader.job("a")
+
+
+def warnings(leader: LeaderWithWorkers) -> list[str]:
+    return snapshot_warnings.of_job(leader.dispatcher.leases, "a")
+
+
+@pytest.mark.parametrize(
+    ("fields", "doubt", "because"),
+    [
+        ({}, "", "it was submitted without --on-hang restart"),
+        ({"on_hang": "resume"}, "", "it has no snapshot to resume from"),
+        ({"on_hang": "restart", "max_attempts": 1}, "", "it has no attempt left"),
+        ({"on_hang": "restart"}, "it waits for a timer", "it waits for a timer"),
+    ],
+)
+async def test_warning_says_why_there_is_no_restart_until_the_job_continues(
+    leader: LeaderWithWorkers, fields: dict[str, Any], doubt: str, because: str
+) -> None:
+    await start(leader, "n1", **fields)
+    assert not (await report(leader, "n1", doubt=doubt)).restart
+    warning = f"it may be hung: no progress for 63 s: it spins. It is not restarted, because {because}"
+    assert warnings(leader) == [warning]
+    assert warning in work_alerts([], [], workers=1, hung=leader.dispatcher.leases.suspected())["hung_jobs"]
+    await report(leader, "n1", "")
+    assert warnings(leader) == []
+
+
+async def test_job_with_saved_work_resumes(leader: LeaderWithWorkers) -> None:
+    await start(leader, "n1", on_hang="resume")
+    leader.apply(c.Begin(leader.clock.now, "n1", (c.Began("a", 1, 1, b'{"step":4}'),)))
+    assert (await report(leader, "n1")).restart == "no progress for 63 s: it spins"
+    hang = causes.hang_in((await finish(leader, "n1"))["reason"])
+    assert hang is not None and hang.silent_seconds == 63
+
+
+async def test_hang_after_new_work_does_not_count_under_run(leader: LeaderWithWorkers) -> None:
+    await start(leader, "n1", on_hang="resume", restart_crashes=True, given=[])
+    assert not (await report(leader, "n1")).restart
+    leader.clock.advance(1_000)
+    leader.apply(c.Begin(leader.clock.now, "n1", (c.Began("a", 1, 1, b'{"step":4}'),), dated=True))
+    assert (await report(leader, "n1")).restart
+    record = await finish(leader, "n1")
+    assert (record["state"], record["failed_attempts"]) == ("pending", 0) and causes.hang_in(record["reason"])
+
+
+async def test_job_that_was_restarted_twice_at_one_point_is_left_alone_there(leader: LeaderWithWorkers) -> None:
+    for worker in ("n1", "n2"):
+        await start(leader, worker, on_hang="restart")
+        assert (await report(leader, worker)).restart
+        await finish(leader, worker)
+    await leader.dispatcher.begin_term()
+    await start(leader, "n3")
+    assert not (await report(leader, "n3")).restart
+    assert warnings(leader)[0].endswith("it was restarted at the same point twice")
+    assert (await report(leader, "n3", point="step 900")).restart
+
+
+async def test_next_attempt_learns_the_longest_silence(leader: LeaderWithWorkers) -> None:
+    await start(leader, "n1")
+    await report(leader, "n1", "", longest_seconds=500.0)
+    await finish(leader, "n1", "exit")
+    await start(leader, "n2")
+    assert (await report(leader, "n2", "")).longest_seconds == 500
+
+
+async def test_gang_is_restarted_only_if_all_members_are_reachable_and_stuck(leader: LeaderWithWorkers) -> None:
+    await start(leader, "n1", "n2", on_hang="restart")
+    assert (await report(leader, "n1", in_collective=True)).is_incomplete
+    assert await report(leader, "n2", "", rank=1, progress_age_seconds=None) == HangAnswer(False, 63.0, 2.0)
+    leader.clock.advance(FRESH_MS)
+    assert (await report(leader, "n2", rank=1)).is_incomplete and not warnings(leader)
+    evidence = (await report(leader, "n1", in_collective=True)).restart
+    assert "rank 1 on n2 is not in the collective" in evidence
+    record = await finish(leader, "n2", "exit")  # it crashed when rank 0 was killed
+    assert causes.hang_in(record["reason"]) and evidence in record["error"]
+    assert (await report(leader, "n2", rank=1)).restart, "the order outlasts the lease"
+
+
+async def test_warning_and_restart_are_each_notified_once(leader: LeaderWithWorkers) -> None:
+    await start(leader, "n1", on_hang="restart", notify=["fail"])
+    for evidence in (SPINS, "", SPINS):
+        await report(leader, "n1", evidence, doubt="it waits for a timer")
+    await report(leader, "n1")
+    texts = [notifications.summary(one) for one in leader.reader.notifications.pending((0, 0, 0), 10)]
+    assert [text.partition("it spins. ")[2] for text in texts] == [
+        "It is not restarted, because it waits for a timer",
+        "It is being restarted",
+    ]

@@ -1,0 +1,143 @@
+"""When a silence becomes a finding, on a simulated clock."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from p2p.runner.linux.processes import Stat
+from p2p.worker.hangs.inquiry import Inquiry
+from p2p.worker.hangs.output import Lines
+from p2p.worker.hangs.probes import Probe, ProbedProcess
+from p2p.worker.hangs.rhythm import Rhythm
+from p2p.worker.hangs.samples import Counters, GpuSample, Sample, Thread
+from p2p.worker.hangs.verdict import Finding
+from p2p.worker.inspection.python_stack import Frame, Stack
+from p2p.worker.inspection.waits import Wait
+
+PID, TURN = 7, 5
+STEPS, NOTHING, SPIN = Counters(0.5, 0, 50, 900, 900), Counters(), Counters(1.0, 0, 100)
+IN_PYTHON = Stack((Frame("/p/train.py", "main", 9),), has_gil=True)
+IN_CUDA = IN_PYTHON._replace(has_gil=False)
+
+
+class Job:
+    """A process with one thread, which waits for a lock unless it uses the CPU."""
+
+    def __init__(self, *, watts: float | None = None) -> None:
+        self.inquiry, self.now, self.stack = Inquiry(Rhythm(0.0)), 0.0, IN_PYTHON
+        self.state = "S"
+        self.watts: Callable[[], float] | None = None if watts is None else lambda: watts
+        self._used, self._progress_at = Counters(), float("-inf")
+
+    def run(self, seconds: float, rates: Counters) -> tuple[float, Finding] | None:
+        """Returns the first finding, and the seconds until it came."""
+        for elapsed in range(TURN, int(seconds) + 1, TURN):
+            self.now += TURN
+            self._used = Counters(*(used + TURN * rate for used, rate in zip(self._used, rates, strict=True)))
+            self._progress_at = self.now if rates is STEPS else self._progress_at
+            self._turn()
+            if finding := self.inquiry.finding(self.now):
+                return elapsed, finding
+        return None
+
+    def _turn(self) -> None:
+        self.inquiry.note_progress(self._progress_at, self.now)
+        if self.inquiry.wants_sample(self.now):
+            stat = Stat(PID, self.state, 1, PID, PID, self._used.cpu_seconds, 0, 10.0)
+            gpus = (GpuSample(100.0, self.watts(), 400.0, frozenset({PID})),) if self.watts else ()
+            self.inquiry.add_sample(Sample(self.now, {PID: stat}, {PID: Thread(PID, "S", 0.0, self._used)}, gpus))
+        if activity := self.inquiry.due_probe(self.now):
+            process = ProbedProcess("python", stacks=(self.stack,), is_looping=self.stack.has_gil)
+            probe = Probe("", {PID: process}, {PID: Wait("lock", "waits")})
+            self.inquiry.add_probe(activity, probe, self.now)
+
+
+def trained(**more: float) -> Job:
+    job = Job(**more)
+    assert job.run(300, STEPS) is None
+    return job
+
+
+@pytest.mark.parametrize(("longest", "at_most"), [(0, 60), (15, 60), (100, 400), (500, 2_000)])
+def test_hang_is_certain_after_a_minute_or_four_times_the_longest_silence(longest: int, at_most: int) -> None:
+    job = trained()
+    assert job.run(longest, Counters(0.3)) is None and job.run(30, STEPS) is None
+    seconds, finding = job.run(3_000, SPIN) or pytest.fail("no finding")
+    assert (seconds, finding.doubt) == (at_most, "")
+    assert finding.evidence.startswith("`python` (pid 7) at train.py:9 in main spins without changing its memory")
+
+
+def test_finding_is_withdrawn_when_the_job_continues() -> None:
+    job = trained()
+    assert job.run(60, NOTHING) is not None
+    assert job.run(30, STEPS) is None
+
+
+def test_time_in_which_a_job_is_stopped_is_neither_silence_nor_learned() -> None:
+    job = trained()
+    job.state = "T"
+    assert job.run(3_600, NOTHING) is None
+    job.state = "S"
+    assert job.run(30, STEPS) is None and job.inquiry.limit_seconds == 60
+
+
+def test_work_during_a_silence_postpones_the_verdict() -> None:
+    job = trained()
+    assert job.run(300, Counters(0.2, 0, 50)) is None
+    seconds, finding = job.run(300, NOTHING) or pytest.fail("no finding")
+    assert seconds >= 30 and not finding.doubt
+
+
+def test_active_job_is_only_reported_and_only_after_ten_limits() -> None:
+    assert trained().run(900, Counters(0.2, 0, 50)) == (
+        600,
+        Finding("its processes compute", "it may still be working"),
+    )
+
+
+def test_job_without_regular_progress_is_only_reported() -> None:
+    seconds, finding = Job().run(900, SPIN) or pytest.fail("no finding")
+    assert (seconds, finding.doubt) == (600, "it has not made regular progress before")
+
+
+def test_busy_gpu_at_a_low_and_flat_draw_is_stuck() -> None:
+    job = trained(watts=350)
+    job.stack, job.watts = IN_CUDA, lambda: 70 + job.now % 3
+    _, finding = job.run(60, SPIN) or pytest.fail("no finding")
+    assert finding.in_collective and not finding.doubt and "W (earlier 350 W)" in finding.evidence
+
+
+@pytest.mark.parametrize("watts", [lambda now: 340 + now % 3, lambda now: 400, lambda now: 60 + 9 * (now % 7)])
+def test_busy_gpu_at_a_high_or_varying_draw_works(watts: Callable[[float], float]) -> None:
+    job = trained(watts=350)
+    job.watts = lambda: watts(job.now)
+    assert job.run(300, SPIN) is None
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_progress"),
+    [
+        (b"step 1 loss 0.5\n", b"step 2 loss 0.5\n", True),
+        (b"12:00:01 loss 0.5\n", b"12:00:02 loss 0.4\n", True),
+        (b".", b".", True),
+        (b"\r45/100 [00:12<00:15, 3.20it/s]", b"\r46/100 [00:13<00:15, 3.10it/s]", True),
+        (b"\r45/100 [00:12<00:15, 3.20it/s]", b"\r45/100 [00:22<00:15, 2.05s/it]", False),
+        (b"2026-01-02 12:00:01,123 alive\n", b"2026-01-02 12:00:31,456 alive\n", False),
+        (b"step 1\n", b"[Rank 1] Watchdog caught collective operation timeout\n", False),
+    ],
+)
+def test_output_that_only_repeats_is_no_progress(before: bytes, after: bytes, is_progress: bool) -> None:
+    lines = Lines()
+    lines.add(before)
+    assert lines.add(after) == is_progress
+
+
+def test_position_ignores_times_and_decimals() -> None:
+    first, second = Lines(), Lines()
+    first.add(b"12:00:01 step 500 loss 0.51 (3.1 it/s)\nevaluating\n")
+    second.add(b"14:10:09 step 500 loss 0.49 (2.9 it/s)\nevaluating\n")
+    assert first.position == second.position
+    second.add(b"14:10:10 step 501 loss 0.49 (2.9 it/s)\n")
+    assert first.position != second.position
