@@ -17,6 +17,7 @@ from coordination.leader.monitoring import snapshot_warnings
 from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.queue import commands as c
 from coordination.reads import notifications
+from p2p.cli.follow import WarningNotice
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 
 SPINS = "it spins"
@@ -136,3 +137,11 @@ async def test_warning_and_restart_are_each_notified_once(leader: LeaderWithWork
         "It is not restarted, because it waits for a timer",
         "It is being restarted",
     ]
+
+
+def test_follower_prints_each_suspicion_once() -> None:
+    said: list[str] = []
+    notice = WarningNotice(said.append)
+    for seconds in (60, 65, None, 70):
+        notice.update({"id": "a", "state": "running", "warnings": [f"it may be hung: {seconds} s"] * bool(seconds)})
+    assert said == ["warning: a: it may be hung: 60 s", "warning: a: it may be hung: 70 s"]
