@@ -1212,21 +1212,21 @@ FAULTS: dict[str, Fault] = {
     ),
     # Hangs
     "a long native call that only reads is restarted as a spin": Fault(
-        "4a38cde0",
+        "4239a342",
         "p2p/worker/hangs/probes.py",
         "pid in busy and await in_thread(_is_looping, pid, stacks)",
         "pid in busy",
         "tests/unit/p2p/worker/hangs/test_programs.py::test_only_hung_programs_are_restarted",
     ),
     "a gang is restarted while a member is unreachable": Fault(
-        "4a38cde0",
+        "4239a342",
         "coordination/leader/hangs.py",
         "if len(fresh) < len(members) or not all(",
         "if not all(",
         "tests/unit/coordination/leader/test_hangs.py::test_gang_is_restarted_only_if_all_members_are_reachable_and_stuck",
     ),
     "py-spy is not found where fleet reuses another environment": Fault(
-        "4a38cde0",
+        "4239a342",
         "p2p/worker/inspection/python_stack.py",
         'metadata.files("py-spy") or ()',
         "()",
