@@ -177,14 +177,14 @@ class Prefetcher(AttemptHook):
 
     async def _fetch(self, one: Prefetch) -> None:
         async with self._turns:
-            began = time.monotonic()
             parts = {"snapshot": self._snapshot, "environment": self._environment, "inputs": self._inputs}
-            if all(await asyncio.gather(*(_succeeds(one, name, part(one)) for name, part in parts.items()))):
-                log.info("job %s: its files were prefetched in %.1f s", one.job.id, time.monotonic() - began)
+            times = await asyncio.gather(*(_timed(one, name, part(one)) for name, part in parts.items()))
+            if all(times):
+                log.info("job %s: its files were prefetched (%s)", one.job.id, ", ".join(times))
 
     async def _fetch_spare(self, one: Prefetch) -> None:
         async with self._spare_turn:
-            await _succeeds(one, "environment", self._environment(one))
+            await _timed(one, "environment", self._environment(one))
 
     async def _snapshot(self, one: Prefetch) -> None:
         roots = [member["root"] for snapshot in one.job.spec.snapshots for member in snapshot["members"]]
@@ -223,11 +223,13 @@ class Prefetcher(AttemptHook):
         return overlays.can_mount(self._files.store.shared_folder(tree).resolve(), job.folder.parent)
 
 
-async def _succeeds(one: Prefetch, name: str, work: Awaitable[None]) -> bool:
+async def _timed(one: Prefetch, name: str, work: Awaitable[None]) -> str:
+    """Returns the name and duration of the work, or "" if it fails."""
+    began = time.monotonic()
     try:
         await work
     except Exception as error:
         is_bug = not isinstance(error, _EXPECTED)
         log.warning("job %s: cannot prefetch its %s: %s", one.job.id, name, in_words(error), exc_info=is_bug)
-        return False
-    return True
+        return ""
+    return f"{name} {time.monotonic() - began:.1f} s"
