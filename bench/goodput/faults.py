@@ -44,7 +44,9 @@ class Faults:
     def _wait_until_working(self, training: Training) -> bool:
         while now() < self._deadline:
             is_working = now() - self._record.newest("step", training.job.name)["at"] < 1
-            if is_working and self._lab.job(training.id)["snapshot"]:
+            snapshot = self._lab.job(training.id)["snapshot"] if is_working else None
+            # Under `run`, the first snapshot has only the project's files.
+            if snapshot and snapshot["size"] >= training.job.megabytes * 1_000_000:
                 return True
             time.sleep(1)
         return False
