@@ -115,8 +115,8 @@ class NextHosts:
             for job in set(between) - jobs.keys():
                 self._forget(job)
             self._predict([jobs[job] for job in at_risk if job in jobs], leaving, suspected)
-            for job in filter(None, map(jobs.get, spare)):
-                self._offer_spare(job, leaving)
+            for claimed in filter(None, map(jobs.get, spare)):
+                self._offer_spare(claimed, leaving)
         self._publish()
 
     def _is_silent(self, worker: str) -> bool:
