@@ -2,7 +2,7 @@
 
 import { get } from "./api.js";
 import { changed, h, place, say, svg, table } from "./dom.js";
-import { NONE, clock, duration as roundedDown, exact } from "./format.js";
+import { NONE, clock, duration, exact } from "./format.js";
 
 // Each part's name, and the top and height of its bar, so that colour is not the only signal.
 const PARTS = {
@@ -20,7 +20,7 @@ const COLUMNS = [["Start-up", "first_startup", "startup"], ["Kept", "productive"
 const LEAST_SECONDS = 0.05;
 
 /** Rounds as the node does in `says`. */
-const duration = (seconds) => roundedDown(seconds < 10 ? seconds : Math.round(seconds));
+const rounded = (seconds) => duration(seconds < 10 ? seconds : Math.round(seconds));
 
 export function timelineOf(signal) {
   const says = h("p");
@@ -62,7 +62,7 @@ function rects(attempts) {
   return spans.map(([attempt, part, seconds]) => {
     const width = (100 * seconds) / whole;
     x += width;
-    return rect(part, x - width, width, svg("title", {}, `attempt ${attempt}: ${duration(seconds)} ${PARTS[part][0]}`));
+    return rect(part, x - width, width, svg("title", {}, `attempt ${attempt}: ${rounded(seconds)} ${PARTS[part][0]}`));
   });
 }
 
@@ -72,13 +72,13 @@ function rect(part, x, width, title = null) {
 }
 
 function key(part, seconds) {
-  return h("li", {}, svg("svg", { class: "times key", viewBox: "0 0 10 10", "aria-hidden": "true" }, rect(part, 0, 10)), `${duration(seconds)} ${PARTS[part][0]}`);
+  return h("li", {}, svg("svg", { class: "times key", viewBox: "0 0 10 10", "aria-hidden": "true" }, rect(part, 0, 10)), `${rounded(seconds)} ${PARTS[part][0]}`);
 }
 
 function row({ attempt, nodes, claimed_at: claimed, seconds, steps_per_second: pace, ending }) {
   const sum = (parts) => {
     const total = parts.reduce((all, part) => all + (seconds[part] ?? 0), 0);
-    return total >= LEAST_SECONDS ? duration(total) : NONE;
+    return total >= LEAST_SECONDS ? rounded(total) : NONE;
   };
   return h(
     "tr",

@@ -76,8 +76,8 @@ def _left_out(node_context: Context, *, here: bool) -> dict[str, str]:
     return {
         node: note
         for node, member in sorted(node_context.nodes().items())
-        if member["state"] in ("alive", "suspect") and (node == node_context.settings.node_id or not here)
         if (resources := member.get("resources")) and (note := resources.get("gpus_left_out"))
+        if member["state"] in ("alive", "suspect") and (node == node_context.settings.node_id or not here)
     }
 
 

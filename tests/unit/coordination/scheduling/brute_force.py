@@ -70,6 +70,7 @@ FIELDS = {
     "nodes": Field([2, 3]),
     "routes": Field(["require", "ignore"]),  # these nodes do not measure routes; see test_gangs.py
     "prefer": Field(["gpus", "memory"]),
+    "last_resort": Field([["n0"], ["n1", "n2"]]),
     "files": Field([["tree"]]),
 }
 
@@ -203,7 +204,8 @@ class BruteForceCandidates(Candidates):
             if (free := fitting(requires_of(need), node)) is not None:
                 cost, gpus = self.score(need, node, free)
                 detour = not need.gpus and bool(node.gpus) != (need.prefer == "gpus")
-                if "services" in need.shape.get("features", ()) and name in need.shape.get("avoid", ()):
+                avoided = need.shape.get("avoid", ()) if "services" in need.shape.get("features", ()) else ()
+                if name in (*avoided, *need.shape.get("last_resort", ())):
                     detour = 2
                 lacks = sum(not self.has_files(name, root) for root in need.files)
                 cost = -node.total_memory_mb if need.prefer == "memory" else cost

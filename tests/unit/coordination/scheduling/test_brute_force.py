@@ -255,7 +255,7 @@ def test_examples_vary_every_field_of_a_compiled_need() -> None:
     assert not constant
 
 
-@pytest.mark.parametrize("name", sorted(FIELDS.keys() - {"nodes", "routes", "prefer", "files"}))
+@pytest.mark.parametrize("name", sorted(FIELDS.keys() - {"nodes", "routes", "prefer", "last_resort", "files"}))
 def test_examples_of_each_requirement_fit_some_nodes_and_not_others(name: str) -> None:
     dice = random.Random(0)
     nodes = [Node.of(random_offer(dice, node)) for node in NAMES * 10]

@@ -117,7 +117,7 @@ async def test_copy_on_a_dead_node_does_not_count(here: SimpleNamespace) -> None
 
 
 async def test_a_node_that_only_dials_out_is_reached_through_each_of_its_anchors(here, monkeypatch) -> None:
-    monkeypatch.setattr("coordination.http.endpoint.Endpoint.connect", lambda endpoint, seconds: endpoint)
+    monkeypatch.setattr("coordination.http.endpoint.Endpoint.connect", lambda endpoint, *seconds: endpoint)
     here.cluster.put("hidden")
     here.cluster.hidden = ("n1", "n2")
     ways = here.files.addresses(["hidden", "n1", "n3", "nobody"])
