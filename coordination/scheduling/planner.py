@@ -485,7 +485,7 @@ class Planner:
         turns: list[Turn] = []
         if lanes is None:
             this.news, self.candidates.news = self.candidates.news, set()
-            if thorough:  # time alone may have changed which jobs may use what is reserved
+            if thorough or len(self.shelves.of) > 1:  # time and the groups' shares decide who may use what is reserved
                 this.news.update(self.reserved.by_node)
             if self._quota_freed:  # lanes that were skipped may fit nodes that have not changed
                 this.news |= self.candidates.open
