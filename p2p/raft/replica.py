@@ -683,6 +683,7 @@ class Replica:
             return
         ballot.count(sender, reply.granted, reply.reason)
         if ballot.won:
+            self.election.note_win(now)
             self._become_leader(now)
 
     # -- following ---------------------------------------------------------------------------------------------

@@ -65,6 +65,10 @@ class ElectionCore:
         """How much longer than usual the election timeout is."""
         return self.timeout - self.timers.election
 
+    def note_win(self, now: float) -> None:
+        """The votes are a new leader's first measure of response times. With a shorter timeout it would step down."""
+        self.set_timeout(max(self.timeout, self.timers.slow_factor * (now - self._asked_at)))
+
     def extend_after_pause(self, now: float) -> bool:
         """Extends a deadline missed during a process pause, at most once per timeout. Returns whether it did."""
         late = now - self.deadline

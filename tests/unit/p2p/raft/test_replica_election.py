@@ -398,6 +398,34 @@ def test_timeout_doubles_if_a_leader_misses_it_before_it_could_adapt(led_seconds
     assert leader.election.timeout == factor * cluster.timers.election
 
 
+def test_doubled_timeout_reaches_followers_with_the_first_message_and_lasts_only_until_it_is_measured() -> None:
+    cluster = Cluster(3)
+    cluster.elect("n3")
+    leader, n1 = cluster.nodes["n3"].replica, cluster.nodes["n1"].replica
+    cluster.now += leader.election.timeout + 0.01
+    cluster.tick("n3")
+    cluster.elect("n3")
+    assert leader.election.timeout == n1.election.timeout == 2 * cluster.timers.election
+    beat(cluster, 6.5, {"n1": 0, "n2": 0})
+    assert leader.election.timeout == n1.election.timeout == cluster.timers.election
+
+
+@pytest.mark.parametrize(("vote_seconds", "timeout"), [(0.1, 0.6), (1.0, 3.0)])
+def test_new_leader_takes_its_timeout_from_slow_votes(vote_seconds: float, timeout: float) -> None:
+    cluster = Cluster(3)
+    leader, n1 = cluster.nodes["n3"].replica, cluster.nodes["n1"].replica
+    cluster.now = leader.election.deadline
+    cluster.tick("n3")
+    cluster.deliver("n3", "n1")
+    cluster.stabilize("n3")
+    cluster.deliver("n1", "n3")
+    cluster.stabilize("n3")
+    cluster.now += vote_seconds
+    cluster.stabilize()
+    assert leader.role == LEADER
+    assert [leader.election.timeout, n1.election.timeout] == pytest.approx([timeout] * 2)
+
+
 def test_one_slow_follower_of_two_does_not_raise_the_timeout() -> None:
     """The leader and the faster follower form a majority."""
     cluster = Cluster(3)
