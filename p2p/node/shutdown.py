@@ -112,6 +112,7 @@ class Shutdown:
     def _after_sighup(self) -> None:
         """systemd sends the processes of a login session SIGHUP together with SIGTERM. Alone, it kills the node."""
         if self._sigterm_at is None:
+            log.warning("SIGHUP: this node exits, and its jobs continue; use nohup to keep it running after a logout")
             signal.signal(signal.SIGHUP, signal.SIG_DFL)
             signal.raise_signal(signal.SIGHUP)
 
