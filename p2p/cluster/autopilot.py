@@ -2,7 +2,8 @@
 
 The first rule that applies wins:
 
-1. A leaving leader hands over to a voter that stays.
+1. A leaving leader hands over to a voter that stays. While its jobs are saving, it waits if the cluster would survive
+   its loss, because a new leader of overloaded machines needs many seconds until it can record their snapshots.
 2. Learners that are dead, broken or ruled out are dropped.
 3. A learner that has caught up is promoted if a seat is free. The seat of a leaving voter counts as free, so the
    successor votes before the leaving voter is demoted.
@@ -100,7 +101,9 @@ class _Rules:
     # -- the rules -----------------------------------------------------------------------------------------------
 
     def hand_over_if_leaving(self) -> Change | None:
-        return self._hand_over("is leaving") if self.me in self.leaving else None
+        if self.me not in self.leaving or (self.known[self.me].is_saving and self._is_dispensable()):
+            return None
+        return self._hand_over("is leaving")
 
     def drop_broken_learner(self) -> Change | None:
         for learner in self.config.learners:
@@ -285,6 +288,11 @@ class _Rules:
         """Whether a majority of the other voters responds right now. One that died a second ago must not count."""
         left = [v for v in self.config.voters if v != voter]
         return bool(left) and sum(map(self._responds, left)) >= majority(len(left))
+
+    def _is_dispensable(self) -> bool:
+        """Whether only this leader leaves, and the other voters could elect its successor."""
+        others = sum(self._dead_for(voter) <= self.policy.round_seconds for voter in self.staying)
+        return self.leaving == [self.me] and others >= majority(len(self.config.voters))
 
     def _hand_over(self, why: str, *, to_spot: bool = True) -> Change | None:
         heirs = [

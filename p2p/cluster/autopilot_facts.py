@@ -52,6 +52,7 @@ class Member(NamedTuple):
     started_together: bool = False
     spot: bool = False
     leaving_for: float | None = None  # None unless it has announced that it leaves permanently
+    is_saving: bool = False  # it is leaving, and its jobs are saving for the last time; known only of the leader
     stopped: bool = False  # it shut down cleanly
     outages: int = 0  # how often it was declared dead in the last hour
     started_ms: int = 0  # the start of its process

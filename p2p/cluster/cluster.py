@@ -453,11 +453,16 @@ class Cluster:
     def refresh(self) -> None:
         """Announces this node's meta again if it has changed."""
         meta = self._meta()
-        leaving = meta.get("leaving") is True
-        if leaving != self._yields_elections and self.driver is not None:
-            self._yields_elections = leaving
-            self.driver.override_priority(LEAVING_PRIORITY if leaving else None)
+        # A leader with the lowest priority would transfer its leadership without the autopilot.
+        yields = meta.get("leaving") is True and not (self._leads and self._voter_admin.is_saving)
+        if yields != self._yields_elections and self.driver is not None:
+            self._yields_elections = yields
+            self.driver.override_priority(LEAVING_PRIORITY if yields else None)
         self.gossip.set_meta(meta)
+
+    def keep_leading(self, seconds: float) -> None:
+        """Puts off the transfer of this leaving node's leadership while its jobs save, for at most `seconds`."""
+        self._voter_admin.saving_until = time.monotonic() + seconds
 
     def remember_wish(self, wish: bool) -> None:
         """Persists an operator's decision about this node's vote. Blocks. `refresh` announces it."""

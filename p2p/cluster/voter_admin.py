@@ -114,6 +114,7 @@ class VoterAdmin:
         self._ordered_at = float("-inf")  # monotonic: when an operator last changed the voters
         self.given_up: set[tuple[str, str]] = set()  # (node, boot) of voters removed by an operator while dead
         self.locked_out: Container[str] = ()
+        self.saving_until = float("-inf")  # monotonic; see `Cluster.keep_leading`
         self.autopilot_status = "not leading"
         self.formation = Formation()
         self._policy = policy_of(settings)
@@ -248,6 +249,10 @@ class VoterAdmin:
     def is_leaving(self, voter: VoterId) -> bool:
         return is_leaving(self._gossip.member(node_of(voter)))
 
+    @property
+    def is_saving(self) -> bool:
+        return time.monotonic() < self.saving_until
+
     def _members(self) -> list[autopilot_facts.Member]:
         known = list(self._gossip.members().values())
         started_together = self.formation.started_together(known)
@@ -260,6 +265,8 @@ class VoterAdmin:
             wish = facts.wish if announced_number(member, "entries") >= written else False
             if member.node in self.locked_out:
                 wish = False
+            if facts.voter == self._me:
+                facts = facts._replace(is_saving=self.is_saving)
             members.append(facts._replace(wish=wish, started_together=member.node in started_together))
         return members
 
@@ -314,7 +321,8 @@ class VoterAdmin:
             why, advice = _why_no_successor(known.values()), "start a node that may vote"
             return VoteNeeded(f"{holds}, and no other node can take over the queue{why}: {advice}", blocked=True)
         if leader == node_of(self._me):
-            return VoteNeeded("it leads until a successor has caught up")
+            until = "its jobs have saved" if self.is_saving else "a successor has caught up"
+            return VoteNeeded(f"it leads until {until}")
         return VoteNeeded(f"{holds} until the leader has released it")
 
     # -- the status ----------------------------------------------------------------------------------------------

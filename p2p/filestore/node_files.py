@@ -51,6 +51,7 @@ THREADS = 16  # for serving reads and hashing
 HOLD_SECONDS = 4.0  # a slower request gets a progress response, since tunnels time out after five seconds
 HEARD_SECONDS = 60.0  # how long a verification result is kept for its caller
 HOLDERS_SECONDS = 3.0  # a transfer does not wait for a slow leader, because it can try the other nodes instead
+BRIEF_SECONDS = 0.3  # the same when the source is known, or this node is leaving
 KNOWN_TREES = 8
 ASK_THREADS = 64  # more than the leader's repairs occupy, so that the outputs of its own jobs do not wait for them
 SPACE_SECONDS = 60.0  # how long another node's reported free space stays valid
@@ -126,7 +127,7 @@ class NodeFiles:
             make_room=lambda size: self.make_room(size),  # noqa: PLW0108 - the loops set these two later
             on_arrival=lambda: self.on_change(),  # noqa: PLW0108
         )
-        self._soon: set[asyncio.Task[None]] = set()
+        self._soon: set[asyncio.Task[Any]] = set()
         self._checks: dict[str, asyncio.Task[bool]] = {}  # verifications that are running or whose result is unclaimed
         self._known: dict[str, _Known] = {}  # recently requested trees
         self.make_room: Callable[[int], None] = lambda size: None  # raises OSError; see `keeper`
@@ -175,12 +176,18 @@ class NodeFiles:
         known = await self._known_holders(root) or []
         return known if ARCHIVE in known else list(dict.fromkeys([*known, *self.others()]))
 
-    async def _known_holders(self, root: str) -> list[str] | None:
-        try:
-            async with asyncio.timeout(HOLDERS_SECONDS):
+    async def _known_holders(self, root: str, *, is_brief: bool = False) -> list[str] | None:
+        """A late request is not cancelled, which would cost a slow leader another handshake."""
+
+        async def ask() -> list[str] | None:
+            try:
                 return (await self.leader.holders([root])).get(root, [])
-        except (Refused, OutcomeUnknown, TimeoutError):
-            return None
+            except (Refused, OutcomeUnknown):
+                return None
+
+        asking = spawn(self._soon, ask(), name=f"holders-{root[:12]}")
+        await asyncio.wait([asking], timeout=BRIEF_SECONDS if is_brief else HOLDERS_SECONDS)
+        return asking.result() if asking.done() else None
 
     async def surplus(self, roots: Sequence[str], *, named: bool) -> set[str]:
         """Those of these trees of which the copy here is surplus. Empty if no leader responds, or an older one."""
@@ -221,8 +228,8 @@ class NodeFiles:
 
     async def _sources(self, fetch: Fetch) -> Sequence[Address]:
         """The sources for one try of a fetch. The archive is one only if no node is known to have the tree."""
-        known = await self._known_holders(fetch.root)
-        addresses = self.addresses([*(known or self.others()), *fetch.hints])
+        known = await self._known_holders(fetch.root, is_brief=bool(fetch.hints))
+        addresses = self.addresses([*known, *fetch.hints] if known else [*fetch.hints, *self.others()])
         return addresses if known and addresses else addresses + self.archive_addresses()
 
     def archive_addresses(self) -> list[Address]:
@@ -374,7 +381,7 @@ class NodeFiles:
         has = {self.node} if self.store.has(root) else set()
         candidates = [node for node in risks if node != self.node]
         if wanted > len(has & risks.keys()) and candidates:
-            has |= set(await self._known_holders(root) or ()) & set(candidates)
+            has |= set(await self._known_holders(root, is_brief=self.node not in risks) or ()) & set(candidates)
         candidates = [node for node in candidates if node not in has]
         random.shuffle(candidates)
         refusals: list[str] = []

@@ -3,6 +3,8 @@
 Three things happen concurrently. The node announces ``leaving`` by gossip, upon which the autopilot moves its
 leadership and its vote. Its jobs finish, or save and move. Its files are copied to nodes that stay
 (`p2p.filestore.evacuation`). What remains of all this goes to the log and to the leader.
+
+The last snapshots of jobs come first. If a notice is too short for both, a leader records them before it hands over.
 """
 
 from __future__ import annotations
@@ -32,6 +34,7 @@ BLOCKED_SECONDS = 10.0  # an obstacle that lasts this long needs an operator
 LOG_SECONDS = 5.0
 FLUSH_SECONDS = 1.0
 COPY_SHARE = 1 / 4  # the part of a notice period that is reserved for copying what the jobs have saved
+TRANSFER_SECONDS = 15.0  # how long overloaded machines may take to work with a new leader
 
 
 class NodeInfo(Protocol):
@@ -60,12 +63,16 @@ class DepartureLoop(Loop):
     async def leave(self, seconds: float) -> None:
         """Leaves before the machine is reclaimed in `seconds`. Returns once this node is safe to stop."""
         self._has_notice = True
+        worker, job_seconds = self._info.worker(), seconds * (1 - COPY_SHARE)
+        if worker is not None and worker.allocations.jobs and worker.seconds_until_stop(job_seconds) < TRANSFER_SECONDS:
+            self._cluster.keep_leading(seconds * (1 - COPY_SHARE / 2))
         self._announce(leaving=True)
         self.poke()
         own_run = None if self.is_running else asyncio.create_task(self.run())  # an operator has stopped the daemon
         try:
-            if (worker := self._info.worker()) is not None:
-                await worker.leave(seconds * (1 - COPY_SHARE))
+            if worker is not None:
+                await worker.leave(job_seconds)
+            self._cluster.keep_leading(0)
             for _ in range(2):  # the first result may come from an iteration that started before the last job finished
                 self._safe.clear()
                 self.poke()

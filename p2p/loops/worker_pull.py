@@ -137,7 +137,7 @@ class WorkerPullLoop(Loop):
     async def leave(self, seconds: float) -> None:
         """Stops all jobs before the machine is reclaimed in `seconds`. Returns once all results and logs are stored.
         Grace periods are shortened if necessary, so that the last snapshot can be copied."""
-        self._kill_jobs_at = time.monotonic() + seconds - min(STOP_RESERVE_SECONDS, seconds / 2)
+        self._kill_jobs_at = time.monotonic() + _seconds_until_kill(seconds)
         stop_at = self._kill_jobs_at - self._longest_grace_seconds()
         self._stop_jobs_at = stop_at
         stopping = asyncio.create_task(self._stop_all(stop_at), name="worker-leave")
@@ -151,6 +151,10 @@ class WorkerPullLoop(Loop):
         finally:
             stopping.cancel()
             await asyncio.gather(stopping, return_exceptions=True)
+
+    def seconds_until_stop(self, seconds: float) -> float:
+        """How long jobs would keep running after `leave` with these `seconds`."""
+        return _seconds_until_kill(seconds) - self._longest_grace_seconds()
 
     def _longest_grace_seconds(self) -> float:
         running = (job for job in self.allocations.jobs.values() if not job.ended)
@@ -175,6 +179,8 @@ class WorkerPullLoop(Loop):
         while True:
             running = [key for key, job in self.allocations.jobs.items() if not job.ended]
             await asyncio.gather(*(self.end_attempt(key, "drained", TAKEN_AWAY) for key in running))
+            self._outbox.excuse_terminated(TAKEN_AWAY)
+            await self._outbox.start_saving()
             await asyncio.sleep(RETRY_SECONDS)
 
     @property
@@ -422,6 +428,8 @@ class WorkerPullLoop(Loop):
             self.stats["jobs_pulled"] += len(claimed)
             await self.stop_attempts(notices)
             await self._start_uninterrupted(claimed)
+            if not jobs and not notices:  # the leader may want to know why another member of a gang has failed
+                await self.gpu_faults.read_for_gangs(self.allocations.jobs.values())
             await asyncio.sleep(0)  # let tasks that wait for a response run before the next claim
 
     async def _start_uninterrupted(self, jobs: list[LocalJob]) -> None:
@@ -603,3 +611,7 @@ class WorkerPullLoop(Loop):
                         list(self._logs.unstored) if self._logs is not None else (),
                     )
             await asyncio.sleep(PRUNE_CHECK_SECONDS)
+
+
+def _seconds_until_kill(notice_seconds: float) -> float:
+    return notice_seconds - min(STOP_RESERVE_SECONDS, notice_seconds / 2)

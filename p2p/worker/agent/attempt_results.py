@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
@@ -80,6 +81,8 @@ class ResultOutbox:
         # Results that wait for their logs. The report is here once it waits for nothing else.
         self._awaiting_logs: dict[Key, AttemptReport | None] = {}
         self._reports: dict[Key, AttemptReport] = {}
+        self._looking = asyncio.Lock()
+        self._sending: set[Key] = set()
         self.added, self.delivered = asyncio.Event(), asyncio.Event()
         self.ended: Counter[str] = Counter()  # see `WorkerPullLoop.ended`
 
@@ -149,9 +152,28 @@ class ResultOutbox:
         items = collect_results(self._allocations, ready, metrics)
         return _Looked(list(left.values()), sources, empty, urgent, items, unread)
 
+    async def start_saving(self) -> None:
+        """Starts to store the files of finished attempts, even while `deliver` waits for a slow leader."""
+        if self._sending:
+            async with self._looking:
+                await self._ready_results()
+
     async def deliver(self, runner: RunnerClient) -> None:
         """Reports a batch to the leader, then acknowledges it to the runner. On any error it stays in the outbox."""
-        keys = list(self._reports)[:REPORT_BATCH]
+        async with self._looking:
+            items = await self._ready_results()
+            self._sending = {(item.id, item.attempt) for item in items}
+        try:
+            if items:
+                await self._send(items, runner)
+        finally:
+            self._sending = set()
+
+    async def _ready_results(self) -> tuple[AttemptDone, ...]:
+        """The results of a batch that wait for nothing. Starts to store the files and logs of the others."""
+        keys = [key for key in islice(self._reports, REPORT_BATCH) if key not in self._sending]
+        if not keys:
+            return ()
         ended = [(self._reports[key], self._allocations.jobs[key]) for key in keys]
         files, logs = self._files, self._logs
         looked = await asyncio.to_thread(self._look, ended, logs if logs is not None and logs.is_possible() else None)
@@ -165,9 +187,10 @@ class ResultOutbox:
         items = looked.items
         if any(item.metrics for item in items) and not self._hooks.metrics.is_stored():
             items = tuple(item._replace(metrics=None) for item in items)
-        keys = [(item.id, item.attempt) for item in items]
-        if not keys:
-            return
+        return items
+
+    async def _send(self, items: tuple[AttemptDone, ...], runner: RunnerClient) -> None:
+        keys, files = [(item.id, item.attempt) for item in items], self._files
         if self._resumes is not None:
             items = await self._resumes.before_results(items)
         if self._notes is not None:

@@ -54,6 +54,11 @@ class GpuFaults:
         reading = await self.sampler.read_again() if at_risk and self.sampler is not None else Reading()
         return {job.key for job in jobs} - {job.key for job in at_risk if reading.fault_of(job.gpus)}
 
+    async def read_for_gangs(self, jobs: Collection[LocalJob]) -> None:
+        """Reads the GPUs if a member of a gang runs on one. Its peers may crash before it does."""
+        if self.sampler is not None and any(job.gpus and job.nodes > 1 and not job.ended for job in jobs):
+            await self.sampler.read_again()
+
     def holds(self, job: LocalJob, report: AttemptReport) -> bool:
         """Whether an exit must wait until `run` has read the GPUs."""
         if self.sampler is None or job.gpu_use.is_examined or _has_succeeded(job, report):

@@ -6,6 +6,7 @@ journal therefore survives the loss of any one machine.
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -20,6 +21,7 @@ from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.watcher import Taken
 
 OFFERED = 4  # snapshots of a gang's member, among which the leader looks for one that all members share
+SMALL_BYTES = 16 << 20
 
 
 class _Copied(NamedTuple):
@@ -61,17 +63,32 @@ class SnapshotCopies:
         self._newest = taken.snapshot
         self._made |= _roots([taken.snapshot])
         self._files.on_change()
+        if taken.snapshot is not None:
+            is_urgent = is_final and self._files.node not in self._files.peers.staying()
+            await (self._rescue(taken.snapshot) if is_urgent else self._replicate(taken.snapshot, is_final=is_final))
+        serial = self._copied[-1].serial + 1 if self._copied else 1
+        others = [one for one in self._copied if one.taken.period is not taken.period] if self._job.nodes > 1 else []
+        self._copied = [*others[1 - OFFERED :], _Copied(serial, taken)]
+        self.waits_since = min(self.waits_since, taken.at)
+
+    async def _replicate(self, snapshot: Snapshot, *, is_final: bool) -> None:
         copies = min(self._files.settings.copies, 2)  # more are made later
-        for tree in dict.fromkeys(taken.snapshot.trees.values()) if taken.snapshot is not None else ():
+        for tree in dict.fromkeys(snapshot.trees.values()):
             nodes, _, refusals = await self._files.replicate(tree.root, copies, near=self._nodes)
             if len(nodes) < copies and self._files.others() and not is_final:
                 reasons = f" ({first_of(refusals)})" if refusals else ""
                 raise Unavailable(f"no other node accepts a copy{reasons}")
             self._nodes = nodes
-        serial = self._copied[-1].serial + 1 if self._copied else 1
-        others = [one for one in self._copied if one.taken.period is not taken.period] if self._job.nodes > 1 else []
-        self._copied = [*others[1 - OFFERED :], _Copied(serial, taken)]
-        self.waits_since = min(self.waits_since, taken.at)
+
+    async def _rescue(self, snapshot: Snapshot) -> None:
+        """Gets a snapshot off a leaving node. It waits for one copy only, because two would share the bandwidth.
+
+        The other trees repeat files of the whole one, so they wait for it if it is large. Otherwise they would only
+        add their round trips, which take seconds between overloaded machines."""
+        roots = list(dict.fromkeys(tree.root for tree in snapshot.trees.values()))
+        for together in (roots[:1], roots[1:]) if snapshot.whole.size > SMALL_BYTES else (roots,):
+            made = await asyncio.gather(*(self._files.replicate(root, 1, near=self._nodes) for root in together))
+            self._nodes = sorted({node for copies in made for node in copies.nodes}) or self._nodes
 
     def offer(self, now: float) -> SnapshotOffer:
         def age(at: float) -> int:

@@ -578,6 +578,30 @@ async def test_undialable_leader_hands_over_when_a_follower_is_ready() -> None:
     assert local.driver.transfers == [C]
 
 
+@pytest.mark.parametrize(
+    ("voters", "leaving", "waits"), [("a b c", "a", True), ("a b", "a", False), ("a b c", "ab", False)]
+)
+async def test_leaving_leader_lets_its_jobs_save_first_unless_the_cluster_needs_its_vote(
+    voters: str, leaving: str, waits: bool
+) -> None:
+    local, priorities = LocalNode(voters, members=voters.replace(" ", "")), list[Any]()
+    local._leads, local.driver.override_priority = True, priorities.append
+    local._callbacks = local._callbacks._replace(meta=lambda: {"leaving": True})
+    for name in voters.split()[1:]:
+        local.heard(name)
+    for name in leaving:
+        local.gossip.records[name].meta = {"leaving": True}
+
+    def hands_over() -> bool:
+        local.refresh()
+        return (change := local._voter_admin.next_change()) is not None and change.hand_over is not None
+
+    local.keep_leading(HUNG)
+    assert (hands_over(), priorities) == (not waits, [])
+    local.keep_leading(0)
+    assert hands_over() and priorities
+
+
 async def test_dialable_leader_does_not_hand_over() -> None:
     local = LocalNode()
     local._leads = True

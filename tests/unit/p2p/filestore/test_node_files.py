@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from types import SimpleNamespace
@@ -13,9 +14,12 @@ from coordination.errors import Refused
 from coordination.queue.commands import LEVEL
 from p2p.cluster.membership.member import State
 from p2p.cluster.peer_client import Route, routes
+from p2p.filestore import node_files
+from p2p.filestore.fetches import Fetch
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing, Store
 from p2p.transfer.sending.scan import scan
+from tests.support.patience import HUNG
 from tests.unit.p2p.monitoring.alerting.test_dead_nodes import Gossip
 from tests.unit.p2p.transfer.sources import folder_of
 
@@ -98,6 +102,18 @@ async def test_leaving_nodes_are_given_no_copy_and_do_not_count(here: SimpleName
     here.cluster.put("n5")
     await here.files.spread(here.root)
     assert sorted(here.given) == ["n3", "n5"]
+
+
+async def test_copy_from_a_leaving_node_waits_neither_for_the_leader_nor_for_other_nodes(here, monkeypatch) -> None:
+    monkeypatch.setattr(node_files, "HOLDERS_SECONDS", 2 * HUNG)
+    monkeypatch.setattr(node_files, "BRIEF_SECONDS", 0)
+    here.leader.holders = lambda roots: asyncio.Event().wait()
+    here.cluster.put("n1", leaving=True)
+    fetch = Fetch("new")
+    fetch.hints["n3"] = None
+    async with asyncio.timeout(HUNG):
+        assert "n3" in await here.files.spread(here.root)
+        assert [source.node for source in await here.files._sources(fetch)] == ["n3", "n2"]
 
 
 async def test_spot_node_gives_its_copy_to_a_node_that_is_not_spot(here: SimpleNamespace) -> None:

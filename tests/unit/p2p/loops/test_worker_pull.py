@@ -8,6 +8,7 @@ import socket
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -546,6 +547,42 @@ async def test_leaving_node_stops_all_its_jobs_together(worker: Worker, monkeypa
     leaving = asyncio.create_task(worker.loop.leave(10))
     await worker.until(lambda: stopping == ["a", "b"])
     await cancel_all([leaving])
+
+
+async def test_leaving_node_saves_files_while_a_result_waits_for_the_leader(worker: Worker, monkeypatch) -> None:
+    saving, sending = [], asyncio.Event()
+
+    async def slow_finish(items: Any) -> None:
+        sending.set()
+        await asyncio.Event().wait()
+
+    for job in ("short", "training"):
+        await worker.holds(job)
+    worker.loop.allocations.jobs["training", 1].folder.mkdir(parents=True, exist_ok=True)
+    monkeypatch.setattr(worker.dispatcher, "finish", slow_finish)
+    worker.loop._outbox._files = SimpleNamespace(
+        has_left=lambda job, report: job.id == "training", save=lambda job, *_: saving.append(job.id)
+    )
+    leaving = asyncio.create_task(worker.loop.leave(10))
+    worker.runner.report(AttemptReport("short", 1, "exited", reason="drained"))
+    await worker.until(sending.is_set)
+    worker.runner.report(AttemptReport("training", 1, "exited", reason="drained"))
+    await worker.until(lambda: saving == ["training"])
+    await cancel_all([leaving])
+
+
+async def test_member_of_a_gang_reads_its_gpus_when_the_leader_ends_its_claim(worker: Worker) -> None:
+    read = asyncio.Event()
+
+    async def read_again() -> None:
+        read.set()
+
+    await worker.holds("a")
+    worker.loop.allocations.jobs["a", 1] = SimpleNamespace(gpus=("G1",), nodes=2, ended=False)
+    worker.loop.gpu_faults.sampler = SimpleNamespace(read_again=read_again)
+    worker.loop._capacity.report = worker.loop.allocations.gang_ports = set
+    worker.dispatcher.claims.put_nowait(([], []))
+    await worker.until(read.is_set)
 
 
 async def test_job_that_arrives_when_the_notice_is_running_out_is_returned_unstarted(worker: Worker) -> None:

@@ -39,6 +39,7 @@ class Node:
         self.old = self.peers = self.leader = self
         self.away, self.takes, self.older_voters, self.refusal = set(), ["n2"], [], None
         self.copied, self.discarded, self.entries, self.checkpoints = [], set(), [], []
+        self.stay = ["n1", "n2", "n3"]
         self.allocations = Allocations("n1", Offer(node="n1", cpus=64), folder / "jobs", 64)
         self.snapshots = JobSnapshots(self, "n1", Hooks())
 
@@ -46,6 +47,9 @@ class Node:
 
     def others(self):
         return ["n2", "n3"]
+
+    def staying(self):
+        return self.stay
 
     def voters_without_files(self):
         return self.older_voters
@@ -278,3 +282,20 @@ async def test_attempt_fails_and_names_its_folder_if_its_outputs_cannot_be_store
     done = result_of(node.allocations, await node.end(job, exit_code=0), job)
     assert (done.ok, done.cause) == (False, "outputs_not_stored")
     assert f"{error.args[-1]}; its files are in {job.folder} on node n1" in done.error
+
+
+async def test_leaving_node_copies_the_trees_of_its_last_snapshot_together_and_once(node):
+    wanted, together = [], []
+
+    async def replicate(root, copies=0, near=()):
+        wanted.append(copies)
+        await asyncio.sleep(0)
+        together.append(len(wanted))
+        return Copies(["n1", "n2"], copies, [])
+
+    node.replicate = replicate
+    node.stay.remove("n1")
+    job = node.add("a")
+    (job.checkpoints_folder / "last").write_text("last")
+    await node.end(job, reason="drained")
+    assert node.recorded and (wanted, together) == ([1, 1], [2, 2])
