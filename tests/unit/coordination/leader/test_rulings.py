@@ -12,12 +12,14 @@ import pytest
 
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.leader.files.holders import FilesReport
+from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.rulings import MOST_CRASHES
 from coordination.leader.submitting.submission import Submission
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.specs import Stored, body_of
+from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.cli.output.jobs import _attempts, why
 from p2p.loops.job_reaper import JobReaperLoop
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
@@ -191,6 +193,32 @@ async def test_gang_member_that_fails_before_the_loss_of_another_shows(
     if responds:
         leader.dispatcher.note_contact("n2")
     record = await failing
+    assert (record["reason"], record["failed_attempts"]) == expected
+
+
+@pytest.mark.parametrize(("failed", "expected"), [("G1", ("retry: gpu_failed", 0)), ("G2", ("retry: exit", 1))])
+async def test_gang_member_that_fails_before_the_gpu_fault_of_another_shows(
+    leader: Leader, failed: str, expected: Any
+) -> None:
+    """The gang has G1 on n2. A heartbeat says nothing about GPUs, so the result waits for the next claim."""
+
+    def claim(failed: str = "") -> None:
+        gpus = tuple(GpuOffer(uuid=uuid, healthy=uuid != failed) for uuid in ("G1", "G2"))
+        leader.dispatcher.placement.update_capacity(WorkerCapacity(Offer(node="n2", gpus=gpus), None, 1))
+
+    def nudge(worker: str) -> None:
+        leader.dispatcher.note_contact(worker)
+        asyncio.get_running_loop().call_soon(claim, failed)
+
+    leader.add(nodes=2)
+    leader.apply(c.ClaimGang(leader.clock.now, 1, (c.Place("n1", '["G0"]'), c.Place("n2", '["G1"]'))))
+    leader.attempts["a"] = 1
+    leader.dispatcher.end_term()
+    await leader.dispatcher.begin_term()  # the planner learns of the attempt
+    claim()
+    leader.save()
+    leader.dispatcher.rounds.nudge = nudge
+    record = await leader.fail()
     assert (record["reason"], record["failed_attempts"]) == expected
 
 
