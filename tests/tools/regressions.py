@@ -100,6 +100,20 @@ FAULTS: dict[str, Fault] = {
         '[await self.end_attempt(key, "drained", TAKEN_AWAY) for key in running]',
         "tests/unit/p2p/loops/test_worker_pull.py::test_leaving_node_stops_all_its_jobs_together",
     ),
+    "a leaving node's last snapshot waits for another job's result": Fault(
+        "d5b383aa",
+        "p2p/loops/worker_pull.py",
+        "await self._outbox.start_saving()",
+        "pass",
+        "tests/unit/p2p/loops/test_worker_pull.py::test_leaving_node_saves_files_while_a_result_waits_for_the_leader",
+    ),
+    "a gang whose GPU failed is charged for a peer's crash": Fault(
+        "8f364040",
+        "coordination/leader/attempt_ends.py",
+        "if gpu.uuid in given and not gpu.healthy:",
+        "if False:",
+        "tests/unit/coordination/leader/test_rulings.py::test_gang_member_that_fails_before_the_gpu_fault_of_another_shows",
+    ),
     "no term lasts long enough to adapt the election timeout": Fault(
         "e3253409",
         "p2p/raft/replica.py",
