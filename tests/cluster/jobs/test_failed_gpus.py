@@ -49,7 +49,7 @@ def slow(tmp_path_factory):
 
 
 def submit(node, *command, **fields):
-    return node.submit(command=list(command), requires={"gpus": 1, "cpus": 0.1}, retry_backoff_seconds=600, **fields)
+    return node.submit(command=list(command), requires={"gpus": 1, "cpus": 0.1}, **fields)
 
 
 def start_trainer(node):
