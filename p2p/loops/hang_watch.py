@@ -71,7 +71,7 @@ class HangWatchLoop(Loop):
 
     async def turn(self) -> None:
         self.interval_seconds = turn_seconds = self._least_seconds / TURNS
-        if not (attempts := self._running(turn_seconds)):
+        if not (attempts := self._running()):
             return
         progress = await in_thread(lambda: [attempt.output.progress_at() for attempt in attempts])
         now, last_turn_at, self._turn_at = time.monotonic(), self._turn_at, time.clock_gettime(time.CLOCK_BOOTTIME)
@@ -85,13 +85,14 @@ class HangWatchLoop(Loop):
             self._start_probe(attempt)
         await self._report(attempts)
 
-    def _running(self, least_age_seconds: float) -> list[_Attempt]:
-        """The attempts to watch. Short jobs cost nothing, and services and sessions are silent by nature."""
-        now, started_by_ms, known = time.monotonic(), (time.time() - least_age_seconds) * 1000, self._attempts
+    def _running(self) -> list[_Attempt]:
+        """The attempts to watch, however young, since only samples from before a hang can make it certain. Services
+        and sessions are silent by nature."""
+        now, known = time.monotonic(), self._attempts
         self._attempts = {
             key: known.get(key) or _Attempt(job, Output(job.folder), Inquiry(Rhythm(now, self._least_seconds)))
             for key, job in self._worker.allocations.jobs.items()
-            if job.pid is not None and not job.ended and (key in known or (job.started_ms or 0) <= started_by_ms)
+            if job.pid is not None and not job.ended
             if not (job.spec.service or job.spec.interactive)
         }
         for key in known.keys() - self._attempts.keys():

@@ -18,7 +18,7 @@ from p2p.worker.hangs.verdict import Finding
 SAMPLE_SHARE, PROBE_SHARE = 1 / 15, 1 / 4  # between samples, and between probes
 USUAL_SHARE = 1 / 6  # a shorter silence is not examined, and samples that are closer together are not compared
 STILL_SHARE = 1 / 2  # nothing may have advanced for this long
-TIMES_LIMIT = 10  # for a job that is active, or that has never made regular progress
+TIMES_LIMIT = 10  # for a job that is active, or that may still be starting
 EARLIER_SAMPLES = 5
 
 
@@ -35,7 +35,7 @@ class Inquiry:
     @property
     def limit_seconds(self) -> float:
         rhythm = self.rhythm
-        return max(rhythm.limit_seconds, 0.0 if len(self._earlier) > 1 else TIMES_LIMIT * rhythm.least_seconds)
+        return max(rhythm.limit_seconds, 0.0 if rhythm.progress_at > -math.inf else TIMES_LIMIT * rhythm.least_seconds)
 
     def _is_unusual(self, now: float) -> bool:
         return now - self.rhythm.silent_since >= USUAL_SHARE * self.limit_seconds
@@ -107,7 +107,9 @@ class Inquiry:
             return None
         is_still = activity is not None and activity.seconds >= STILL_SHARE * limit and len(self._probes) > 1
         if is_still and activity is not None and self._probes[-1].processes.keys() == activity.last.processes.keys():
-            return verdict.judge(activity, self._probes[-1], self.rhythm.silent_since)
+            found = verdict.judge(activity, self._probes[-1], self.rhythm.silent_since)
+            may_be_starting = not activity.has_past and silent_seconds < TIMES_LIMIT * self.rhythm.least_seconds
+            return None if may_be_starting and found.doubt != verdict.NO_PAST else found
         if silent_seconds < TIMES_LIMIT * limit or len(self._earlier) < 2:
             return None
         return Finding(self._work or "its processes could not be examined", "it may still be working")

@@ -16,6 +16,7 @@ from p2p.worker.inspection.python_stack import Stack
 from p2p.worker.inspection.waits import CHILD
 
 MOST_COMMAND, MOST_NAMED = 60, 2  # characters; processes
+NO_PAST = "it has not made regular progress before"  # the last doubt, so it is given only if there is no other
 # These match the frames of a stack, as ``FILE FUNCTION``.
 _COLLECTIVE = re.compile(r"/(distributed_c10d|parallel/distributed|deepspeed/comm/\w+|horovod/.*|multihost_utils)\.py ")
 _BACKWARD = re.compile(r"/torch/autograd/\w+\.py \w*backward$")  # where DistributedDataParallel reduces the gradients
@@ -93,7 +94,7 @@ class _Case:
         if not self.drivers:
             yield "its processes behave as they did before"
         if not self._activity.has_past:
-            yield "it has not made regular progress before"
+            yield NO_PAST
 
     def _doubt_of_driver(self, pid: int) -> str:
         wait = self._probe.waits[pid]
@@ -144,7 +145,9 @@ class _Case:
             return f"{name}{place} {'spins without changing its memory' if spins else 'keeps a core busy'}"
         if self._is_in(pid, _DATA_LOADER):
             return f"{name}{place} waits for its DataLoader"
-        return f"{name}{place} {self._probe.waits.get(pid, 'sleeps')}"
+        if (wait := self._probe.waits.get(pid)) is not None and wait.has_timeout:
+            return f"{name}{place} waits for a timer, or for another thread or process"
+        return f"{name}{place} {wait or 'sleeps'}"
 
     def gpu_evidence(self) -> list[str]:
         activity = self._activity

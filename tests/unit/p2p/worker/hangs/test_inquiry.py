@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
+from p2p.loops.hang_watch import HangWatchLoop
 from p2p.runner.linux.processes import Stat
+from p2p.worker.gpu.devices import Reading
 from p2p.worker.hangs.inquiry import Inquiry
 from p2p.worker.hangs.output import Lines
 from p2p.worker.hangs.probes import Probe, ProbedProcess
@@ -15,6 +21,8 @@ from p2p.worker.hangs.samples import Counters, GpuSample, Sample, Thread
 from p2p.worker.hangs.verdict import Finding
 from p2p.worker.inspection.python_stack import Frame, Stack
 from p2p.worker.inspection.waits import Wait
+from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.local_job import LocalJob
 
 PID, TURN = 7, 5
 STEPS, NOTHING, SPIN = Counters(0.5, 0, 50, 900, 900), Counters(), Counters(1.0, 0, 100)
@@ -27,7 +35,7 @@ class Job:
 
     def __init__(self, *, watts: float | None = None) -> None:
         self.inquiry, self.now, self.stack = Inquiry(Rhythm(0.0)), 0.0, IN_PYTHON
-        self.state = "S"
+        self.state, self.wait = "S", Wait("lock", "waits")
         self.watts: Callable[[], float] | None = None if watts is None else lambda: watts
         self._used, self._progress_at = Counters(), float("-inf")
 
@@ -50,7 +58,7 @@ class Job:
             self.inquiry.add_sample(Sample(self.now, {PID: stat}, {PID: Thread(PID, "S", 0.0, self._used)}, gpus))
         if activity := self.inquiry.due_probe(self.now):
             process = ProbedProcess("python", stacks=(self.stack,), is_looping=self.stack.has_gil)
-            probe = Probe("", {PID: process}, {PID: Wait("lock", "waits")})
+            probe = Probe("", {PID: process}, {PID: self.wait})
             self.inquiry.add_probe(activity, probe, self.now)
 
 
@@ -100,6 +108,35 @@ def test_active_job_is_only_reported_and_only_after_ten_limits() -> None:
 def test_job_without_regular_progress_is_only_reported() -> None:
     seconds, finding = Job().run(900, SPIN) or pytest.fail("no finding")
     assert (seconds, finding.doubt) == (600, "it has not made regular progress before")
+
+
+@pytest.mark.parametrize("rates", [NOTHING, SPIN], ids=["deadlock", "spin"])
+def test_hang_after_a_few_steps_is_reported_in_time_but_is_not_certain(rates: Counters) -> None:
+    job = Job()
+    job.run(TURN, STEPS)
+    seconds, finding = job.run(900, rates) or pytest.fail("no finding")
+    assert (seconds, finding.doubt) == (60, "it has not made regular progress before")
+
+
+def test_timed_wait_after_a_few_steps_is_reported_late_and_as_a_timer() -> None:
+    job = Job()
+    job.wait = Wait("lock", "waits for a lock", has_timeout=True)
+    job.run(TURN, STEPS)
+    seconds, finding = job.run(900, NOTHING) or pytest.fail("no finding")
+    assert (seconds, finding.doubt) == (600, "it waits for a timer")
+    assert "waits for a timer" in finding.evidence and "lock" not in finding.evidence
+
+
+def test_hang_after_ten_seconds_of_steps_is_certain() -> None:
+    """That needs the first two turns, so the loop must watch an attempt from its start."""
+    now_ms = time.time_ns() // 1_000_000
+    started = LocalJob(id="a", attempt=1, spec=ClaimedSpec({}), directory="", pid=PID, started_ms=now_ms)
+    worker: Any = SimpleNamespace(allocations=SimpleNamespace(jobs={started.key: started}))
+    assert HangWatchLoop(worker, Reading, AsyncMock())._running()
+    job = Job()
+    job.run(2 * TURN, STEPS)
+    seconds, finding = job.run(900, NOTHING) or pytest.fail("no finding")
+    assert (seconds, finding.doubt) == (60, "")
 
 
 def test_busy_gpu_at_a_low_and_flat_draw_is_stuck() -> None:
