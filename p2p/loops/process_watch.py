@@ -7,6 +7,7 @@ process is stuck in the kernel, so reads run one at a time on a daemon thread.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -20,6 +21,7 @@ from p2p.runner.linux.processes import Stat
 from p2p.system.tasks import start_thread
 from p2p.worker.gpu.accounting import ownership, utilization
 from p2p.worker.gpu.devices import Reading
+from p2p.worker.hangs import output
 from p2p.worker.inspection import processes as job_processes
 from p2p.worker.inspection.final_stacks import FinalStacks
 from p2p.worker.inspection.processes import LEAST_CPU_SHARE, Idle, Process, Sample
@@ -50,6 +52,7 @@ class JobView(NamedTuple):
     gpus: int
     gpu_percent: float | None  # of its busiest GPU; None if it has none or the value is unknown
     hang: str = ""  # the evidence, if it is suspected to hang
+    silent_seconds: float = math.inf  # since its last output
 
 
 class ProcessWatchLoop(Loop):
@@ -103,7 +106,9 @@ class ProcessWatchLoop(Loop):
         use = utilization(grant, reading, ownership(grants)) if grant is not None else None
         found, left_out = await self._read(lambda: self._describe(self._sample(roots), before, reading))
         found = [replace(process, command=job.mask.text(process.command, cut=True)) for process in found]
-        return JobView(found, left_out, len(job.gpus), use, job.progress.hang)
+        folder = job.folder
+        silent_seconds = await self._read(lambda: output.silent_seconds(folder))
+        return JobView(found, left_out, len(job.gpus), use, job.progress.hang, silent_seconds)
 
     async def pids(self, key: Key) -> list[int]:
         """The live processes of an attempt, likely Python processes first. Raises Refused (503) on timeout."""

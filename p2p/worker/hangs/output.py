@@ -76,6 +76,16 @@ class Output:
         return self._progress_at
 
 
+def silent_seconds(folder: Path) -> float:
+    """The age of a job's last output, whether it was progress or not. Infinite if there is none. Blocks."""
+    written_at = -math.inf
+    for name in FILES:
+        with suppress(OSError):
+            if (status := (folder / name).lstat()).st_size:
+                written_at = max(written_at, status.st_mtime)
+    return max(time.time() - written_at, 0.0)
+
+
 def _new_text(path: Path, offset: int) -> bytes:
     """The end of what follows `offset`, without a line whose start is cut off."""
     size = path.lstat().st_size - offset

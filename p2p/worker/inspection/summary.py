@@ -5,6 +5,7 @@ A job's processes mostly wait for each other, so the summary names the process a
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 
 from coordination.wording import span
@@ -18,14 +19,17 @@ WORTH_TELLING_SECONDS = 10.0  # shorter pauses are usual
 SPINNING = 0.5  # cores; below this, a process is not busy-waiting
 
 
-def story(found: Sequence[Process], *, gpus: int = 0, gpu_percent: float | None = None) -> str:
-    """`gpus` is the job's GPU count, and `gpu_percent` its utilization of the busiest one, if that is known."""
+def story(
+    found: Sequence[Process], *, gpus: int = 0, gpu_percent: float | None = None, silent_seconds: float = math.inf
+) -> str:
+    """`gpus` is the job's GPU count, and `gpu_percent` its utilization of the busiest one, if that is known.
+    `silent_seconds` is the age of its last output: a program can print with too little CPU to count as working."""
     living = [process for process in found if process.state != ENDED]
     if not living:
         return "all its processes have exited, and its result is about to be reported"
     if any(process.state == WORKS for process in living):
         return _work(living, gpus, gpu_percent)
-    idle = min((process.idle for process in living), key=lambda idle: idle.seconds)
+    idle = min([*(process.idle for process in living), Idle(silent_seconds)], key=lambda idle: idle.seconds)
     long = idle.seconds >= WORTH_TELLING_SECONDS
     return f"it {f'has done nothing for {_span(idle)}' if long else 'waits'}: {_reason(found, living)}"
 

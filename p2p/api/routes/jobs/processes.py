@@ -122,11 +122,14 @@ async def look(node_context: Context, job: str, attempt: int) -> JobProcesses:
     view = await node_context.attempt_processes(job, attempt)
     if view is None:
         return _nothing(Running(job, attempt, node_context.settings.node_id))
+    story = summary.story(
+        view.processes, gpus=view.gpus, gpu_percent=view.gpu_percent, silent_seconds=view.silent_seconds
+    )
     return {
         "job": job,
         "attempt": attempt,
         "node": node_context.settings.node_id,
-        "says": view.hang or summary.story(view.processes, gpus=view.gpus, gpu_percent=view.gpu_percent),
+        "says": view.hang or story,
         "gpu_percent": view.gpu_percent,
         "processes": [_shown(process) for process in view.processes],
         "left_out": view.left_out,

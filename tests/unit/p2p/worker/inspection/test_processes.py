@@ -6,6 +6,7 @@ import asyncio
 import os
 import subprocess
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -106,9 +107,9 @@ def test_file_that_blocks_a_process_is_identified(tmp_path: Path) -> None:
         assert found.file in (str(pipe), ""), "empty if this user lacks permission"
 
 
-def watch_of(pid: int, **more: Any) -> ProcessWatchLoop:
+def watch_of(pid: int, folder: Path = Path("/nonexistent"), **more: Any) -> ProcessWatchLoop:
     job = SimpleNamespace(pid=pid, ended=False, key=("j", 1), gpus=(), spec=ClaimedSpec({}), mask=NO_MASK)
-    job.progress = Progress()
+    job.progress, job.folder = Progress(), folder
     jobs = SimpleNamespace(jobs={("j", 1): job}, gpu_grants=list, node="n1")
     worker: Any = SimpleNamespace(allocations=jobs, runner=SimpleNamespace(runner_pid=None))
     return ProcessWatchLoop(worker, Reading, **more)
@@ -126,6 +127,19 @@ async def test_idle_time_of_a_process_is_tracked(monkeypatch: pytest.MonkeyPatch
     assert view is not None
     assert [(one.state, one.idle.seconds) for one in view.processes] == [(WAITS, 3_000.0)]
     assert await watch.look(("another", 1)) is None
+
+
+async def test_job_is_idle_for_no_longer_than_since_its_last_output(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(process_watch, "MEASURE_SECONDS", 0.0)
+    (tmp_path / "stderr").touch()
+    (tmp_path / "stdout").write_text("step 1\n")
+    os.utime(tmp_path / "stdout", (0, time.time() - 1_201))
+    with waiting("sleep", "1000") as pid:
+        view = await watch_of(pid, tmp_path).look(("j", 1))
+    assert view is not None
+    assert story([process(5, "a")], silent_seconds=view.silent_seconds).startswith("it has done nothing for 20 min")
 
 
 async def test_hung_read_of_a_process_times_out_and_blocks_one_thread(monkeypatch: pytest.MonkeyPatch) -> None:
