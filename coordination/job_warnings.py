@@ -40,6 +40,7 @@ NO_ROUTE = "it was started although its nodes are not connected: "
 GPU_CONFLICT = "GPU conflict: "
 GPU_NAMES = "its CUDA_VISIBLE_DEVICES: "  # likewise, so the two are joined into one warning
 UNPARSED_UUID = "it cannot parse the UUIDs in CUDA_VISIBLE_DEVICES: "  # a marker that the leader reads
+NO_INDEXES = "--cuda-devices index cannot give it here"  # likewise, within that warning
 MAY_HANG = "it may be hung: "  # only while the attempt runs; see `coordination.leader.hangs`
 _HINTS = (NOT_SENT, LFS_POINTER, BROKEN_LINK, UNPARSED_UUID)  # likely causes of a failure
 _DROPPED = (RESULT_DROPPED, OUTPUTS_DROPPED, SOME_OUTPUTS_DROPPED)
@@ -107,6 +108,11 @@ def drops_results(warning: str) -> bool:
 def explains_failure(warning: str) -> bool:
     """Whether the warning names a likely cause of a failure, such as a file that the working directory lacked."""
     return warning.startswith(_HINTS)
+
+
+def is_about_earlier_save(warning: str, attempt: int) -> bool:
+    """Whether the warning says that the last save of an attempt before this running one was not used."""
+    return SAVE_INTERRUPTED in warning and f" of attempt {attempt}: " not in warning
 
 
 def joined(parts: Iterable[str | None]) -> str | None:

@@ -47,8 +47,15 @@ def sentence(record: AnyRecord) -> str:
         where = f" on {record['worker']}" if record.get("worker") else ""
         taken = (record.get("finished_at") or 0) - (record.get("started_at") or record.get("finished_at") or 0)
         early = f": {record['reason']}" if record.get("stopped_early") else ""
-        return plain(f"{text}{where} after {span(taken)}{early}")
+        return plain(f"{text}{where} after {span(taken)}{_with_earlier_attempts(record)}{early}")
     return plain(f"{text}: {why(record)}")
+
+
+def _with_earlier_attempts(record: AnyRecord) -> str:
+    created, finished = record.get("created_at"), record.get("finished_at")
+    if record.get("attempt", 1) < 2 or not created or not finished:
+        return ""
+    return f" in attempt {record['attempt']}, {span(max(finished - created, 0))} after it was submitted"
 
 
 def why(record: AnyRecord) -> str:
@@ -69,6 +76,13 @@ def _in_one_line(error: str) -> str:
     return how.group() + (line if len(line) <= MOST_SHOWN else f"{line[:MOST_SHOWN]}…")
 
 
+def brief_cause(record: AnyRecord) -> str:
+    """The `cause` on one line, also where a fault, such as that of a GPU, precedes how the process ended."""
+    error = cause(record).strip()
+    at = how.start() if (how := _HOW_IT_ENDED.search(error)) else 0
+    return plain(error[:at] + _in_one_line(error[at:]))[: 2 * MOST_SHOWN]
+
+
 def is_shortened(record: AnyRecord) -> bool:
     """Whether `why` shows only a part of the job's error."""
     error = cause(record).strip()
@@ -83,7 +97,7 @@ def cause(record: AnyRecord) -> str:
 def warnings(record: AnyRecord) -> list[str]:
     """What was dropped or changed of the results of a job, or of an array's members."""
     # A leader of an earlier release sends no "warnings", but has them in "error".
-    return list(record.get("warnings") or _split(record).warnings)
+    return _split(record).warnings if (sent := record.get("warnings")) is None else list(sent)
 
 
 def warning_lines(record: AnyRecord) -> list[str]:

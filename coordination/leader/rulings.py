@@ -6,6 +6,7 @@ The decision is journaled as a `commands.Ruling`. `retry_decision` has already e
   the count starts again. So does one that was preempted. A `max_attempts` that was given is never renewed.
 - With `restart_crashes`, which ``p2pctl run`` sets, so does one that crashed or hung, up to a limit.
 - The default backoff is skipped after new work, and after a fault that was not the job's.
+- A job that only needs GPU indexes neither waits nor avoids its node, unless that node cannot give indexes.
 - A job does not avoid a node on which it has saved new work. A lost node ranks last, but is not avoided.
 """
 
@@ -14,7 +15,7 @@ from __future__ import annotations
 import re
 
 from coordination import job_warnings
-from coordination.causes import GPU_FAILED, HUNG, MEMBER_LOST
+from coordination.causes import GPU_FAILED, GPU_UUIDS, HUNG, MEMBER_LOST
 from coordination.jobs.field_types import is_exit_code_of
 from coordination.jobs.limits import OWN_EXIT_CODES
 from coordination.queue import commands as c
@@ -36,14 +37,17 @@ def ruling_on(done: c.AttemptDone, job: Standing, now_ms: int, *, lost: str = ""
     """None if the ordinary rules apply. `lost` is the silent member of a gang, for the cause `MEMBER_LOST`."""
     ruling = ordinary = c.Ruling(done.id, done.attempt, done.worker)
     is_service, is_gpu = traits.is_service(job.max_attempts), done.cause == GPU_FAILED
+    gets_indexes = done.cause == GPU_UUIDS and job_warnings.NO_INDEXES not in (done.error or "")
     if is_gpu:
         ruling = ruling._replace(spares=True, is_unspent=not done.started_ms, at_once=is_service)
+    elif gets_indexes:
+        ruling = ruling._replace(spares=True)
     if not is_service:
         is_lost, has_saved = done.cause in LOST, job.saved is not None
         stays = has_saved and (is_gpu or is_lost or done.cause in (*STOPPED_WORKING, "timeout", "memory_limit"))
         ruling = ruling._replace(
-            at_once=(is_gpu or is_lost or has_saved) and "retry_backoff_seconds" not in job.given,
-            spares=is_gpu or is_lost or stays,
+            at_once=(is_gpu or is_lost or has_saved or gets_indexes) and "retry_backoff_seconds" not in job.given,
+            spares=ruling.spares or is_lost or stays,
             clears=stays,
             lost=(lost or done.worker) if is_lost else "",
         )

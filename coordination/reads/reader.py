@@ -335,6 +335,8 @@ class QueueReader:
             "outputs": [left.as_json() for left in self.files.left_by(seq)],
             **self.files.saved_by(seq, attempt, completed=state == "completed"),
         }
+        if state == "running" and (snapshot := record["snapshot"]) and snapshot["attempt"] == attempt:
+            record["warnings"] = [w for w in record["warnings"] if not job_warnings.is_about_earlier_save(w, attempt)]
         if "uncounted" in carried:
             record["uncounted_attempts"] = carried["uncounted"]
         if "published" in carried:

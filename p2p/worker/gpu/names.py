@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from coordination.job_warnings import GPU_NAMES, UNPARSED_UUID
+from coordination.job_warnings import GPU_NAMES, NO_INDEXES, UNPARSED_UUID
 from coordination.jobs.names import model_pattern
 from coordination.scheduling.fit import is_unasked_instance
 from coordination.scheduling.gpu_uuids import is_unparsed_uuid, needs_index
@@ -59,7 +59,7 @@ def explain(spec: ClaimedSpec, reading: Reading | None, output: str) -> list[str
     """The warning for a failed attempt whose `output` shows that the names of its GPUs were the cause."""
     if is_unparsed_uuid(output):
         if why := _why_no_indexes(spec.gpus, reading):
-            return [f"{UNPARSED_UUID}it needs indexes, which --cuda-devices index cannot give it here, because {why}"]
+            return [f"{UNPARSED_UUID}it needs indexes, which {NO_INDEXES}, because {why}"]
         return [f"{UNPARSED_UUID}it needs indexes, which it gets with --cuda-devices index"]
     if _NO_SLOT.search(output):
         return [

@@ -10,6 +10,8 @@ from typing import Any
 
 import pytest
 
+from coordination.job_warnings import SAVE_INTERRUPTED, UNPARSED_UUID
+from coordination.jobs import outcome
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.rounds import WorkerCapacity
@@ -234,3 +236,28 @@ async def test_job_of_an_earlier_release_keeps_its_limit_and_backoff(leader: Lea
 def test_rerun_keeps_what_was_given(body: dict[str, Any]) -> None:
     again = job_of(**body_of(Stored(job_of(**body), None, {}), KINDS))
     assert json.loads(again.spec)["given"] == json.loads(job_of(**body).spec)["given"]
+
+
+@pytest.mark.parametrize(
+    ("how", "state", "hints"),
+    [("it gets with --cuda-devices index", "pending", {}),
+     ("--cuda-devices index cannot give it here", "waiting", {"avoid": ["n1"]})],
+)  # fmt: skip
+async def test_job_that_needs_indexes_is_retried_immediately_on_a_node_that_has_them(
+    leader: Leader, how: str, state: str, hints: dict[str, Any]
+) -> None:
+    leader.add()
+    await leader.start("n1")
+    record = await leader.fail(error=f"exit code 1; {UNPARSED_UUID}it needs indexes, which {how}")
+    assert (record["reason"], record["state"], record["placement_hints"] or {}) == ("retry: gpu_uuids", state, hints)
+
+
+async def test_warning_about_an_interrupted_save_lasts_until_the_next_attempt_saves(leader: Leader) -> None:
+    leader.add()
+    await leader.start("n1")
+    leader.save()
+    await leader.fail(error=f"exit code 1; {SAVE_INTERRUPTED}last.pt was open")
+    await leader.start("n1")
+    assert outcome.warnings(leader.reader.job("a")) == [f"{SAVE_INTERRUPTED}last.pt was open"]
+    leader.save()
+    assert outcome.warnings(leader.reader.job("a")) == []
