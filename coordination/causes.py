@@ -121,6 +121,8 @@ def not_counted(job: Mapping[str, Any], attempt: int) -> str:
 def in_words(reason: str) -> str:
     """Describes a reason from a job's history. A reason that a user gave is returned unchanged."""
     cause, colon, more = reason.removeprefix(RETRY).partition(": ")
+    if hang := hang_in(reason):
+        more = more.replace(f" at point {hang.point}", "")
     if is_marked_final(more):
         more = more.removesuffix(FINAL) + NOT_RETRIED
     words = CAUSES.get(cause, cause) + colon + more

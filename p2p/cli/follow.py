@@ -17,7 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from coordination.causes import RETRY, in_words, not_counted
+from coordination.causes import GPU_FAILED, RETRY, in_words, not_counted
 from coordination.errors import CoordinationError, NodeUnreachable, Refused
 from coordination.http.connection import TRANSIENT, concerns_another_node
 from coordination.http.endpoint import JsonObject
@@ -75,6 +75,7 @@ class WarningNotice:
     def __init__(self, say: Say) -> None:
         self._say = say
         self._shown: set[str] = set()
+        self._attempts: dict[str, int | None] = {}  # by job, at the previous update
 
     def update(self, record: AnyRecord) -> None:
         lines = () if outcome.is_over(record) else outcome.warning_lines(record)
@@ -84,6 +85,10 @@ class WarningNotice:
                 self._say(line)
         # A warning of a hang is withdrawn when the job continues, and the next one is shown again.
         withdrawn = {start for start in self._shown if start.startswith(f"warning: {record['id']}: it may be hung")}
+        is_same_attempt = record["state"] == "running" and self._attempts.get(record["id"]) == record.get("attempt")
+        if is_same_attempt and withdrawn.difference(urgent):
+            self._say(f"{record['id']} continues, and is no longer suspected to hang")
+        self._attempts[record["id"]] = record.get("attempt")
         self._shown = (self._shown - withdrawn) | urgent.keys()
 
 
@@ -380,4 +385,7 @@ def _reason(record: AnyRecord, attempt: int) -> str:
     """Why this attempt was followed by another."""
     rows = [row for row in record.get("history", ()) if row["attempt"] == attempt and row["reason"]]
     reason = rows[-1]["reason"] if rows else record.get("error") or "no reason is known"
-    return in_words(str(reason).removeprefix(RETRY)) + not_counted(record, attempt)
+    has_its_error = record["attempt"] == attempt + 1 and record["state"] in ("claimed", "running")
+    is_vague = reason in (f"{RETRY}exit", f"{RETRY}{GPU_FAILED}")
+    error = outcome.brief_cause(record) if has_its_error and is_vague else ""
+    return in_words(str(reason).removeprefix(RETRY)) + (error and f": {error}") + not_counted(record, attempt)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import sys
 import time
+from contextlib import suppress
 from typing import Annotated
 from urllib.parse import urlencode
 
@@ -19,7 +20,7 @@ from p2p.cli.output import failures as show_failures
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
 from p2p.cli.owner_options import Mine, User
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CliError, Failed, Usage
 
 app = typer.Typer()
 HOUR = 3_600.0
@@ -64,8 +65,13 @@ def stuck(
 ) -> Answer:
     """List jobs in progress that show no activity, with the reason for each."""
     query = f"?threshold_seconds={threshold:g}" if threshold is not None else ""
-    response = call.client().get(f"/work_queue/stuck{query}")
-    return Answer(response, show_queue.stuck(response))
+    client = call.client()
+    response = client.get(f"/work_queue/stuck{query}")
+    shown = show_queue.stuck(response)
+    if not call.as_json:
+        with suppress(CliError):  # the list of stuck jobs is complete without it
+            shown += show_queue.may_be_hung(client.get("/jobs?state=running&limit=1000"))
+    return Answer(response, shown)
 
 
 @command(app, "failures")

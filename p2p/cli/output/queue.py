@@ -8,9 +8,10 @@ import time
 from typing import Any
 
 from coordination.http.endpoint import JsonObject
+from coordination.job_warnings import MAY_HANG
 from coordination.removal import departures, is_released, is_removed, removed_lines
 from coordination.troubles import worst_first
-from coordination.wording import clock, count, last_line, span
+from coordination.wording import clock, count, few, last_line, span
 from p2p.cli.output.cluster import age, copy_age, gone_for
 from p2p.cli.output.terminal import Table, plain
 
@@ -49,6 +50,14 @@ def stuck(data: JsonObject) -> Shown:
         [row["id"], row["kind"], row["worker"], span(row["seconds_in_progress"]), row["reason"]] for row in data["jobs"]
     ]
     return [Table(("ID", "KIND", "NODE", "FOR", "WHY"), rows, wide=("WHY",), spare=("KIND",))]
+
+
+def may_be_hung(running: JsonObject) -> Shown:
+    """A job that is suspected to hang counts as stuck much later, if ever."""
+    ids = [job["id"] for job in running["jobs"] if any(one.startswith(MAY_HANG) for one in job.get("warnings", ()))]
+    if not ids:
+        return []
+    return [plain(f"{count(len(ids), 'job')} may be hung ({few(ids)}); for the evidence: p2pctl why {ids[0]}")]
 
 
 def failures(data: JsonObject, now: float) -> Shown:

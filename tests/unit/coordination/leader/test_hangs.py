@@ -82,6 +82,7 @@ async def test_job_with_saved_work_resumes(leader: LeaderWithWorkers) -> None:
     assert (await report(leader, "n1")).restart == "no progress for 63 s: it spins"
     hang = causes.hang_in((await finish(leader, "n1"))["reason"])
     assert hang is not None and hang.silent_seconds == 63
+    assert causes.in_words(f"retry: {causes.hung(hang)}") == "it hung: no progress for 63 s, will retry"
 
 
 async def test_hang_after_new_work_does_not_count_under_run(leader: LeaderWithWorkers) -> None:
@@ -139,9 +140,15 @@ async def test_warning_and_restart_are_each_notified_once(leader: LeaderWithWork
     ]
 
 
-def test_follower_prints_each_suspicion_once() -> None:
+def test_follower_prints_each_suspicion_and_its_withdrawal_once() -> None:
     said: list[str] = []
     notice = WarningNotice(said.append)
     for seconds in (60, 65, None, 70):
-        notice.update({"id": "a", "state": "running", "warnings": [f"it may be hung: {seconds} s"] * bool(seconds)})
-    assert said == ["warning: a: it may be hung: 60 s", "warning: a: it may be hung: 70 s"]
+        warned = [f"it may be hung: {seconds} s"] * bool(seconds)
+        notice.update({"id": "a", "state": "running", "attempt": 1, "warnings": warned})
+    notice.update({"id": "a", "state": "running", "attempt": 2, "warnings": []})  # it was restarted
+    assert said == [
+        "warning: a: it may be hung: 60 s",
+        "a continues, and is no longer suspected to hang",
+        "warning: a: it may be hung: 70 s",
+    ]
