@@ -19,6 +19,7 @@ _RESET = "read the kernel's messages with `dmesg | grep NVRM`, then drain the no
 _IN_USE = "stop the other program that nvidia-smi shows on this GPU"
 _DEVICES = "check that the job's user can open /dev/nvidia*, and that nvidia-uvm is loaded (nvidia-modprobe -u -c 0)"
 _NOT_FOUND = f"compare `nvidia-smi -L` with `p2pctl nodes gpus`; if they agree, {_DEVICES}"
+_FIX_BY_STATE = {"unhealthy": see(GPUS, "An unhealthy GPU"), "unknown": "run `p2pctl cluster doctor`"}
 ERRORS = {  # by CUresult: its name in cuda.h, and the remedy
     2: ("OUT_OF_MEMORY", _IN_USE),
     3: ("NOT_INITIALIZED", _DEVICES),
@@ -69,7 +70,8 @@ def _of_gpu(gpu: JsonObject, of_node: Sequence[Probe]) -> Finding:
     if missing := [naming for naming in ("uuid", "index") if naming not in reports]:
         says = f"{name} was not checked{f' by {missing[0]}' if reports else ''}"
         if not reports and gpu["state"] != "free":
-            return warning(CHECK, f"{says}: {_why_not_free(gpu)}", "run the check again when it is free", node)
+            fix = _FIX_BY_STATE.get(gpu["state"], "run the check again when it is free")
+            return warning(CHECK, f"{says}: {_why_not_free(gpu)}", fix, node)
         job = next((one for one in of_node if one.naming == missing[0] and one.why), None)
         if job is not None and job.has_failed:
             return problem(CHECK, f"{says}: {job.why}", "read that job's output with `p2pctl logs`", node)

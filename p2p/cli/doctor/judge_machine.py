@@ -203,6 +203,16 @@ def ntp(m: MachineFacts) -> list[Finding]:
     return [warning("ntp", says, f"timedatectl set-ntp true; {see(OPERATIONS, 'Clocks')}")]
 
 
+def ptrace(m: MachineFacts) -> list[Finding]:
+    if not m.ptrace_scope or all(running.may_trace for running in m.processes):
+        return []
+    says = (
+        f"kernel.yama.ptrace_scope is {m.ptrace_scope}, so a node on this machine cannot read the stacks of its jobs: "
+        "it warns of hung jobs, but never restarts them"
+    )
+    return [warning("ptrace", says, "sudo sysctl kernel.yama.ptrace_scope=0, and keep that setting in /etc/sysctl.d")]
+
+
 Judge = Callable[[MachineFacts], list[Finding]]
 UnreachableJudge = Callable[[MachineFacts, Visit | None], list[Finding]]
 # check name -> (function, message if it passes)
@@ -214,8 +224,9 @@ CHECKS: dict[str, tuple[Judge, str]] = {
     "gpu_driver": (gpu_driver, "the NVIDIA driver works, or there is none and no GPU"),
     "open_files": (open_files, "enough files can be opened"),
     "ntp": (ntp, "the clock of this machine is synchronised, or its state is unknown"),
+    "ptrace": (ptrace, "kernel.yama.ptrace_scope does not restrict your nodes on this machine"),
 }
-LOCAL_ONLY = frozenset({"settings", "local_disk", "gpu_driver"})  # only if the queried address is local
+LOCAL_ONLY = frozenset({"settings", "local_disk", "gpu_driver", "ptrace"})  # only if the queried address is local
 UNREACHABLE_CHECKS: dict[str, tuple[UnreachableJudge, str]] = {
     "port": (port, "a node responds"),
     "process": (process, "no data directory was left by a node that is gone"),

@@ -34,6 +34,7 @@ MAX_NODES = 50
 NVIDIA = "0x10de"
 DISPLAY = ("0x0300", "0x0302")  # PCI classes of GPUs: VGA and 3D controllers
 TIME_ERROR = 5  # adjtimex(2): the kernel's clock is not synchronised
+CAP_SYS_PTRACE = 1 << 19
 IS_NODE = "p2p_orchestrator.py"
 
 
@@ -53,6 +54,7 @@ class NodeProcess:
     command: str
     open_files: int | None = None
     open_files_limit: int | None = None
+    may_trace: bool = True  # it has CAP_SYS_PTRACE, or that is unknown
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -108,6 +110,7 @@ class MachineFacts:
     driver: Driver = Driver()
     open_files: int = 0
     clock_synchronised: bool | None = None
+    ptrace_scope: int = 0
 
 
 def inspect_machine(
@@ -142,6 +145,7 @@ def inspect_machine(
         log=_tail(log) if log is not None else (),
         log_path=_short(log, folder) if log is not None else None,
         driver=look_at_driver(),
+        ptrace_scope=_ptrace_scope(),
     )
 
 
@@ -209,6 +213,7 @@ def _processes() -> tuple[NodeProcess, ...]:
                     command=plain(" ".join(command[:20]), 300),
                     open_files=process.num_fds() if limit is not None else None,
                     open_files_limit=limit,
+                    may_trace=_may_trace(process.pid),
                 )
             )
         if len(found) >= MAX_NODES:
@@ -221,6 +226,21 @@ def _limit_of(pid: int) -> int | None:
         return resource.prlimit(pid, resource.RLIMIT_NOFILE)[0]
     except (OSError, AttributeError):
         return None
+
+
+def _ptrace_scope() -> int:
+    try:
+        return int(Path("/proc/sys/kernel/yama/ptrace_scope").read_bytes())
+    except (OSError, ValueError):
+        return 0
+
+
+def _may_trace(pid: int) -> bool:
+    try:
+        effective = Path(f"/proc/{pid}/status").read_bytes().partition(b"\nCapEff:")[2].split()[0]
+    except (OSError, IndexError):
+        return True
+    return bool(int(effective, 16) & CAP_SYS_PTRACE)
 
 
 def _data_dirs(folder: Path, settings: Settings | None) -> tuple[DataDir, ...]:

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from config.settings import ROOT
-from p2p.cli.doctor import judge_cluster, judge_machine, judge_work, judged
+from p2p.cli.doctor import judge_cluster, judge_gpus, judge_machine, judge_work, judged
 from p2p.cli.doctor.facts import (
     Alert,
     Clock,
@@ -734,6 +734,14 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         "clock is not synchronised: NTP is off",
         "set-ntp",
     ),
+    "ptrace": (
+        machine(ptrace_scope=1, processes=(NodeProcess(pid=7, command="x", may_trace=False),)),
+        None,
+        "ptrace",
+        WARNING,
+        "never restarts",
+        "sysctl kernel.yama.ptrace_scope=0",
+    ),
     "python": (machine(python=(3, 10)), None, "python", PROBLEM, "Python 3.10", "scripts/setup"),
 }
 
@@ -768,6 +776,12 @@ def test_stopped_node_is_reported_with_the_end_of_its_log() -> None:
     assert said_of["process", "n1"].level is PROBLEM
     assert said_of["process", "n2"].level is WARNING
     assert only(judged(facts, cluster())) == [], "an old log is irrelevant if a node responds"
+
+
+def test_unhealthy_gpu_is_not_expected_to_become_free() -> None:
+    gpu = {"node": "n1", "index": 0, "uuid": "GPU-a", "state": "unhealthy", "why": "it is lost", "jobs": []}
+    (finding,) = [one for one in judge_gpus.findings([gpu], [], []) if one.node]
+    assert "An unhealthy GPU" in finding.fix
 
 
 def test_client_machine_skips_the_checks_for_node_hosts() -> None:
