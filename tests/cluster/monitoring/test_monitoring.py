@@ -180,6 +180,7 @@ def test_every_metric_is_exported_by_the_nodes_that_the_catalogue_names(cluster:
     queued = cluster["w"].submit(**sh("true", requires={"cpus": 4_000}))  # stays pending, so it has an age
     seldom = {"p2p_journal_snapshot_timestamp_seconds", "p2p_journal_snapshot_bytes"}  # no snapshot exists yet
     seldom |= {name for name in CATALOGUE if name.startswith("p2p_pool_")}  # see test_costs.py
+    seldom.add("p2p_job_time_seconds")  # no job has a timeline; see test_not_resumed.py
     pages: dict[str, Samples] = {}
 
     def steady() -> bool:
