@@ -14,8 +14,8 @@ from typing import NamedTuple
 from coordination.errors import Refused
 from coordination.jobs.experiments import halving
 from coordination.jobs.limits import MAX_JOB_BYTES
+from coordination.leader import attempt_notes
 from coordination.leader.core import LeaderCore
-from coordination.leader.monitoring import attempt_notes
 from coordination.queue import commands as c
 from coordination.queue.tables.logs import EMPTY
 from coordination.queue.tables.resume_checks import merged

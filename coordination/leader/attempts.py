@@ -8,12 +8,11 @@ from typing import Any
 
 from coordination.events import Event
 from coordination.jobs.fields import DEFAULTS, SENT
-from coordination.leader import job_secrets
+from coordination.leader import attempt_notes, job_secrets
 from coordination.leader.attempt_ends import rulings_of, with_rulings
 from coordination.leader.core import MAX_WORKERS, LeaderCore
 from coordination.leader.endings import Ending
 from coordination.leader.leases import AttemptId, Lease, Verdict
-from coordination.leader.monitoring import attempt_notes
 from coordination.leader.proposals import entry_slices
 from coordination.queue import commands as c
 from coordination.queue.specs import StoredSpec, parsed

@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from coordination.errors import Refused
-from coordination.leader.monitoring.attempt_notes import WorkerNote
+from coordination.leader.attempt_notes import WorkerNote
 from coordination.queue.tables.attempt_notes import Facts, Resumed
 from p2p.runner.client import AttemptReport
 from p2p.system.job_user import acting

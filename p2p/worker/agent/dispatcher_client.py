@@ -17,6 +17,7 @@ from typing import Any, ClassVar, Generic, ParamSpec, TypeVar
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.features import FIRST_RELEASE, SECOND_RELEASE
+from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.cached_trees import CacheOffer, CacheReport, Listing, Request, Turn
@@ -27,7 +28,6 @@ from coordination.leader.hangs import HangAnswer
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, HangReport, Notice
-from coordination.leader.monitoring.attempt_notes import WorkerNote
 from coordination.leader.next_hosts import Hint
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.route_checks import Listener, Probe, ProbeResult

@@ -11,6 +11,7 @@ import msgpack
 import pytest
 
 from coordination.errors import Refused
+from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.files.cached_trees import CacheOffer, CacheReport, Listing, Request, Turn
 from coordination.leader.files.departures import DepartureOrder, Remaining
@@ -19,7 +20,6 @@ from coordination.leader.files.lost import Absence
 from coordination.leader.heartbeats import Beat
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId
-from coordination.leader.monitoring.attempt_notes import WorkerNote
 from coordination.leader.next_hosts import Hint
 from coordination.leader.route_checks import Listener, Probe, ProbeResult
 from coordination.leader.snapshots.offers import SnapshotOffer
