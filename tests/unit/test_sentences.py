@@ -23,6 +23,7 @@ FAULTS = {
 }
 MOST_CHARACTERS = 420
 LAID_OUT = ("p2p/cli/top/", "p2p/cli/fleet/commands.py")  # these align keys and commands in columns
+SCRIPTS = ("p2p/features/pools/join_line.py",)  # its texts are programs
 
 
 def wrong(sentence: Sentence, names: frozenset[str]) -> list[str]:
@@ -37,7 +38,7 @@ def wrong(sentence: Sentence, names: frozenset[str]) -> list[str]:
 
 
 def test_user_facing_messages_follow_the_style_rules() -> None:
-    told, names = sentences(), classes()
+    told, names = [one for one in sentences() if not one.where.startswith(SCRIPTS)], classes()
     for sentence in told:
         print(f"{sentence.where}: {sentence.text}")
     assert len(told) > 1_000, "most messages were not extracted"
