@@ -9,6 +9,7 @@ import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 
 import pytest
 
@@ -173,6 +174,10 @@ def test_removed_host_that_starts_again_stays_out_and_raises_an_alert(team):
     host.run("sync -f .")
     lab.use(next(other for other in lab.hosts.values() if other is not host))
     host.cut_power()
+    for other in lab.hosts.values():  # `fleet remove` refuses a host whose node is alive
+        if other is not host:
+            status = partial(team.request, other, team.val.token, "GET", "/status?consistency=stale")
+            eventually(lambda: status()[1]["peers"][host.name]["state"] != "alive")  # noqa: B023
     assert f"locked out: {host.name}" in lab.laptop.run(f"p2pctl fleet remove {host.name} 2>&1")
     host.power_on()
     host.start_node()

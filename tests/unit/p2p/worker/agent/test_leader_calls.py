@@ -17,9 +17,10 @@ from coordination.leader.files.cached_trees import CacheOffer, CacheReport, List
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import Absence
+from coordination.leader.hangs import HangAnswer
 from coordination.leader.heartbeats import Beat
 from coordination.leader.job_secrets import SecretValues
-from coordination.leader.leases import ActivityReport, AttemptId
+from coordination.leader.leases import ActivityReport, AttemptId, HangReport
 from coordination.leader.next_hosts import Hint
 from coordination.leader.route_checks import Listener, Probe, ProbeResult
 from coordination.leader.snapshots.offers import SnapshotOffer
@@ -96,6 +97,13 @@ CASES = [
     ),
     Case("note_resume", "resume", {"job": "j", "attempt": 1, "arguments": ["-r"], "warnings": ""}),
     Case("note_attempts", "notes", {"worker": "w", "clock_ms": 5, "items": [WorkerNote("j", 2, {"started": 1})]}),
+    Case(
+        "report_hangs",
+        "hangs",
+        {"worker": "w", "reports": [HangReport("j", 1, 0, 61.0, 61.0, 2.0, "p", "it spins")]},
+        [HangAnswer(restart="it spins")],
+        {"answers": [(False, None, 0.0, "it spins")]},
+    ),
     Case("keep_resume_checks", "resume_checks", {"items": [c.ResumeCheck("j", 2, True, "", "", 1, "")]}),
     Case(
         "offer_snapshots",
