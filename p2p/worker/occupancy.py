@@ -118,7 +118,8 @@ class Occupancy:
             return
         taker = self._jobs[occupant.job]
         whose = f"which belongs to job {given[0].id}" if given else "which it was not given"
-        _note(taker, (gpu.uuid, taker.id), f"it used {name}, {whose}", advice=_advice(taker))
+        if given or (gpu.uuid, taker.id) not in taker.gpu_use.conflicts:  # the GPU's job may have finished since
+            _note(taker, (gpu.uuid, taker.id), f"it used {name}, {whose}", advice=_advice(taker))
         for job in given:
             _note(job, (gpu.uuid, taker.id), f"{name} was also used by job {taker.id}, which was not given it")
 

@@ -166,6 +166,9 @@ def test_both_jobs_are_warned_when_one_takes_the_gpu_of_the_other(
     assert owner.gpu_use.warning == "GPU conflict: GPU 0 was also used by job b, which was not given it"
     assert taker.gpu_use.warning.startswith("GPU conflict: it used GPU 0, which belongs to job a. ")
     assert advice in taker.gpu_use.warning
+    owner.ended = True
+    machine.read(process_of("b"))
+    assert "belongs to job a" in taker.gpu_use.warning
     taker.ended = True
     assert not machine.occupied
 
