@@ -41,5 +41,6 @@ class OpenReads:
 
     def check_now(self) -> None:
         for connection, is_allowed in list(self._open.items()):
-            if not is_allowed():
+            # A handler can outlast its connection. Python 3.11.2 cannot abort a TLS connection that was closed twice.
+            if not connection.is_closing() and not is_allowed():
                 connection.abort()
