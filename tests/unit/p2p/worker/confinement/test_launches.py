@@ -18,7 +18,7 @@ from p2p.runner.client import RunnerClient
 from p2p.system.job_user import JobUser
 from p2p.worker import overlays
 from tests.support.patience import HUNG
-from tests.support.platforms.programs import needs
+from tests.support.platforms.programs import lack, needs
 
 pytestmark = pytest.mark.system
 
@@ -70,7 +70,7 @@ async def run_build(worker, job, *command):
 @pytest.mark.parametrize("way", ["job", "overlay", "build", "job as another user", "build as another user"])
 async def test_no_variable_of_the_job_takes_effect_before_the_restriction(new_worker, variables, way):
     if "user" in way and os.getuid():
-        pytest.skip("only root can change its user")
+        lack("only root can change its user")
     user = JobUser.named("nobody") if "user" in way else None
     worker = new_worker(abi=4, user=user, shared_paths=[f"{new_worker.top}/shared"])
     command = ["/bin/sh", "-c", "ls loaded; echo > ~/kept; echo > ${TMPDIR:-/tmp}/file; echo >> /dev/stderr"]
