@@ -104,7 +104,7 @@ class RemovedUser(TypedDict):
 
 
 class StoppedUser(TypedDict):
-    """What was stopped."""
+    """The jobs that were cancelled and the schedules that were paused for a user."""
 
     user: str
     cancelled: Annotated[int, says("number of jobs")]
