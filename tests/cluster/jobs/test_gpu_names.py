@@ -117,7 +117,7 @@ def test_deepspeed_launches_its_script_on_the_jobs_own_gpus(node: NodeProcess, t
 def test_older_vllm_finds_the_jobs_own_gpus(node: NodeProcess, tmp_path: Path) -> None:
     program = (
         "from vllm.platforms.interface import Platform; Platform.device_control_env_var = 'CUDA_VISIBLE_DEVICES'; "
-        "print(sorted(map(Platform.device_id_to_physical_device_id, (0, 1))))"
+        "print('GPUs', sorted(map(Platform.device_id_to_physical_device_id, (0, 1))))"
     )
     job, output = finished(node, [sys.executable, "-c", program], env=installed(tmp_path / "packages", "vllm==0.9.2"))
-    assert (job["state"], job["attempt"], output) == ("completed", 2, "[2, 3]\n"), job["error"]
+    assert (job["state"], job["attempt"], output) == ("completed", 2, "GPUs [2, 3]\n"), job["error"]
