@@ -34,6 +34,7 @@ def test_pool_of_the_last_release_keeps_its_machine_and_is_switched_for_new_ones
         plan = own.request("POST", "/join/pool", {"name": first, "key": "k" * 32}, headers=token)[1]
         (tmp_path / "resources.yaml").write_text("{cpus: 1, labels: {site: far}}")
         settings = plan["settings"] | {"resources": str(tmp_path / "resources.yaml")}
+        settings |= {"advertise": "none", "host": "127.0.0.1"}  # as the join script does
         old = node_with(plan["cluster_token"], own, tmp_path / "old", first, **settings)
         old.prefix = released
         with old:
@@ -44,8 +45,8 @@ def test_pool_of_the_last_release_keeps_its_machine_and_is_switched_for_new_ones
             assert pool.p2pctl("cluster", "confinement", "on").code == 0
             assert own.request("GET", "/pools")[1]["pools"][0]["trusted"]
 
-            said = pool.p2pctl("pools", "set", "rented", "--untrusted", "--node-option", "settings.advertise=auto").out
-            assert f"have the cluster token: {first}" in said and "ignore settings.advertise" in said
+            said = pool.p2pctl("pools", "set", "rented", "--untrusted", "--node-option", "settings.advertise=auto")
+            assert f"have the cluster token: {first}" in said.out and "ignore settings.advertise" in said.out, said.err
             later = pool.submit("echo $P2P_NODE_ID")
             second, command = pool.next_request()
             assert pool.wait_joined(second, pool.start(command))["untrusted"]
