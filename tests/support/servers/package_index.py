@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import importlib.metadata
 import io
 import re
 import tarfile
@@ -94,6 +95,17 @@ def build_wheel(folder, config_settings=None, metadata_directory=None):
         wheel.writestr("flavoured-1.0.dist-info/RECORD", "")
     return "flavoured-1.0-py3-none-any.whl"
 """
+
+
+def make_pip_wheel(folder: Path) -> str:
+    """Packs the tests' own pip, and returns the folder. Where no index has pip, a job gets the one that its Python
+    bundles, and Debian 12's is too old for options on a requirement's line."""
+    pip = importlib.metadata.distribution("pip")
+    with zipfile.ZipFile(folder / f"pip-{pip.version}-py3-none-any.whl", "w") as wheel:
+        for file in pip.files or ():
+            if ".." not in file.parts and file.suffix != ".pyc":
+                wheel.write(file.locate(), file)
+    return str(folder)
 
 
 def make_source_package(folder: Path) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from p2p.features.environments.requirements import plan
 from p2p.features.environments.worker import SetupFailed
-from tests.support.servers.package_index import Index, make_source_package, make_wheel
+from tests.support.servers.package_index import Index, make_pip_wheel, make_source_package, make_wheel
 
 REQUIREMENTS = {"environment": "requirements.txt"}
 SOURCE = "grep -h Summary .venv/lib/*/site-packages/tiny-*/METADATA"
@@ -87,11 +87,12 @@ async def test_dead_extra_index_is_skipped_with_a_warning_unless_it_is_private(n
 
 
 @pytest.mark.campaign("libraries")
-async def test_what_pip_has_built_depends_on_all_variables(node):
+async def test_what_pip_has_built_depends_on_all_variables(node, tmp_path):
     node.project["requirements.txt"] = "flavoured --config-settings=a=b"
+    env = {"PIP_FIND_LINKS": make_pip_wheel(tmp_path)}
     for flavour in ("cpu", "cu121"):
         show = "python -c 'import flavoured; print(flavoured.FLAVOUR)'"
-        assert await node.run(show, env={"FLAVOUR": flavour}, **REQUIREMENTS) == flavour
+        assert await node.run(show, env=env | {"FLAVOUR": flavour}, **REQUIREMENTS) == flavour
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import sys
 from dataclasses import replace
 
@@ -116,8 +117,8 @@ async def test_node_with_conda_installs_the_same_packages(comparison, layout, co
     path = os.pathsep.join([str(conda), f"{sys.base_prefix}/bin", "/usr/bin", "/bin"])  # without micromamba
     comparison.of_job |= {"PATH": path}
     # conda 26.7 takes nodefaults for the name of a channel.
-    layout = replace(layout, files={name: text.replace("  - nodefaults\n", "") for name, text in layout.files.items()})
-    job = await comparison.check(layout)
+    files = {name: text.replace("  - nodefaults\n", "") for name, text in layout.files.items()}
+    job = await comparison.check(replace(layout, files=files, job_python=shlex.quote(sys.executable)))
     assert f"# cmd: {conda}" in (job.work / ".venv/conda-meta/history").read_text()
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.support.servers.package_index import make_pip_wheel
 from tests.unit.p2p.features.environments.layouts.comparison import BUILD_SYSTEM, PASSWORD, USER, Layout, each
 
 PIP = 'uv venv --no-config; "$PYTHON" -m pip --python .venv/bin/python install --no-cache-dir --no-compile'
@@ -84,12 +85,6 @@ def layout(name, text, expected, *, file="requirements.txt", files=(), is_campai
     layout(  # after the projects for Raspberry Pi that avoid compilers
         "wheels preferred", "--prefer-binary\nflavoured\n", {"flavoured": "0.5 public"}
     ),
-    layout(  # after the reports astral-sh/uv#10417 and ray-project/ray#39183
-        "quoted extra and options of one line",
-        "--editable '.[dev]'\nflavoured --config-settings=fast=1\n",
-        {"mine": "1 . editable", "checks": "2.0 public", "flavoured": "1.0 "},
-        files={"pyproject.toml": project("mine", 'optional-dependencies.dev = ["checks"]')},
-    ),
     layout(  # after CompVis/stable-diffusion
         "editable checkout",
         "",
@@ -127,4 +122,17 @@ def layout(name, text, expected, *, file="requirements.txt", files=(), is_campai
     ),
 )
 async def test_job_gets_the_packages_that_pip_installs(comparison, layout):
+    await comparison.check(layout)
+
+
+@each(
+    layout(  # after the reports astral-sh/uv#10417 and ray-project/ray#39183
+        "quoted extra and options of one line",
+        "--editable '.[dev]'\nflavoured --config-settings=fast=1\n",
+        {"mine": "1 . editable", "checks": "2.0 public", "flavoured": "1.0 "},
+        files={"pyproject.toml": project("mine", 'optional-dependencies.dev = ["checks"]')},
+    )
+)
+async def test_job_gets_the_packages_that_a_recent_pip_installs(comparison, layout, tmp_path):
+    comparison.of_job["PIP_FIND_LINKS"] = make_pip_wheel(tmp_path)
     await comparison.check(layout)
