@@ -868,7 +868,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/raft/replica.py",
         "if self._leader_state is None or self.config.voters == (self.me,):",
         "if self._leader_state is None:",
-        "tests/unit/p2p/raft/test_driver.py::test_sole_voter_stays_leader_while_its_disk_hangs",
+        "tests/unit/p2p/raft/test_replica.py::test_sole_voter_stays_leader_while_its_disk_hangs",
     ),
     "one long command pads every line of a pipe": Fault(
         "2c0ef32",

@@ -13,7 +13,6 @@ import pytest
 
 from p2p.raft.driver import MAX_BATCH_ENTRIES, MAX_UNAPPLIED_BATCHES, NotLeader, Overloaded, Stopped
 from p2p.raft.effects import Config
-from p2p.raft.election.rank import Timers
 from p2p.raft.messages import Append, AppendReply, Message
 from p2p.raft.replica import Received
 from p2p.system.ids import Index, Term, VoterId
@@ -75,18 +74,6 @@ def test_nothing_is_applied_or_resolved_while_the_disk_is_busy(harness: DriverHa
     assert harness.machine.bodies == []
     harness.log.gate.open()
     assert future.result(SECONDS)[1] == b"slow"
-
-
-def test_sole_voter_stays_leader_while_its_disk_hangs(make: Callable[..., DriverHarness]) -> None:
-    """No other node could lead, so proposals wait and then succeed."""
-    harness = make(timers=Timers(disk_stall=1e-9)).start()
-    harness.log.gate.shut()
-    first = harness.propose(b"a")
-    harness.log.gate.arrived()
-    second = harness.propose(b"b")
-    harness.driver.read_index().result(SECONDS)  # the driver has now seen the stalled write
-    harness.log.gate.open()
-    assert [future.result(SECONDS)[1] for future in (first, second)] == [b"a", b"b"]
 
 
 def test_nothing_is_resolved_while_the_state_machine_is_busy(harness: DriverHarness) -> None:

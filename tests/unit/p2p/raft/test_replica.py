@@ -124,6 +124,15 @@ def test_one_persisted_event_can_cover_many_writes() -> None:
     assert replica.step(Persisted(writes[-1].seq), 0.0) == [Apply(Index(4))]
 
 
+def test_sole_voter_stays_leader_while_its_disk_hangs() -> None:
+    """No other node could lead, so proposals wait and then succeed."""
+    replica = leading()
+    replica.step(Propose((b"x",)), 0.0)
+    (persist,) = replica.step(Propose((b"y",)), 3_600.0)
+    assert isinstance(persist, Persist)
+    assert replica.step(Persisted(persist.seq), 3_600.0) == [Apply(Index(3))]
+
+
 def test_sole_voter_serves_a_read_immediately() -> None:
     assert leading().step(Read(7), 0.0) == [ReadReady(7, Index(1))]
 
