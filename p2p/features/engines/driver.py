@@ -14,16 +14,7 @@ from p2p.system.exit_codes import NOT_FOUND, as_shell
 
 _PYTHON = re.compile(r"(p2p-)?python[0-9.]*")
 _SCRIPT = re.compile(r"^# /// script\s*$", re.MULTILINE)  # PEP 723: inline script dependencies
-# The options of `uv run` that are followed by a value.
-UV_OPTIONS = (
-    "-C -P -f -i -p -w --allow-insecure-host --cache-dir --color --config-file --config-setting "
-    "--config-settings-package --default-index --directory --env-file --exclude-newer --exclude-newer-package --extra "
-    "--extra-index-url --find-links --fork-strategy --group --index --index-strategy --index-url --keyring-provider "
-    "--link-mode --no-binary-package --no-build-isolation-package --no-build-package --no-editable-package --no-extra "
-    "--no-group --no-sources-package --only-group --package --prerelease --prerelease-package --project --python "
-    "--python-platform --refresh-package --reinstall-package --resolution --upgrade-group --upgrade-package --with "
-    "--with-editable --with-requirements"
-)
+_OPTION_WITH_VALUE = re.compile(r"^ +(?:(-\w), )?(--[\w-]+) <", re.MULTILINE)  # as in "  -p, --python <PYTHON>"
 
 
 class Driver(NamedTuple):
@@ -50,7 +41,7 @@ def taken_apart(command: Sequence[str]) -> Driver:
 
 
 def _of_uv(uv: str, words: list[str]) -> Driver:
-    at, with_value = 0, UV_OPTIONS.split()
+    at, with_value = 0, _options_with_value(uv)
     while at < len(words) and words[at].startswith("-"):
         at += 2 if words[at] in with_value else 1
     options, program = words[:at], words[at:]
@@ -63,6 +54,16 @@ def _of_uv(uv: str, words: list[str]) -> Driver:
         options += _needs_of(program[0])
         program = ["python", *program]
     return Driver([uv, "run", *options, "python"], program)
+
+
+def _options_with_value(uv: str) -> set[str]:
+    """Reads them from the help of the job's own uv, because new versions add some. `lacks` reports a missing uv."""
+    env = os.environ | {"NO_COLOR": "1"}
+    try:
+        shown = subprocess.run([uv, "run", "--help"], env=env, capture_output=True, text=True, check=False).stdout
+    except OSError:
+        return set()
+    return {name for names in _OPTION_WITH_VALUE.findall(shown) for name in names}
 
 
 def _needs_of(script: str) -> list[str]:

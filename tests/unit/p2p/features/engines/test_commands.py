@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
-import subprocess
 import sys
 from itertools import pairwise
 from pathlib import Path
@@ -15,7 +13,7 @@ import uv
 
 from p2p.features.engines import ray_cluster, start_torchrun
 from p2p.features.engines.dask_cluster import DaskCluster
-from p2p.features.engines.driver import UV_OPTIONS, Driver, lacks, taken_apart
+from p2p.features.engines.driver import Driver, lacks, taken_apart
 from p2p.features.engines.job import Member, member_of
 from p2p.features.engines.main import main, torchrun_command, torchrun_environment
 from p2p.features.engines.ray_cluster import RayCluster
@@ -34,7 +32,11 @@ from p2p.features.engines.ray_cluster import RayCluster
         ("uv run --extra x papermill a.ipynb", "uv run --extra x python", "papermill a.ipynb"),
     ],
 )
-def test_the_engine_runs_in_the_python_of_the_driver(command: str, python: str, program: str) -> None:
+def test_the_engine_runs_in_the_python_of_the_driver(
+    command: str, python: str, program: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(Path(uv.find_uv_bin()).parent))
+    monkeypatch.setenv("CLICOLOR_FORCE", "1")  # some jobs set it, and it changes uv's help
     assert taken_apart(command.split()) == Driver(python.split(), program.split())
 
 
@@ -53,11 +55,10 @@ def test_workers_find_the_modules_beside_the_program(monkeypatch: pytest.MonkeyP
     assert taken_apart(["uv", "run", "-m", "a"]).module_path == str(tmp_path)
 
 
-def test_the_options_of_uv_that_have_a_value_are_known() -> None:
-    told = subprocess.run([uv.find_uv_bin(), "run", "--help"], capture_output=True, text=True, check=True).stdout
-    rows = re.findall(r"^ +((?:-\w, )?--[\w-]+) <", told, re.MULTILINE)
-    assert len(rows) > 20
-    assert {option for row in rows for option in row.split(", ")} <= set(UV_OPTIONS.split())
+def test_option_of_a_later_uv_keeps_its_value(tmp_path: Path) -> None:
+    (later := tmp_path / "uv").write_text("#!/bin/sh\necho '      --novel <NOVEL>  An option of a later version'\n")
+    later.chmod(0o755)
+    assert taken_apart([str(later), "run", "--novel", "x", "a.py"]).program == ["python", "a.py"]
 
 
 def test_missing_engine_is_reported_with_an_install_hint() -> None:
