@@ -62,6 +62,7 @@ PRUNE_SECONDS, PRUNE_CHECK_SECONDS = 300.0, 10.0
 PRUNE_EARLY_SHARE = 1 / 4  # prune early once this fraction of `keep_folders` attempts has finished
 DISK_FULL = "the disk is full, and this node takes no jobs until space is freed"
 TAKEN_AWAY = "its machine is being taken away"
+STOPPED_UNSTARTED = "it was stopped before it started"
 SIGNAL_SECONDS = 0.5  # see `_excuse_terminated`
 STOP_RESERVE_SECONDS = 3.0  # the part of a spot notice that is reserved for reporting and stopping the node
 
@@ -275,15 +276,16 @@ class WorkerPullLoop(Loop):
     async def _restore(self, reports: list[AttemptReport]) -> None:
         """Adopts running attempts, queues results, starts attempts that never reached the runner, and reports this
         node's attempts to the leader."""
-        for job in self.allocations.jobs.values():
-            job.stop_requested = False  # a request over the lost connection may not have arrived
         known = {report.key for report in reports}
+        for job in self.allocations.jobs.values():  # a request over the lost connection may not have arrived
+            job.sent_to_runner, job.stop_requested = job.key in known, False
         unknown = [report.key for report in reports if report.key not in self.allocations.jobs]
         described = await self._describe(unknown)
         # Other loops read from a job as soon as it is adopted, so its mask must be ready by then.
         masks = {key: await self._secrets.recall(key, described.get(key)) for key in unknown}
         for report in reports:
             job = self.allocations.adopt(report.job, report.attempt, described.get(report.key))
+            job.sent_to_runner = True
             job.heartbeat.start_reported, job.mask = False, masks.get(report.key, job.mask)
         self.restored = True
         # The runner reports an exit only once, so reports that arrived before their job was adopted were buffered.
@@ -395,8 +397,10 @@ class WorkerPullLoop(Loop):
 
     async def kill_attempt(self, job: LocalJob, reason: str, error: str) -> None:
         """Like `end_attempt`, but without SIGTERM, and also for an attempt that is in its grace period."""
-        if self.files is not None and job.needs_preparation and self.files.cancel(job.key):
-            self._end_unstarted(job, reason, error)
+        if job.ended:
+            return
+        if not job.sent_to_runner:
+            self._stop_unsent(job, reason, error)
         elif self.runner.connected:
             if self.files is not None and not job.stop_requested:
                 await self.files.snapshots.before_stop([job])
@@ -453,10 +457,11 @@ class WorkerPullLoop(Loop):
             raise
 
     async def _start(self, jobs: list[LocalJob]) -> None:
+        jobs = [job for job in jobs if not job.ended]
         if self._stop_jobs_at is not None and time.monotonic() >= self._stop_jobs_at:
             for job in jobs:  # a busy leader placed them before it recorded the notice
                 job.outcome.stop_reason = TAKEN_AWAY
-                self._end_unstarted(job, "drained", "it was stopped before it started")
+                self._end_unstarted(job, "drained", STOPPED_UNSTARTED)
             return
         if any(job.spec.confined for job in jobs):
             jobs = self._without_unconfinable(jobs)
@@ -480,6 +485,9 @@ class WorkerPullLoop(Loop):
         with_input = list(filter(has_input_files, jobs))
         if with_input:
             await asyncio.to_thread(write_input_files, with_input)
+        jobs = [job for job in jobs if not job.ended]  # some may have been stopped meanwhile
+        for job in jobs:
+            job.sent_to_runner = True
         await self.runner.start([self.start_specs.of(job, self._settings) for job in jobs])
         if confined := [job.folder for job in jobs if job.spec.confined and job.spec.folder]:
             await asyncio.to_thread(folder_paths.mark_confined, confined)
@@ -506,6 +514,13 @@ class WorkerPullLoop(Loop):
         report = AttemptReport(job=job.id, attempt=job.attempt, state="exited", reason=reason, error=error)
         self._on_report([report])
 
+    def _stop_unsent(self, job: LocalJob, reason: str, error: str) -> None:
+        """Keeps an attempt from starting. The runner ignores a request to stop an attempt that it does not know."""
+        if self.files is not None and job.needs_preparation:
+            self.files.cancel(job.key)
+        job.gpu_use.is_examined = True  # so that it ends now, and not after its unused GPUs have been read
+        self._end_unstarted(job, reason, error)
+
     async def stop_attempts(self, notices: list[Notice]) -> None:
         """Has the runner stop these attempts: SIGTERM, then SIGKILL after the grace period."""
         if notices and self.files is not None:
@@ -515,8 +530,8 @@ class WorkerPullLoop(Loop):
             job = self.allocations.jobs.get((notice.job, notice.attempt))
             if job is not None and not job.ended and not job.stop_requested:
                 job.stop_requested = True
-                if self.files is not None and job.needs_preparation and self.files.cancel(job.key):
-                    self._end_unstarted(job, notice.reason, "it was stopped before it started")
+                if not job.sent_to_runner:
+                    self._stop_unsent(job, notice.reason, STOPPED_UNSTARTED)
                     continue
                 grace = min(job.spec.grace_seconds, max(self._kill_jobs_at - time.monotonic(), 0.0))
                 await self.runner.stop(job.id, job.attempt, reason=notice.reason, grace_seconds=grace)

@@ -155,6 +155,7 @@ class LocalJob:
     # How far it has come.
     preparing: str = ""  # what it waits for before it starts, such as "running its setup"
     prepared: bool = False  # its files are in its folder
+    sent_to_runner: bool = False
     started_ms: int | None = None
     pid: int | None = None  # of its main process
     stop_requested: bool = False  # over the current connection to the runner

@@ -117,10 +117,10 @@ class JobFiles:
             await self.record_resume(job)
         await self._files.run(self.undeclared.mark_start, job)
 
-    def cancel(self, key: Key) -> bool:
-        """Cancels the preparation of a job. Returns whether one was in progress."""
-        task = self._tasks.get(key)
-        return task is not None and task.cancel()
+    def cancel(self, key: Key) -> None:
+        """Cancels the preparation of a job, if it is in progress."""
+        if (task := self._tasks.get(key)) is not None:
+            task.cancel()
 
     # -- after it has finished -----------------------------------------------------------------------------------------
 

@@ -25,6 +25,7 @@ from tests.support.platforms.builds import FIRST_RELEASE, SECOND_RELEASE, THIRD_
 
 SMALL = {"cpus": 0.1}
 WRITES_OUTPUT = ["sh", "-c", 'echo "$P2P_NODE_ID" > "${P2P_OUTPUT_DIR:?}/node"']
+ORDERS = [[("release", 200)], [("cancel", 200), ("cancel", 409), ("retry", 200)], [("cancel", 200)]]  # by attempt
 Releases = dict[str, list[str]]  # the prefix that runs each commit
 
 
@@ -121,9 +122,9 @@ def check_job_operations(cluster: ClusterProcesses, *, leader: NodeProcess) -> N
         node.wait_for(node.submit(command=["true"], requires=SMALL), "completed")
         node.wait_for(node.submit(command=["false"], requires=SMALL, max_attempts=1), "failed")
         job = node.submit(command=["sleep", "600"], requires=SMALL)
-        node.wait_for(job, "running")
-        orders = [("release", 200), ("cancel", 200), ("cancel", 409), ("retry", 200), ("cancel", 200)]
-        assert [(verb, node.request("POST", f"/jobs/{job}/{verb}", {})[0]) for verb, _ in orders] == orders
+        for attempt, orders in enumerate(ORDERS, start=1):
+            wait_for_start(node, job, attempt)  # a worker of 0.2.0 or older may miss a stop that precedes the start
+            assert [(verb, node.request("POST", f"/jobs/{job}/{verb}", {})[0]) for verb, _ in orders] == orders
 
 
 def check_folder_field_with_the_first_release(cluster: ClusterProcesses, old: NodeProcess, new: NodeProcess) -> None:
@@ -217,6 +218,10 @@ def cluster_of(prefix: list[str], folder: Path) -> Iterator[ClusterProcesses]:
 
 def on(node: NodeProcess) -> dict[str, object]:
     return {"node": node.node_id, **SMALL}
+
+
+def wait_for_start(via: NodeProcess, job: str, attempt: int) -> None:
+    wait_until(lambda: (record := via.job(job))["state"] == "running" and record["attempt"] >= attempt)
 
 
 def wait_for_reason(via: NodeProcess, job: str, text: str) -> None:

@@ -80,7 +80,9 @@ class GpuNode:
 
     def job(self, name: str, **requires: Any) -> LocalJob:
         asked = {"gpus": 1, "gpu_memory_mb": 10_000, **requires}
-        return self.place.add({"id": name, "attempt": 1, "requires": asked, "gpus": ["G1"], "grace_seconds": 1})
+        job = self.place.add({"id": name, "attempt": 1, "requires": asked, "gpus": ["G1"], "grace_seconds": 1})
+        job.sent_to_runner = True
+        return job
 
     def hold(self, *holders: Holder) -> None:
         self.reading = Reading(gpus=(replace(GPU, holders=holders),))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import socket
+import threading
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -28,6 +29,7 @@ from p2p.system.tasks import cancel_all
 from p2p.worker.agent.activity import changed_progress
 from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.allocations import Allocations
+from p2p.worker.gpu.devices import Reading
 from p2p.worker.hooks import AttemptHook, Hooks
 from p2p.worker.local_job import Key
 from p2p.worker.start_specs import StartSpecs
@@ -345,6 +347,44 @@ async def test_kill_is_requested_once_per_connection(worker: Worker) -> None:
     await worker.until(lambda: worker.dispatcher.claims.empty())
     await worker.holds("b")
     assert worker.runner.stopped == [("a", 1)]
+
+
+async def test_attempt_that_is_stopped_in_the_response_to_its_claim_never_starts(worker: Worker) -> None:
+    worker.loop.gpu_faults.sampler = SimpleNamespace(reading=Reading(), poke=lambda: None)
+    claimed = [{"id": job, "attempt": 1, "command": ["true"], "requires": {}, "gpus": [job]} for job in "ab"]
+    worker.dispatcher.claims.put_nowait((claimed, [Notice("a", 1, "cancelled")]))
+    await worker.until(lambda: worker.runner.started)
+    assert worker.runner.started == [("b", 1)]
+    await worker.until(lambda: worker.dispatcher.finished)
+    assert [(item.id, item.cause, item.started_ms) for item in worker.dispatcher.finished] == [("a", "cancelled", 0)]
+
+
+@pytest.mark.parametrize("kills", [False, True])
+@pytest.mark.parametrize("reconnects", [False, True])
+async def test_attempt_that_is_stopped_while_its_input_is_written_never_starts(
+    worker: Worker, monkeypatch: pytest.MonkeyPatch, kills: bool, reconnects: bool
+) -> None:
+    writing, stopped = threading.Event(), threading.Event()
+
+    def write(jobs: Any) -> None:
+        if not worker.runner.failing_calls:
+            writing.set()
+            stopped.wait(HUNG)
+
+    monkeypatch.setattr(worker_pull, "has_input_files", lambda job: job.id == "a")
+    monkeypatch.setattr(worker_pull, "write_input_files", write)
+    worker.runner.failing_calls = {"start"} if reconnects else set()
+    worker.dispatcher.give("a")
+    await worker.until(writing.is_set)
+    if kills:
+        await worker.loop.kill_attempt(worker.loop.allocations.jobs["a", 1], "gpu_failed", "its GPU failed")
+    else:
+        await worker.loop.end_attempt(("a", 1), "gpu_failed", "its GPU failed")
+    stopped.set()
+    await worker.holds("b")
+    assert worker.runner.started == [("b", 1)]
+    await worker.until(lambda: worker.dispatcher.finished)
+    assert [(item.id, item.cause, item.started_ms) for item in worker.dispatcher.finished] == [("a", "gpu_failed", 0)]
 
 
 async def test_of_two_attempts_of_one_job_the_older_is_killed(worker: Worker) -> None:
