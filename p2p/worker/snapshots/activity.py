@@ -7,6 +7,7 @@ Programs do not announce their saves, so the judgement has limits:
 
 - A save that lacks a file of the previous one is awaited for `DOUBT_SECONDS` more, and is then taken as it is.
 - In a very first save, a truncated ZIP, safetensors, pickle or JSON file is recognized, but a missing file is not.
+- After a kill, a save in any other format is kept if it had settled, was seen closed, or is known to have been renamed.
 - A file that stays open delays the first snapshot by `OPEN_SECONDS` or `WEIGHTS_OPEN_SECONDS`, and is then copied.
 - The open files of another user or of a container daemon are not seen, so only the quiet time applies to them.
 """
@@ -19,7 +20,6 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from p2p.worker.folder_scan import Stamp
 from p2p.worker.snapshots import half_saves, names
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.half_saves import Sign
@@ -269,15 +269,18 @@ class Activity:
         went_on = any(series.last > end.graceful_from + SIGNAL_SECONDS for series in changed)
         if reason := (stop and not went_on and stop.writing) or self._left_open(unchanged=True):
             return reason
+        renames = half_saves.Renames(self._base, self._places.locate)
         for series in changed:
             was_closed = (stop is not None and series.last <= stop.at) or series.last > end.graceful_from
             if series.settles_at > end.at and not series.is_chatter and not was_closed:
                 for path in sorted(series.paths)[-half_saves.MOST_READ :]:
-                    if self._may_be_partial(path, self.listing.get(path)):
+                    if self._may_be_partial(path, renames):
                         return f"it was killed just after a write to {user_path(path)}"
         return ""
 
-    def _may_be_partial(self, path: bytes, stamp: Stamp | None) -> bool:
+    def _may_be_partial(self, path: bytes, renames: half_saves.Renames) -> bool:
+        stamp = self.listing.get(path)
         if stamp is None or not stamp.is_file or names.is_draft(path) or half_saves.was_moved(path, self.listing):
             return False
-        return not self._places.job.act(half_saves.is_whole, self._places.locate(path))
+        is_whole = self._places.job.act(half_saves.is_whole, self._places.locate(path))
+        return not (self._places.job.act(renames.includes, path, stamp) if is_whole is None else is_whole)

@@ -7,9 +7,10 @@ import os
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
+from pathlib import Path
 from typing import NamedTuple
 
-from p2p.worker.folder_scan import open_quietly
+from p2p.worker.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.names import is_weights, parent_of
 from p2p.worker.snapshots.places import Listing, user_path
@@ -59,6 +60,25 @@ def was_moved(path: bytes, listing: Listing) -> bool:
             return True
         path = parent_of(path)
     return False
+
+
+class Renames:
+    """Recognizes the renames that `was_moved` misses: most follow the last write within one tick of the kernel's clock.
+
+    The directory is then no older than the file. That also holds for a file that was cut off in the tick of its
+    creation, so it must be a new file with the size of its predecessor in `before`.
+    """
+
+    def __init__(self, before: Listing, locate: Callable[[bytes], bytes]) -> None:
+        self._before, self._locate = before, locate
+        self._sizes = {(names.series_of(path), stamp.size) for path, stamp in before.items() if stamp.is_file}
+
+    def includes(self, path: bytes, stamp: Stamp) -> bool:
+        old = self._before.get(path)
+        if (old is None or old.inode != stamp.inode) and (names.series_of(path), stamp.size) in self._sizes:
+            with suppress(OSError):
+                return Path(os.fsdecode(self._locate(path))).parent.stat().st_mtime_ns >= stamp.mtime_ns
+        return False
 
 
 def _smaller(paths: Collection[bytes], listing: Listing, before: Listing) -> Iterator[Sign]:

@@ -70,8 +70,11 @@ class Attempt:
             if not parent.exists():
                 parent.mkdir()
                 self._touch(parent)
+        is_new = not path.exists()
         with path.open(mode) as file:
             file.write(data)
+        if is_new:
+            self._touch(path.parent)
         self._touch(path)
 
     def write_slowly(self, name, data, seconds):
@@ -85,6 +88,7 @@ class Attempt:
     def rename(self, name, to):
         (self.out / name).replace(self.out / to)
         self._touch(self.out / to)
+        self._touch((self.out / to).parent)
 
     def delete(self, name):
         path = self.out / name

@@ -177,6 +177,32 @@ def test_the_last_write_of_a_killed_process_counts_only_if_it_is_known_to_be_who
     assert (job.end(was_killed=True).taken is not None) == is_kept
 
 
+@pytest.mark.parametrize("name", ["step-1.msgpack", "step-2.msgpack"])
+def test_a_save_that_is_renamed_in_the_clock_tick_of_its_last_write_survives_a_kill(job, name):
+    job.write("step-1.msgpack", b"old")
+    job.run(30)
+    job.write("draft", b"new")
+    job.rename("draft", name)
+    assert job.end(was_killed=True).interruption == ""
+    assert read(job.next_attempt().out)[name] == b"new"
+
+
+@pytest.mark.parametrize("how", ["cut off at once", "allocated first", "overwritten"])
+def test_a_write_in_place_is_not_taken_for_a_rename(job, how):
+    job.write("step-1.npy", b"old")
+    job.run(30)
+    if how == "cut off at once":
+        job.write("step-2.npy", b"ne")
+    elif how == "allocated first":
+        job.write("step-2.npy", bytes(3))
+        job.advance(0.01)
+        job.write("step-2.npy", b"n", "r+b")
+    else:
+        job.write("step-1.npy", b"n", "r+b")
+        job.write("train.log", b"saving")
+    assert job.end(was_killed=True).interruption.startswith("it was killed just after a write to 'out/step-")
+
+
 @pytest.mark.parametrize("wiped", [False, True])
 def test_files_left_by_a_power_cut_never_become_a_snapshot(job, wiped):
     if not wiped:
