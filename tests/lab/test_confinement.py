@@ -50,6 +50,13 @@ print(os.environ["HOME"])
 """
 
 
+def start_stand_ins(host):
+    """Return their pid and terminal."""
+    host.run(f": > stand-ins; setsid python3 -c {shlex.quote(STAND_INS)} > stand-ins 2>&1 &")
+    eventually(lambda: host.path("stand-ins").read_text().endswith("\n"))
+    return host.path("stand-ins").read_text().split()
+
+
 class Scene:
     """Two members, and a running job of the other one on box-1."""
 
@@ -57,8 +64,7 @@ class Scene:
         self.lab, self.host, self.stand_ins = lab, lab["box-1"], {}
         self.bob, self.other = User(lab, "bob", "member"), User(lab, "mia", "member")
         for host in (self.host, lab["box-3"]):
-            host.run(f"setsid python3 -c {shlex.quote(STAND_INS)} > stand-ins 2>&1 &")
-            pid, terminal = eventually(host.path("stand-ins").read_text).split()
+            pid, terminal = start_stand_ins(host)
             self.stand_ins[host] = int(pid), terminal
         self.other.run("echo made-up | p2pctl secrets set HF_TOKEN")
         script = "echo > ~/notes; echo $$ $P2P_JOB_DIR $HOME started; exec sleep 1000"

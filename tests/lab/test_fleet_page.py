@@ -94,7 +94,7 @@ def test_fleet_page(rented):
     inventory.write_text(hosts)
     assert len(re.findall(r"^(box|gpu)-\d +ok +nohup .* yes\b", run(up), re.MULTILINE)) == 5
 
-    pid = run(f"{tunnel.partition('#')[0]} > ~/tunnel.log 2>&1 & echo $!").strip()
+    pid = run(f": > ~/tunnel.log; {tunnel.partition('#')[0]} > ~/tunnel.log 2>&1 & echo $!").strip()
     eventually(lambda: "/dashboard" in rented.laptop.path("tunnel.log").read_text())
     assert "GPU 0: NVIDIA H100" in run(use)
     assert run("p2pctl --url 127.0.0.1:8770 submit --wait --no-cwd --node gpu-2 -- hostname") == "gpu-2\n"

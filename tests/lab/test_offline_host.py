@@ -18,7 +18,7 @@ ONLINE, OFFLINE = "box-2", ("box-1", "box-3")
 def serving(project: Folder, offline: list[Machine]) -> Iterator[None]:
     """Serves the project's folder, and drops the packets to that port from the offline hosts."""
     rules = [f"ip rule %s to {SERVER} dport {PORT} table 43", "ip route %s default dev lo table 43"]
-    pid = project.run(f"python3 -u -m http.server -b {SERVER} {PORT} >started 2>requests & echo $!")
+    pid = project.run(f": >started; python3 -u -m http.server -b {SERVER} {PORT} >started 2>requests & echo $!")
     try:
         eventually(lambda: project.path("started").read_text())
         change_routes(offline, rules, "add")
