@@ -72,6 +72,7 @@ def test_examples_in_the_alerts_guide_work(node: NodeProcess, channel: Channel, 
     stale = next(post for post in channel.posts if post["alert"] == "checkpoint_stale")
     assert stale["message"] == "no checkpoint for two hours model=hex5 step=120000"
     wait_until(lambda: node.status()["loops"]["AlertWatchLoop"]["stats"]["alerts_told"] == 8)
+    wait_until(lambda: "ALERT_CLEARED alert=checkpoint_stale" in (node.logs / "coordination.log").read_text())
     shown = run(look, node.folder, P2P_URL=node.url)
     assert "'alerts_told': 8" in shown and len(re.findall("ALERT_(?:RAISED|CLEARED)", shown)) == 4
     assert paged(node) == channel.posts
