@@ -7,6 +7,7 @@ import signal
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -139,7 +140,8 @@ def test_rotation_under_load_fails_no_request_and_a_node_that_was_down_rejoins(t
     assert team.node_file.read_text() == old != new
     team["n2"].start()
     for file in team.folder.glob("n?/**/*"):
-        assert not file.is_file() or new.encode() not in file.read_bytes(), file
+        with suppress(FileNotFoundError):  # a node has renamed its draft of access.json
+            assert not file.is_file() or new.encode() not in file.read_bytes(), file
     assert team.admin("transfer", "--to", "n2").code == DONE
     assert [secret["readable"] for secret in team["n2"]._led("GET", "/secrets", headers=ann)[1]["secrets"]] == [True]
 

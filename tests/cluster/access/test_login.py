@@ -18,7 +18,7 @@ from p2p import Client
 from p2p.cli.main import main
 from tests.support.certificates import Authority
 from tests.support.cli import p2pctl
-from tests.support.nodes import NodeProcess
+from tests.support.nodes import NodeProcess, wait_until
 from tests.support.ports import free_port
 from tests.support.servers.recorder import recording
 
@@ -92,7 +92,9 @@ def test_printed_line_is_all_that_every_client_needs(team, run, tmp_path):
     assert "pending" in get_work_queue().get_stats()
     completing = {"_P2PCTL_COMPLETE": "complete_bash", "COMP_CWORD": "5"}
     run("context", "use", "--none")
-    assert p2pctl(COMP_WORDS="p2pctl --context lab nodes drain ", **completing).out.split() == ["n1"]
+    # Nothing is offered if the node takes more than half a second.
+    offered = wait_until(lambda: p2pctl(COMP_WORDS="p2pctl --context lab nodes drain ", **completing).out.split())
+    assert offered == ["n1"]
     assert Client(context="lab").connection.get("/whoami")["user"] == "ann"
     assert "JOBID" in run("squeue", "--context", "lab")
 

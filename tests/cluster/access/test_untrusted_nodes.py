@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from contextlib import suppress
 
 import pytest
 
@@ -123,7 +124,10 @@ def test_rotation_neither_waits_for_the_node_nor_gives_it_a_token_or_a_hash(own,
             "removed_node"
         }
     assert own.wait_for(own.submit(command=["true"], requires=HERE), "completed", "failed")["exit_code"] == 0
-    stored = b"".join(path.read_bytes() for path in guest.folder.rglob("*") if path.is_file())
+    stored = b""
+    for path in guest.folder.rglob("*"):
+        with suppress(FileNotFoundError):  # the node has renamed its draft of access.json
+            stored += path.read_bytes() if path.is_file() else b""
     assert not [text for text in (TOKEN, new, user["id"]) if text.encode() in stored]
 
 

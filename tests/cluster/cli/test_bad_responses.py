@@ -19,7 +19,7 @@ from tests.cluster.cli.test_errors import answering, http_answer
 from tests.support.cli import DONE, UNKNOWN, UNREACHABLE, USAGE, command, environment
 from tests.support.inside import p2pctl
 from tests.support.nodes import ROOT, NodeProcess
-from tests.support.patience import HUNG
+from tests.support.patience import HUNG, patient
 
 EVIL = "\x1b]0;x\x07\x9b2J\u202e"
 
@@ -129,11 +129,12 @@ def test_slow_reader_gets_the_whole_log(
     size = 1_000_000
     job = p2pctl("submit", "--cpus", 0.1, "--", "python3", "-c", f"print('x' * {size - 1})", via=node).id
     p2pctl("wait", job, via=node)
-    monkeypatch.setattr(follow, "LAST_WORDS_SECONDS", 0.2)
+    silence = patient(3.0)  # the node must send each chunk within this time
+    monkeypatch.setattr(follow, "LAST_WORDS_SECONDS", silence)
     got, said = bytearray(), list[str]()
 
     def slow(chunk: bytes) -> None:
-        time.sleep(0.0 if got else 1.0)  # the reader pauses for longer than the timeout for a silent node
+        time.sleep(0.0 if got else silence + 1)  # the reader pauses for longer than the timeout for a silent node
         got.extend(chunk)
 
     client = Client(node.url, None)
@@ -150,9 +151,9 @@ def test_within_limits_submit_wait_and_an_invalid_value_submits_nothing(
     p2pctl("submit", "--wait", "--within", "soon", "--", "true", via=node).refused(USAGE, "--within: must be a time")
     p2pctl("submit", "--within", "5s", "--", "true", via=node).refused(USAGE, "--within: requires --wait")
     assert p2pctl("jobs", "--json", via=node).json["jobs"] == []
-    late = p2pctl(
-        "submit", "--wait", "--within", "4s", "--cpus", "0.1", "--", "sh", "-c", "echo begun; exec sleep 60", via=node
-    )
+    node.wait_for(node.submit(command=["true"]), "completed")  # so that the limit does not include the runner's start
+    limit = ("--within", f"{patient(4):.0f}s")
+    late = p2pctl("submit", "--wait", *limit, "--cpus", "0.1", "--", "sh", "-c", "echo begun; exec sleep 600", via=node)
     late.refused(124, "is still running")
     assert late.out == "begun\n"
     job = p2pctl("jobs", "--json", via=node).json["jobs"][0]["id"]

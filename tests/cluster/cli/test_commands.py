@@ -65,7 +65,13 @@ def test_leader_command_shows_the_leader_its_term_and_its_age(three: ClusterProc
 
 def test_status_lists_every_node(three: ClusterProcesses) -> None:
     three.wait_equal()
-    told = p2pctl("status", "--json", via=three["n4"]).json
+
+    def all_alive() -> dict[str, Any] | None:
+        """Gossip suspects a node that has stalled for a second, until that node refutes it."""
+        told = p2pctl("status", "--json", via=three["n4"]).json
+        return told if all(row["state"] == "alive" for row in told["nodes"]) else None
+
+    told = wait_until(all_alive)
     rows = {row["node"]: row for row in told["nodes"]}
     assert set(rows) == {"n1", "n2", "n3", "n4"}
     assert {row["state"] for row in rows.values()} == {"alive"}

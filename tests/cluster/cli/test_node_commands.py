@@ -36,6 +36,6 @@ def test_a_node_is_started_shown_and_stopped(folder: Path) -> None:
     wait_until(lambda: node("status", "--port", port).code == 0)
     status = node("status", "--json", "--port", port).json
     assert (status["answers"], status["data_dir"].startswith(str(folder))) == (True, True)
-    assert "listens on" in output("logs", "-n", "1000")
+    wait_until(lambda: "listens on" in output("logs", "-n", "1000"))  # the node responds before its start is complete
     assert "has stopped" in output("stop")
     assert "no node runs" in output("stop", code=1)

@@ -199,13 +199,16 @@ def test_completion_offers_commands_flags_and_values_from_the_node(idle_node: No
     """Makes the calls that the script from `completion` makes. Real shells are tested below."""
     job = p2pctl("submit", "--kind", "command", "--", "true", via=idle_node).id
 
-    def offered(*words: str) -> list[str]:
+    def complete(*words: str) -> list[str]:
         line = " ".join(f"'{word}'" if word == "" else word for word in ("p2pctl", *words))
         said = cli_process.p2pctl(
             via=idle_node, _P2PCTL_COMPLETE="complete_bash", COMP_WORDS=line, COMP_CWORD=str(len(words))
         )
         assert said.err == ""
         return said.out.split()
+
+    def offered(*words: str) -> list[str]:
+        return wait_until(lambda: complete(*words))  # nothing is offered if the node takes more than half a second
 
     assert offered("ret") == ["retry"]
     assert offered("nodes", "un") == ["undrain", "uncordon"]
