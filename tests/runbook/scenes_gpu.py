@@ -238,13 +238,14 @@ def takes_more(d: Deployment) -> Steps:
                        requires={"gpus": 1, "gpu_memory_mb": 10_000, "gpu_share": 0.5})[0]  # fmt: skip
         file = d.project / "data" / NODE_ID / "jobs" / f"{job}.1/pid"
         pid = int(wait_until(lambda: file.exists() and file.read_text().strip()))
+        own = place(pid)  # before the excess is shown, because the node may then kill the process
         for gpu in (0, 1):
-            hold(d, gpu, *([(pid, 15_000)] if gpu == place(file) else []))
+            hold(d, gpu, *([(pid, 15_000)] if gpu == own else []))
         wait_until(lambda: f"ALERT_RAISED alert=gpu_memory_{job}.1" in log(d))
         return str(job)
 
-    def place(file: Path) -> int:
-        visible = Path(f"/proc/{file.read_text().strip()}/environ").read_bytes()
+    def place(pid: int) -> int:
+        visible = wait_until(Path(f"/proc/{pid}/environ").read_bytes)  # it is empty during an exec
         return 0 if FIRST.encode() in visible else 1
 
     job = greedy()

@@ -62,7 +62,7 @@ def promote(f: Fleet) -> Steps:
     train(f, "promoted")
     done = yield
     assert all_have(done), done.output
-    assert set(newest(f)["nodes"]) == set(VOTERS)
+    wait_until(lambda: set(newest(f)["nodes"]) == set(VOTERS))  # nodes report their copies in the background
 
 
 @scene("A node lacks a model")

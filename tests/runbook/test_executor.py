@@ -176,6 +176,7 @@ def test_ssh_runs_in_the_home_and_passes_on_output_and_status(box: Deployment) -
 
 
 def test_ssh_waits_for_a_daemon_that_holds_its_output(box: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(deployment, "BLOCK_SECONDS", 0.5)
-    assert "not done within" in shell(box, 'ssh gpu-box-2 "sleep 600 &"').output
+    with monkeypatch.context() as patch:  # a busy machine may need longer for the block that does finish
+        patch.setattr(deployment, "BLOCK_SECONDS", 0.5)
+        assert "not done within" in shell(box, 'ssh gpu-box-2 "sleep 600 &"').output
     assert shell(box, 'ssh gpu-box-2 "sleep 600 > /dev/null 2>&1 &"').status == 0

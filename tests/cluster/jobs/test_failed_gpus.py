@@ -79,7 +79,7 @@ def test_job_on_a_lost_gpu_continues_on_another_from_its_last_good_save(watchful
     driver.xid(node.wait_for(neighbour, "running")["gpus"][0], 31)
     driver.lose(gpu)
     check_resumed(node, job, gpu)
-    assert f"GPU {gpu} (NVIDIA H100 80GB HBM3) failed: Xid 79: it has fallen off the bus" in alerts(node)
+    wait_until(lambda: f"GPU {gpu} (NVIDIA H100 80GB HBM3) failed: Xid 79: it has fallen off the bus" in alerts(node))
     assert (node.job(neighbour)["state"], node.job(neighbour)["attempt"]) == ("running", 1)
     node.request("POST", f"/jobs/{neighbour}/cancel")
     driver.repair()
@@ -107,7 +107,7 @@ def test_job_that_crashes_before_the_next_reading_is_retried_on_another_gpu(slow
     driver.xid(gpu, 95)
     (node.data / f"jobs/{job}.1/next").write_text("echo CUDA error >&2; exit 1")
     check_resumed(node, job, gpu)
-    assert "failed: Xid 95: an uncontained memory error: exit code 1: CUDA error" in alerts(node)
+    wait_until(lambda: "failed: Xid 95: an uncontained memory error: exit code 1: CUDA error" in alerts(node))
 
 
 @pytest.mark.campaign("crashes")

@@ -39,7 +39,9 @@ class GpuNode(NodeProcess):
         self.reset()
 
     def reset(self) -> None:
-        shutil.copy(ROOT / "tests/data/nvml/two_h100.json", self.recording)
+        staged = self.recording.with_suffix(".new")  # the node must never read half a recording
+        shutil.copy(ROOT / "tests/data/nvml/two_h100.json", staged)
+        staged.replace(self.recording)
 
     def change(self, how: Callable[[dict[str, Any]], object]) -> None:
         body = json.loads(self.recording.read_text())
@@ -119,6 +121,7 @@ def test_every_node_shows_the_current_state_of_each_gpu(node: GpuNode, tmp_path:
         other.start()
         wait_until(lambda: me(other).get("gpu_free_gb") == (81_008 + 61_008) // 1024)
         assert me(other)["gpu_use"] == 50
+        wait_until(lambda: me(other)["resources"])  # they are fetched after gossip has announced them
         assert [(gpu["uuid"], gpu["healthy"]) for gpu in gpus(other)] == [(FIRST, True), (SECOND, True)]
         node.hold(0, (2_000_000_009, 1_000), use=33)
         wait_until(lambda: (gpus(node)[0]["free_mb"], gpus(node)[0]["utilization"]) == (80_008, 33.0))

@@ -53,5 +53,6 @@ def test_loop_completes_although_its_node_is_killed(tmp_path: Path) -> None:
         assert (tmp_path / "copy/numbers").read_text().split() == [str(n) for n in range(1, ENOUGH + 1)]
         jobs = queue_of(node).values()
         assert [job["state"] for job in jobs] == ["completed"] * 3 * ENOUGH
-        assert p2pctl("populator", via=node).out.startswith("healthy: populating")
-        assert "done after iteration 6" in p2pctl("populator", via=node).out
+        # If the loop was done before the last restart, the populator may not have had its first turn yet.
+        wait_until(lambda: p2pctl("populator", via=node).out.startswith("healthy: populating"))
+        wait_until(lambda: "done after iteration 6" in p2pctl("populator", via=node).out)
