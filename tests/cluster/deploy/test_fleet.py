@@ -22,7 +22,7 @@ from tests.runbook import pages
 from tests.support.long_job import LongJob
 from tests.support.nodes import ROOT, UNKNOWN, wait_until
 from tests.support.ports import free_port
-from tests.support.processes import wait_ended
+from tests.support.processes import wait_ended, words_of
 from tests.support.servers.sshd import FleetOfHosts
 from tests.support.sources.documents import Page, activated, run
 
@@ -156,8 +156,9 @@ def test_killed_node_is_restarted_by_a_single_keeper(fleet: FleetOfHosts) -> Non
     before = fleet.pids()["h1"]
     psutil.Process(before).kill()
     wait_until(lambda: fleet.pids()["h1"] != before and is_ready(fleet))
-    folder = str(fleet.servers["h1"].folder)
-    assert len([p for p in fleet.processes() if "keeper.py" in " ".join(p.cmdline()) and folder in p.cmdline()]) == 1
+    folder = bytes(fleet.servers["h1"].folder)
+    commands = [words_of(p.pid) for p in fleet.processes()]  # the new node's probes may exit at any moment
+    assert len([words for words in commands if b"keeper.py" in words and folder in words.split(b"\0")]) == 1
 
 
 def test_down_waits_for_jobs_and_rejects_concurrent_commands(fleet: FleetOfHosts, tmp_path: Path) -> None:

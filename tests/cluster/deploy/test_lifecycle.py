@@ -22,10 +22,11 @@ from p2p.deploy.certificates import DAY, authority_of, names_of
 from tests.support.long_job import LongJob
 from tests.support.nodes import ROOT, UNKNOWN, wait_until
 from tests.support.ports import free_port
+from tests.support.processes import words_of
 from tests.support.servers.sshd import FleetOfHosts
 
 pytestmark = pytest.mark.campaign("crashes")
-NODE = "scripts.p2p_orchestrator"
+NODE = b"scripts.p2p_orchestrator"
 
 
 @pytest.fixture(scope="module")
@@ -149,7 +150,7 @@ def turned(fleet: FleetOfHosts, release: str, tmp_path_factory: pytest.TempPathF
     job = LongJob(fleet.ask, tmp_path_factory.mktemp("turned"))
     assert "1 job is running (1 on h" in fleet("down", code=1)
     assert "1 job is still running without a node" in fleet("down", "--keep-jobs")
-    assert job.process.is_running() and not [p for p in fleet.processes() if NODE in p.cmdline()]
+    assert job.process.is_running() and not [p for p in fleet.processes() if NODE in words_of(p.pid).split(b"\0")]
     fleet.body["tls"] = True
     told = fleet.json("up", "--package", release)
     assert sum(row["jobs"] for row in told["nodes"]) == 1

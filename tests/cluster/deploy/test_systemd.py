@@ -10,11 +10,11 @@ import pytest
 
 from tests.support.long_job import LongJob
 from tests.support.nodes import ROOT, UNKNOWN, wait_until
-from tests.support.processes import wait_ended
+from tests.support.processes import wait_ended, words_of
 from tests.support.servers.sshd import FleetOfHosts
 from tests.support.servers.systemd import Systemd
 
-UNIT, NODE = "p2p-orchestrator.service", "scripts.p2p_orchestrator"
+UNIT, NODE = "p2p-orchestrator.service", b"scripts.p2p_orchestrator"
 
 
 @pytest.fixture
@@ -47,7 +47,7 @@ def test_unit_is_installed_kept_alive_restarted_during_a_job_and_disabled(
     assert told["done"] == ["h1"] and told["nodes"][0]["pid"] != before and told["nodes"][0]["jobs"] == 1
     assert job.end()["attempt"] == 1
 
-    killed = next(p for p in fleet.processes() if NODE in p.cmdline())
+    killed = next(p for p in fleet.processes() if NODE in words_of(p.pid).split(b"\0"))
     killed.kill()
     wait_ended([killed])
     wait_until(lambda: ready(fleet))
@@ -63,7 +63,7 @@ def test_unit_is_installed_kept_alive_restarted_during_a_job_and_disabled(
     fleet("down")
     assert machine("systemctl", "is-active", UNIT) == "inactive"
     assert machine("systemctl", "is-enabled", UNIT) == "disabled"
-    assert not [p for p in fleet.processes() if NODE in p.cmdline()]
+    assert not [p for p in fleet.processes() if NODE in words_of(p.pid).split(b"\0")]
 
 
 def ready(fleet: FleetOfHosts) -> bool:
