@@ -15,8 +15,8 @@ MEET = """\
 if [ "$RANK" = 0 ]; then httpd -f -p "$MASTER_PORT" -h /etc & fi
 p2pctl job "$P2P_JOB_ID" > /dev/null || exit
 until wget -q -O "$P2P_OUTPUT_DIR/got" "http://$MASTER_ADDR:$MASTER_PORT/marker"; do sleep 0.2; done 2> /dev/null
-echo "$(hostname) $(id -u) $(cat note) $(cat "$P2P_OUTPUT_DIR/got")"
 trap 'echo stopped; exit' TERM
+echo "$(hostname) $(id -u) $(cat note) $(cat "$P2P_OUTPUT_DIR/got")"
 sleep 1000 & wait
 """
 

@@ -74,7 +74,8 @@ def test_rented_host_joins_over_tls_runs_a_job_and_is_released_when_idle(lab, pr
     assert rented.host.run(f"grep -rlF -e {lab.token} -e {owner} ~/p2p-pool ~/.local || true") == ""
     check_scope(lab, project, rented.name, rented.job, credential)
 
-    p2pctl(f"exec {rented.job} -- touch go")
+    p2pctl(f"exec {rented.job} -- true")
+    p2pctl(f"exec {rented.job} -- touch go || true")  # the job may finish before the command does
     assert lab.wait_for(rented.job, "completed", "failed")["exit_code"] == 0
     eventually(lambda: not rented.request.exists())
     assert lab.request(lab.leader(), "GET", "/peer/hello", token=credential)[0] == 401

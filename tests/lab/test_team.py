@@ -97,12 +97,19 @@ def test_leader_applies_the_role_of_a_request_that_a_follower_forwards(team):
 def test_only_the_owner_and_admins_enter_a_job_and_each_entry_is_audited(team):
     lab, ann, cy = team.lab, team.ann, User(team.lab, "cy", "member")
     job = ann.run(f"p2pctl submit --no-cwd --node {team.follower().name} -- sh -c 'echo up; sleep 100000'").strip()
+    lab.wait_for(job, "running")
     lab.wait_for_log(job, "up")
     assert "ann" in cy.run(f"p2pctl exec {job} -- true 2>&1", code=1)
     assert "needs the role member" in team.val.run(f"p2pctl shell {job} 2>&1", code=1)
     ann.run(f"p2pctl exec {job} -- true")
     team.ada.run(f"p2pctl exec {job} -- true")
-    entries = [line for line in team.ada.run("p2pctl audit").splitlines() if f"ENTER /jobs/{job}" in line]
+
+    def both_entries():
+        """A node that cannot deliver a record in time lets the caller enter, and delivers it later."""
+        found = [line for line in team.ada.run("p2pctl audit").splitlines() if f"ENTER /jobs/{job}" in line]
+        return len(found) >= 2 and found
+
+    entries = eventually(both_entries)
     assert sorted((" ann " in line, " ada " in line) for line in entries) == [(False, True), (True, False)]
     ann.run(f"p2pctl cancel {job}")
 
@@ -135,6 +142,7 @@ def test_rotating_the_cluster_token_and_revoking_a_user_fails_no_other_request(t
     submit = "p2pctl submit --working-dir poll --max-attempts 1"
     jobs += [team.ann.run(f"{submit} --node {host.name} -- python poll.py").strip() for host in hosts]
     for job in jobs:
+        lab.wait_for(job, "running")
         lab.wait_for_log(job, "polling")
     inside = [f"p2pctl exec {job} -- sh -c" for job in jobs]  # a member's job has a home of its own
     team.confidential |= {team.ann.run(f"{shell} 'cat ~/job-token'") for shell in inside}
