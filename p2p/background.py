@@ -125,14 +125,17 @@ def _answers(node: subprocess.Popen[bytes], settings: Settings) -> bool:
 def _print_state(settings: Settings, host: str, log: Path, pid: int) -> None:
     deadline = time.monotonic() + READY_SECONDS
     ready = _ask(settings, "/ready")
-    while ready is not None and ready[0] == 503 and time.monotonic() < deadline:
-        if settings.peers and not any(words in str(ready[1].get("reason")) for words in PASSING_REASONS):
+    while (ready is None or ready[0] == 503) and time.monotonic() < deadline:
+        if ready and settings.peers and not any(words in str(ready[1].get("reason")) for words in PASSING_REASONS):
             break  # it is waiting for other nodes, which may take long
         time.sleep(LOOK_SECONDS)
         ready = _ask(settings, "/ready")
-    state = "is ready" if ready and ready[0] == 200 else f"runs: {ready[1].get('reason', '') if ready else ''}"
-    if ready and ready[0] == 401:  # `local_reads` is off, and no token is sent to a port that anyone could hold
+    if ready is None:
+        state = "runs, but is slow to respond; for its state: p2pctl status"
+    elif ready[0] == 401:  # `local_reads` is off, and no token is sent to a port that anyone could hold
         state = "runs; to see whether it is ready: p2pctl status"
+    else:
+        state = "is ready" if ready[0] == 200 else f"runs: {ready[1].get('reason', '')}"
     print(f"node {settings.node_id} {state}")  # noqa: T201
     print(f"  {settings.scheme}://{host}:{settings.port}/  log {log}  process {pid}; to stop it: kill {pid}")  # noqa: T201
     if "CUDA_VISIBLE_DEVICES" in os.environ and (gpus := _ask(settings, "/gpus?here=1")):
