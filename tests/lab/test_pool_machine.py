@@ -55,6 +55,12 @@ def rent(lab, project, submit: Callable[[], str], *, options: str = "", number: 
     return Rented(guest, request.name, job, request)
 
 
+def remove_pool(lab, project) -> None:
+    """Returns once its name is free again, which is when the leader has seen that it has no machines."""
+    project.run("p2pctl pools remove rented")
+    eventually(lambda: not lab.get("/pools")["pools"])
+
+
 def test_rented_host_joins_over_tls_runs_a_job_and_is_released_when_idle(lab, project):
     owner = lab.json("users add renter --role member")["token"]
     script = 'until [ -e go ]; do sleep 0.1; done; echo "$(whoami) $(cat data) ${#KEY}" > result'
@@ -82,7 +88,8 @@ def test_rented_host_joins_over_tls_runs_a_job_and_is_released_when_idle(lab, pr
     eventually(lambda: not rented.host.path(f"p2p-pool/{rented.name}").exists())
     rented.host.cut_power()
     assert project.run(f"p2pctl fetch {rented.job} ./fetched >&2; cat fetched/result") == "ann sent 12\n"
-    project.run("p2pctl pools remove rented; p2pctl users remove renter")
+    remove_pool(lab, project)
+    project.run("p2pctl users remove renter")
 
 
 @pytest.mark.campaign("pools")
@@ -94,4 +101,4 @@ def test_trusted_host_gets_the_cluster_token_and_serves_its_jobs(lab, project):
     lab.wait_for(rented.job, "completed")
     eventually(lambda: not rented.request.exists())
     rented.host.cut_power()
-    project.run("p2pctl pools remove rented")
+    remove_pool(lab, project)
