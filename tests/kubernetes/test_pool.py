@@ -100,7 +100,7 @@ def test_sweep_overflows_into_pods_and_resumes_after_an_eviction(plane, kubelet,
     assert {"name": "HF_HUB_OFFLINE", "value": "1"} in pods[evicted]["spec"]["containers"][0]["env"]
     assert plane.evict(NAMESPACE, evicted) == 201
     wait_without_failure(lambda: len(nodes_of(rate_on[evicted])) == 2)
-    assert "safe to stop" in kubelet.logs[evicted].log()
+    wait_without_failure(lambda: "leaving: safe to stop" in kubelet.logs[evicted].log())
     (watched / "finish").touch()
     command("wait", sweep)
 

@@ -79,14 +79,14 @@ def test_statefulset_keeps_its_jobs_through_an_eviction_and_a_rolling_restart(pl
     wait_until(lambda: plane.evict("p2p", "p2p-1") == 201, every=1)
     assert plane.evict("p2p", "p2p-2") == 429, "the disruption budget"
     wait_until(lambda: kubelet.logs["p2p-1"] is not before["p2p-1"], seconds=150)
-    assert "safe to stop" in before["p2p-1"].log()
+    assert "leaving: safe to stop" in before["p2p-1"].log()
 
     before = dict(kubelet.logs)
     plane.kubectl("--namespace=p2p", "rollout", "restart", "statefulset/p2p")
     wait_until(lambda: all(kubelet.logs[name] is not before[name] for name in NODES), seconds=600)
     wait_until(lambda: all(kubelet.logs[name].is_ready for name in NODES))
     wait_for_three_voters(p2pctl)
-    assert [name for name in NODES if "safe to stop" not in before[name].log()] == []
+    assert [name for name in NODES if "leaving: safe to stop" not in before[name].log()] == []
     p2pctl("fetch", job, str(tmp_path / "fetched"))
     assert [file.read_text() for file in (tmp_path / "fetched").rglob("result")] == ["42\n"]
     for name in NODES:
