@@ -7,7 +7,7 @@ Programs do not announce their saves, so the judgement has limits:
 
 - A save that lacks a file of the previous one is awaited for `DOUBT_SECONDS` more, and is then taken as it is.
 - In a very first save, a truncated ZIP, safetensors, pickle or JSON file is recognized, but a missing file is not.
-- After a kill, a save in any other format is kept if it had settled, was seen closed, or is known to have been renamed.
+- After a kill, a save in any other format is kept if it had settled, was seen closed, or seems to have been renamed.
 - A file that stays open delays the first snapshot by `OPEN_SECONDS` or `WEIGHTS_OPEN_SECONDS`, and is then copied.
 - The open files of another user or of a container daemon are not seen, so only the quiet time applies to them.
 """
