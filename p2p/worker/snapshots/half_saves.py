@@ -66,7 +66,8 @@ class Renames:
     """Recognizes the renames that `was_moved` misses: most follow the last write within one tick of the kernel's clock.
 
     The directory is then no older than the file. That also holds for a file that was cut off in the tick of its
-    creation, so it must be a new file with the size of its predecessor in `before`.
+    creation, so it must be a new file with the size of its predecessor in `before`. It must not end in zeros, as
+    one does that was only allocated.
     """
 
     def __init__(self, before: Listing, locate: Callable[[bytes], bytes]) -> None:
@@ -76,8 +77,10 @@ class Renames:
     def includes(self, path: bytes, stamp: Stamp) -> bool:
         old = self._before.get(path)
         if (old is None or old.inode != stamp.inode) and (names.series_of(path), stamp.size) in self._sizes:
-            with suppress(OSError):
-                return Path(os.fsdecode(self._locate(path))).parent.stat().st_mtime_ns >= stamp.mtime_ns
+            location = self._locate(path)
+            with suppress(OSError), open_quietly(location) as handle:
+                is_filled = any(os.pread(handle, 8, max(stamp.size - 8, 0)))
+                return is_filled and Path(os.fsdecode(location)).parent.stat().st_mtime_ns >= stamp.mtime_ns
         return False
 
 

@@ -187,12 +187,14 @@ def test_a_save_that_is_renamed_in_the_clock_tick_of_its_last_write_survives_a_k
     assert read(job.next_attempt().out)[name] == b"new"
 
 
-@pytest.mark.parametrize("how", ["cut off immediately", "allocated first", "overwritten"])
+@pytest.mark.parametrize("how", ["cut off immediately", "only allocated", "allocated first", "overwritten"])
 def test_a_write_in_place_is_not_taken_for_a_rename(job, how):
     job.write("step-1.npy", b"old")
     job.run(30)
     if how == "cut off immediately":
         job.write("step-2.npy", b"ne")
+    elif how == "only allocated":
+        job.write("step-2.npy", bytes(3))
     elif how == "allocated first":
         job.write("step-2.npy", bytes(3))
         job.advance(0.01)
