@@ -422,9 +422,10 @@ class Cluster:
         gone = self.gossip.gone_age(node)
         return self.gossip.last_seen_age(node) if gone is None else gone
 
-    def anchors_of(self, node: str) -> tuple[NodeId, ...]:
-        """The members to which a node holds a tunnel."""
-        return () if node in self.lock_out.nodes else self._member(node).via
+    def expects_tunnel(self, node: str) -> bool:
+        """Whether a node is reached through tunnels. It can run a job before it has announced its first anchors."""
+        member = self._member(node)
+        return member.address is None and node not in self.lock_out.nodes and (bool(member.via) or member.state.here)
 
     def routes_to(self, node: str, *, open_tunnel: bool = False) -> list[Route]:
         """The routes to a node, in the order to try them. They include its tunnel to this node if it announces one, or

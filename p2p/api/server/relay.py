@@ -84,10 +84,9 @@ async def relay(
         response, reason = await _try_all_routes(request, node, path, routes, direct, body, added)
         if response is not None:
             return response
-        is_direct = any(not route.prefix for route in routes)
-        # A tunnel that broke, or is moving to other anchors, recovers quickly.
-        has_tunnel = not is_direct and node_context.cluster.anchors_of(node)
-        if not has_tunnel or time.monotonic() > deadline or not listens(node_context, request):
+        # A tunnel that is new, has broken or is moving to other anchors opens soon.
+        may_open = node_context.cluster.expects_tunnel(node)
+        if not may_open or time.monotonic() > deadline or not listens(node_context, request):
             if request.method in _READ_METHODS:
                 raise Problem(503, f"node {node[:80]} is unreachable: {reason}", field="node")
             raise Problem(504, f"node {node[:80]} did not respond ({reason}): it may have been done", field="node")

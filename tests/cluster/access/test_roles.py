@@ -60,6 +60,7 @@ class Team:
         self.leader.tls = self.worker.tls = ssl.create_default_context(cafile=self.authority.ca)
         self.leader.tls.load_cert_chain(*self.authority.issue("client"))  # so that only the token decides on /peer
         cluster.start("n1").start("n2")
+        wait_until(lambda: self.leader.request("GET", "/peer/tunnel/n2/health")[0] == 200)
 
     def add(self, name: str, role: str) -> str:
         status, issued = self.leader.request("POST", "/users", {"name": name, "role": role})

@@ -122,13 +122,13 @@ class FakeCluster:
         return node in self.ways
 
     def routes_to(self, node: str) -> list[Route]:
-        return routes(node, *self.ways[node], has_tunnel=self.name in self.anchors_of(node))
+        return routes(node, *self.ways[node], has_tunnel=self.name in self.anchors.get(node, ()))
 
     def capabilities_of(self, node: str) -> dict[str, Any] | None:
         return None
 
-    def anchors_of(self, node: str) -> tuple[str, ...]:
-        return self.anchors.get(node, ())
+    def expects_tunnel(self, node: str) -> bool:
+        return node in self.anchors
 
     def members(self) -> list[Any]:
         return [SimpleNamespace(node=NodeId(node), state=State.ALIVE, meta=self.meta) for node in self.ways]
