@@ -88,7 +88,8 @@ def leave(folder: Path, *, force: bool) -> JsonObject:
         if ready["ready"] or ready["reason"] == "draining":
             raise OrderError(
                 f"{host.node_id} is still a member of the cluster; nothing was changed",
-                f"an admin first hands its jobs and files over: p2pctl nodes remove {host.node_id}",
+                f"an admin first hands its jobs and files over: p2pctl nodes remove {host.node_id}; "
+                "if that has just been done, try again in a few seconds",
             )
     lifecycle.stop(host)
     lifecycle.disable(host)

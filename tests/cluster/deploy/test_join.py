@@ -236,7 +236,7 @@ def test_node_under_systemd_is_reconfigured_removed_and_readmitted(admin: Admin,
 
         assert "is still a member" in paste(leave, home, 1, inside)
         assert admin("nodes", "remove", "gpu-8").code == DONE
-        paste(leave, home, 0, inside)
+        wait_until(lambda: "still a member" not in paste(f"{leave} || true", home, 0, inside))  # it learns by gossip
         assert not {"token", "node.pem"} & {path.name for path in (home / "p2p-fleet/config").iterdir()}
 
         back = invite()
