@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from coordination.job_warnings import MOST_NAMED, first_of
 from coordination.queue.commands import ResumeCheck
+from coordination.queue.tables import attempt_snapshots
 from coordination.queue.tables import resume_checks as resume_check_table
 from coordination.queue.tables.resume_checks import Run
 
@@ -16,7 +17,10 @@ MOST_CHARS = 300  # of each text in a `ResumeCheck`
 def of_job(run: Run, seq: int) -> list[str]:
     """One warning for all attempts of a job, or none."""
     checks = resume_check_table.failed(run, seq)
-    return [text(checks)] if checks else []
+    if not checks:
+        return []
+    first, *later = checks
+    return [text([first._replace(restored_from=attempt_snapshots.best_kept(run, seq, first.restored_from)), *later])]
 
 
 def of_array(run: Run, after: int, before: int) -> list[str]:

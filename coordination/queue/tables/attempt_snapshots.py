@@ -79,6 +79,20 @@ def _take_trees(run: Callable[..., Any], seq: int, attempt: int) -> set[str]:
     return {root for (root,) in rows}
 
 
+def best_kept(run: Callable[..., Any], seq: int, attempt: int) -> int:
+    """This attempt, or if its snapshot was dropped, the earlier attempt of the job that ran longest and has one.
+    Returns 0 if there is none."""
+    query = "SELECT 1 FROM attempt_snapshots WHERE seq = ? AND attempt = ? AND dropped IS NOT NULL"
+    if not run(query, (seq, attempt)).fetchall():
+        return attempt
+    query = (
+        "SELECT s.attempt FROM attempt_snapshots s JOIN jobs j ON j.seq = s.seq AND s.attempt < j.attempt "
+        "WHERE s.seq = ? AND s.dropped IS NULL ORDER BY s.at_ms - s.started_ms DESC, s.attempt LIMIT 1"
+    )
+    rows = run(query, (seq,)).fetchall()
+    return int(rows[0][0]) if rows else 0
+
+
 def earlier(run: Callable[..., Any], seq: int, attempt: int) -> tuple[list[JobSnapshot], list[DroppedSnapshot]]:
     """The last snapshots of the attempts before `attempt`: those that are kept, and those that were dropped."""
     query = "SELECT attempt, body, dropped FROM attempt_snapshots WHERE seq = ? AND attempt < ? ORDER BY attempt DESC"

@@ -15,7 +15,7 @@ from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.reader import QueueReader
 from p2p.transfer.fetching.results import Choice, Nothing, left_by, why_nothing
-from tests.unit.coordination.drive import new_job
+from tests.unit.coordination.drive import connection, new_job
 from tests.unit.coordination.queue.test_files_of_jobs import FileQueue
 
 PARTS = WHOLE, OUTPUTS, CHECKPOINTS = "abc"
@@ -169,3 +169,20 @@ def test_nothing_is_spare_that_the_next_attempt_or_a_pin_needs(job):
     job.snapshot(1)
     job.apply(c.MarkJobs(job.now, ("a",), "pin"))
     assert [one.snapshot.attempt for one in job.reader.files.spare_snapshots()] == [0]
+
+
+def test_the_warning_about_resuming_names_an_attempt_whose_snapshot_is_kept(job):
+    def warning():
+        return job.record("a")["warnings"][0]
+
+    job.run(1, 5)
+    job.apply(c.KeepResumeChecks(job.now, (c.ResumeCheck("a", 2, False, "'out/last.pt'", "", 1, ""),)))
+    assert warning().endswith("p2pctl fetch --attempt 1 a")
+
+    job.run(9, 2, 30)
+    assert "dropped" in job.fetch(1)
+    assert warning().endswith("p2pctl fetch --attempt 3 a")
+
+    for attempt in (2, 3, 4):
+        attempt_snapshots.drop(connection(job.state).execute, 1, attempt, attempt_snapshots.LOST)
+    assert "fetch" not in warning()
