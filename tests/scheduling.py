@@ -22,11 +22,17 @@ GROUPS = (
     tuple(f"tests/lab/test_{name}.py" for name in ("churn", "fleet_page", "s3", "slurm_clients", "team")),
     ("tests/lab/",),
 )
+LONGEST = "tests/lab/"  # most of the full run's duration, so it starts first
 
 
 class ByGroup(LoadFileScheduling):
     def _split_scope(self, nodeid: str) -> str:
         return next((group[0] for group in GROUPS if nodeid.startswith(group)), super()._split_scope(nodeid))
+
+    def _assign_work_unit(self, node: Any) -> None:
+        if LONGEST in self.workqueue:
+            self.workqueue.move_to_end(LONGEST, last=False)
+        super()._assign_work_unit(node)
 
 
 @pytest.hookimpl(optionalhook=True)
