@@ -1320,8 +1320,8 @@ FAULTS: dict[str, Fault] = {
     "a job that started over has no warning": Fault(
         "133e7852",
         "coordination/reads/resume_warnings.py",
-        "return [text(checks)] if checks else []",
-        "return []",
+        "checks = resume_check_table.failed(run, seq)",
+        "checks = []",
         "tests/unit/p2p/worker/agent/test_resume_reports.py::test_warning_outlasts_later_attempts_and_notifies_once",
     ),
     "a full store evicts the earlier snapshots of a pinned job": Fault(
