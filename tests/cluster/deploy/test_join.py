@@ -236,7 +236,9 @@ def test_node_under_systemd_is_reconfigured_removed_and_readmitted(admin: Admin,
 
         assert "is still a member" in paste(leave, home, 1, inside)
         assert admin("nodes", "remove", "gpu-8").code == DONE
-        wait_until(lambda: "still a member" not in paste(f"{leave} || true", home, 0, inside))  # it learns by gossip
+        attempt = f'{leave}; echo "exit code $?"'  # it is refused until the node has heard of its removal
+        left = wait_until(lambda: "still a member" not in (said := paste(attempt, home, 0, inside)) and said)
+        assert "exit code 0" in left, left
         assert not {"token", "node.pem"} & {path.name for path in (home / "p2p-fleet/config").iterdir()}
 
         back = invite()
