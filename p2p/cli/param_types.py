@@ -24,7 +24,7 @@ class _Plain:
 
     def coerce(self, value: Any, param: Any, ctx: Any) -> Any:
         if value is None:
-            return [] if self._many else None
+            return None
         try:
             if self._many:
                 return [self._one(one) for one in value]
