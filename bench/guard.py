@@ -31,7 +31,7 @@ import psutil
 from bench.harness import ROOT, BenchNode, node, team_node
 from bench.latency import submit_to_start
 from bench.throughput import noop, real
-from tests.support.platforms.builds import THIRD_RELEASE, unpacked
+from tests.support.platforms.builds import LATEST_RELEASE, unpacked
 
 NOISE_MARGIN = 0.9
 ROUNDS, TRIES = 3, 5
@@ -117,7 +117,7 @@ def compare(measure: Measure, tested: Starter, reference: Starter) -> tuple[floa
 
 def main() -> int:
     flags = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    flags.add_argument("commit", nargs="?", default=THIRD_RELEASE)
+    flags.add_argument("commit", nargs="?", default=LATEST_RELEASE)
     commit = flags.parse_args().commit
     with tempfile.TemporaryDirectory() as folder:
         if not unpacked(commit, Path(folder)):

@@ -9,7 +9,7 @@ import pytest
 from tests.lab import packages
 from tests.lab.lab import Lab
 from tests.lab.machine import Folder
-from tests.support.platforms.builds import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, unpack
+from tests.support.platforms.builds import FIRST_RELEASE, LATEST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, unpack
 from tests.support.sources.documents import Page
 
 SWITCH = "p2pctl fleet down --keep-jobs && p2pctl fleet up"
@@ -20,8 +20,9 @@ print(queue.get_job(queue.add_job(command=["true"]))["command"])
 """
 
 
-def test_newest_release_is_upgraded_node_by_node_and_keeps_its_job_files_and_client(tmp_path):
-    source = unpack(THIRD_RELEASE, tmp_path / "source")
+@pytest.mark.parametrize("release", [pytest.param(THIRD_RELEASE, marks=pytest.mark.campaign("churn")), LATEST_RELEASE])
+def test_recent_release_is_upgraded_node_by_node_and_keeps_its_job_files_and_client(tmp_path, release):
+    source = unpack(release, tmp_path / "source")
     with Lab(preinstalled=True) as lab:
         laptop, wheel = lab.laptop, packages.build_wheel(tmp_path, source)
         laptop.write({wheel.name: wheel.read_bytes(), "work/program.py": PROGRAM, "work/data": "uploaded\n"})
@@ -35,13 +36,13 @@ def test_newest_release_is_upgraded_node_by_node_and_keeps_its_job_files_and_cli
         jobs = {host: laptop.run(f"{submit} --node {host.name} -- sh -c '{script}'").strip() for host in hosts}
         for job in jobs.values():
             lab.wait_for_log(job, "started")
-        release = "readlink p2p-fleet/current; cat p2p-fleet/data/*/node.lock"
-        before = {host: set(host.run(release).split()) for host in jobs}
+        identify = "readlink p2p-fleet/current; cat p2p-fleet/data/*/node.lock"
+        before = {host: set(host.run(identify).split()) for host in jobs}
 
         lab.install()
         laptop.run("p2pctl fleet upgrade && p2pctl fleet status")
         for host, job in jobs.items():
-            assert not before[host] & set(host.run(release).split()), "it runs another release in another process"
+            assert not before[host] & set(host.run(identify).split()), "it runs another release in another process"
             host.run("echo survived > gate")
             assert lab.wait_for(job, "completed")["attempt"] == 1
         for client, job in zip(("old/bin/p2pctl", "p2pctl"), jobs.values(), strict=False):

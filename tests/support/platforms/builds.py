@@ -14,6 +14,7 @@ from tests.support.platforms.programs import lack
 from tests.support.repository import GIT
 
 FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE = "0afae84", "cbc1c88c", "75a3d704"
+LATEST_RELEASE = "5a01ac4f"  # 0.3.0
 
 
 def unpack(commit: str, into: Path) -> Path:
