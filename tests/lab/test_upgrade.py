@@ -20,7 +20,7 @@ print(queue.get_job(queue.add_job(command=["true"]))["command"])
 """
 
 
-@pytest.mark.parametrize("release", [pytest.param(THIRD_RELEASE, marks=pytest.mark.campaign("churn")), LATEST_RELEASE])
+@pytest.mark.parametrize("release", [THIRD_RELEASE, LATEST_RELEASE])
 def test_recent_release_is_upgraded_node_by_node_and_keeps_its_job_files_and_client(tmp_path, release):
     source = unpack(release, tmp_path / "source")
     with Lab(preinstalled=True) as lab:
