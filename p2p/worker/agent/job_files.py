@@ -113,7 +113,7 @@ class JobFiles:
         await self.snapshots.restore(job)
         if job.reach is not None:  # a snapshot may have links too
             await self._files.run(reach_checks.check_mounts, job)
-        if job.spec.resume_with:
+        if job.spec.resume_with or job.outcome.restore_warning:
             await self.record_resume(job)
         await self._files.run(self.undeclared.mark_start, job)
 

@@ -190,7 +190,7 @@ class JobSnapshots:
     def is_saving(self, job: LocalJob) -> bool:
         """Whether the job has weights or a temporary file open for writing among the files that it keeps. Blocks."""
         paths = JobWriters(lambda: self._processes(job)).open_files(Places(job))
-        return any(is_weights(path) or names.is_draft(path) for path in paths)
+        return any(is_weights(path) or any(map(names.is_temporary, path.split(b"/"))) for path in paths)
 
     def _show_problem(self, attempt: _Attempt, now: float) -> None:
         problem = attempt.copy_problem or attempt.watcher.problem

@@ -116,6 +116,9 @@ def _lay_out(
     if job.spec.image_start and not job.is_restricted and os.geteuid() == 0:
         _inherit_owners(places, contents)
     warnings += [f"over other files, which were moved to {aside}" for aside in sorted(writer.moved_to)]
+    if contents.left_out:
+        named = job_warnings.first_of([user_path(path) for path in sorted(contents.left_out)])
+        warnings.append(f"without what was unfinished or unreadable when the snapshot was taken: {named}")
     if contents.conflicts:
         named = job_warnings.first_of([user_path(path) for path in sorted(contents.conflicts)])
         warnings.append(f"with each member's own version of files that differ between members: {named}")

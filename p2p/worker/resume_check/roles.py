@@ -49,7 +49,7 @@ _VERSION, _LAST_NUMBER, _NUMBER = re.compile(rb"-v\d+(?=\.ckpt$)"), re.compile(r
 def may_be_checkpoint(path: bytes) -> bool:
     """False for logs, configuration, source code and pictures. Any other file may hold a program's state."""
     name = name_of(path)
-    if names.is_log(path) or names.is_draft(path) or _NEVER.search(path):
+    if names.is_log(path) or _NEVER.search(path):
         return False
     if _SETTINGS.search(name):
         return bool(_MODEL_FORMAT.search(name))

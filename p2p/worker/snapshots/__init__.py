@@ -3,8 +3,8 @@
 Everything here blocks; `p2p.worker.agent.job_snapshots` schedules it. docs/internals/snapshots.md describes the design.
 
 `watcher` takes the snapshots of one attempt. `places` lists its files, and `activity` decides that no save is in
-progress, from `rhythm` (timing), `writers` (open files), `growth` (logs), `half_saves` (content) and `names`. `capture`
-copies the files into the store, and `restore` puts them back.
+progress, from `rhythm` (timing), `writers` (open files), `growth` (logs), `half_saves` (content), `drafts` and `names`.
+`capture` copies the files into the store, and `restore` puts them back.
 
 Snapshots need journal level 8. While a voter lacks it, the worker records only rank 0's ``$P2P_CHECKPOINT_DIR``.
 """

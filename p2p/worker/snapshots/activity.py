@@ -16,11 +16,12 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from p2p.worker.snapshots import half_saves, names
+from p2p.worker.snapshots.drafts import Drafts
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.half_saves import Sign
 from p2p.worker.snapshots.names import is_weights
@@ -63,7 +64,7 @@ class _Stop(NamedTuple):
 
     at: float
     was_settled: bool
-    writing: str
+    writing: list[bytes]
 
 
 @dataclass(slots=True)
@@ -90,7 +91,7 @@ class Activity:
     ) -> None:
         self._places, self._writers, self._borrowed = places, writers, borrowed
         self._clock, self._wall_clock = clock, wall_clock
-        self.rhythm, self._growth = Rhythm(started), Growth()
+        self.rhythm, self._growth, self._drafts = Rhythm(started), Growth(), Drafts(self._is_unfinished)
         self.listing: Listing = {}
         self._base: Listing = {}  # of the last snapshot
         self.looked = started  # when the last scan started
@@ -125,6 +126,7 @@ class Activity:
             for path in temporary:
                 self.rhythm.forget(path)
             self.changed_at = now if changes else self.changed_at
+            self._drafts.note(self.listing.keys(), self._base, now)
         self.looked = began
         if any(not series.is_chatter for series in self.rhythm.changed.values()):
             self.period.is_open = False
@@ -133,8 +135,20 @@ class Activity:
 
     def _was_temporary(self, path: bytes, before: Listing) -> bool:
         self._growth.forget(path)
-        is_saved = (before[path].is_directory or is_weights(path)) and not names.is_draft(path)
+        is_saved = (before[path].is_directory or is_weights(path)) and not any(
+            map(names.is_temporary, path.split(b"/"))
+        )
         return path not in self._base and not is_saved
+
+    def drafts(self, at: float) -> set[bytes]:
+        """The paths of the listing that a snapshot leaves out."""
+        return self._drafts.among(self.listing, at)
+
+    def _is_unfinished(self, path: bytes) -> bool:
+        return path in self._left_open(unchanged=True) or self._is_whole(path) is False
+
+    def _is_whole(self, path: bytes) -> bool | None:
+        return self._places.job.act(half_saves.is_whole, self._places.locate(path))
 
     def _changes(self, before: Listing, temporary: set[bytes], now: float) -> Iterator[Change]:
         offset = self._clock() - self._wall_clock()
@@ -162,7 +176,7 @@ class Activity:
 
     def writing(self, *, ignore_drafts: bool = False) -> str:
         """Names a file that the job is writing, or has only just closed; "" if there is none."""
-        now, before, self.open, found = self._clock(), self.open, {}, ""
+        now, before, self.open = self._clock(), self.open, {}
         for path, appends in self._writers.open_files(self._places).items():
             if (stamp := self.listing.get(path)) is None or not stamp.is_file:
                 continue
@@ -173,8 +187,10 @@ class Activity:
             known = before.get(path) or _Open(now, stamp.size)
             is_fast = stamp.size - known.size > SAVE_BYTES_PER_SECOND * max(now - known.since, 1.0)
             self.open[path] = _Open(now, stamp.size) if is_fast else known
-            if self._is_being_saved(path, self.open[path], now) and not (ignore_drafts and names.is_draft(path)):
-                found = f"{user_path(path)} is open for writing"
+        ignored = self.drafts(now) if ignore_drafts else ()
+        found = next(
+            (f"{user_path(path)} is open for writing" for path in self._left_open() if path not in ignored), ""
+        )
         # Closing a file is a step of its save, though it changes no timestamp.
         closed = [path for path in before.keys() - self.open.keys() if self._was_just_saved(path, before[path], now)]
         if closed and not ignore_drafts:
@@ -188,33 +204,41 @@ class Activity:
 
     @staticmethod
     def _is_being_saved(path: bytes, opened: _Open, now: float) -> bool:
-        limit = WEIGHTS_OPEN_SECONDS if is_weights(path) or names.is_draft(path) else OPEN_SECONDS
+        limit = WEIGHTS_OPEN_SECONDS if is_weights(path) or names.is_temporary(path) else OPEN_SECONDS
         return not names.is_always_open(path) and now - opened.since < limit
 
-    def doubt(self) -> str:
+    def doubt(self, drafts: Collection[bytes]) -> str:
         """Why the last save looks incomplete, or "". A program may change what it saves, so a doubt expires."""
         now = self._clock()
         has_moved_on = any(one.has_repeated and not one.is_chatter for one in self.rhythm.changed.values())
-        for sign in self._signs(after_crash=False):
+        for sign in self._signs(drafts, after_crash=False):
             since = self._doubts.setdefault(names.series_of(sign.path), now)
             if now - since < (CUT_OFF_SECONDS if sign.is_certain else 0.0 if has_moved_on else DOUBT_SECONDS):
                 return sign.reason
         return ""
 
-    def _signs(self, *, after_crash: bool) -> Iterator[Sign]:
-        signs = half_saves.signs(list(self.rhythm.paths()), self.listing, self._base, self._places.locate)
+    def _signs(self, drafts: Collection[bytes], *, after_crash: bool) -> Iterator[Sign]:
+        signs = half_saves.signs(list(self.rhythm.paths()), self._without(drafts), self._base, self._places.locate)
         yield from self._places.job.act(list[Sign], signs) if self._places.job.is_restricted else signs
         if (found := self.rhythm.missing_partner(after_crash=after_crash)) is not None:
             path = min(found[0].paths)
             yield Sign(path, f"{user_path(path)} was saved without {user_path(found[1])}")
 
-    def taken(self) -> Period:
-        """Notes that the present listing has become a snapshot, and returns the period in which it is current."""
+    def _without(self, drafts: Collection[bytes]) -> Listing:
+        return {path: stamp for path, stamp in self.listing.items() if path not in drafts} if drafts else self.listing
+
+    def taken(self, drafts: Collection[bytes]) -> Period:
+        """Notes that the present listing has become a snapshot, and returns the period in which it is current. The
+        next scan finds the drafts again, so one that stays gets into a later snapshot."""
+        for path in drafts:
+            self.rhythm.forget(path)
         if not self.period.is_open:
             self.period = Period(self._settles_at(), self.looked)
         now = self._clock()
         self._doubts = {series: since for series, since in self._doubts.items() if now - since >= CUT_OFF_SECONDS}
-        self._base, self.logs_grew = self.listing, False
+        self.listing = self._base = self._without(drafts)
+        self.logs_grew = False
+        self._drafts.note(set(drafts), self._base, now)
         self.rhythm.taken()
         return self.period
 
@@ -232,13 +256,11 @@ class Activity:
     def _is_settled(self, at: float) -> bool:
         return all(series.settles_at <= at or series.is_chatter for series in self.rhythm.changed.values())
 
-    def _left_open(self, *, unchanged: bool = False) -> str:
-        for path, opened in self.open.items():
-            stamp = self.listing.get(path)
-            is_open = stamp is not None and (not unchanged or stamp.size == opened.size)
-            if is_open and not names.is_draft(path) and self._is_being_saved(path, opened, self.looked):
-                return f"{user_path(path)} was still open for writing"
-        return ""
+    def _left_open(self, *, unchanged: bool = False) -> list[bytes]:
+        """The files that were being saved at the last check. With `unchanged`, only those that have not grown since."""
+        present = ((path, opened) for path, opened in self.open.items() if path in self.listing)
+        saved = (path for path, opened in present if self._is_being_saved(path, opened, self.looked))
+        return [path for path in saved if not unchanged or self.listing[path].size == self.open[path].size]
 
     def stopped_between_saves(self, end: End) -> bool:
         """Whether the job was signalled to stop while it was not saving, so that any later save was deliberate."""
@@ -249,7 +271,7 @@ class Activity:
             return end.was_asked and self._is_settled(end.at)
         return not end.was_killed or end.graceful_from < math.inf or self._is_settled(end.at)
 
-    def interruption(self, end: End) -> str:
+    def interruption(self, end: End, drafts: Collection[bytes]) -> str:
         """Why the remaining files are probably a partial save, or "". Call this after a final `look`."""
         if end.is_unsynced:
             return "its machine restarted"
@@ -258,29 +280,30 @@ class Activity:
             return f"its GPU may have failed before it wrote {user_path(min(paths)) if paths else 'its last files'}"
         if not self.rhythm.changed:
             return ""
-        if end.was_killed and (reason := self._killed_while_writing(end)):
+        if end.was_killed and (reason := self._killed_while_writing(end, drafts)):
             return reason
         is_orderly = self.stopped_between_saves(end) and (not end.was_killed or self._is_settled(end.at))
-        signs = self._signs(after_crash=True)
+        signs = self._signs(drafts, after_crash=True)
         return next((sign.reason for sign in signs if sign.is_certain or not is_orderly), "")
 
-    def _killed_while_writing(self, end: End) -> str:
+    def _killed_while_writing(self, end: End, drafts: Collection[bytes]) -> str:
         stop, changed = self._stop, self.rhythm.changed.values()
         went_on = any(series.last > end.graceful_from + SIGNAL_SECONDS for series in changed)
-        if reason := (stop and not went_on and stop.writing) or self._left_open(unchanged=True):
-            return reason
+        for path in [*(stop.writing if stop and not went_on else ()), *self._left_open(unchanged=True)]:
+            if path in self.listing and path not in drafts:
+                return f"{user_path(path)} was still open for writing"
         renames = half_saves.Renames(self._base, self._places.locate)
         for series in changed:
             was_closed = (stop is not None and series.last <= stop.at) or series.last > end.graceful_from
             if series.settles_at > end.at and not series.is_chatter and not was_closed:
                 for path in sorted(series.paths)[-half_saves.MOST_READ :]:
-                    if self._may_be_partial(path, renames):
+                    if path not in drafts and self._may_be_partial(path, renames):
                         return f"it was killed just after a write to {user_path(path)}"
         return ""
 
     def _may_be_partial(self, path: bytes, renames: half_saves.Renames) -> bool:
         stamp = self.listing.get(path)
-        if stamp is None or not stamp.is_file or names.is_draft(path) or half_saves.was_moved(path, self.listing):
+        if stamp is None or not stamp.is_file or half_saves.was_moved(path, self.listing):
             return False
-        is_whole = self._places.job.act(half_saves.is_whole, self._places.locate(path))
+        is_whole = self._is_whole(path)
         return not (self._places.job.act(renames.includes, path, stamp) if is_whole is None else is_whole)

@@ -5,6 +5,7 @@ Only changed files are read. They are staged first, so that a job that is paused
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 import stat
@@ -37,7 +38,8 @@ class Changed(Exception):
 
 @dataclass
 class Files:
-    """The contents of a listing. `skipped` has a message for each path that a tree cannot hold."""
+    """The contents of a listing. `skipped` has a message for each path that a tree cannot hold. `earlier` has the last
+    snapshot's version of the files that cannot be read now, because a snapshot loses only what the job has deleted."""
 
     listing: Listing
     staging: Path
@@ -45,6 +47,7 @@ class Files:
     entries: dict[bytes, Entry] = field(default_factory=dict)  # files and links
     outside_links: dict[bytes, bytes] = field(default_factory=dict)
     skipped: dict[bytes, str] = field(default_factory=dict)
+    earlier: dict[bytes, tuple[Stamp, Entry]] = field(default_factory=dict)
     staged: list[bytes] = field(default_factory=list)  # each is in `staging` under its index
     sources: dict[str, Path] = field(default_factory=dict)  # by object id
 
@@ -74,8 +77,13 @@ class Files:
         """All places under their prefixes, the manifest, and the history of the job's metrics."""
         times = {path: stamp.mtime_ns for path, stamp in self.listing.items() if path not in without}
         links = {path: target for path, target in self.outside_links.items() if path in times}
-        added = {manifest.PATH: Manifest(times, links, self.paths).packed(), HISTORY: history}
-        return tree_of([*self.below(b"", without), *(self._entry(path, data) for path, data in added.items() if data)])
+        times |= {path: stamp.mtime_ns for path, (stamp, _) in self.earlier.items()}
+        lacking = {*without, *self.skipped} - links.keys() - self.earlier.keys()
+        left_out = [path for path in lacking if parent_of(path) not in lacking]
+        added = {manifest.PATH: Manifest(times, links, self.paths, left_out).packed(), HISTORY: history}
+        entries = [entry for _, entry in self.earlier.values()]
+        entries += self.below(b"", {*without, *map(parent_of, self.earlier)})
+        return tree_of([*entries, *(self._entry(path, data) for path, data in added.items() if data)])
 
     def _entry(self, path: bytes, data: bytes) -> Entry:
         written = self.staging / os.fsdecode(path)
@@ -227,6 +235,21 @@ class Capture:
         for entry in scanned.tree.entries:
             path = files.staged[int(entry.path)]
             files.entries[path] = entry._replace(path=path, mode=stat.S_IFREG | (files.listing[path].mode & 0o777))
+        if absent := self.known.keys() - files.entries.keys():
+            unreadable = self._places.job.act(
+                list[bytes], (path for path in absent if self._is_unreadable(files, path))
+            )
+            files.earlier = {path: self.known[path] for path in unreadable}
+
+    def _is_unreadable(self, files: Files, path: bytes) -> bool:
+        """Whether a file that was not read may still exist."""
+        if path in files.listing:
+            return files.listing[path].is_file
+        try:
+            os.lstat(self._places.locate(path))
+        except OSError as error:
+            return error.errno in (errno.EACCES, errno.EIO, errno.ESTALE)
+        return False
 
     def store(self, files: Files, trees: Iterable[Tree]) -> None:
         """Raises Changed, BadPart and OSError."""
@@ -237,6 +260,7 @@ class Capture:
             self.known = {}
             raise Changed("an earlier snapshot is not on this node any more") from None
         self.known = {path: (files.listing[path], entry) for path, entry in files.entries.items() if entry.is_file}
+        self.known |= files.earlier
 
 
 def merged(first: Collection[Entry], second: Collection[Entry], name: bytes) -> Tree:

@@ -33,7 +33,7 @@ def signs(
     changed: Collection[bytes], listing: Listing, before: Listing, locate: Callable[[bytes], bytes]
 ) -> Iterator[Sign]:
     """`changed` are the paths in which `listing` differs from `before`, that of the last snapshot."""
-    present = [path for path in changed if path in listing and not names.is_draft(path)]
+    present = [path for path in changed if path in listing]
     newest = sorted(present, key=lambda path: listing[path].ctime_ns)[-MOST_READ:]
     unknown = []
     for path in (path for path in newest if listing[path].is_file):
@@ -50,7 +50,7 @@ def signs(
 
 
 def _holds_weights(path: bytes, listing: Listing) -> bool:
-    return listing[path].is_file and names.may_be_weights(path) and not names.is_draft(path)
+    return listing[path].is_file and names.may_be_weights(path)
 
 
 def was_moved(path: bytes, listing: Listing) -> bool:

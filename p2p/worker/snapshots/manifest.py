@@ -1,8 +1,10 @@
-"""A snapshot's metadata: modification times, links that point outside their directory, and its folder's paths.
+"""A snapshot's metadata: modification times, links that point outside their directory, its folder's paths, and the
+files that it leaves out.
 
 Programs find their newest checkpoint by its modification time, so that must be restored.
 
-The format is the msgpack array ``[1, times, links, paths]``. Older releases neither write nor read the paths.
+The format is the msgpack array ``[1, times, links, paths, left_out]``. Older releases write and read only the first
+three or four items.
 """
 
 from __future__ import annotations
@@ -26,17 +28,20 @@ class Manifest(NamedTuple):
     times: dict[bytes, int]
     links: dict[bytes, bytes]
     paths: Sequence[str] = ()
+    left_out: Sequence[bytes] = ()
 
     def packed(self) -> bytes:
         paths = [*map(os.fsencode, self.paths)]
-        return bytes(msgpack.packb([VERSION, sorted(self.times.items()), sorted(self.links.items()), paths]))
+        items = [VERSION, sorted(self.times.items()), sorted(self.links.items()), paths, sorted(self.left_out)]
+        return bytes(msgpack.packb(items))
 
     @classmethod
     def unpacked(cls, raw: bytes) -> Self:
         try:
             version, times, links, *later = msgpack.unpackb(raw)
             if version == VERSION:
-                return cls(dict(times), dict(links), folder_paths.valid(later[0] if later else ()))
+                paths, left_out, *_ = *later, (), ()
+                return cls(dict(times), dict(links), folder_paths.valid(paths), [*map(os.fsencode, left_out)])
         except (ValueError, TypeError, msgpack.UnpackException) as error:
             raise BadTree(f"the manifest of the snapshot is corrupt: {type(error).__name__}") from None
         raise BadTree(f"the snapshot has version {version}; this build reads {VERSION}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection, Iterable
 from functools import lru_cache
 
 _NUMBERED = re.compile(rb"[A-Za-z0-9]*[0-9][A-Za-z0-9]*(?:\.[0-9]+)*")
@@ -10,8 +11,10 @@ _COUNTED = re.compile(rb"([A-Za-z]+)[0-9]+")
 _LOG = re.compile(
     rb"tfevents|\.(?:log|out|err|csv|tsv|jsonl|ndjson|wandb)$|(?:^|[._-])(?:logs?|stdout|stderr)(?:\.txt)?$"
 )
-_DRAFT = re.compile(
-    rb"[.-](?:tmp|temp|new|part|partial)(?:-\d+)?$|^tmp(?:-|[a-z0-9_]{8}(?:\.|$))|^\.(?:.*[._-])?(?:tmp|temp|new|draft)"
+_TEMPORARY_SUFFIXES = (b".tmp", b".temp", b".part", b".partial", b".new")
+_TEMPORARY = re.compile(  # the part of a name that a rename removes: all of it, if the name is random
+    rb"\.(?:tmp|temp|part|partial|new)$|(?:\.orbax-checkpoint)?[_-]tmp(?:-\d+)?$"
+    rb"|^\.?tmp(?:[A-Za-z0-9_]{6,8}(?:\..*)?$|[._-])"
 )
 _ALWAYS_OPEN = re.compile(rb"(?:^|\.)lock$|\.(?:db|sqlite3?)(?:-wal|-shm|-journal)?$", re.IGNORECASE)
 _STATE = re.compile(rb"model|weight|optim|sched|scaler|rng|state|latest|index|meta|shard|rank")
@@ -59,9 +62,22 @@ def is_shard(path: bytes) -> bool:
     return _SHARD.search(path) is not None
 
 
-def is_draft(path: bytes) -> bool:
-    """Whether it, or a directory above it, has a temporary name."""
-    return any(map(_DRAFT.search, path.split(b"/")))
+def is_temporary(path: bytes) -> bool:
+    """Whether its own name looks temporary. That of a directory above it says nothing about it."""
+    return _TEMPORARY.search(name_of(path)) is not None
+
+
+def has_temporary_suffix(path: bytes) -> bool:
+    return path.endswith(_TEMPORARY_SUFFIXES)
+
+
+def beside_finished(temporary: Collection[bytes], paths: Iterable[bytes]) -> list[bytes]:
+    """Those of the `temporary` paths that have a finished version among the `paths`, as ``step-2.tmp`` has in
+    ``step-1``. For a random name, that is any other entry of its directory."""
+    finished = {series_of(path) for path in paths if not is_temporary(path)} if temporary else set()
+    finished |= {parent_of(series) + b"/" for series in finished}
+    renamed = {path: parent_of(path) + b"/" + _TEMPORARY.sub(b"", name_of(path)) for path in temporary}
+    return [path for path, target in renamed.items() if series_of(target) in finished]
 
 
 def is_always_open(path: bytes) -> bool:

@@ -34,7 +34,7 @@ ASIDE = ".p2p-replaced"  # beside an output in a directory of the host
 class Contents:
     """The files to restore. `own` are this member's paths, and `conflicts` those that differ between members.
     `newest` has the time of each file on the member that wrote it last, and so is the same for all members.
-    `history` has the job's metrics."""
+    `history` has the job's metrics, and `left_out` the paths that this member had and its snapshot lacks."""
 
     entries: dict[bytes, Entry] = field(default_factory=dict)
     directories: set[bytes] = field(default_factory=set)
@@ -43,6 +43,7 @@ class Contents:
     conflicts: set[bytes] = field(default_factory=set)
     newest: dict[bytes, int] = field(default_factory=dict)
     history: bytes = b""
+    left_out: set[bytes] = field(default_factory=set)
     own_paths: list[str] = field(default_factory=list)  # at which this member has seen its folder
     other_paths: list[str] = field(default_factory=list)  # of the other members
 
@@ -75,7 +76,7 @@ def contents_of(trees: Mapping[int, Tree], rank: int, store: Store) -> Contents:
     for member in sorted(trees, key=lambda member: (member != rank, member)):
         entries = {entry.path: entry for entry in trees[member].entries}
         listed = entries.pop(manifest.PATH, None)
-        times, links, paths = Manifest.unpacked(_read(listed, store)) if listed is not None else Manifest({}, {})
+        times, links, paths, left_out = Manifest.unpacked(_read(listed, store)) if listed else Manifest({}, {})
         (contents.own_paths if member == rank else contents.other_paths).extend(paths)
         if (history := entries.pop(HISTORY, None)) is not None and member == rank:
             contents.history = _read(history, store)
@@ -87,7 +88,7 @@ def contents_of(trees: Mapping[int, Tree], rank: int, store: Store) -> Contents:
         for path in contents.directories & times.keys():
             contents.times[path] = max(times[path], contents.times.get(path, times[path]))
         if member == rank:
-            contents.own = entries.keys() | contents.directories
+            contents.own, contents.left_out = entries.keys() | contents.directories, set(left_out)
     return contents
 
 

@@ -2,9 +2,9 @@
 
 The choice depends only on the snapshot, and not on the rank or the disk, so all members of a gang make the same one.
 
-A pattern gives the match with the newest modification time, and of equally new ones the highest number. Temporary names
-and empty directories never match. If there are several paths, the snapshot must have all of them. Uploaded files count
-only once the job has changed them.
+A pattern gives the match with the newest modification time, and of equally new ones the highest number. It matches no
+empty directory, and no temporary name beside a finished version, such as ``step-2.tmp`` beside ``step-1``. If there are
+several paths, the snapshot must have all of them. Uploaded files count only once the job has changed them.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def _with_match(path: PathWord, found: str) -> str:
 
 
 def _may_be_checkpoint(path: bytes) -> bool:
-    return not (names.is_log(path) or names.is_draft(path.split(b"/", 2)[-1]) or _NO_CHECKPOINT.search(path))
+    return not (names.is_log(path) or _NO_CHECKPOINT.search(path))
 
 
 class SavedFiles:
@@ -77,10 +77,12 @@ class SavedFiles:
         self.files, self._links = files, links
         self._times = dict(files)  # a directory has the time of its newest file
         self._children: dict[bytes, set[bytes]] = {}
+        paths = {file[:end] for file in files for end, byte in enumerate(file + b"/") if byte == ord("/")}
+        self._drafts = set(names.beside_finished(list(filter(names.is_temporary, paths)), paths))
         for file, time in files.items():
             path, counts = file, True
             while b"/" in path:
-                counts = counts and not names.is_draft(path.rpartition(b"/")[2])
+                counts = counts and path not in self._drafts
                 path, _, name = path.rpartition(b"/")
                 self._children.setdefault(path, set()).add(name)
                 if counts:
@@ -104,7 +106,7 @@ class SavedFiles:
             yield from self._matches(path, rest, above)
         for child in self._children.get(path, ()):
             name, below = os.fsdecode(child), path + b"/" + child
-            if name != step and (names.is_draft(child) or not resume_arguments.matches(step, name)):
+            if name != step and (below in self._drafts or not resume_arguments.matches(step, name)):
                 continue
             if step != ANY_DEPTH:
                 yield from self._matches(below, rest, (*above, name))

@@ -94,8 +94,8 @@ class Rhythm:
         return (path for series in self.changed.values() for path in series.paths)
 
     def saves(self) -> list[Series]:
-        """The series that have ever changed, without temporary files, and without status files if there are others."""
-        files = [one for one in self._series.values() if not one.is_directory and not names.is_draft(one.pattern)]
+        """The series of files that have ever changed, without status files if there are others."""
+        files = [one for one in self._series.values() if not one.is_directory]
         return [one for one in files if not one.is_chatter] or files
 
     def has_changed(self, path: bytes) -> bool:
@@ -182,11 +182,7 @@ class Rhythm:
                     continue
                 is_alike = after_crash and names.suffix(partner) == names.suffix(series.pattern)
                 is_state = names.is_training_state(partner) and names.may_be_weights(partner)
-                if (
-                    (series.snapshots > 1 or is_alike or is_state)
-                    and b"best" not in partner
-                    and not names.is_draft(partner)
-                ):
+                if (series.snapshots > 1 or is_alike or is_state) and b"best" not in partner:
                     return series, partner
         return None
 

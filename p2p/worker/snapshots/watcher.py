@@ -16,7 +16,6 @@ from coordination.queue.tables.snapshots import COMPLETED, RUNNING, Snapshot
 from p2p.filestore.store import BadPart
 from p2p.runner.confinement.behalf import thread_time
 from p2p.transfer.tree import BadTree, Tree
-from p2p.worker.snapshots import names
 from p2p.worker.snapshots.activity import Activity, End, Period
 from p2p.worker.snapshots.capture import Capture, Changed, Files
 from p2p.worker.snapshots.names import parent_of
@@ -215,14 +214,15 @@ class Watcher:
                     if pauses:
                         self._pause(held)
                     obstacle = self._unsettled(ignore_restless=True) or activity.writing(ignore_drafts=bool(restless))
-                    if obstacle := obstacle or activity.doubt():
+                    drafts = activity.drafts(activity.looked)
+                    if obstacle := obstacle or activity.doubt(drafts):
                         return obstacle
                     for path in activity.open:  # a write through a memory map may change no timestamp
                         self.capture.known.pop(path, None)
                     files = staged.enter_context(self.capture.of(activity.listing))
                     self.capture.copy(files, activity.log_tail)
                 self.capture.read(files)
-                snapshot = self._store(files, RUNNING, self._drafts(files, all_new=bool(restless)))
+                snapshot = self._store(files, RUNNING, drafts)
         except Changed as error:
             self._failures += 1
             return str(error)
@@ -232,7 +232,7 @@ class Watcher:
         self._unreadable = f"left out of its snapshots: {first_of(unreadable)}" if unreadable else ""
         if self._in_gang and any(series.quiet < IDLE_SECONDS for series in activity.rhythm.changed.values()):
             self._watch_until = self._clock() + LEAD_SECONDS  # the other members need to know how long this lasts
-        return Taken(snapshot, activity.looked, activity.taken())
+        return Taken(snapshot, activity.looked, activity.taken(drafts))
 
     def _pause(self, stack: ExitStack) -> None:
         """Pauses the job until the stack is closed, and scans its files again."""
@@ -244,14 +244,6 @@ class Watcher:
         stack.callback(note_end)
         stack.enter_context(self._writers.paused())
         self._activity.look()
-
-    def _drafts(self, files: Files, *, all_new: bool) -> set[bytes]:
-        """The temporary files that the next attempt does not get: those at the top of $P2P_CHECKPOINT_DIR, and with
-        `all_new` those that were written since the last snapshot."""
-        drafts = {path for path in self._activity.rhythm.paths() if names.is_draft(path)} if all_new else set()
-        start = CHECKPOINTS + b"/"
-        inside = (path for path in files.listing if path.startswith(start))
-        return drafts | {path for path in inside if names.is_draft(path.split(b"/")[1])}
 
     def _store(
         self, files: Files, ending: str, without: Collection[bytes], complete: tuple[Tree, Tree] | None = None
@@ -296,17 +288,17 @@ class Watcher:
                 activity.accept_present()
             else:
                 activity.look(latest=end.at)
-            interruption = "" if ran_to_end else activity.interruption(end)
+            drafts = set() if ending == COMPLETED else activity.drafts(end.at)
+            interruption = "" if ran_to_end else activity.interruption(end, drafts)
             with self.capture.of(activity.listing) as files:
                 self.capture.link(files, lambda path: activity.log_tail(path) is not None)
                 self.capture.read(files)
                 outputs, checkpoints = files.outputs(), files.checkpoints()
                 taken = None
                 if self._needs_last_snapshot(files, ending) and (ending == COMPLETED or not interruption):
-                    drafts = self._drafts(files, all_new=not end.was_asked or end.was_killed)
-                    snapshot = self._store(files, ending, () if ending == COMPLETED else drafts, (outputs, checkpoints))
+                    snapshot = self._store(files, ending, drafts, (outputs, checkpoints))
                     is_last_word = ending == COMPLETED or activity.stopped_between_saves(end)
-                    period = activity.taken()
+                    period = activity.taken(drafts)
                     taken = Taken(snapshot, end.at, Period(period.since, math.inf if is_last_word else end.at))
                 elif outputs.entries:
                     self.capture.store(files, [outputs])

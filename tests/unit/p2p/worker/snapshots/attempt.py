@@ -133,7 +133,7 @@ class Attempt:
         return attempt
 
     def restore(self, taken):
-        contents = contents_of({0: self.store.tree(taken.snapshot.whole.root)}, 0, self.store)
+        self.contents = contents = contents_of({0: self.store.tree(taken.snapshot.whole.root)}, 0, self.store)
         restore = Restore(self.places, self.store, self.job.folder.name)
         for place in self.places.all:
             restore.place(place, contents)

@@ -12,7 +12,7 @@ import zipfile
 
 import pytest
 
-from coordination.queue.tables.snapshots import COMPLETED, STOPPED
+from coordination.queue.tables.snapshots import COMPLETED
 from p2p.transfer.tree import Entry
 from p2p.worker.snapshots import capture
 from p2p.worker.snapshots.half_saves import is_whole
@@ -216,14 +216,6 @@ def test_files_left_by_a_power_cut_never_become_a_snapshot(job, wiped):
 def test_an_attempt_that_changed_nothing_adds_no_snapshot(job):
     saved(job, model=b"1")
     assert job.next_attempt().end().taken is None
-
-
-def test_drafts_are_not_restored_but_hidden_files_are(job):
-    for name in ("step-2.tmp", ".draft", ".metadata", "step-1"):
-        (job.job.checkpoints_folder / name).write_text("x")
-    job.advance(10)
-    job.end(STOPPED, was_asked=True)
-    assert sorted(read(job.next_attempt().job.checkpoints_folder)) == [".metadata", "step-1"]
 
 
 def test_outputs_of_the_same_name_are_both_kept(job):

@@ -1,0 +1,127 @@
+"""What a snapshot may leave out, and that the next attempt is told."""
+
+from __future__ import annotations
+
+import itertools
+import os
+
+import pytest
+
+from coordination.queue.tables.snapshots import STOPPED
+from p2p.worker.snapshots import capture
+from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
+from tests.unit.p2p.worker.snapshots.test_watcher import zipped
+
+pytestmark = pytest.mark.system
+
+LOOK_TEMPORARY = ["resnet-new", "distill-temp-4", "data-part-1", "run.tmp", "tmp-run", "tmp_resnet50", ".new"]
+
+
+@pytest.fixture
+def job(tmp_path):
+    return Attempt(tmp_path)
+
+
+@pytest.mark.parametrize("name", LOOK_TEMPORARY)
+@pytest.mark.parametrize("path", ["{}/last.pt", "{}", "../../checkpoints/{}/last.pt", "../../checkpoints/{}"])
+@pytest.mark.parametrize("earlier_saves", [0, 2])
+def test_save_just_before_a_crash_is_restored_whatever_its_name(job, path, name, earlier_saves):
+    path = path.format(name)
+    job.out.mkdir()
+    for step in range(earlier_saves):
+        job.write(path, b"%d" % step)
+        job.run(30)
+    job.write(path, b"9")
+    job.run(1)
+    job.end()
+    assert (job.next_attempt().out / path).read_bytes() == b"9"
+
+
+@pytest.mark.parametrize("name", LOOK_TEMPORARY)
+def test_kill_during_a_save_leaves_the_previous_one_whatever_its_name(job, name):
+    job.write(f"{name}/last.pt", b"complete")
+    job.run(30)
+    job.start(job.write_slowly(f"{name}/last.pt", b"the next", 10))
+    job.run(6)
+    assert job.end(was_killed=True).interruption
+    assert read(job.next_attempt().out) == {f"{name}/last.pt": b"complete"}
+
+
+@pytest.mark.parametrize("name", ["resnet-new", "resnet-tmp", "tmp-resnet"])
+def test_finished_save_is_kept_beside_a_folder_with_a_similar_name(job, name):
+    job.write("resnet/last.pt", b"1")
+    job.run(30)
+    job.write(f"{name}/last.pt", b"2")
+    job.end()
+    assert read(job.next_attempt().out) == {"resnet/last.pt": b"1", f"{name}/last.pt": b"2"}
+
+
+@pytest.mark.parametrize(
+    ("finished", "draft", "data"),
+    [
+        ("last.pt", "last.pt.tmp", b"half"),
+        ("step-1/model.pt", "step-2.part/model.pt", b"half"),
+        ("last.pt", "tmpk2x9w_1a", zipped()[:50]),
+        ("checkpoint-1/model.pt", "tmp-checkpoint-2/model.pt", zipped()[:50]),
+    ],
+    ids=["suffix", "folder", "random name", "prefix"],
+)
+def test_draft_of_the_next_save_is_left_out_and_named(job, finished, draft, data):
+    job.write(finished, zipped())
+    job.write(draft, data)
+    assert not job.end(was_killed=True).interruption
+    after = job.next_attempt()
+    assert read(after.out) == {finished: zipped()}
+    assert after.contents.left_out == {b"declared/out/" + draft.split("/")[0].encode()}
+
+
+def test_draft_is_not_restored_after_an_orderly_stop_but_hidden_files_are(job):
+    for name in ("step-2.tmp", ".metadata", "step-1"):
+        (job.job.checkpoints_folder / name).write_text("x")
+    job.end(STOPPED, was_asked=True)
+    assert sorted(read(job.next_attempt().job.checkpoints_folder)) == [".metadata", "step-1"]
+
+
+def test_file_that_is_never_renamed_is_no_draft(job):
+    def save_both():
+        for step in itertools.count():
+            job.write("model", b"%d" % step)
+            job.write("model.new", b"%d" % step)
+            yield 10
+
+    job.start(save_both())
+    job.run(41)
+    job.end()
+    assert read(job.next_attempt().out) == {"model": b"4", "model.new": b"4"}
+
+
+def test_program_that_is_always_writing_a_draft_gets_snapshots(job):
+    def hurry():
+        for step in itertools.count():
+            yield from job.write_slowly("model.pt.tmp", b"%08d" % step, 0.008)
+            job.rename("model.pt.tmp", "model.pt")
+
+    job.start(hurry())
+    job.run(30)
+    assert job.now - job.snapshots[-1].at < 20
+    assert list(read(job.next_attempt().out)) == ["model.pt"]
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_checkpoint_that_becomes_unreadable_stays_in_the_snapshots(job, monkeypatch, has_ended):
+    job.write("last.pt", b"1")
+    job.run(30)
+    open_quietly = capture.open_quietly
+
+    def deny(location):
+        if location.endswith((b"last.pt", b"secret")):
+            raise PermissionError(13, "Permission denied")
+        return open_quietly(location)
+
+    monkeypatch.setattr(capture, "open_quietly", deny)
+    monkeypatch.setattr(os, "access", lambda path, mode: False)
+    job.write("last.pt", b"2")
+    job.write("secret", b"2")
+    job.end() if has_ended else job.run(30)
+    after = job.next_attempt()
+    assert (read(after.out), after.contents.left_out) == ({"last.pt": b"1"}, {b"declared/out/secret"})
