@@ -16,16 +16,14 @@ signal N counts as 128 + N, as in a shell. Only ranges that start above 128 matc
 from __future__ import annotations
 
 import json
-import re
 import signal
 from typing import NamedTuple
 
-from coordination import job_warnings
 from coordination.causes import GPU_UUIDS, RETRY
 from coordination.jobs.field_types import is_exit_code_of
 from coordination.leader.core import LeaderCore
+from coordination.leader.failure_signs import signs_of
 from coordination.queue import commands as c
-from coordination.reads.error_groups import last_line
 from coordination.reads.tries import TriedJob
 from coordination.scheduling.fit import need_of
 
@@ -34,9 +32,7 @@ MEMORY = ("memory_limit", "out_of_memory")
 TIME_LIMIT = 128 + signal.SIGTERM  # regardless of how the job handles the signal
 LONG_MS = 600_000  # an attempt that ran this long may have saved its own state
 MOST_NAMED = 5  # nodes
-MOST_WORDS = 120  # characters of what was missing
 MOST_ERROR = 7_500  # characters; leaves space to append why the job is not retried
-_IMPORT = re.compile(r"(?:ModuleNotFoundError|ImportError): ")
 
 
 class FittingNodes(NamedTuple):
@@ -50,27 +46,23 @@ class FittingNodes(NamedTuple):
 def missing(done: c.AttemptDone, *, alone: bool = True) -> str:
     """What the attempt lacked, worded identically on every node, or "" if it failed for another reason. The text is
     stored and compared, so do not reword it. `alone` means that no other job ran on the node."""
-    error = done.error or ""
     if done.cause == "out_of_memory":
         return "more memory than the node has" if alone else ""
-    if done.cause == "spawn_failed":  # runners of all releases report a missing folder in these words
+    if done.cause == "spawn_failed":
         if done.exit_code == NOT_FOUND:
             return "its program is not there"
-        return "its folder is not there" if error.startswith("cannot enter the directory") else ""
+        return "its folder is not there" if signs_of(done).lacks_directory else ""
     if done.cause == c.SETUP_FAILED:
         return "something that it needs is not there"
     if done.cause != "exit":
         return ""
-    line = last_line(job_warnings.split(error).cause)
-    if _IMPORT.match(line):
-        return line[:MOST_WORDS]
+    if import_error := signs_of(done).import_error:
+        return import_error
     return "a program or a library that it uses is not there" if done.exit_code == NOT_FOUND else ""
 
 
 def _could_not_parse_uuids(done: c.AttemptDone) -> bool:
-    if done.cause != "exit" or job_warnings.UNPARSED_UUID not in (done.error or ""):
-        return False
-    return any(one.startswith(job_warnings.UNPARSED_UUID) for one in job_warnings.split(done.error).warnings)
+    return done.cause == "exit" and signs_of(done).cannot_parse_uuids
 
 
 def _may_get_indexes(job: TriedJob, features: frozenset[str], exit_code: int | None) -> bool:

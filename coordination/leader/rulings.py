@@ -12,16 +12,13 @@ The decision is journaled as a `commands.Ruling`. `retry_decision` has already e
 
 from __future__ import annotations
 
-import re
-
-from coordination import job_warnings
 from coordination.causes import GPU_FAILED, GPU_UUIDS, HUNG, MEMBER_LOST
 from coordination.jobs.field_types import is_exit_code_of
 from coordination.jobs.limits import OWN_EXIT_CODES
+from coordination.leader.failure_signs import signs_of
 from coordination.queue import commands as c
 from coordination.queue import traits
 from coordination.queue.retry import HOST_LOST
-from coordination.reads.error_groups import last_line
 from coordination.reads.saved_work import Standing
 
 MOST_CRASHES, CRASH_WINDOW_MS = 20, 3_600_000  # the history of a job holds about 30 attempts
@@ -30,14 +27,13 @@ LOST = HOST_LOST | {MEMBER_LOST}
 STOPPED_WORKING = frozenset({"exit", HUNG, "no_sign_of_life"})
 NEEDS_LARGER_NODE = frozenset({"cuda_oom", "out_of_memory"})
 CRASHES = STOPPED_WORKING | NEEDS_LARGER_NODE | {"memory_limit"}
-_BUG = re.compile(r"(?:Name|UnboundLocal|Attribute|Type|Key|Index|ZeroDivision|Syntax|Import|ModuleNotFound)Error\b")
 
 
 def ruling_on(done: c.AttemptDone, job: Standing, now_ms: int, *, lost: str = "") -> c.Ruling | None:
     """None if the ordinary rules apply. `lost` is the silent member of a gang, for the cause `MEMBER_LOST`."""
     ruling = ordinary = c.Ruling(done.id, done.attempt, done.worker)
     is_service, is_gpu = traits.is_service(job.max_attempts), done.cause == GPU_FAILED
-    gets_indexes = done.cause == GPU_UUIDS and job_warnings.NO_INDEXES not in (done.error or "")
+    gets_indexes = done.cause == GPU_UUIDS and not signs_of(done).node_lacks_indexes
     if is_gpu:
         ruling = ruling._replace(spares=True, is_unspent=not done.started_ms, at_once=is_service)
     elif gets_indexes:
@@ -87,8 +83,8 @@ def _would_recur(done: c.AttemptDone, *, is_only_model: bool) -> str:
     """Recognizes a script that fails in its last lines. Another attempt might train again and replace its model."""
     if not _is_own_exit(done):
         return ""
-    if bug := _BUG.match(last_line(job_warnings.split(done.error).cause)):
-        return f"the {bug[0]} would probably recur"
+    if bug := signs_of(done).bug:
+        return f"the {bug} would probably recur"
     return "it saved a model, but no checkpoint to continue from" if is_only_model else ""
 
 
