@@ -75,7 +75,7 @@ class GpuWatchLoop(Loop):
             if job.gpu_use.fault is None:
                 log.warning("job %s, attempt %d: %s", *job.key, fault.message)
                 job.gpu_use.fault = fault
-            if not (job.spec.interactive and job.started_ms):
+            if not (job.spec.interactive and job.is_running):
                 await self._worker.kill_attempt(job, GPU_FAILED, fault.message)
 
     async def _apply_policy(self, found: list[Excess]) -> None:

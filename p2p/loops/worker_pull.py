@@ -48,6 +48,7 @@ from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import CannotStart
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.phases import UNSENT, Phase
 from p2p.worker.resume_check.checks import ResumeChecks
 from p2p.worker.start_specs import StartSpecs, has_input_files, write_input_files
 
@@ -63,6 +64,7 @@ PRUNE_EARLY_SHARE = 1 / 4  # prune early once this fraction of `keep_folders` at
 DISK_FULL = "the disk is full, and this node takes no jobs until space is freed"
 TAKEN_AWAY = "its machine is being taken away"
 STOPPED_UNSTARTED = "it was stopped before it started"
+NO_RECORD = "the runner has lost its record of the attempt"
 SIGNAL_SECONDS = 0.5  # see `_excuse_terminated`
 STOP_RESERVE_SECONDS = 3.0  # the part of a spot notice that is reserved for reporting and stopping the node
 
@@ -277,23 +279,23 @@ class WorkerPullLoop(Loop):
         """Adopts running attempts, queues results, starts attempts that never reached the runner, and reports this
         node's attempts to the leader."""
         known = {report.key for report in reports}
-        for job in self.allocations.jobs.values():  # a request over the lost connection may not have arrived
-            job.sent_to_runner, job.stop_requested = job.key in known, False
+        for job in self.allocations.jobs.values():
+            self._forget_requests(job, is_known=job.key in known)
         unknown = [report.key for report in reports if report.key not in self.allocations.jobs]
         described = await self._describe(unknown)
         # Other loops read from a job as soon as it is adopted, so its mask must be ready by then.
         masks = {key: await self._secrets.recall(key, described.get(key)) for key in unknown}
         for report in reports:
             job = self.allocations.adopt(report.job, report.attempt, described.get(report.key))
-            job.sent_to_runner = True
+            if job.phase is Phase.CLAIMED:
+                job.enter(Phase.SENT)
             job.heartbeat.start_reported, job.mask = False, masks.get(report.key, job.mask)
         self.restored = True
         # The runner reports an exit only once, so reports that arrived before their job was adopted were buffered.
         early, self._early = self._early or {}, None
         self._on_report(reports)
         self._on_report(list(early.values()))
-        missing = [job for key, job in self.allocations.jobs.items() if key not in known and not job.ended]
-        await self._start(missing)
+        await self._start(list(self.allocations.jobs.values()))
         await self.until_answered(lambda: self._heartbeats.send(list(self.allocations.jobs.values()), {}, first=True))
         if self._stop_jobs_at is not None:
             # The notice may have come before the jobs were adopted, and they need their grace periods too.
@@ -302,6 +304,16 @@ class WorkerPullLoop(Loop):
             await self._report_leaving(self._stop_jobs_at)
         self._synced = True
         self._on_report([])  # an outdated runner may have become idle meanwhile
+
+    def _forget_requests(self, job: LocalJob, *, is_known: bool) -> None:
+        """A request over a lost connection may not have arrived. `is_known`: the runner has the attempt."""
+        if job.phase in (Phase.RECALLED, Phase.STOPPING):
+            job.enter(Phase.RUNNING if job.is_running else Phase.SENT)
+        if not is_known and job.phase is Phase.SENT:
+            job.enter(Phase.READY)
+        elif not is_known and job.is_running:  # an attempt never starts twice
+            lost = AttemptReport(*job.key, "exited", started_ms=job.started_ms, reason="runner_lost", error=NO_RECORD)
+            self._on_report([lost])
 
     async def _describe(self, keys: list[Key]) -> dict[Key, ClaimedSpec]:
         """The queue's records of attempts that were claimed before this start."""
@@ -335,7 +347,8 @@ class WorkerPullLoop(Loop):
                     self._early[report.key] = report
                 continue
             job.pid = report.pid or job.pid
-            if report.started_ms is not None and job.started_ms is None:
+            if report.started_ms is not None and job.phase in (Phase.SENT, Phase.RECALLED):
+                job.enter(Phase.STOPPING if job.is_ending else Phase.RUNNING)
                 job.started_ms = report.started_ms
                 self.stats["attempts_started"] += 1
                 self._heartbeats.poke()
@@ -347,7 +360,6 @@ class WorkerPullLoop(Loop):
                         continue
                     job.gpu_use.ended_ms = report.ended_ms or time.time_ns() // 1_000_000
                     self.allocations.gave_back.append(job)
-                job.ended = True
                 self._outbox.add(with_cause(job, report))
                 if job.gpus:
                     self.gpu_faults.poke()
@@ -388,7 +400,7 @@ class WorkerPullLoop(Loop):
     async def end_attempt(self, key: Key, reason: str, why: str) -> None:
         """Stops an attempt, with `why` in its error. Does nothing while the runner is disconnected."""
         job = self.allocations.jobs.get(key)
-        if job is not None and not job.stop_requested and self.runner.connected:
+        if job is not None and not job.is_ending and self.runner.connected:
             job.outcome.stop_reason = why
             try:
                 await self.stop_attempts([Notice(*key, reason)])
@@ -397,14 +409,13 @@ class WorkerPullLoop(Loop):
 
     async def kill_attempt(self, job: LocalJob, reason: str, error: str) -> None:
         """Like `end_attempt`, but without SIGTERM, and also for an attempt that is in its grace period."""
-        if job.ended:
-            return
-        if not job.sent_to_runner:
+        if self.files is not None and job.phase is Phase.RUNNING and self.runner.connected:
+            await self.files.snapshots.before_stop([job])
+        if job.phase in UNSENT:
             self._stop_unsent(job, reason, error)
-        elif self.runner.connected:
-            if self.files is not None and not job.stop_requested:
-                await self.files.snapshots.before_stop([job])
-            job.stop_requested = True
+        elif not job.ended and self.runner.connected:
+            if not job.is_ending:
+                job.enter(Phase.STOPPING if job.is_running else Phase.RECALLED)
             try:
                 await self.runner.kill(job.id, job.attempt, reason=reason, error=error)
             except RunnerError as problem:
@@ -457,7 +468,8 @@ class WorkerPullLoop(Loop):
             raise
 
     async def _start(self, jobs: list[LocalJob]) -> None:
-        jobs = [job for job in jobs if not job.ended]
+        """Starts those of the jobs that have not been sent to the runner, or first their preparation."""
+        jobs = [job for job in jobs if job.phase in UNSENT]
         if self._stop_jobs_at is not None and time.monotonic() >= self._stop_jobs_at:
             for job in jobs:  # a busy leader placed them before it recorded the notice
                 job.outcome.stop_reason = TAKEN_AWAY
@@ -485,9 +497,9 @@ class WorkerPullLoop(Loop):
         with_input = list(filter(has_input_files, jobs))
         if with_input:
             await asyncio.to_thread(write_input_files, with_input)
-        jobs = [job for job in jobs if not job.ended]  # some may have been stopped meanwhile
+        jobs = [job for job in jobs if job.phase in UNSENT]  # some may have been stopped or sent meanwhile
         for job in jobs:
-            job.sent_to_runner = True
+            job.enter(Phase.SENT)
         await self.runner.start([self.start_specs.of(job, self._settings) for job in jobs])
         if confined := [job.folder for job in jobs if job.spec.confined and job.spec.folder]:
             await asyncio.to_thread(folder_paths.mark_confined, confined)
@@ -501,9 +513,12 @@ class WorkerPullLoop(Loop):
 
     async def _on_prepared(self, job: LocalJob, problem: CannotStart | None) -> None:
         """Starts a job whose files are ready, or fails the attempt with `problem`."""
+        if job.ended:
+            return
         if problem is not None:
             self._end_unstarted(job, problem.cause, str(problem))
             return
+        job.enter(Phase.READY)
         try:
             await self._start([job])
         except RunnerError as error:
@@ -516,7 +531,7 @@ class WorkerPullLoop(Loop):
 
     def _stop_unsent(self, job: LocalJob, reason: str, error: str) -> None:
         """Keeps an attempt from starting. The runner ignores a request to stop an attempt that it does not know."""
-        if self.files is not None and job.needs_preparation:
+        if self.files is not None and job.phase is Phase.PREPARING:
             self.files.cancel(job.key)
         job.gpu_use.is_examined = True  # so that it ends now, and not after its unused GPUs have been read
         self._end_unstarted(job, reason, error)
@@ -525,14 +540,13 @@ class WorkerPullLoop(Loop):
         """Has the runner stop these attempts: SIGTERM, then SIGKILL after the grace period."""
         if notices and self.files is not None:
             jobs = filter(None, (self.allocations.jobs.get((notice.job, notice.attempt)) for notice in notices))
-            await self.files.snapshots.before_stop([job for job in jobs if not job.ended and not job.stop_requested])
+            await self.files.snapshots.before_stop([job for job in jobs if job.phase is Phase.RUNNING])
         for notice in notices:
             job = self.allocations.jobs.get((notice.job, notice.attempt))
-            if job is not None and not job.ended and not job.stop_requested:
-                job.stop_requested = True
-                if not job.sent_to_runner:
-                    self._stop_unsent(job, notice.reason, STOPPED_UNSTARTED)
-                    continue
+            if job is not None and job.phase in UNSENT:
+                self._stop_unsent(job, notice.reason, STOPPED_UNSTARTED)
+            elif job is not None and not job.is_ending:
+                job.enter(Phase.STOPPING if job.is_running else Phase.RECALLED)
                 grace = min(job.spec.grace_seconds, max(self._kill_jobs_at - time.monotonic(), 0.0))
                 await self.runner.stop(job.id, job.attempt, reason=notice.reason, grace_seconds=grace)
 

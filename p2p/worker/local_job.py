@@ -23,6 +23,7 @@ from p2p.worker.folder_layout import CHECKPOINTS, OUTPUTS
 from p2p.worker.gpu.accounting import CpuWork, GpuGrant
 from p2p.worker.gpu.devices import Fault
 from p2p.worker.job_spec import ClaimedSpec, Shape
+from p2p.worker.phases import EDGES, ENDING, FINISHED, STARTED, Phase
 from p2p.worker.reports.pace import Pace
 
 T = TypeVar("T")
@@ -94,6 +95,7 @@ class Heartbeat:
     unprotected_warning: str = ""  # about large files in its working directory that no snapshot covers
     held_progress: bytes | None = None  # JSON: why its files cannot be stored yet, shown as its progress
     start_reported: bool = False
+    shows_preparation: bool = False  # a step of its preparation was reported as its progress
     reported_warning: str = ""  # the problems that the leader knows
     progress_mtime_ms: int = 0
     progress_bad_mtime_ms: int = 0  # of a file that could not be read
@@ -152,15 +154,10 @@ class LocalJob:
     reach: Reach | None = None  # of a job that is `spec.confined`; the node accesses nothing else on its behalf
     secrets: SecretValues | None = None  # once the leader has sent them
     mask: Mask = NO_MASK  # of its secrets, for everything that the node reads from the job
-    # How far it has come.
-    preparing: str = ""  # what it waits for before it starts, such as "running its setup"
-    prepared: bool = False  # its files are in its folder
-    sent_to_runner: bool = False
-    started_ms: int | None = None
-    pid: int | None = None  # of its main process
-    stop_requested: bool = False  # over the current connection to the runner
-    ended: bool = False
-    moves_files: bool = False  # its start or its result is waiting for a file transfer
+    phase: Phase = Phase.CLAIMED  # changed only by `enter`
+    doing: str = ""  # the step of its preparation, such as "running its setup"
+    started_ms: int | None = None  # of its main process
+    pid: int | None = None
 
     launch: Launch = field(default_factory=Launch)
     gpu_use: GpuUse = field(default_factory=GpuUse)
@@ -179,6 +176,29 @@ class LocalJob:
         self.shape = cast("Shape", with_defaults(self.spec.requires))
         if self.confinement is not None:  # also for the copy that a build makes, which has another directory
             self.reach = self.confinement.reach(self.directory)
+
+    def enter(self, phase: Phase) -> None:
+        """Makes a transition. One that is not in `EDGES` is a bug."""
+        assert (self.phase, phase) in EDGES, f"attempt {self.key}: {self.phase} -> {phase} is not a transition"
+        self.phase = phase
+
+    @property
+    def is_running(self) -> bool:
+        return self.phase in STARTED
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether it has ended, or the runner was asked to stop it over the current connection."""
+        return self.phase in ENDING
+
+    @property
+    def ended(self) -> bool:
+        return self.phase in FINISHED
+
+    @property
+    def moves_files(self) -> bool:
+        """Whether its start or its result is waiting for a file transfer."""
+        return self.phase in (Phase.PREPARING, Phase.STORING)
 
     @property
     def folder(self) -> Path:
@@ -273,7 +293,8 @@ class LocalJob:
     def needs_preparation(self) -> bool:
         """Whether it must get secrets, an image or files before it starts."""
         spec = self.spec
-        return not self.prepared and bool(spec.has_work_folder or spec.may_be_restored or spec.secrets or spec.image)
+        is_needed = spec.has_work_folder or spec.may_be_restored or spec.secrets or spec.image
+        return bool(is_needed) and self.phase in (Phase.CLAIMED, Phase.PREPARING)
 
     @property
     def is_session(self) -> bool:

@@ -55,7 +55,7 @@ class ImageDirectories(AttemptHook):
                 job.outcome.image_hint = configs.plain_hint(applied.config, job.spec.cwd, self._ids[0])
                 await self._prepare_plain(job, image)
         finally:
-            job.preparing = ""
+            job.doing = ""
         job.launch.container = image._replace(applied=applied)
 
     async def _config(self, job: LocalJob, image: Image) -> Config:
@@ -75,7 +75,7 @@ class ImageDirectories(AttemptHook):
         if job.spec.output_paths and cwd.startswith("/") and not Path(cwd).is_relative_to(job.directory):
             start = configs.normal(cwd)
             if not await in_thread(host_mounts.shared_paths, [cwd], job.user):
-                job.preparing = f"copying {start} from its image"
+                job.doing = f"copying {start} from its image"
                 if (await self._exports[job.spec.confined].get(image, Request(start))).path:
                     job_copies.settle(job, start, image.shared)
 
@@ -97,7 +97,7 @@ class ImageDirectories(AttemptHook):
         if uses_entrypoint and spec.command and config.ignores_arguments and not is_ours(spec.command):
             job.outcome.image_note = configs.ignored_command(config)
         await in_thread(job_copies.clear, job)
-        job.preparing = "copying the home of its image's user"
+        job.doing = "copying the home of its image's user"
         return await self._with_home(job, image, applied)
 
     async def _with_home(self, job: LocalJob, image: Image, applied: Applied) -> Applied:
@@ -128,7 +128,7 @@ class ImageDirectories(AttemptHook):
                 sources = await self._sources(job, image)
                 mounts = await in_thread(job_copies.make, job, sources, applied, image.shared)
             finally:
-                job.preparing = ""
+                job.doing = ""
             applied = applied._replace(mounts=mounts)
         if job.spec.setup:
             applied = applied._replace(packages=await in_thread(_installed, job))
@@ -143,7 +143,7 @@ class ImageDirectories(AttemptHook):
                 requests[path] = Request(path, writer)
         sources = {}
         for path, request in requests.items():
-            job.preparing = f"copying {path} from its image"
+            job.doing = f"copying {path} from its image"
             files = (await self._exports[job.spec.confined].get(image, request)).files
             if files is not None or request.writer is None:
                 sources[path] = files

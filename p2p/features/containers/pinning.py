@@ -105,7 +105,7 @@ class Pinning:
         async def show() -> None:
             while True:
                 progress = self._pulling[key].output.progress if key in self._pulling else ""
-                job.preparing = f"pulling its image {client.reference}" + (f" ({progress})" if progress else "")
+                job.doing = f"pulling its image {client.reference}" + (f" ({progress})" if progress else "")
                 await asyncio.sleep(PROGRESS_SECONDS)
 
         shown = asyncio.create_task(show(), name=f"pull-of-{job.id}")
@@ -113,4 +113,4 @@ class Pinning:
             return await self._pulls.result(key, work)
         finally:
             shown.cancel()
-            job.preparing = ""
+            job.doing = ""

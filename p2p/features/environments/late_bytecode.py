@@ -80,7 +80,7 @@ class LateBytecode:
             getting.task = asyncio.create_task(self._get(own, getting, job, prepared), name=f"bytecode-{key[:12]}")
         while not await wait_for_event(getting.may_start, SHOW_SECONDS):
             if getting.copying:
-                job.preparing = f"{getting.copying} ({label})"
+                job.doing = f"{getting.copying} ({label})"
             elif time.monotonic() - began >= ASK_SECONDS:
                 break
         return getting.root

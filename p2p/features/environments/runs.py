@@ -124,7 +124,7 @@ class Runs:
         while True:
             await asyncio.sleep(FOLLOW_SECONDS)
             phase = await self._files.run(run.build.phase) if run.build is not None else ""
-            job.preparing = ": ".join(filter(None, [run.doing or "getting its environment", phase]))
+            job.doing = ": ".join(filter(None, [run.doing or "getting its environment", phase]))
             await self._files.run(log.copy_from, run.folder / LOG)
 
     async def _get(self, order: Order, run: _Run) -> Cached:

@@ -74,7 +74,7 @@ class JobSetup(Setup):
         except NoRecipe as error:
             raise SetupFailed(str(error)) from None
         finally:
-            job.preparing = "placing its inputs" if job.preparing and inputs else ""
+            job.doing = "placing its inputs" if job.doing and inputs else ""
 
     async def _environment(self, order: Order) -> Prepared | None:
         try:
@@ -103,7 +103,7 @@ class JobSetup(Setup):
 
     async def _give(self, job: LocalJob, prepared: Prepared, stop: threading.Event) -> None:
         def report() -> None:
-            job.preparing = f"placing the {prepared.result.tree.files:,} files of its environment"
+            job.doing = f"placing the {prepared.result.tree.files:,} files of its environment"
 
         later = asyncio.get_running_loop().call_later(PLACING_SECONDS, report)
         try:

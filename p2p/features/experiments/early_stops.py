@@ -82,7 +82,7 @@ class EarlyStops(AttemptHook):
             for one in watched:
                 if one.is_complete or (one.lost and one.job.ended):
                     del self._watched[one.job.key]
-        if losers := [one for one in watched if one.lost and not one.job.stop_requested]:
+        if losers := [one for one in watched if one.lost and not one.job.is_ending]:
             due = await asyncio.to_thread(list, filter(self._may_stop, losers))
             await self._stop([Notice(*one.job.key, STOPPED_EARLY) for one in due])
 

@@ -287,4 +287,4 @@ def _search(job: LocalJob, collector: Collector) -> None:
 
 
 def _is_read(job: LocalJob) -> bool:
-    return job.started_ms is not None and not job.ended and job.spec.folder and not job.rank
+    return job.is_running and job.spec.folder and not job.rank

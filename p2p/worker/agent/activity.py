@@ -12,6 +12,7 @@ from p2p.worker.allocations import Allocations
 from p2p.worker.gpu.accounting import CpuWork, ownership, utilization
 from p2p.worker.gpu.devices import IDLE_BELOW
 from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.phases import Phase
 from p2p.worker.reports import progress_log
 from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES, read_json
 
@@ -42,11 +43,12 @@ def activity_of(
 
 def _preparation(job: LocalJob) -> bytes | None:
     """What a job waits for before it starts, as its progress. The report of its start withdraws that."""
-    if job.started_ms is None and job.preparing:
-        return json.dumps({PREPARING: job.preparing}).encode()
-    return (
-        b"null" if job.prepared and not job.heartbeat.start_reported and not job.heartbeat.progress_mtime_ms else None
-    )
+    beat = job.heartbeat
+    if job.phase is Phase.PREPARING and job.doing:
+        beat.shows_preparation = True
+        return json.dumps({PREPARING: job.doing}).encode()
+    is_outdated = beat.shows_preparation and job.phase is not Phase.PREPARING
+    return b"null" if is_outdated and not beat.start_reported and not beat.progress_mtime_ms else None
 
 
 def gpu_use_of(allocations: Allocations) -> dict[Key, float]:

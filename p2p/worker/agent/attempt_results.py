@@ -40,6 +40,7 @@ from p2p.worker.hooks import NOTHING, Collected, Hooks
 from p2p.worker.inspection import python_stack
 from p2p.worker.job_folders import note_end
 from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.phases import Phase
 from p2p.worker.reports import progress_log
 from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES, MAX_RESULT_BYTES, read_end, read_json
 
@@ -90,8 +91,9 @@ class ResultOutbox:
         return len(self._reports)
 
     def add(self, report: AttemptReport) -> None:
-        job = self._allocations.jobs.get(report.key)
-        if job is not None and job.spec.service and not job.rank and ran_to_end(report):
+        job = self._allocations.jobs[report.key]
+        job.enter(Phase.ENDED)
+        if job.spec.service and not job.rank and ran_to_end(report):
             report = report._replace(reason=SERVICE_EXITED, error="exit code 0")  # the next attempt needs its state
         self._reports[report.key] = report
         self.added.set()
@@ -109,7 +111,9 @@ class ResultOutbox:
     def _save_files(self, files: JobFiles, report: AttemptReport) -> None:
         """Defers the result until the attempt's files are stored."""
         del self._reports[report.key]
-        files.save(self._allocations.jobs[report.key], report, lambda: self.add(report))
+        job = self._allocations.jobs[report.key]
+        job.enter(Phase.STORING)
+        files.save(job, report, lambda: self.add(report))
 
     def _save_logs(self, logs: JobLogs, looked: _Looked, looked_at: list[Key]) -> None:
         logs.empty.add(looked.empty_logs)
@@ -123,11 +127,10 @@ class ResultOutbox:
                 logs.add(source)
         for key in self._awaiting_logs.keys() & self._reports.keys() & set(looked_at):
             self._awaiting_logs[key] = self._reports.pop(key)
-            self._allocations.jobs[key].moves_files = True
+            self._allocations.jobs[key].enter(Phase.STORING)
 
     def _on_logs_saved(self, key: Key) -> None:
         if (report := self._awaiting_logs.pop(key)) is not None:
-            self._allocations.jobs[key].moves_files = False
             self.add(report)
 
     def _look(self, ended: list[tuple[AttemptReport, LocalJob]], logs: JobLogs | None) -> _Looked:

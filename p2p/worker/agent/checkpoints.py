@@ -52,7 +52,7 @@ class Checkpoints:
     def due(self, jobs: Iterable[LocalJob]) -> list[_Checkpoint]:
         """The checkpoints that should be sent now. Blocks."""
         now = self._clock()
-        running = [job for job in jobs if job.started_ms is not None and not job.ended and not job.rank]
+        running = [job for job in jobs if job.is_running and not job.rank]
         self._sent = {job.key: self._sent.get(job.key) or _Sent(_inherited(job)) for job in running}
         found = {job.key: checkpoint for job in running if (checkpoint := self._read(job, now)) is not None}
         if not any(self._is_due(key, now, INTERVAL_SECONDS) for key in found):

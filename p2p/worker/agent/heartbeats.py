@@ -13,6 +13,7 @@ from p2p.worker.agent.activity import activity_of, changed_progress, gpu_use_of
 from p2p.worker.agent.dispatcher_client import NO_ANSWER, DispatcherClient
 from p2p.worker.allocations import Allocations
 from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.phases import Phase
 
 BEAT_GAP_SECONDS = 0.05  # starts within this time are reported together
 LOOK_SECONDS = 0.5  # between checks of what jobs wait for before they start
@@ -77,7 +78,7 @@ class Heartbeats:
                     samples = await self._sample()
                     await self.send(list(self._allocations.jobs.values()), samples, first=False, whole=True)
                 else:
-                    started = [j for j in self._allocations.jobs.values() if j.started_ms is not None and not j.ended]
+                    started = [job for job in self._allocations.jobs.values() if job.is_running]
                     unreported = [job for job in started if not job.heartbeat.start_reported]
                     if news := unreported + self._newly_preparing():
                         await self.send(news, {}, first=False)
@@ -88,7 +89,7 @@ class Heartbeats:
                     next_full = min(next_full, loop.time() + LAST_TRIES_SECONDS)
             await asyncio.sleep(BEAT_GAP_SECONDS)
             try:
-                is_preparing = any(job.moves_files and not job.started_ms for job in self._allocations.jobs.values())
+                is_preparing = any(job.phase is Phase.PREPARING for job in self._allocations.jobs.values())
                 async with asyncio.timeout_at(
                     min(next_full, loop.time() + LOOK_SECONDS) if is_preparing else next_full
                 ):
@@ -98,9 +99,9 @@ class Heartbeats:
 
     def _newly_preparing(self) -> list[LocalJob]:
         """The jobs whose preparation has reached another step since the last call."""
-        jobs = [job for job in self._allocations.jobs.values() if job.preparing and job.started_ms is None]
-        before, self._preparing = self._preparing, {job.key: job.preparing for job in jobs}
-        return [job for job in jobs if before.get(job.key) != job.preparing]
+        jobs = [job for job in self._allocations.jobs.values() if job.phase is Phase.PREPARING and job.doing]
+        before, self._preparing = self._preparing, {job.key: job.doing for job in jobs}
+        return [job for job in jobs if before.get(job.key) != job.doing]
 
     async def send(
         self, jobs: list[LocalJob], samples: dict[Key, ActivitySample], *, first: bool, whole: bool = False

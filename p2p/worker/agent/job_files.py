@@ -32,6 +32,7 @@ from p2p.worker.agent.outputs.job_outputs import outputs_of
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, output_flag
 from p2p.worker.hooks import CannotStart, Hooks
 from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.phases import Phase
 from p2p.worker.snapshots.capture import Changed
 from p2p.worker.snapshots.watcher import Final
 
@@ -65,15 +66,14 @@ class JobFiles:
 
     def prepare(self, job: LocalJob, ready: Callable[[LocalJob, CannotStart | None], Awaitable[None]]) -> None:
         """Gets the job's secrets and builds its folder in the background, then calls `ready` with any error."""
-        if job.key not in self._tasks:
+        if job.phase is Phase.CLAIMED:
+            job.enter(Phase.PREPARING)
             self._begin(job, self._prepare(job, ready))
 
     def _begin(self, job: LocalJob, work: Coroutine[None, None, None]) -> None:
-        job.moves_files = True
         task = self._tasks[job.key] = asyncio.create_task(work, name=f"files-of-{job.id}")
 
         def ended(task: asyncio.Task[None]) -> None:
-            job.moves_files = False
             if self._tasks.get(job.key) is task:
                 del self._tasks[job.key]
             if not task.cancelled() and (error := task.exception()) is not None:
@@ -90,7 +90,6 @@ class JobFiles:
                 await hook.prepare(job)
             if job.spec.has_work_folder or job.spec.may_be_restored:
                 await self._make_folder(job)
-            job.prepared = True
         except CannotStart as error:
             problem = error
         except (NotPrepared, Unavailable, Missing, OSError) as error:

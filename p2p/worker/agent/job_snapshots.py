@@ -160,7 +160,7 @@ class JobSnapshots:
     async def turn(self, jobs: Collection[LocalJob]) -> None:
         """Starts watching jobs that have files, and offers copied snapshots. After `NO_ANSWER`, the next call
         retries."""
-        self._running = running = [job for job in jobs if job.started_ms is not None and not job.ended]
+        self._running = running = [job for job in jobs if job.is_running]
         unknown = [job for job in running if job.key not in self._attempts]
         for job in await asyncio.to_thread(list, filter(self.has_files, unknown)) if unknown else ():
             if not job.ended:

@@ -33,6 +33,7 @@ from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import AttemptHook, CannotStart, Hooks
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
+from p2p.worker.phases import Phase
 
 log = logging.getLogger(__name__)
 
@@ -102,7 +103,7 @@ class Prefetch:
     async def undo(self) -> None:
         """Stops the downloads that no attempt shares, and deletes the unused copies. Complete trees stay."""
         self.stop.set()
-        self.job.ended = True
+        self.job.enter(Phase.ENDED)
         for root in self.roots:
             self.files.fetches.end_unwanted(root)
         for tree in self.copied:
@@ -160,7 +161,7 @@ class Prefetcher(AttemptHook):
                 one = self._new(hint)
                 self._current[job_id] = one, asyncio.create_task(self._fetch(one), name=f"prefetch-{job_id}")
             self._current[job_id][0].hinted_at = time.monotonic()
-        preparing = {job.id for job in self._allocations.jobs.values() if job.needs_preparation and job.moves_files}
+        preparing = {job.id for job in self._allocations.jobs.values() if job.phase is Phase.PREPARING}
         for job_id, (one, _) in list(self._current.items()):
             if time.monotonic() - one.hinted_at >= LINGER_SECONDS and not (one.is_claimed and job_id in preparing):
                 await self._withdraw(job_id)

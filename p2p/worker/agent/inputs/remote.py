@@ -79,7 +79,7 @@ class _Remote:
     def tell(self, detail: str = "") -> None:
         self.doing = f"downloading {shown(self.url)}" + (f" ({detail})" if detail else "")
         for job in self.jobs:
-            job.preparing = self.doing
+            job.doing = self.doing
 
 
 class RemoteInputs:
@@ -113,13 +113,13 @@ class RemoteInputs:
         remote = self._remote(url, await self._files.run(url_access.of, job, url) if job.spec.confined else OF_NODE)
         remote = self._remotes.setdefault(remote.key, remote)
         remote.jobs.append(job)
-        job.preparing = remote.doing or f"downloading {shown(url)}"
+        job.doing = remote.doing or f"downloading {shown(url)}"
         try:
             root = await self._fetches.result(remote.key, partial(self._bring, remote))
             self._given = [*(one for one in self._given if not one[0].ended), (job, root)]
             return root
         finally:
-            job.preparing, remote.jobs = "", [other for other in remote.jobs if other is not job]
+            job.doing, remote.jobs = "", [other for other in remote.jobs if other is not job]
             if not remote.jobs:
                 del self._remotes[remote.key]
 

@@ -202,7 +202,7 @@ class JobLogs:
         """Schedules copies of the running attempts that have written something since their last one."""
         jobs, now = self._allocations.jobs, time.monotonic()
         self._periodic = {key: last for key, last in self._periodic.items() if key in jobs or key in self._tasks}
-        due = [job for job in jobs.values() if job.started_ms and not job.ended and (everything or self._is_due(job))]
+        due = [job for job in jobs.values() if job.is_running and (everything or self._is_due(job))]
         if not due or not self.is_possible():
             return
         written = await asyncio.to_thread(lambda: [written_in(job.directory) for job in due])

@@ -242,6 +242,6 @@ def check_unprotected(undeclared: UndeclaredFiles, jobs: Iterable[LocalJob]) -> 
     """Updates the warning of each job, and returns the seconds until the next check. Blocks."""
     cpu_before, started_by_ms = thread_time(), (time.time() - CHECK_SECONDS) * 1000
     for job in jobs:
-        if job.started_ms is not None and job.started_ms <= started_by_ms and not job.ended:
+        if job.is_running and (job.started_ms or 0) <= started_by_ms:
             job.heartbeat.unprotected_warning = undeclared.unprotected(job)
     return max(CHECK_SECONDS, (thread_time() - cpu_before) / CPU_SHARE)

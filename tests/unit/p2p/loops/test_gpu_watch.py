@@ -32,6 +32,7 @@ from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.devices import Fault, Gpu, Holder, ProcessInfo, Reading
 from p2p.worker.hooks import Hooks
 from p2p.worker.local_job import LocalJob
+from p2p.worker.phases import Phase
 from p2p.worker.start_specs import StartSpecs
 from tests.support.patience import HUNG
 
@@ -81,7 +82,7 @@ class GpuNode:
     def job(self, name: str, **requires: Any) -> LocalJob:
         asked = {"gpus": 1, "gpu_memory_mb": 10_000, **requires}
         job = self.place.add({"id": name, "attempt": 1, "requires": asked, "gpus": ["G1"], "grace_seconds": 1})
-        job.sent_to_runner = True
+        job.phase = Phase.RUNNING
         return job
 
     def hold(self, *holders: Holder) -> None:
@@ -331,8 +332,9 @@ async def test_job_without_gpus_is_judged_by_its_cpu_time(node: GpuNode) -> None
 
 async def test_failed_gpu_kills_all_its_jobs_except_an_interactive_one(node: GpuNode) -> None:
     for name in ("first", "second", "stopping", "shell"):
-        node.job(name, gpu_share=0.25).started_ms = 1
-    node.place.jobs["stopping", 1].stop_requested = node.place.jobs["shell", 1].spec.interactive = True
+        node.job(name, gpu_share=0.25)
+    node.place.jobs["stopping", 1].enter(Phase.STOPPING)
+    node.place.jobs["shell", 1].spec.interactive = True
     fault = Fault(("G1",), "GPU G1 failed", 0.0, is_fatal=False)
     node.reading = Reading(gpus=(GPU,), faults=(fault,))
     await node.loop.run_once()

@@ -16,6 +16,7 @@ from p2p.worker import allocations
 from p2p.worker.allocations import Allocations
 from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
 from p2p.worker.hooks import Hooks
+from p2p.worker.phases import Phase
 from p2p.worker.reports.small_files import read_json
 from p2p.worker.start_specs import StartSpecs
 
@@ -123,7 +124,7 @@ def test_free_gpu_memory_is_measured(tmp_path: Path) -> None:
     own = Holder(8, 12_000, None, ProcessInfo(1, 8, "python", "j", 1, str(place.attempt_folder("j", 1))))
     told[0] = reading(used_mb=22_000, holders=(stranger, own))
     assert free(place)[0] == (13_500, 0.5), "the job's use is within its grant"
-    place.jobs["j", 1].ended = True
+    place.jobs["j", 1].phase = Phase.ENDED
     assert free(place)[0] == (17_500, 1.0), "memory is not free until the driver releases it"
 
 

@@ -19,6 +19,7 @@ from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
 from p2p.worker.local_job import LocalJob
 from p2p.worker.occupancy import LINGER_SECONDS
+from p2p.worker.phases import Phase
 
 FOLDER = Path("/data/jobs")
 
@@ -110,7 +111,7 @@ def test_untraceable_use_belongs_to_the_job_until_it_outlasts_it(holders: list[H
     job = machine.start("a", "G0", **fields)
     assert not machine.read(*holders, used_mb=9_000)
     assert not machine.read(*holders, used_mb=9_000, after=600)
-    job.ended = True
+    job.phase = Phase.ENDED
     assert not machine.occupied, "the next job would wait for a reading"
     assert not machine.read(*holders, used_mb=9_000), "the driver is still releasing the memory"
     assert machine.read(*holders, used_mb=9_000, after=LINGER_SECONDS)
@@ -121,7 +122,7 @@ def test_unlisted_memory_passes_from_job_to_job() -> None:
     machine = Machine()
     for name in "abc":
         job = machine.start(name, "G0")
-        job.ended = True  # before any reading has shown it
+        job.phase = Phase.ENDED  # before any reading has shown it
         assert not machine.read(used_mb=9_000, after=LINGER_SECONDS)
 
 
@@ -166,10 +167,10 @@ def test_both_jobs_are_warned_when_one_takes_the_gpu_of_the_other(
     assert owner.gpu_use.warning == "GPU conflict: GPU 0 was also used by job b, which was not given it"
     assert taker.gpu_use.warning.startswith("GPU conflict: it used GPU 0, which belongs to job a. ")
     assert advice in taker.gpu_use.warning
-    owner.ended = True
+    owner.phase = Phase.ENDED
     machine.read(process_of("b"))
     assert "belongs to job a" in taker.gpu_use.warning
-    taker.ended = True
+    taker.phase = Phase.ENDED
     assert not machine.occupied
 
 

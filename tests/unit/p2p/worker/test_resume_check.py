@@ -19,6 +19,7 @@ from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.folder_scan import open_quietly
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
+from p2p.worker.phases import Phase
 from p2p.worker.resume_check import checks, restored, roles
 from p2p.worker.resume_check.checks import ResumeChecks
 from p2p.worker.resume_check.first_access import FirstAccess
@@ -44,7 +45,7 @@ class Attempt:
         self.checks.start(
             self.job, contents, SimpleNamespace(using=lambda root: nullcontext(tree)), MetricWatch(None, None, 1)
         )
-        self.job.started_ms = 1
+        self.job.phase, self.job.started_ms = Phase.RUNNING, 1
 
     def write(self, path, text="1\n"):
         (self.out / path).parent.mkdir(parents=True, exist_ok=True)
@@ -210,7 +211,7 @@ def test_services_shells_and_jobs_with_a_json_checkpoint_may_rewrite_their_statu
 
 def test_verdict_is_final_once_the_job_has_exited(start):
     attempt = start("last.pt")
-    attempt.job.ended = True
+    attempt.job.phase = Phase.ENDED
     attempt.do("look, read last.pt")
     assert attempt.look() == UNDECIDED
 

@@ -17,6 +17,7 @@ from p2p.worker import job_environment
 from p2p.worker.agent.inputs.work_folder import WorkFolders
 from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import Hooks
+from p2p.worker.phases import Phase
 from p2p.worker.start_specs import StartSpecs
 from tests.unit.p2p.filestore.on_threads import CacheLeader, FilesOnThreads
 
@@ -61,7 +62,7 @@ class Node:
         spec = self.start_specs.of(job, WorkerSettings())
         cwd = spec.cwd or spec.directory
         done = subprocess.run(spec.argv, cwd=cwd, env=dict(spec.env), capture_output=True, text=True, check=False)
-        job.ended = True
+        job.phase = Phase.ENDED
         return done
 
     async def run(self, command=":", **fields):

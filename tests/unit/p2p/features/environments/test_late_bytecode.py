@@ -125,7 +125,7 @@ async def test_build_reports_its_phases(nodes, monkeypatch):
         def held(*arguments, **options):
             if builds:
                 phases.append(builds[0].phase())
-                wait_until(lambda: job.preparing == f"building its environment requirements.txt: {phases[-1]}")
+                wait_until(lambda: job.doing == f"building its environment requirements.txt: {phases[-1]}")
             return step(*arguments, **options)
 
         monkeypatch.setattr(owner, name, held)

@@ -139,7 +139,7 @@ async def test_setup_is_killed_when_the_last_waiting_job_is_cancelled(node):
     line = f"setsid sh -c 'sleep 1000 & wait' & sleep 1000 & echo $! $$ > {pids}.new; mv {pids}.new {pids}; wait"
     jobs = [node.job(setup=line) for _ in range(2)]
     first, second = (asyncio.create_task(node.work.make(job)) for job in jobs)
-    await asyncio.to_thread(wait_until, lambda: pids.exists() and all(job.preparing for job in jobs))
+    await asyncio.to_thread(wait_until, lambda: pids.exists() and all(job.doing for job in jobs))
     first.cancel()
     await asyncio.wait([first])
     assert Path(f"/proc/{pids.read_text().split()[1]}").exists(), "the other one still waits"

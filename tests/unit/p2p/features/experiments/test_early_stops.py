@@ -16,6 +16,7 @@ from p2p.features.experiments.metric_watch import MetricWatch
 from p2p.features.experiments.metrics.series import Point
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
+from p2p.worker.phases import Phase
 
 NAN = math.nan
 
@@ -71,7 +72,7 @@ class Worker:
     def start(self, id, *values, attempt=1, name="val"):
         (self.folder / id).mkdir()
         job = LocalJob(id=id, attempt=attempt, spec=ClaimedSpec({"stop_early": "val"}), directory=str(self.folder / id))
-        job.started_ms = round(time.time() * 1000)
+        job.phase, job.started_ms = Phase.RUNNING, round(time.time() * 1000)
         self.report(job, *values, name=name)
         self.stops.watch(job)
         return job
@@ -81,7 +82,7 @@ class Worker:
             file.writelines(json.dumps({name: value}) + "\n" for value in values)
 
     def finish(self, job, *, completed=True):
-        job.ended = True
+        job.phase = Phase.ENDED
         collected = self.metrics.finish(job, math.inf, completed=completed)
         self.metrics.forget(job.key)
         return collected.warnings

@@ -27,6 +27,7 @@ from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.outputs import changes
 from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import Hooks
+from p2p.worker.phases import Phase
 from p2p.worker.reports import progress_log
 
 SAMPLES = Path(__file__).parents[4] / "data/metrics"
@@ -48,7 +49,7 @@ class Node:
             shutil.copytree(uploaded, job.work)
             metric_files.record_start(job)
             changes.record_start(job)
-        job.started_ms = int(time.time() * 1000) - 50
+        job.phase, job.started_ms = Phase.RUNNING, int(time.time() * 1000) - 50
         return job
 
     def write(self, path, data, mode="wb"):
@@ -440,7 +441,7 @@ async def test_result_waits_for_its_metrics_without_delaying_other_results(node,
         job = node.start(id)
         node.write(file, text)
         outbox.add(AttemptReport(job=id, attempt=1, state="exited", reason="exit", exit_code=0, started_ms=1))
-        job.ended = True
+        job.phase = Phase.ENDED
     while outbox:
         await outbox.deliver(node)
     assert [item.id for item in node.results] == ["large result", "short", "long"]

@@ -16,6 +16,7 @@ from p2p.worker.agent.checkpoints import BATCH_BYTES, INTERVAL_SECONDS, Checkpoi
 from p2p.worker.allocations import Allocations
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
+from p2p.worker.phases import Phase
 from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES
 
 
@@ -36,7 +37,7 @@ class Node:
 
     def run(self, name: str, **told: Any) -> LocalJob:
         job = self.place.add({"id": name, "attempt": 1, "requires": {}, **told})
-        job.started_ms = 5
+        job.phase, job.started_ms = Phase.RUNNING, 5
         job.folder.mkdir()
         return job
 
@@ -123,7 +124,7 @@ def test_only_rank_0_of_a_gang_sends_checkpoints(node: Node) -> None:
         save(node.run(f"g{rank}", gang={"rank": rank}), str(rank))
     described = {"id": "old", "attempt": 1, "requires": {}, "members": [{"worker": "n1", "rank": 1, "gpus": []}]}
     old = node.place.adopt("old", 1, ClaimedSpec(described))
-    old.started_ms = 5
+    old.phase, old.started_ms = Phase.RUNNING, 5
     old.folder.mkdir()
     save(old, "1")
     assert node.look() == [{"g0": 0}]

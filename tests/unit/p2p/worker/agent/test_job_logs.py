@@ -25,6 +25,7 @@ from p2p.worker.agent.logs import empty_logs, job_logs
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import Hooks
+from p2p.worker.phases import Phase
 
 
 class Worker:
@@ -62,14 +63,14 @@ class Worker:
 
     def start(self, id, text="text"):
         job = self.allocations.add({"id": id, "attempt": 1})
-        job.started_ms = 1
+        job.phase, job.started_ms = Phase.RUNNING, 1
         job.folder.mkdir(parents=True)
         (job.folder / "stdout").write_text(text)
         return job
 
     def end(self, id, text="text", *, seconds=0, at_ms=None, reason="exit"):
         job, at_ms = self.start(id, text), at_ms or int(time.time() * 1000)
-        job.ended = True
+        job.phase = Phase.ENDED
         self.outbox.add(AttemptReport(id, 1, "exited", None, at_ms - seconds * 1000, at_ms, 0, reason=reason))
         return job
 

@@ -23,6 +23,7 @@ from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.agent.job_snapshots import JobSnapshots
 from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import Hooks
+from p2p.worker.phases import Phase
 from p2p.worker.snapshots import rhythm
 from tests.unit.p2p.worker.snapshots.attempt import read
 
@@ -98,7 +99,7 @@ class Node:
     async def save(self, *jobs, name):
         """Make the jobs save, and return once their snapshots are replicated. No watch task runs."""
         for job in jobs:
-            job.started_ms = 5
+            job.phase, job.started_ms = Phase.RUNNING, 5
             (job.checkpoints_folder / name).write_text(name)
             attempt = await self.snapshots._attempt(job)
             attempt.watching = attempt.watching or asyncio.get_running_loop().create_future()
@@ -111,7 +112,7 @@ class Node:
         await asyncio.gather(*self.snapshots._tasks)
 
     async def end(self, job, **how):
-        files, done, job.ended = JobFiles(self, None, self.snapshots, Hooks()), asyncio.Event(), True
+        files, done, job.phase = JobFiles(self, None, self.snapshots, Hooks()), asyncio.Event(), Phase.ENDED
         fields = {"job": job.id, "attempt": 1, "state": "exited", "reason": "exit", "exit_code": 1, "started_ms": 5}
         report = AttemptReport(**fields | how)
         if files.has_left(job, report):
@@ -246,7 +247,7 @@ async def test_a_placeholder_in_a_declared_output_does_not_hide_the_files_writte
     (job.work / "checkpoints").mkdir(parents=True)
     (job.work / "checkpoints/.gitkeep").touch()
     await node.snapshots.restore(job)
-    job.started_ms = 5
+    job.phase, job.started_ms = Phase.RUNNING, 5
     (job.work / "model.pt").write_text("weights")
     await node.end(job, exit_code=0)
     kept = [entry.path for entry in node.store.tree(Outputs.unpacked(job.outcome.outputs).root).entries]

@@ -16,6 +16,7 @@ from p2p.worker.gpu.devices import Gpu, Reading
 from p2p.worker.gpu.record import HOUR_MS, GpuRecord, Piece
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
+from p2p.worker.phases import Phase
 
 NOON = 1_800_000_000_000 // HOUR_MS * HOUR_MS
 MINUTE = 60_000
@@ -43,7 +44,7 @@ class RecordingNode:
         return job
 
     def end(self, job: LocalJob) -> None:
-        job.ended, job.gpu_use.ended_ms = True, self.now
+        job.phase, job.gpu_use.ended_ms = Phase.ENDED, self.now
         self.jobs.gave_back.append(job)
         del self.jobs.jobs[job.key]
 

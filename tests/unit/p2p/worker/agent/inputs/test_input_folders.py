@@ -27,6 +27,7 @@ from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import Hooks
 from p2p.worker.job_folders import INPUT_COPIES
 from p2p.worker.local_job import LocalJob
+from p2p.worker.phases import Phase
 from p2p.worker.start_specs import StartSpecs
 from tests.unit.p2p.filestore.on_threads import FilesOnThreads
 from tests.unit.p2p.transfer.trees import look, written
@@ -160,7 +161,7 @@ async def test_writes_reach_neither_other_jobs_nor_the_store(node: Node, mode: s
     expected = "originaloriginalb.bin\nempty\ntrain\n"
     concurrent, writer = await node.job(mode, read), await node.job(mode, accident)
     node.run(writer)
-    writer.ended = True
+    writer.phase = Phase.ENDED
     assert node.run(concurrent) == node.run(await node.job(mode, read)) == expected
     assert node.files.store.verify(node.data)
 
@@ -173,7 +174,7 @@ async def test_write_to_a_single_file_input_is_private(node: Node, mode: str) ->
     roots = {"model.pt": node.put(b"old")}
     writer = await node.job(mode, "printf er >> model.pt; cat model.pt", roots)
     assert node.run(writer) == "older"
-    writer.ended = True
+    writer.phase = Phase.ENDED
     assert node.run(await node.job(mode, "cat model.pt", roots)) == "old"
 
 
@@ -272,7 +273,7 @@ async def test_forced_copy_is_reported_and_a_reused_one_is_not(node: Node, monke
     monkeypatch.setattr(overlays, "probe", lambda *_: "unshare: Operation not permitted")
     first = await node.job("auto")
     assert "'data' was copied" in warnings_of(first) and "unshare: Operation not permitted" in warnings_of(first)
-    first.ended = True
+    first.phase = Phase.ENDED
     assert warnings_of(await node.job("auto")) == ""
 
 
@@ -306,7 +307,7 @@ async def test_next_job_reuses_a_copy(node: Node, monkeypatch: pytest.MonkeyPatc
     first = await node.job("copy", roots=roots)
     copied = count_copies(node, monkeypatch)
     for _ in range(2):
-        first.ended = True
+        first.phase = Phase.ENDED
         node.restart()
         if parked:
             node.work.tidy()
@@ -351,7 +352,7 @@ async def test_changed_file_stays_with_its_job(
     roots = {"data": node.put({"train/a": b"original", "b": b"b"})}
     first = await node.job("copy", roots=roots)
     change(first.work / "data/train/a")
-    first.ended, copied = True, count_copies(node, monkeypatch)
+    first.phase, copied = Phase.ENDED, count_copies(node, monkeypatch)
     assert node.run(await node.job("copy", "cat data/train/a", roots)) == "original"
     assert copied == [b"train/a"] and (first.work / "data/train/a").exists()
 
@@ -367,7 +368,7 @@ def test_probe_agrees_with_tmpfs_about_writes_through_mmap() -> None:
 
 
 async def test_copy_is_not_reused_after_a_reboot(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    (await node.job("copy")).ended = True
+    (await node.job("copy")).phase = Phase.ENDED
     monkeypatch.setattr(copies, "_boot", lambda: "another")
     copied = count_copies(node, monkeypatch)
     await node.job("copy")
@@ -376,7 +377,7 @@ async def test_copy_is_not_reused_after_a_reboot(node: Node, monkeypatch: pytest
 
 @pytest.mark.parametrize("reason", ["age", "store needs room"])
 async def test_parked_copy_is_deleted(node: Node, reason: str) -> None:
-    (await node.job("copy")).ended = True
+    (await node.job("copy")).phase = Phase.ENDED
     node.work.tidy()
     parked = node.allocations.folder / INPUT_COPIES
     node.work.tidy()

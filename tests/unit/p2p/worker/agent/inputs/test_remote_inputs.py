@@ -89,7 +89,7 @@ async def files(tmp_path: Path) -> AsyncIterator[FilesOnThreads]:
 
 
 def job_with(url: str) -> Any:
-    return SimpleNamespace(spec=ClaimedSpec({"inputs": {"data": {"url": url}}}), preparing="", ended=False)
+    return SimpleNamespace(spec=ClaimedSpec({"inputs": {"data": {"url": url}}}), doing="", ended=False)
 
 
 async def bring(files: FilesOnThreads, url: str) -> dict[str, bytes]:
@@ -106,9 +106,9 @@ async def test_a_file_is_fetched_once_and_again_when_it_has_changed(
     jobs = [job_with(with_credentials(url, "ann:s3cret")) for _ in range(10)]
     url, bringing = jobs[0].spec.inputs["data"]["url"], asyncio.gather(*map(remote.brought, jobs))
     await asyncio.sleep(0)
-    assert {job.preparing for job in jobs} == {f"downloading {server.url}/data.csv"}
+    assert {job.doing for job in jobs} == {f"downloading {server.url}/data.csv"}
     found = await bringing
-    assert {job.preparing for job in jobs} == {""}
+    assert {job.doing for job in jobs} == {""}
     assert len({one["data"]["root"] for one in found}) == 1
     assert await bring(files, url) == {"": b"first"}, "after a restart of the node"
     assert server.answered == {200: 1}

@@ -20,6 +20,7 @@ from p2p.worker.agent.outputs.changes import MANIFEST, changes
 from p2p.worker.agent.outputs.undeclared import KEEP_SCRIPT, LARGE_BYTES, UndeclaredFiles, check_unprotected
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
+from p2p.worker.phases import Phase
 
 POLICY = UndeclaredFiles(node="n1", host="box", limit_bytes=1_000)
 
@@ -37,7 +38,7 @@ def started(folder: Path, *paths: str, **description: Any) -> LocalJob:
     job = LocalJob(id="a", attempt=1, spec=ClaimedSpec(description), directory=str(folder / "the job's folder"))
     write(job.work, "train.py", *paths)
     POLICY.mark_start(job)
-    job.started_ms = time.time_ns() // 1_000_000
+    job.phase, job.started_ms = Phase.RUNNING, time.time_ns() // 1_000_000
     return job
 
 
@@ -181,7 +182,7 @@ def test_job_without_a_working_directory_gets_no_manifest(tmp_path: Path) -> Non
 def test_even_a_small_model_that_is_not_kept_is_named(tmp_path: Path, path: str) -> None:
     job = started(tmp_path, "data/given.npy", inputs={"data": {}})
     os.utime(job.work / "data/given.npy", (0, 0))
-    job.started_ms = 1
+    job.phase, job.started_ms = Phase.RUNNING, 1
     write(job.folder, path)
     (warning,) = UndeclaredFiles().left_behind(job)
     assert (path.removeprefix("work/") in warning, "given" in warning) == (True, False)
