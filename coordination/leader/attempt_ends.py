@@ -1,61 +1,99 @@
-"""Collects what `rulings` needs to know about attempts that have ended: their saved work, and the faults of gangs."""
+"""Collects the facts about failed attempts for `retry_decision`, and prepares its decisions for the journal."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Sequence
 
 from coordination.causes import GPU_FAILED, MEMBER_LOST
-from coordination.jobs.field_types import is_exit_code_of
 from coordination.leader.core import LeaderCore
-from coordination.leader.retry_decision import got_further
-from coordination.leader.rulings import STOPPED_WORKING, ruling_on
+from coordination.leader.failure_signs import signs_of
+from coordination.leader.retry_decision import Decision, Failure, decide
 from coordination.queue import commands as c
 from coordination.reads.saved_work import SavedWork, Standing
+from coordination.scheduling.fit import need_of
 
 SILENT_SHARE = 0.4  # of a lease: a member that was silent for this long has missed two heartbeats
 LOOK_SECONDS = 0.05
 MOST_WAIT_SECONDS = 12.0  # a worker waits 15 s for the response to its results
+MAX_ERROR_CHARS = 7_500  # leaves space to append why the job is not retried
 
 
 async def with_rulings(
-    leader: LeaderCore, items: Sequence[c.AttemptDone]
+    leader: LeaderCore, items: Sequence[c.AttemptDone], *, are_lapses: bool = False
 ) -> tuple[tuple[c.AttemptDone, ...], list[c.Ruling]]:
-    """Returns the results and their rulings. The failure of a gang's survivor gets the cause `MEMBER_LOST` or
-    `GPU_FAILED`."""
+    """Returns the results as they are to be journaled, and the rulings on those that failed."""
     ids = {done.id for done in items if not done.ok}
-    if not ids or leader.level() < c.RULINGS:
-        return tuple(items), []
-    jobs = await leader.ask(lambda reader: reader.standings(ids))
-    results, rulings = list(items), []
+    jobs = await leader.ask(lambda reader: reader.standings(ids)) if ids else {}
+    results, rulings, has_rulings = list(items), [], leader.level() >= c.RULINGS
     for n, done in enumerate(items):
         if done.ok or (job := jobs.get(done.id)) is None or job.attempt != done.attempt:
             continue
-        if done.worker == job.worker and not job.started_over and got_further(done.checkpoint, job.checkpoint):
-            job = job._replace(saved=SavedWork(1))
-        others, then = _other_members(leader, done, job), f"and then: {done.error or 'it failed'}"
-        if lost := await _lost_member(leader, done, job, others):
-            results[n] = done._replace(cause=MEMBER_LOST, error=f"its gang lost {lost}, {then}")
-        elif fault := _failed_gpu(leader, done.id, others):
-            results[n] = done._replace(cause=GPU_FAILED, error=f"{fault}, {then}")
-        if (ruling := ruling_on(results[n], job, leader.now_ms(), lost=lost)) is not None:
-            rulings.append(ruling)
-    return tuple(results), rulings
+        failure = failure_of(leader, done, job)._replace(is_lapse=are_lapses)
+        if failure.missing:
+            failure = failure._replace(has_untried_node=await _has_untried_node(leader, failure))
+        elif failure.is_unexplained and has_rulings:
+            failure = await _with_fault_of_gang(leader, failure)
+        decision = decide(failure)
+        results[n] = _journaled(failure, decision, has_ruling=has_rulings)
+        rulings.append(decision.ruling)
+    return tuple(results), rulings if has_rulings else []
+
+
+def failure_of(leader: LeaderCore, done: c.AttemptDone, job: Standing) -> Failure:
+    if done.worker == job.worker and _has_changed(done.checkpoint, job.checkpoint):
+        job = job._replace(saved=SavedWork(1))
+    policy = job.policy
+    if leader.level() < c.RULINGS:  # the journal cannot carry a renewal yet
+        policy = policy._replace(renews=False, waives_own_codes=False)
+    was_alone = not leader.leases.by_worker.get(done.worker, {}).keys() - {done.id}
+    return Failure(done, policy, job, leader.now_ms(), signs_of(done), was_alone)
 
 
 def rulings_of(items: Sequence[c.AttemptDone | c.Lapse], rulings: Sequence[c.Ruling]) -> tuple[c.Ruling, ...]:
-    """The rulings for the items of one entry."""
+    """The rulings for the items of one entry, except those that change nothing."""
     ids = {item.id for item in items} if rulings else ()
-    return tuple(ruling for ruling in rulings if ruling.id in ids)
+    return tuple(ruling for ruling in rulings if ruling.id in ids and ruling != c.Ruling(*ruling[:3]))
 
 
-def _other_members(leader: LeaderCore, done: c.AttemptDone, job: Standing) -> list[str]:
-    """The workers of a gang on which a fault could explain this failure."""
-    if done.id not in leader.leases.gangs or done.cause not in STOPPED_WORKING or not done.retryable:
-        return []
-    if is_exit_code_of(job.no_retry, done.exit_code) or leader.leases.of(done.worker, done.id) is None:
-        return []
-    return [lease.worker for lease in leader.leases.members(done.id) if lease.worker != done.worker]
+def _journaled(failure: Failure, decision: Decision, *, has_ruling: bool) -> c.AttemptDone:
+    """The result, with those parts of the decision that the queue does not take from a ruling."""
+    done, ruling = failure.done._replace(cause=decision.cause), decision.ruling
+    if failure.policy.is_service and ruling.is_last and failure.signal_code:
+        done = done._replace(cause=f"{done.cause}: code {failure.signal_code}", is_final=True)
+    if has_ruling or not (ruling.is_last and ruling.ending):
+        return done
+    error = (done.error or "failed")[:MAX_ERROR_CHARS]
+    return done._replace(retryable=False, error=f"{error} (not tried again: {ruling.ending})")
+
+
+def _has_changed(saved: bytes | None, received: bytes | None) -> bool:
+    return saved is not None and (received is None or json.loads(saved) != json.loads(received))
+
+
+async def _has_untried_node(leader: LeaderCore, failure: Failure) -> bool:
+    """A new leader assumes that there is one until all workers have requested work."""
+    workers = await leader.ask(lambda reader: reader.workers())
+    asked, candidates = need_of(failure.job.requires), leader.rounds.planner.candidates
+    need = candidates.could(asked) or asked
+    fitting = {name for name, node in candidates.nodes.items() if node.admits(need) is not None}
+    untried = fitting.difference(failure.tried_nodes)
+    return len(untried) >= need.nodes or not leader.knows_all_workers(row.worker for row in workers)
+
+
+async def _with_fault_of_gang(leader: LeaderCore, failure: Failure) -> Failure:
+    """Gives the failure of a gang's survivor the cause `MEMBER_LOST` or `GPU_FAILED`."""
+    done = failure.done
+    if done.id not in leader.leases.gangs or leader.leases.of(done.worker, done.id) is None:
+        return failure
+    others = [lease.worker for lease in leader.leases.members(done.id) if lease.worker != done.worker]
+    then = f"and then: {done.error or 'it failed'}"
+    if lost := await _lost_member(leader, done, failure.job, others):
+        done = done._replace(cause=MEMBER_LOST, error=f"its gang lost {lost}, {then}")
+    elif fault := _failed_gpu(leader, done.id, others):
+        done = done._replace(cause=GPU_FAILED, error=f"{fault}, {then}")
+    return failure._replace(done=done, lost_member=lost)
 
 
 async def _lost_member(leader: LeaderCore, done: c.AttemptDone, job: Standing, others: list[str]) -> str:
@@ -65,7 +103,7 @@ async def _lost_member(leader: LeaderCore, done: c.AttemptDone, job: Standing, o
     member counts as silent, or has made contact and reported its GPUs. The next attempt would have to wait for them
     anyway."""
     asked_at, limit_ms = leader.mono_ms(), leader.leases.lease_ms * SILENT_SHARE
-    waits = job.saved is not None and "max_attempts" not in job.given and not job.restarts_crashes
+    waits = job.new_work is not None and job.policy.renews and not job.policy.restarts_crashes
     capacities = leader.rounds.capacities
     outdated = {worker: capacities.get(worker) for worker in others if _gpus_of(leader, done.id, worker)}
     for worker in others if waits else ():

@@ -108,7 +108,7 @@ class Attempts:
             if item.may_return and item.may_have_started and leader.level() >= c.UNCONFIRMED:
                 leader.leases.unconfirmed.setdefault(item.worker, set()).add(AttemptId(item.id, item.attempt))
         notes = attempt_notes.of_verdicts(leader, verdicts)
-        _, rulings = await with_rulings(leader, list(map(_as_result, verdicts)))
+        _, rulings = await with_rulings(leader, list(map(_as_result, verdicts)), are_lapses=True)
         n = 0
         for part in entry_slices(items):
             n += await leader.propose(c.Expire(self._clock.now_ms(), part, rulings_of(part, rulings)))
@@ -130,7 +130,7 @@ class Attempts:
         jobs = await leader.ask(lambda reader: reader.standings({lease.job for lease in silent}))
         for lease in silent:
             job = jobs.get(lease.job)
-            saved = job.saved if job is not None and job.attempt == lease.attempt else None
+            saved = job.new_work if job is not None and job.attempt == lease.attempt else None
             is_held = saved is not None and all(leader.files.holders(root) - {lease.worker} for root in saved.roots)
             lease.safe_ms = saved.after_ms if saved is not None and is_held else 0
 
@@ -199,9 +199,7 @@ def _lapse(verdict: Verdict) -> c.Lapse:
 
 def _as_result(verdict: Verdict) -> c.AttemptDone:
     lease = verdict.lease
-    return c.AttemptDone(
-        lease.job, lease.attempt, lease.worker, False, None, None, None, True, lease.started_ms or 0, verdict.cause
-    )
+    return c.AttemptDone(lease.job, lease.attempt, lease.worker, False, None, None, None, True, 0, verdict.cause)
 
 
 def grace_ms_of(job: StoredSpec) -> int:

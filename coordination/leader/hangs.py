@@ -14,13 +14,16 @@ from typing import Any, NamedTuple
 from coordination import causes
 from coordination.job_warnings import MAY_HANG, first_of
 from coordination.jobs.records import JobRecord
+from coordination.leader.attempt_ends import failure_of
 from coordination.leader.core import LeaderCore
 from coordination.leader.leases import AttemptId, HangReport, Lease
+from coordination.leader.retry_decision import Decision, decide
 from coordination.queue import commands as c
+from coordination.reads.saved_work import Standing
 from coordination.wording import span
 
 FRESH_MS = 15_000  # a member whose report is older counts as unreachable
-MOST_RESTARTS = 2  # at the same point
+MOST_RESTARTS = 2  # in a row at the same point
 MOST_CHARS = 1_500  # of evidence
 REMEMBERED = 10_000  # restarts, and jobs' longest silences
 
@@ -35,6 +38,7 @@ class HangAnswer(NamedTuple):
 class _Restart(NamedTuple):
     cause: str
     error: str
+    renews: bool
 
 
 class Hangs:
@@ -58,6 +62,11 @@ class Hangs:
         """Adds the length and the point of a hang to the cause that the job's history keeps."""
         restart = self._restarts.get(AttemptId(item.id, item.attempt)) if item.cause == causes.HUNG else None
         return item if restart is None else item._replace(cause=restart.cause)
+
+    def as_promised(self, ruling: c.Ruling) -> c.Ruling:
+        """A job that was killed for a restart gets its next attempt, whatever its worker has reported since."""
+        restart = self._restarts.get(AttemptId(ruling.id, ruling.attempt))
+        return ruling if restart is None else ruling._replace(renews=ruling.renews or restart.renews, is_last=False)
 
     async def _answer(self, worker: str, report: HangReport) -> HangAnswer:
         leases, now = self._leader.leases, self._leader.clock.mono_ms()
@@ -85,21 +94,25 @@ class Hangs:
     async def _respond(self, first: Lease, members: list[tuple[Lease, HangReport]]) -> str:
         """Warns of a suspected attempt, or orders its restart and returns the evidence."""
         reports = sorted((report for _, report in members), key=lambda report: report.rank)
-        point = f"{zlib.crc32(''.join(report.point for report in reports).encode()):08x}"
         silent_seconds = min(report.silent_seconds for report in reports)
         evidence = f"no progress for {span(silent_seconds)}: {_evidence(members)[:MOST_CHARS]}"
-        record = await self._leader.ask(lambda reader: reader.job(first.job))
-        if record is None or self._leader.leases.by_job.get(first.job) is not first:
+        record, jobs = await self._leader.ask(
+            lambda reader: (reader.job(first.job, history=False), reader.standings([first.job]))
+        )
+        if record is None or first.job not in jobs or self._leader.leases.by_job.get(first.job) is not first:
             return ""
+        job, point = jobs[first.job], _point(jobs[first.job], reports)
+        killed = c.AttemptDone(first.job, first.attempt, first.worker, False, None, None, None, True, 0, causes.HUNG)
+        decision = decide(failure_of(self._leader, killed, job))
         doubt = next((report.doubt[:MOST_CHARS] for report in reports if report.doubt), "")
-        if obstacle := doubt or _obstacle(record, point):
+        if obstacle := doubt or _obstacle(record, job, point, decision):
             is_new = not first.hang_warning
             first.hang_warning = f"{MAY_HANG}{evidence}. It is not restarted, because {obstacle}"
             if is_new:
                 await self._notify(record, first.hang_warning, is_restart=False)
             return ""
         first.hang_warning = f"{MAY_HANG}{evidence}. It is being restarted"
-        restart = _Restart(causes.hung(causes.Hang(round(silent_seconds), point)), evidence)
+        restart = _Restart(causes.hung(causes.Hang(round(silent_seconds), point)), evidence, decision.ruling.renews)
         _remember(self._restarts, AttemptId(first.job, first.attempt), restart)
         await self._notify(record, first.hang_warning, is_restart=True)
         return evidence
@@ -111,17 +124,23 @@ class Hangs:
             )
 
 
-def _obstacle(record: JobRecord, point: str) -> str:
+def _point(job: Standing, reports: list[HangReport]) -> str:
+    """Identifies how far an attempt has come. One that saved new work is at a point of its own, whatever it printed."""
+    position = f"attempt {job.attempt}" if job.saved else "".join(report.point for report in reports)
+    return f"{zlib.crc32(position.encode()):08x}"
+
+
+def _obstacle(record: JobRecord, job: Standing, point: str, decision: Decision) -> str:
     """Why a job that certainly hangs is not restarted, or ""."""
     if record["on_hang"] == "warn":
         return "it was submitted without --on-hang restart"
     has_saved = (record["snapshot"] and record["snapshot"]["files"]) or record["checkpoints"] or record["checkpoint"]
     if record["on_hang"] == "resume" and not has_saved:
         return "it has no snapshot to resume from"
-    hangs = filter(None, (causes.hang_in(step["reason"] or "") for step in record.get("history", ())))
-    if sum(hang.point == point for hang in hangs) >= MOST_RESTARTS:
+    hangs = filter(None, (causes.hang_in(retry.cause) for retry in job.retries[-MOST_RESTARTS:]))
+    if sum(hang.point == point for hang in hangs) == MOST_RESTARTS:
         return "it was restarted at the same point twice"
-    return "it has no attempt left" if record["failed_attempts"] + 1 >= record["max_attempts"] else ""
+    return "" if decision.is_retried else decision.ruling.ending or "it has no attempt left"
 
 
 def _evidence(members: list[tuple[Lease, HangReport]]) -> str:

@@ -1,5 +1,4 @@
-"""Records the results of attempts, with the decision whether to retry each failed job (`retry_decision`,
-`rulings`)."""
+"""Records the results of attempts, with the decision whether to retry each failed job (`retry_decision`)."""
 
 from __future__ import annotations
 
@@ -16,7 +15,6 @@ from coordination.leader.endings import Ending
 from coordination.leader.hangs import Hangs
 from coordination.leader.leases import AttemptId
 from coordination.leader.proposals import MOST_ENDS, TOGETHER, entry_slices
-from coordination.leader.retry_decision import decide_retries
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs, Saved
 from coordination.reads.masking import masked_text
@@ -62,8 +60,8 @@ class Results:
         return late
 
     async def _record_ends(self, items: tuple[c.AttemptDone, ...]) -> list[Refused | None]:
-        items = await decide_retries(self._leader, items)
         items, rulings = await with_rulings(self._leader, items)
+        rulings = [self._hangs.as_promised(ruling) for ruling in rulings]
         refusals: list[Refused | None] = []
         for some in entry_slices(tuple(map(self._hangs.with_details, items)), TOGETHER * MOST_ENDS):
             now = self._clock.now_ms()

@@ -1,150 +1,260 @@
-"""Decides whether a failed job is worth retrying. The leader writes the decision into the journal entry
-(`commands.AttemptDone`), so that voters of every version act alike.
+"""Decides what follows a failed attempt. Pure.
 
-- A job that lacked a program or module, or exhausted the node's memory, is retried while it fits a node on which it has
-  not failed for that reason.
-- A job that exceeded its own memory limit is not retried, nor is one whose `setup` has failed on two nodes.
-- A job that ran out of memory is always retried if it saved a newer checkpoint or ran long enough to save its own.
-- A job that could not parse the UUIDs of its GPUs gets a cause for which its later attempts have indexes.
-- A job that failed for an unknown reason is retried. `rulings` decides whether its attempt counts.
-- A service is always restarted, and an interactive job never is (`coordination.queue.retry`).
-
-The job's `no_retry_exit_codes` take precedence. The queue checks ordinary exit codes, and this module checks signals:
-signal N counts as 128 + N, as in a shell. Only ranges that start above 128 match signals, so ``1-255`` does not.
+`decide` applies the first of the `RULES` that matches. It is asked about results, lost machines (`attempt_ends`) and
+hangs alike. The leader journals the decision as a `commands.Ruling`, so that voters of every version act alike.
 """
 
 from __future__ import annotations
 
-import json
 import signal
+from collections.abc import Callable
+from enum import Enum
 from typing import NamedTuple
 
-from coordination.causes import GPU_UUIDS, RETRY
-from coordination.jobs.field_types import is_exit_code_of
-from coordination.leader.core import LeaderCore
-from coordination.leader.failure_signs import signs_of
+from coordination.causes import GPU_FAILED, GPU_UUIDS, HUNG, MEMBER_LOST
+from coordination.job_warnings import first_of
+from coordination.leader.failure_signs import FailureSigns
 from coordination.queue import commands as c
-from coordination.reads.tries import TriedJob
-from coordination.scheduling.fit import need_of
+from coordination.queue.retry import HOST_LOST
+from coordination.reads.saved_work import OWN_CODES, Policy, Standing
 
-NOT_FOUND = 127  # the exit code that shells and the runner use
-MEMORY = ("memory_limit", "out_of_memory")
-TIME_LIMIT = 128 + signal.SIGTERM  # regardless of how the job handles the signal
+MAX_CRASHES, CRASH_WINDOW_MS = 20, 3_600_000  # the history of a job holds about 30 attempts
+MAX_RENEWED_ATTEMPTS = 1_000  # later attempts always count
 LONG_MS = 600_000  # an attempt that ran this long may have saved its own state
-MOST_NAMED = 5  # nodes
-MOST_ERROR = 7_500  # characters; leaves space to append why the job is not retried
+NOT_FOUND = 127  # the exit code that shells and the runner use
+NOT_RESUMED = "not_resumed"  # replaces the cause "exit", for which the queue would treat the exit code as final
+LOST = HOST_LOST | {MEMBER_LOST}
+MEMORY = frozenset({"memory_limit", "out_of_memory"})
+STOPPED_WORKING = frozenset({"exit", HUNG, "no_sign_of_life"})
+CRASHES = STOPPED_WORKING | MEMORY | {"cuda_oom"}
+INTERRUPTIONS = LOST | c.UNSPENT | {GPU_FAILED}
+_NODE_MAY_SUIT = STOPPED_WORKING | LOST | {GPU_FAILED, "timeout", "memory_limit"}
 
 
-class FittingNodes(NamedTuple):
-    """The nodes that could take a job. `whole` means that no further node is expected to request work soon."""
+class Outcome(Enum):
+    FAILS = "It fails."
+    COUNTS = "It is retried if an attempt is left."
+    RENEWS = "It is retried, and its attempts are renewed."
+    IS_FREE = "It is retried, and the attempt does not count."
 
-    nodes: frozenset[str]
-    at_once: int = 1  # how many of them it needs
-    whole: bool = True
+
+class Rule(NamedTuple):
+    code: str
+    outcome: Outcome
+    description: str  # for docs/concepts/failures.md
+    applies: Callable[[Failure], object]
+    ending: Callable[[Failure], str] = lambda failure: ""  # why the job is not tried again, for its error
+    cause: str = ""  # replaces the attempt's cause
 
 
-def missing(done: c.AttemptDone, *, alone: bool = True) -> str:
-    """What the attempt lacked, worded identically on every node, or "" if it failed for another reason. The text is
-    stored and compared, so do not reword it. `alone` means that no other job ran on the node."""
-    if done.cause == "out_of_memory":
-        return "more memory than the node has" if alone else ""
-    if done.cause == "spawn_failed":
-        if done.exit_code == NOT_FOUND:
+class Decision(NamedTuple):
+    rule: str  # the code
+    is_retried: bool
+    cause: str  # for the job's history
+    ruling: c.Ruling  # whether the attempts are renewed, the backoff, and the nodes to avoid
+
+
+# fmt: off
+RULES = (
+    Rule("not_started", Outcome.IS_FREE, "Its machine or GPU failed before the program started.",
+         lambda f: not f.has_started and (f.done.cause == GPU_FAILED or (f.is_lapse and not f.may_exceed_attempts))),
+    Rule("not_retryable", Outcome.FAILS, "A retry cannot help, as when a secret is missing. Services are exempt.",
+         lambda f: not (f.done.retryable or f.policy.is_service or f.done.cause in c.UNSPENT)),
+    Rule("listed_signal", Outcome.FAILS, "`--no-retry-on` lists its signal N as 128 + N, or its time limit as 143.",
+         lambda f: f.signal_code in f.policy.listed_signals,
+         ending=lambda f: f"{f.signal_code} is one of no_retry_exit_codes"),
+    Rule("needs_indexes", Outcome.COUNTS, "It cannot parse the UUIDs of its GPUs. Later attempts get indexes.",
+         lambda f: f.needs_indexes, cause=GPU_UUIDS),
+    Rule("listed_code", Outcome.FAILS, "`--no-retry-on` lists its exit code.",
+         lambda f: f.is_listed and not f.is_own_error),
+    Rule("interactive", Outcome.FAILS, "It is interactive, and has started.",
+         lambda f: f.policy.is_interactive and f.has_started),
+    Rule("interrupted", Outcome.RENEWS, "It saved new work, and then lost its machine or GPU, or was preempted.",
+         lambda f: f.may_renew and f.done.cause in INTERRUPTIONS),
+    Rule("preempted", Outcome.IS_FREE, "It was preempted, or its node was drained.",
+         lambda f: f.done.cause in c.UNSPENT),
+    Rule("memory_limit", Outcome.FAILS, "It exceeded `--memory` within ten minutes, saved nothing, and is no service.",
+         lambda f: f.done.cause == "memory_limit" and not (f.may_have_advanced or f.policy.is_service),
+         ending=lambda f: "the same limit would apply on any node: request more memory"),
+    Rule("setup_failed", Outcome.FAILS, "Its setup has failed on two nodes.",
+         lambda f: f.done.cause == c.SETUP_FAILED and f.missing and len(f.tried_nodes) > 1,
+         ending=lambda f: f"it failed in the same way on two nodes: {first_of(f.tried_nodes)}"),
+    Rule("no_other_node", Outcome.FAILS, "Every node that it fits lacked the same program, module, folder or memory.",
+         lambda f: f.missing and not f.has_untried_node, ending=lambda f: _no_other_node(f.tried_nodes)),
+    Rule("crash_loop", Outcome.FAILS, f"Under `run`, it saved new work and crashed {MAX_CRASHES} times in an hour.",
+         lambda f: f.has_crashed_after_work and f.recent_crashes + 1 >= MAX_CRASHES,
+         ending=lambda f: f"it crashed {MAX_CRASHES} times within an hour, although it saved new work each time"),
+    Rule("crashed", Outcome.RENEWS, "Under `run`, it saved new work, and then crashed or hung.",
+         lambda f: f.has_crashed_after_work),
+    Rule("not_resumed", Outcome.COUNTS, "Under `run`, it seems to have started over, then saved and crashed.",
+         lambda f: f.is_own_error and f.job.started_over and f.job.saved and f.has_attempt_left and not f.would_recur,
+         cause=NOT_RESUMED),
+    Rule("own_error", Outcome.FAILS, "Under `run` on one node, it exited with an error in any other case.",
+         lambda f: f.is_own_error, ending=lambda f: f.would_recur or _why_not_renewed(f)),
+    Rule("other", Outcome.COUNTS, "It failed in any other way. A service always has an attempt left.",
+         lambda f: True),
+)
+# fmt: on
+
+
+def decide(failure: Failure) -> Decision:
+    rule = next(rule for rule in RULES if rule.applies(failure))
+    counts = rule.outcome is Outcome.COUNTS
+    # The queue checks for an attempt that is left, because a returning worker may lower the count in the meantime.
+    ruling = _placement(failure)._replace(
+        renews=rule.outcome is Outcome.RENEWS,
+        is_unspent=rule.outcome is Outcome.IS_FREE and failure.done.cause == GPU_FAILED,
+        is_last=rule.outcome is Outcome.FAILS,
+        ending=_why_not_renewed(failure) if counts else rule.ending(failure),
+    )
+    is_retried = failure.has_attempt_left if counts else not ruling.is_last
+    return Decision(rule.code, is_retried, rule.cause or failure.detailed_cause, ruling)
+
+
+def _placement(failure: Failure) -> c.Ruling:
+    """When and where the next attempt may start. By default, it waits for its backoff and avoids the node."""
+    done, has_saved = failure.done, failure.job.saved is not None
+    ruling = c.Ruling(done.id, done.attempt, done.worker)
+    is_gpu, is_lost = done.cause == GPU_FAILED, done.cause in LOST
+    gets_indexes = failure.needs_indexes and not failure.signs.node_lacks_indexes
+    if failure.policy.is_service:
+        return ruling._replace(at_once=is_gpu, spares=is_gpu or gets_indexes)
+    is_blameless = is_lost or is_gpu or gets_indexes
+    stays = has_saved and done.cause in _NODE_MAY_SUIT and not (failure.missing or failure.needs_indexes)
+    return ruling._replace(
+        at_once=failure.policy.skips_backoff and (is_blameless or has_saved),
+        spares=is_blameless or stays,
+        clears=stays,
+        lost=(failure.lost_member or done.worker) if is_lost else "",
+    )
+
+
+class Failure(NamedTuple):
+    """The facts of a failed attempt, and the terms in which the rules are written."""
+
+    done: c.AttemptDone  # its error is not read
+    policy: Policy
+    job: Standing
+    now_ms: int
+    signs: FailureSigns
+    was_alone: bool  # no other job ran on its node
+    is_lapse: bool = False  # the leader has given the attempt up, so there is no exit code
+    lost_member: str = ""  # the silent node of a gang
+    has_untried_node: bool = True  # a node that is not in `tried_nodes` may fit the job
+
+    @property
+    def exit_code(self) -> int | None:
+        return self.done.exit_code if self.done.cause == "exit" else None
+
+    @property
+    def signal_code(self) -> int | None:
+        """The shell's exit code for an attempt that was killed by a signal or its time limit."""
+        if self.done.cause == "timeout" and not self.is_lapse:
+            return 128 + signal.SIGTERM  # regardless of how the job handles the signal
+        code = self.done.exit_code or 0
+        return 128 - code if code < 0 and self.done.cause in ("exit", *MEMORY) else None
+
+    @property
+    def is_listed(self) -> bool:
+        return self.exit_code in self.policy.listed_codes or self.signal_code in self.policy.listed_signals
+
+    @property
+    def is_own_error(self) -> bool:
+        return self.policy.waives_own_codes and self.exit_code in OWN_CODES
+
+    @property
+    def has_started(self) -> bool:
+        return self.job.is_running or bool(self.done.started_ms)
+
+    @property
+    def has_attempt_left(self) -> bool:
+        return self.policy.is_service or self.job.failures + 1 < self.policy.max_attempts
+
+    @property
+    def may_exceed_attempts(self) -> bool:
+        """A silent node may have started the job's last attempt without reporting it."""
+        return self.done.cause == "lease_lapsed" and not self.has_attempt_left
+
+    @property
+    def may_have_advanced(self) -> bool:
+        ran_ms = self.now_ms - self.done.started_ms if self.done.started_ms else 0
+        return ran_ms >= LONG_MS or self.job.has_snapshot or self.job.saved is not None or self.done.saved is not None
+
+    @property
+    def may_renew(self) -> bool:
+        return self.policy.renews and self.job.new_work is not None and self.job.attempt < MAX_RENEWED_ATTEMPTS
+
+    @property
+    def has_crashed_after_work(self) -> bool:
+        is_crash = self.done.cause in CRASHES and not self.missing
+        return is_crash and self.policy.restarts_crashes and self.may_renew and not self.would_recur
+
+    @property
+    def recent_crashes(self) -> int:
+        recent = (retry for retry in self.job.uncounted if self.now_ms - retry.at_ms < CRASH_WINDOW_MS)
+        return sum(retry.cause.partition(":")[0] in CRASHES for retry in recent)
+
+    @property
+    def would_recur(self) -> str:
+        """Recognizes a script that fails in its last lines. Another attempt might train again and replace its model."""
+        if self.job.saved is None or self.exit_code not in OWN_CODES:
+            return ""
+        if self.signs.bug:
+            return f"the {self.signs.bug} would probably recur"
+        return "it saved a model, but no checkpoint to continue from" if self.job.saved.is_only_model else ""
+
+    @property
+    def needs_indexes(self) -> bool:
+        wants = self.policy.wants_indexes
+        is_allowed = not self.is_listed if wants is None else wants
+        return self.done.cause == "exit" and self.signs.cannot_parse_uuids and is_allowed
+
+    @property
+    def missing(self) -> str:
+        """What the node lacked, or "". The text is stored and compared between attempts, so do not reword it."""
+        if self.policy.is_service or self.policy.is_interactive or self.is_listed:
+            return ""
+        if self.done.cause == "out_of_memory" and self.was_alone and not self.may_have_advanced:
+            return "more memory than the node has"
+        if self.done.cause == "spawn_failed" and self.done.exit_code == NOT_FOUND:
             return "its program is not there"
-        return "its folder is not there" if signs_of(done).lacks_directory else ""
-    if done.cause == c.SETUP_FAILED:
-        return "something that it needs is not there"
-    if done.cause != "exit":
+        if self.done.cause == "spawn_failed" and self.signs.lacks_directory:
+            return "its folder is not there"
+        if self.done.cause == c.SETUP_FAILED:
+            return "something that it needs is not there"
+        if self.done.cause == "exit" and self.signs.import_error:
+            return self.signs.import_error
+        return "a program or a library that it uses is not there" if self.exit_code == NOT_FOUND else ""
+
+    @property
+    def detailed_cause(self) -> str:
+        return f"{self.done.cause}: {self.missing}" if self.missing else self.done.cause
+
+    @property
+    def tried_nodes(self) -> list[str]:
+        """The nodes on which the job has failed in this way."""
+        earlier = (retry.worker for retry in self.job.retries if retry.cause == self.detailed_cause)
+        return sorted({self.done.worker, *filter(None, earlier)})
+
+    @property
+    def is_unexplained(self) -> bool:
+        """Whether the program stopped working for an unknown reason, such as a fault of another member of its gang."""
+        is_known = self.is_listed or self.missing or self.needs_indexes
+        return self.done.cause in STOPPED_WORKING and self.done.retryable and not is_known
+
+
+def _why_not_renewed(failure: Failure) -> str:
+    """Only a job whose attempts were renewed before needs an explanation."""
+    if not failure.job.uncounted:
         return ""
-    if import_error := signs_of(done).import_error:
-        return import_error
-    return "a program or a library that it uses is not there" if done.exit_code == NOT_FOUND else ""
+    if failure.job.attempt >= MAX_RENEWED_ATTEMPTS:
+        return f"new work renews only the first {MAX_RENEWED_ATTEMPTS:,} attempts"
+    if failure.is_own_error:
+        return "this attempt did not resume" if failure.job.started_over else "this attempt saved no new work"
+    return f"{failure.policy.max_attempts} attempts have failed since new work last renewed them"
 
 
-def _could_not_parse_uuids(done: c.AttemptDone) -> bool:
-    return done.cause == "exit" and signs_of(done).cannot_parse_uuids
-
-
-def _may_get_indexes(job: TriedJob, features: frozenset[str], exit_code: int | None) -> bool:
-    """Whether the author's choices allow another attempt with indexes. A job that asked for them has failed for its
-    node's sake. sbatch and the Python client set `no_retry_exit_codes` for errors that no retry could avoid."""
-    if job.cuda_devices is not None:
-        return job.cuda_devices == "index"
-    return "slurm" in features or job.program == "p2p-call" or not is_exit_code_of(job.no_retry, exit_code)
-
-
-def signal_code(done: c.AttemptDone) -> int | None:
-    """The shell's exit code for an attempt that was killed by a signal or its time limit, and otherwise None."""
-    if done.cause == "timeout":
-        return TIME_LIMIT
-    was_killed = done.cause in ("exit", *MEMORY) and (done.exit_code or 0) < 0
-    return 128 - (done.exit_code or 0) if was_killed else None
-
-
-def _of_signals(codes: str) -> str:
-    """The codes and ranges that start above 128."""
-    return ",".join(span for span in codes.split(",") if span and int(span.partition("-")[0]) > 128)
-
-
-def decide(done: c.AttemptDone, job: TriedJob, fitting: FittingNodes, *, ran_ms: int, alone: bool) -> c.AttemptDone:
-    """Returns the attempt's result, with the decision whether to retry the job."""
-    code = signal_code(done)
-    features = need_of(job.requires).features
-    if is_exit_code_of(_of_signals(job.no_retry), code):
-        if "services" in features:  # the queue ignores `retryable` for a service
-            done = done._replace(cause=f"{done.cause}: code {code}", is_final=True)
-        return _final(done, f"{code} is one of no_retry_exit_codes")
-    if _could_not_parse_uuids(done) and _may_get_indexes(job, features, done.exit_code):
-        return done._replace(cause=GPU_UUIDS)
-    if "services" in features or "interactive" in features:
-        return done
-    has_progressed = job.has_saved or done.saved is not None or got_further(done.checkpoint, job.checkpoint)
-    if done.cause in MEMORY and (ran_ms >= LONG_MS or has_progressed):
-        return done
-    if done.cause == "memory_limit":
-        return _final(done, "the same limit would apply on any node: request more memory")
-    lacks = missing(done, alone=alone)
-    if not lacks or (done.cause == "exit" and is_exit_code_of(job.no_retry, done.exit_code)):
-        return done
-    cause = done.cause
-    done = done._replace(cause=f"{cause}: {lacks}")
-    failed_on = {step.worker for step in job.steps if step.reason == f"{RETRY}{done.cause}" and step.worker}
-    tried = sorted(failed_on | {done.worker})
-    if cause == c.SETUP_FAILED and len(tried) > 1:
-        return _final(done, f"it failed in the same way on two nodes: {', '.join(tried)}")
-    if len(fitting.nodes.difference(tried)) >= fitting.at_once or not fitting.whole:
-        return done
+def _no_other_node(tried: list[str]) -> str:
     if len(tried) == 1:
-        return _final(done, f"it fits no other node than {tried[0]} now")
-    named = ", ".join(tried[:MOST_NAMED]) + (" and others" if len(tried) > MOST_NAMED else "")
-    return _final(done, f"it failed in the same way on every node that it fits: {named}")
-
-
-def _final(done: c.AttemptDone, why: str) -> c.AttemptDone:
-    return done._replace(retryable=False, error=f"{(done.error or 'failed')[:MOST_ERROR]} (not tried again: {why})")
-
-
-def got_further(saved: bytes | None, received: bytes | None) -> bool:
-    return saved is not None and (received is None or json.loads(saved) != json.loads(received))
-
-
-async def decide_retries(leader: LeaderCore, items: tuple[c.AttemptDone, ...]) -> tuple[c.AttemptDone, ...]:
-    """Applies `decide` to these results."""
-    failed = [done for done in items if not done.ok and done.retryable]
-    ids = {done.id for done in failed if done.cause in MEMORY or signal_code(done) or missing(done)}
-    ids |= {done.id for done in failed if _could_not_parse_uuids(done)}
-    if not ids:
-        return items
-    jobs, workers = await leader.ask(lambda reader: (reader.tried(sorted(ids)), reader.workers()))
-    whole = leader.knows_all_workers(row.worker for row in workers)
-    known = {job.id: job for job in jobs}
-    return tuple(_decide(leader, done, known[done.id], whole=whole) if done.id in known else done for done in items)
-
-
-def _decide(leader: LeaderCore, done: c.AttemptDone, job: TriedJob, *, whole: bool) -> c.AttemptDone:
-    ran_ms = leader.now_ms() - done.started_ms if done.started_ms else 0
-    alone = not leader.leases.by_worker.get(done.worker, {}).keys() - {done.id}
-    asked, candidates = need_of(job.requires), leader.rounds.planner.candidates
-    need = candidates.could(asked) or asked
-    names = frozenset(name for name, node in candidates.nodes.items() if node.admits(need) is not None)
-    return decide(done, job, FittingNodes(names, need.nodes, whole), ran_ms=ran_ms, alone=alone)
+        return f"it fits no other node than {tried[0]} now"
+    return f"it failed in the same way on every node that it fits: {first_of(tried)}"

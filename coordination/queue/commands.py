@@ -221,7 +221,7 @@ class Lapse(NamedTuple):
 
 
 class Ruling(NamedTuple):
-    """The leader's decision about the failure of an attempt on `worker` (`coordination.leader.rulings`). Without one,
+    """The leader's decision about the failure of an attempt on `worker` (`leader.retry_decision`). Without one,
     the attempt counts, the job waits for its backoff, and it avoids that worker."""
 
     id: str

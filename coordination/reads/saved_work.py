@@ -1,22 +1,53 @@
-"""Whether the newest attempt of a job has saved new work, and the job's other facts for `coordination.leader.rulings`.
+"""A job's retry policy, and whether its newest attempt has saved new work, for `coordination.leader.retry_decision`.
 
 New work is a checkpoint in the attempt's newest snapshot (`p2p.worker.resume_check.new_work`), or a changed
-``checkpoint.json``. An attempt that started from the beginning despite its restored files has none.
+``checkpoint.json``.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import NamedTuple
 
 from coordination.causes import BY_HAND, RETRY
+from coordination.jobs.field_types import is_exit_code_of
 from coordination.jobs.kinds import RETRY_FIELDS
+from coordination.jobs.limits import OWN_EXIT_CODES
+from coordination.queue import traits
 from coordination.queue.specs import StoredSpec, parsed
 from coordination.queue.tables import resume_checks, snapshots
 from coordination.queue.tables.resume_checks import Run
 
-_JOB = "SELECT seq, attempt, failures, max_attempts, no_retry, worker, checkpoint, spec FROM jobs WHERE id = ?"
-_HISTORY = "SELECT attempt, at_ms, reason FROM history WHERE seq = ? AND reason IS NOT NULL ORDER BY n"
+_JOB = (
+    "SELECT seq, state, attempt, failures, max_attempts, no_retry, worker, checkpoint, spec, "
+    "coalesce(asked, (SELECT requires FROM shapes s WHERE s.shape = j.shape)) FROM jobs j WHERE id = ?"
+)
+_HISTORY = "SELECT attempt, at_ms, worker, reason FROM history WHERE seq = ? AND reason IS NOT NULL ORDER BY n"
+
+
+@lru_cache
+def _codes(spans: str) -> frozenset[int]:
+    return frozenset(code for code in range(256) if is_exit_code_of(spans, code))
+
+
+OWN_CODES = _codes(OWN_EXIT_CODES)
+
+
+class Policy(NamedTuple):
+    """What a job's author, its kind or ``p2pctl run`` has chosen about retries."""
+
+    max_attempts: int
+    is_service: bool
+    is_interactive: bool
+    renews: bool  # new work may start the count of attempts again
+    restarts_crashes: bool  # even if the attempt then crashed or hung
+    skips_backoff: bool  # after new work, or a fault that was not the job's
+    listed_codes: frozenset[int]  # exit codes that fail the job
+    waives_own_codes: bool  # `OWN_CODES` are among them, but not for an attempt that saved new work
+    listed_signals: frozenset[int]  # signal N is 128 + N
+    wants_indexes: bool | None  # for GPUs instead of UUIDs; None if nothing was chosen
 
 
 class SavedWork(NamedTuple):
@@ -27,84 +58,110 @@ class SavedWork(NamedTuple):
     is_only_model: bool = False
 
 
-class Uncounted(NamedTuple):
-    """The end of an attempt that did not count."""
+class Retry(NamedTuple):
+    """An earlier attempt that failed and was retried."""
 
+    attempt: int
     at_ms: int
+    worker: str | None
     cause: str
 
 
 class Standing(NamedTuple):
-    """A job during an attempt. `given` are those of `RETRY_FIELDS` that its author or its kind has set."""
+    """A job during an attempt."""
 
-    id: str
+    policy: Policy
     attempt: int
+    is_running: bool
     failures: int
-    max_attempts: int
-    no_retry: str
     worker: str | None  # of a gang, that of rank 0
+    requires: str  # JSON, as its author wrote it
     checkpoint: bytes | None
-    given: tuple[str, ...]
-    restarts_crashes: bool
-    uncounted: tuple[Uncounted, ...]  # the latest ones since the last manual retry
-    started_over: bool
+    retries: tuple[Retry, ...]
+    uncounted: tuple[Retry, ...]  # those that renewed the attempts since the last manual retry
+    started_over: bool  # despite its restored files
+    has_snapshot: bool  # of this attempt, from which another can continue
     saved: SavedWork | None
+
+    @property
+    def new_work(self) -> SavedWork | None:
+        """An attempt that started over has only repeated earlier work."""
+        return None if self.started_over else self.saved
 
 
 def standings(run: Run, ids: Iterable[str]) -> dict[str, Standing]:
     """Deleted jobs are left out."""
-    return {id: _standing(run, id, *row) for id in ids for row in run(_JOB, (id,)).fetchall()}
+    return {id: job for id in ids if (job := _standing(run, id)) is not None}
 
 
-def _standing(
-    run: Run,
-    id: str,
-    seq: int,
-    attempt: int,
-    failures: int,
-    max_attempts: int,
-    no_retry: str,
-    worker: str | None,
-    checkpoint: bytes | None,
-    raw_spec: bytes,
-) -> Standing:
+def _standing(run: Run, id: str) -> Standing | None:
+    if (row := run(_JOB, (id,)).fetchone()) is None:
+        return None
+    seq, state, attempt, failures, max_attempts, no_retry, worker, checkpoint, raw_spec, requires = row
     spec = parsed(raw_spec)
     check = resume_checks.of_attempt(run, id, attempt) if attempt > 1 else None
-    started_over = check is not None and resume_checks.has_failed(check)
+    own_snapshots = [snapshot for snapshot in snapshots.recorded(run, seq) if snapshot.attempt == attempt]
+    retries, uncounted = _retries(run, seq, spec.get("uncounted", [])) if attempt > 1 else ((), ())
     return Standing(
-        id,
+        _policy(spec, max_attempts, no_retry, requires),
         attempt,
+        state == "running",
         failures,
-        max_attempts,
-        no_retry,
         worker,
+        requires,
         checkpoint,
-        given=tuple(spec.get("given", RETRY_FIELDS)),  # an earlier release did not record which were defaults
-        restarts_crashes=bool(spec.get("restart_crashes")),
-        uncounted=_uncounted(run, seq, spec.get("uncounted", [])),
-        started_over=started_over,
-        saved=None if started_over else _saved(run, seq, attempt, spec),
+        retries,
+        uncounted,
+        started_over=check is not None and resume_checks.has_failed(check),
+        has_snapshot=any(snapshot.resumes for snapshot in own_snapshots),
+        saved=_saved(own_snapshots, attempt, spec),
     )
 
 
-def _saved(run: Run, seq: int, attempt: int, spec: StoredSpec) -> SavedWork | None:
+def _policy(spec: StoredSpec, max_attempts: int, no_retry: str, requires: str) -> Policy:
+    """Decodes the stored fields. ``p2pctl run`` of every release states its policy as `restart_crashes` together with
+    the range of a program's own exit codes. Only ranges that start above 128 match signals, so ``1-255`` does not."""
+    given = spec.get("given", RETRY_FIELDS)  # an earlier release did not record which were defaults
+    renews = "max_attempts" not in given and not traits.is_service(max_attempts)
+    restarts_crashes = renews and bool(spec.get("restart_crashes"))
+    spans = no_retry.split(",") if no_retry else []
+    # sbatch and the Python client list exit codes for errors that no retry could avoid, but indexes can.
+    is_wrapped = "slurm" in json.loads(requires).get("features", ()) or spec.get("command", [])[:1] == ["p2p-call"]
+    return Policy(
+        max_attempts,
+        is_service=traits.is_service(max_attempts),
+        is_interactive=traits.is_interactive(requires),
+        renews=renews,
+        restarts_crashes=restarts_crashes,
+        skips_backoff="retry_backoff_seconds" not in given,
+        listed_codes=_codes(no_retry),
+        waives_own_codes=restarts_crashes and OWN_EXIT_CODES in spans,
+        listed_signals=_codes(",".join(span for span in spans if int(span.partition("-")[0]) > 128)),
+        wants_indexes=spec["cuda_devices"] == "index" if spec.get("cuda_devices") else (is_wrapped or None),
+    )
+
+
+def _saved(own_snapshots: list[snapshots.Recorded], attempt: int, spec: StoredSpec) -> SavedWork | None:
     found = []
     if (note := spec.get("checkpointed")) is not None and note["attempt"] == attempt:
         found.append(SavedWork(note["after_ms"]))
-    for newest in snapshots.recorded(run, seq)[:1]:
+    for newest in own_snapshots[:1]:
         saving = [member for member in newest.members.values() if member.saved_after_ms]
-        if saving and newest.attempt == attempt and newest.resumes:
+        if saving and newest.resumes:
             roots = tuple(member.whole.root for member in newest.members.values())
             is_only_model = not found and all(member.is_only_model for member in saving)
             found.append(SavedWork(max(member.saved_after_ms for member in saving), roots, is_only_model))
     return max(found, default=None)
 
 
-def _uncounted(run: Run, seq: int, attempts: list[int]) -> tuple[Uncounted, ...]:
-    found: list[Uncounted] = []
-    for attempt, at_ms, reason in run(_HISTORY, (seq,)).fetchall() if attempts else ():
+def _retries(run: Run, seq: int, renewing: list[int]) -> tuple[tuple[Retry, ...], tuple[Retry, ...]]:
+    """Returns `Standing.retries` and `Standing.uncounted`."""
+    retries, uncounted = [], list[Retry]()
+    for attempt, at_ms, worker, reason in run(_HISTORY, (seq,)).fetchall():
         if reason == BY_HAND:
-            found.clear()
-        elif attempt in attempts and reason.startswith(RETRY):
-            found.append(Uncounted(at_ms, reason.removeprefix(RETRY).partition(":")[0]))
-    return tuple(found)
+            uncounted.clear()
+        elif reason.startswith(RETRY):
+            retries.append(Retry(attempt, at_ms, worker, reason.removeprefix(RETRY)))
+            if attempt in renewing:
+                uncounted.append(retries[-1])
+    return tuple(retries), tuple(uncounted)

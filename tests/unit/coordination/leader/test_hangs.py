@@ -15,12 +15,14 @@ from coordination.leader.hangs import FRESH_MS, HangAnswer
 from coordination.leader.leases import HangReport
 from coordination.leader.monitoring import snapshot_warnings
 from coordination.leader.monitoring.work_alerts import work_alerts
+from coordination.leader.retry_decision import MAX_CRASHES
 from coordination.queue import commands as c
 from coordination.reads import notifications
 from p2p.cli.follow import WarningNotice
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 
 SPINS = "it spins"
+RUN = {"on_hang": "restart", "restart_crashes": True, "given": []}
 
 
 @pytest.fixture
@@ -49,6 +51,13 @@ async def finish(leader: LeaderWithWorkers, worker: str, cause: str = causes.HUN
     assert await leader.dispatcher.results.finish((done,)) == [None]
     await asyncio.sleep(0)
     return leader.reader.job("a")
+
+
+def save(leader: LeaderWithWorkers) -> None:
+    """Gives the current attempt new work."""
+    attempt = leader.attempts["a"]
+    began = c.Began("a", attempt, 1, b'{"step":%d}' % attempt)
+    leader.apply(c.Begin(leader.clock.now, "n1", (began,), dated=True))
 
 
 def warnings(leader: LeaderWithWorkers) -> list[str]:
@@ -105,6 +114,62 @@ async def test_job_that_was_restarted_twice_at_one_point_is_left_alone_there(lea
     assert not (await report(leader, "n3")).restart
     assert warnings(leader)[0].endswith("it was restarted at the same point twice")
     assert (await report(leader, "n3", point="step 900")).restart
+
+
+async def start_last_attempt_of_run(leader: LeaderWithWorkers) -> None:
+    for _ in range(2):
+        await start(leader, "n1", max_attempts=3, **RUN)
+        await finish(leader, "n1", "machine_restarted")
+    await start(leader, "n1")
+
+
+async def test_last_attempt_is_restarted_once_it_has_saved_new_work(leader: LeaderWithWorkers) -> None:
+    await start_last_attempt_of_run(leader)
+    assert not (await report(leader, "n1")).restart
+    save(leader)
+    assert (await report(leader, "n1")).restart
+    record = await finish(leader, "n1")
+    assert (record["state"], record["failed_attempts"]) == ("pending", 0)
+
+
+async def test_restart_is_followed_by_an_attempt_although_the_resume_check_fails_later(
+    leader: LeaderWithWorkers,
+) -> None:
+    await start_last_attempt_of_run(leader)
+    save(leader)
+    assert (await report(leader, "n1")).restart
+    leader.apply(c.KeepResumeChecks(leader.clock.now, (c.ResumeCheck("a", 3, False, "'last.pt'", "", 1, ""),)))
+    assert (await finish(leader, "n1"))["state"] == "pending"
+
+
+async def test_job_at_the_crash_limit_is_not_killed(leader: LeaderWithWorkers) -> None:
+    for _ in range(MAX_CRASHES - 1):
+        await start(leader, "n1", **RUN)
+        save(leader)
+        await finish(leader, "n1", "exit")
+    await start(leader, "n1")
+    save(leader)
+    assert not (await report(leader, "n1")).restart
+    assert "it crashed 20 times within an hour" in warnings(leader)[0]
+
+
+async def test_hung_service_is_restarted(leader: LeaderWithWorkers) -> None:
+    await start(leader, "n1", max_attempts=0, on_hang="restart")
+    assert (await report(leader, "n1")).restart
+
+
+@pytest.mark.parametrize("fields", [RUN, {"on_hang": "restart"}], ids=["run", "submit"])
+async def test_new_work_makes_a_new_point_whatever_the_job_printed(
+    leader: LeaderWithWorkers, fields: dict[str, Any]
+) -> None:
+    for saves in (False, False, True, True, True, False, False):
+        await start(leader, "n1", **fields)
+        if saves:
+            save(leader)
+        assert (await report(leader, "n1")).restart
+        await finish(leader, "n1")
+    await start(leader, "n1")
+    assert not (await report(leader, "n1")).restart
 
 
 async def test_next_attempt_learns_the_longest_silence(leader: LeaderWithWorkers) -> None:

@@ -14,8 +14,8 @@ from coordination.job_warnings import SAVE_INTERRUPTED, UNPARSED_UUID
 from coordination.jobs import outcome
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.leader.files.holders import FilesReport
+from coordination.leader.retry_decision import MAX_CRASHES
 from coordination.leader.rounds import WorkerCapacity
-from coordination.leader.rulings import MOST_CRASHES
 from coordination.leader.submitting.submission import Submission
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
@@ -160,9 +160,31 @@ async def test_own_exit_code_is_final_without_a_checkpoint(leader: Leader, saved
     assert (await leader.fail())["state"] == "failed"
 
 
+async def test_memory_kill_is_retried_after_a_checkpoint_json_that_a_heartbeat_delivered(leader: Leader) -> None:
+    leader.add()
+    await leader.start("n1")
+    await leader.dispatcher.heartbeats.keep_checkpoints("n1", (c.Began("a", 1, 1, b"{}"),))
+    done = c.AttemptDone("a", 1, "n1", False, None, "killed", -9, True, leader.clock.now, "memory_limit")
+    await leader.dispatcher.results.finish((done._replace(checkpoint=b"{}"),))
+    assert leader.reader.job("a")["state"] == "pending"
+
+
+async def test_failed_resume_check_only_withholds_the_renewal(leader: Leader) -> None:
+    """The check chooses files by their names, so it may be wrong."""
+    leader.add(**RUN)
+    for attempt, expected in enumerate([(0, "pending"), (1, "pending"), (2, "pending"), (3, "failed")], 1):
+        await leader.start("n1")
+        leader.save()
+        check = c.ResumeCheck("a", attempt, False, "'last.pt'", "", 1, "")
+        leader.apply(c.KeepResumeChecks(leader.clock.now, (check,)))
+        record = await leader.fail()
+        assert (record["failed_attempts"], record["state"]) == expected
+    assert record["error"].endswith("(not tried again: this attempt did not resume)")
+
+
 async def test_job_that_saves_and_crashes_forever_fails_and_is_not_blamed_on_its_node(leader: Leader) -> None:
     leader.add(**RUN)
-    for _ in range(MOST_CRASHES):
+    for _ in range(MAX_CRASHES):
         await leader.start("n1")
         leader.save()
         record = await leader.fail()

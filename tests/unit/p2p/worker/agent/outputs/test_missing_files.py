@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from coordination import job_warnings
-from coordination.leader.retry_decision import missing
+from coordination.leader.failure_signs import signs_of
 from coordination.queue.commands import AttemptDone
 from p2p.worker.agent.outputs import missing_files
 from p2p.worker.agent.outputs.missing_files import Failure
@@ -153,4 +153,4 @@ def test_hint_is_separate_from_the_cause_and_does_not_affect_retries(work: Path)
     hints = explained(work, cause)
     error = job_warnings.joined([cause, *hints])
     assert job_warnings.split(f"{error}{ending}") == (cause + ending, hints)
-    assert missing(AttemptDone("id", 1, "n1", False, None, error, 1, True, 0, cause="exit")) == line
+    assert signs_of(AttemptDone("id", 1, "n1", False, None, error, 1, True, 0, cause="exit")).import_error == line

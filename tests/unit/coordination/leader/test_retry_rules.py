@@ -1,0 +1,81 @@
+"""The queue carries out what the retry rules decide, and docs/concepts/failures.md lists those rules."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from config.settings import ROOT
+from coordination.causes import RELEASED, RETRY
+from coordination.leader import attempt_ends
+from coordination.leader.retry_decision import RULES, Decision, Failure, Outcome, decide
+from coordination.queue import commands as c
+from tests.unit.coordination.leader.generated_failures import play
+from tests.unit.coordination.leader.harness import LeaderWithWorkers
+from tests.unit.coordination.leader.test_new_leader import leading
+
+PAGE = ROOT / "docs/concepts/failures.md"
+BEGIN, END = "<!-- retries:begin -->\n", "<!-- retries:end -->"
+OUTCOMES = {rule.code: rule.outcome for rule in RULES}
+JOBS = 400
+
+
+def test_documented_rules_match_the_code() -> None:
+    rows = "".join(f"| `{rule.code}` | {rule.description} | {rule.outcome.value} |\n" for rule in RULES)
+    table = f"| Rule | The attempt | The job |\n|---|---|---|\n{rows}"
+    before, _, rest = PAGE.read_text(encoding="utf-8").partition(BEGIN)
+    found, _, after = rest.partition(END)
+    if os.environ.get("P2P_REGENERATE"):
+        PAGE.write_text(f"{before}{BEGIN}{table}{END}{after}", encoding="utf-8")
+    else:
+        assert found == table, "regenerate it with P2P_REGENERATE=1"
+
+
+@pytest.mark.parametrize("level", [c.LEVEL, c.RULINGS - 1], ids=["current voters", "voters without rulings"])
+async def test_queue_carries_out_every_decision(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, level: int) -> None:
+    decided: list[tuple[Failure, Decision]] = []
+
+    def recording(failure: Failure) -> Decision:
+        decided.append((failure, decide(failure)))
+        assert decide(failure._replace(done=failure.done._replace(error=None))) == decided[-1][1]
+        return decided[-1][1]
+
+    monkeypatch.setattr(attempt_ends, "decide", recording)
+    async with leading(LeaderWithWorkers(str(tmp_path / "state.db"))) as leader:
+        monkeypatch.setattr(leader.dispatcher.results._leader, "level", lambda: level)
+        for seed in range(JOBS):
+            async for ending, before, after in play(leader, f"j{seed}", seed):
+                failure, decision = decided[-1]
+                if decision.ruling.is_unspent and level < c.RULINGS:
+                    continue  # only a ruling can release such an attempt
+                context = f"seed {seed}: {ending}, {decision}"
+                assert (after["state"] != "failed") == decision.is_retried, context
+                if not failure.policy.is_service:  # its count and backoff depend on how long it ran
+                    check_count(decision, before, after, context)
+                    if decision.is_retried and level >= c.RULINGS:
+                        check_next_attempt(decision, before, after, context)
+    if level >= c.RULINGS:
+        assert {decision.rule for _, decision in decided} == OUTCOMES.keys()
+
+
+def check_count(decision: Decision, before: Any, after: Any, context: str) -> None:
+    failures = before["failed_attempts"]
+    expected = {Outcome.RENEWS: 0, Outcome.IS_FREE: failures}.get(OUTCOMES[decision.rule], failures + 1)
+    assert after["failed_attempts"] == expected, context
+
+
+def check_next_attempt(decision: Decision, before: Any, after: Any, context: str) -> None:
+    ruling = decision.ruling
+    if OUTCOMES[decision.rule] is Outcome.IS_FREE or decision.cause in c.UNSPENT:
+        assert after["reason"].startswith(RELEASED) and after["state"] == "pending", context
+        assert after["placement_hints"] == before["placement_hints"], context
+        return
+    assert after["reason"] == f"{RETRY}{decision.cause}", context
+    assert (after["state"] == "pending") == ruling.at_once, context
+    avoided = set() if ruling.clears else set((before["placement_hints"] or {}).get("avoid", ()))
+    hints = after["placement_hints"] or {}
+    assert set(hints.get("avoid", ())) == (avoided if ruling.spares else avoided | {ruling.worker}), context
+    assert not ruling.lost or hints["last_resort"] == [ruling.lost], context
