@@ -45,13 +45,15 @@ def _record_start(job: LocalJob, contents: Contents | None) -> None:
         (job.folder / INHERITED).write_bytes(msgpack.packb([contents.history, by_path, best_files.restored(contents)]))
 
 
-def inherited(job: LocalJob) -> tuple[history.History | None, dict[str, bytes], best_files.Versions]:
+def inherited(job: LocalJob) -> tuple[history.History | None, dict[str, bytes], best_files.BestFiles | None]:
     """What `record_start` has noted for the attempt's `Collector`. The history is None if there is none."""
     with acting(job.user), suppress(OSError, ValueError, TypeError, AttributeError):
         packed, checksums, best = read_manifest(job.folder / INHERITED)
         versions = {bytes(path): (int(at), int(size), bytes(content)) for path, (at, size, content) in best.items()}
-        return history.unpacked(packed), {os.fsdecode(path): bytes(sums) for path, sums in checksums.items()}, versions
-    return None, {}, {}
+        values, sums = history.unpacked(packed), {os.fsdecode(path): bytes(sums) for path, sums in checksums.items()}
+        suspects = [best_files.Replaced(bytes(path), int(attempt)) for path, attempt in msgpack.unpackb(packed)[2:3]]
+        return values, sums, best_files.BestFiles(job, versions, *suspects)
+    return None, {}, None
 
 
 def find(job: LocalJob) -> list[str]:

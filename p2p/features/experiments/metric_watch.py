@@ -207,7 +207,7 @@ class MetricWatch(AttemptHook, MetricReader):
                 self._read(job, attempt, time.monotonic() + SNAPSHOT_SECONDS)
             elif attempt.collected is None:
                 self._read_rest(job, attempt, time.monotonic() + FINAL_SECONDS)
-            attempt.collector.look_at_best()
+            attempt.collector.best.look(listing)
             saved, counts = attempt.collector.history(saved_at), attempt.collector.counts()
             summary = metric_summary.packed(attempt.collector.extents(final=True))
             attempt.listed = listed
@@ -216,7 +216,7 @@ class MetricWatch(AttemptHook, MetricReader):
                 for name, count in counts.items()
                 if name not in saved or saved[name].before(saved_at) == len(saved[name].points)
             }
-        return Metrics(history.packed(saved), (summary or b"").decode())
+        return Metrics(history.packed(saved, attempt.collector.best.suspect), (summary or b"").decode())
 
     # -- finished attempts ---------------------------------------------------------------------------------------------
 
@@ -259,7 +259,7 @@ class MetricWatch(AttemptHook, MetricReader):
         with attempt.lock:
             if attempt.collected is None and self._read_rest(job, attempt, until):
                 collector = attempt.collector
-                collector.look_at_best()
+                collector.best.look()
                 warnings = collector.warnings(complete=completed)
                 warnings += not_compared.at_end(job, collector) if completed else []
                 attempt.collected = Collected(collector.extents(final=True), warnings)

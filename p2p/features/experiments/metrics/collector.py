@@ -16,7 +16,8 @@ from coordination import job_warnings
 from coordination.jobs.experiments import halving
 from coordination.jobs.experiments.metric_summary import MOST_METRICS, Extent
 from coordination.reads.experiments.curves import GREATEST, LONGEST_NAME, Sample, step_name
-from p2p.features.experiments.metrics import best_files, file_sources
+from p2p.features.experiments.metrics import file_sources
+from p2p.features.experiments.metrics.best_files import BestFiles
 from p2p.features.experiments.metrics.curve_file import CurveFile, Drawn
 from p2p.features.experiments.metrics.file_sources import Restored
 from p2p.features.experiments.metrics.history import History, Saved, plain
@@ -27,7 +28,7 @@ from p2p.features.experiments.metrics.series import Point, Series
 from p2p.features.experiments.metrics.source import Source, Unreadable
 from p2p.system.job_user import acting, as_node
 from p2p.worker.local_job import LocalJob
-from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.places import CHECKPOINTS, user_path
 
 log = logging.getLogger(__name__)
 
@@ -47,10 +48,10 @@ class Collector:
         matcher: Matcher,
         history: History | None = None,
         restored: Mapping[str, bytes] | None = None,
-        best: best_files.Versions | None = None,
+        best: BestFiles | None = None,
     ) -> None:
         self._job, self.has_history = job, history is not None
-        self._best, self._replaced_best = best or {}, ""
+        self.best = best or BestFiles(job, {})
         self._restored = {path: Restored(sums) for path, sums in (restored or {}).items()}
         patterns = job.spec.metrics
         self._patterns = _patterns_of(job, matcher) if patterns else None
@@ -161,13 +162,8 @@ class Collector:
             has_read,
             replaced,
             job.resumption.read_checkpoint_at,
-            bool(self._replaced_best),
+            self.best.replaced is not None,
         )
-
-    def look_at_best(self) -> None:
-        """Call between saves."""
-        if self._best and not self._replaced_best:
-            self._replaced_best = self._job.act(best_files.replaced, Places(self._job), self._best)
 
     def draw(self) -> None:
         """Updates the curves, and the job's `steps_restarted`. Its own reports are drawn from their files."""
@@ -227,12 +223,7 @@ class Collector:
         # An attempt that inherits values may have little left to print.
         inherits = any(metric.saved is not None for metric in self._metrics.values())
         found = self._patterns.warnings(complete=complete and not inherits) if self._patterns is not None else []
-        judges = [metric for metric in self._metrics.values() if metric.judges_models and metric.own.count]
-        if self._replaced_best and judges and all(one.values(self._start).doubts.overwritten for one in judges):
-            found.append(
-                f"{self._replaced_best} was replaced after an interruption, although {judges[0].name!r} did not "
-                f"improve; to get the earlier file: p2pctl fetch --attempt {self._job.attempt - 1} {self._job.id}"
-            )
+        found += self._about_best()
         if self._left_out:
             limit = f"a job has at most {MOST_METRICS} metrics, with names of up to {LONGEST_NAME} characters"
             found.append(f"{limit}, so some were left out, such as {', '.join(map(repr, self._left_out))}")
@@ -242,6 +233,20 @@ class Collector:
         if self._problems:
             found.append(job_warnings.first_of(list(self._problems)))
         return [self._job.mask.text(job_warnings.METRICS + problem) for problem in found]
+
+    def _about_best(self) -> list[str]:
+        judges = [metric for metric in self._metrics.values() if metric.judges_models and metric.own.count]
+        if not judges:
+            lost, why = self.best.suspect, "and may be worse now, because some programs forget their best score"
+        else:
+            has_improved = not all(metric.values(self._start).doubts.overwritten for metric in judges)
+            lost = None if has_improved else self.best.replaced or self.best.suspect
+            why = f"although {judges[0].name!r} did not improve"
+        if lost is None:
+            return []
+        option = " --checkpoints" if lost.path.startswith(CHECKPOINTS + b"/") else ""
+        fetch = f"p2pctl fetch{option} --attempt {lost.attempt} {self._job.id}"
+        return [f"{user_path(lost.path)} was replaced after an interruption, {why}; to get the earlier file: {fetch}"]
 
 
 def _patterns_of(job: LocalJob, matcher: Matcher) -> Patterns:

@@ -103,9 +103,10 @@ def _trailing(points: Sequence[Point], condition: Callable[[Point], bool]) -> in
     return len(list(takewhile(condition, reversed(points))))
 
 
-def packed(history: History) -> bytes:
+def packed(history: History, suspect: tuple[bytes, int] | None = None) -> bytes:
+    """For `suspect`, see `BestFiles`."""
     rows = {name: [b"".join(starmap(_POINT.pack, saved.points)), *saved[1:]] for name, saved in history.items()}
-    return bytes(msgpack.packb([VERSION, rows]))
+    return bytes(msgpack.packb([VERSION, rows, suspect] if suspect else [VERSION, rows]))
 
 
 def unpacked(raw: bytes) -> dict[str, Saved]:

@@ -3,6 +3,7 @@ interruptions."""
 
 import json
 import math
+import os
 import random
 import shutil
 
@@ -171,3 +172,42 @@ def test_summary_says_that_the_last_values_were_not_read(node, monkeypatch):  # 
     node.start()
     node.write("reports.jsonl", '{"val": 1}\n')
     assert node.watch.finish(node.job, 0, completed=True).extents["val"].incomplete == "the last values were not read"
+
+
+@pytest.mark.parametrize(
+    ("restored", "saves", "is_warned"),
+    [
+        ("best.pt last.pt", "last.pt+best.pt last.pt", True),
+        ("best.pt last.pt", "last.pt best.pt last.pt", True),  # it evaluates after it has saved
+        ("best.pt last.pt", "last.pt+best.pt last.pt+best.pt", True),
+        ("best/model.bin last.pt", "last.pt+best/model.bin", True),
+        ("modelBest.h5 state.json", "state.json+modelBest.h5", True),
+        ("model.pt last.pt", "last.pt+model.pt", True),
+        ("last.pt+best.pt", "last.pt+best.pt last.pt", True),  # it was interrupted at its peak
+        ("last.pt+best.pt", "last.pt+best.pt last.pt+best.pt", False),
+        ("best.pt last.pt", "last.pt last.pt last.pt+best.pt last.pt", False),
+        ("best.pt last.pt", "last.pt last.pt", False),
+        ("model.pt+optimizer.pt", "model.pt+optimizer.pt model.pt+optimizer.pt", False),
+        ("slot0.pt slot1.pt", "slot0.pt slot1.pt", False),
+    ],
+)
+def test_without_a_metric_a_best_model_is_reported_if_the_first_save_replaces_it(node, restored, saves, is_warned):  # noqa: F811
+    """Each word is a save. They are a minute apart, and a snapshot follows each."""
+    job, contents = node.start(attempt=3, snapshots=[{"attempt": 1}]), Contents(history=history.packed({}))
+
+    def save(files, minutes):
+        for name in files.split("+"):
+            node.write(path := f"outputs/{name}", content := f"{minutes:5}".encode())
+            os.utime(job.folder / path, ns=(at := (job.started_ms + minutes * 60_000) * 1_000_000, at))
+            yield Entry(path.encode(), 0o100644, len(content), digest_of(content)), at
+
+    for minutes, files in enumerate(restored.split(), -9):
+        for entry, at in save(files, minutes):
+            contents.add(entry, at)
+            job.resumption.newest_checkpoint_at = at / 1e9
+    metric_files.record_start(job, contents)
+    for minutes, files in enumerate(saves.split(), 1):
+        list(save(files, minutes))
+        node.watch.for_snapshot(job, Places(job).list())
+    warnings = node.end()[1]
+    assert (bool(warnings), "may be worse" in warnings and "fetch --attempt 1 a" in warnings) == (is_warned, is_warned)
