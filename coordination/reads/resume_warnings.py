@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Sequence
 
@@ -12,6 +13,7 @@ from coordination.queue.tables import resume_checks as resume_check_table
 from coordination.queue.tables.resume_checks import Run
 
 MOST_CHARS = 300  # of each text in a `ResumeCheck`
+_OPTION = re.compile(r"--[\w-]+ |resume=")  # of a known trainer, before the path in `ResumeCheck.checkpoint`
 
 
 def of_job(run: Run, seq: int) -> list[str]:
@@ -58,9 +60,11 @@ def _advice(check: ResumeCheck) -> str:
         return "Check that the program restores its step and optimizer, and not only its weights"
     if check.got_arguments:
         return "It got the arguments of --resume-with, so check that they make the program load its checkpoint"
+    option = found[0] if (found := _OPTION.match(check.checkpoint)) else ""
+    path = check.checkpoint.removeprefix(option)
     if check.got_arguments is not None:
-        restored = f", such as {check.checkpoint!r}" if check.checkpoint else ""
+        restored = f", such as {path!r}" if path else ""
         return f"It did not get the arguments of --resume-with, which must name a restored path{restored}"
-    path = f'"{check.checkpoint}"' if " " in check.checkpoint else check.checkpoint or "PATH"
-    example = shlex.quote(f"--resume {path}")
-    return f"If the program has an option to resume, submit it with that option, as in --resume-with {example}"
+    example = shlex.quote((option or "--resume ") + (f'"{path}"' if " " in path else path or "PATH"))
+    note = "" if option else " (the name --resume is only an example)"
+    return f"If the program has an option to resume, submit it with that option, as in --resume-with {example}{note}"

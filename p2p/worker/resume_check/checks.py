@@ -13,17 +13,16 @@ from typing import NamedTuple
 
 import msgpack
 
-from coordination.jobs.grids import param_text
 from p2p.filestore.store import Missing, Store
 from p2p.runner.confinement.behalf import thread_time
 from p2p.worker.folder_scan import Stamp, read_manifest
 from p2p.worker.hooks import MetricReader
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.reports.report_file import FLAGS
-from p2p.worker.resume_check import roles
+from p2p.worker.resume_check import advice, roles
 from p2p.worker.resume_check.first_access import FirstAccess
 from p2p.worker.resume_check.restored import RestoredFiles, Verdict, Version
-from p2p.worker.snapshots.places import DECLARED, Listing, Places, user_path
+from p2p.worker.snapshots.places import Listing, Places, user_path
 from p2p.worker.snapshots.restore import Contents
 
 log = logging.getLogger(__name__)
@@ -33,8 +32,8 @@ CPU_SHARE = 0.005  # of one core, for a running attempt without a verdict: large
 
 
 class Details(NamedTuple):
-    """What a warning names. `restored_from` is an attempt or 0, `checkpoint` a path or pattern for ``resume_with``, and
-    `saved` the file that was written although no checkpoint was read. Without `has_checkpoint`, the restored files are
+    """What a warning names. `restored_from` is an attempt or 0, `checkpoint` is from `advice.suggest`, and `saved` is
+    the file that was written although no checkpoint was read. Without `has_checkpoint`, the restored files are
     results, and replacing them is no reason for a warning."""
 
     restored_from: int = 0
@@ -48,6 +47,7 @@ class _Check:
     lock: threading.Lock = field(default_factory=threading.Lock)
     is_loaded: bool = False
     files: RestoredFiles | None = None  # until the verdict is final
+    present: Collection[bytes] = ()  # the paths that existed at the start; likewise
     details: Details = field(default_factory=Details)
     look_at: float = 0.0  # monotonic
 
@@ -76,14 +76,15 @@ class ResumeChecks:
 
         def observe() -> None:
             _close(check)
-            check.is_loaded, check.files = True, RestoredFiles(places, self._events, listing.keys())
+            check.is_loaded, check.present = True, listing.keys()
+            check.files = RestoredFiles(places, self._events, check.present)
             check.files.observe(checkpoints, captured)
             versions = check.files.versions
             restored_from = job.spec.snapshots[0]["attempt"] if job.spec.snapshots else 0
             paths = [one.path for one in versions]
             is_training = bool(job.spec.resume_with) or metrics.has_series(contents)
             has_checkpoint = roles.has_checkpoint(paths, is_training=is_training)
-            option = _option(job, paths) if has_checkpoint else ""
+            option = advice.suggest(job.spec, paths, check.present) if has_checkpoint else ""
             check.details = Details(restored_from, option, has_checkpoint=has_checkpoint)
             job.resumption.has_read_restored = False if versions else None
             for path in roles.essential(paths)[:1]:
@@ -130,7 +131,8 @@ class ResumeChecks:
             details = Details(restored_from, str(checkpoint), str(saved), bool(has_checkpoint))
             versions = [Version(path, Stamp(*map(int, stamp)), bytes(tail), at) for path, stamp, tail, at in rows]
             if versions and all(places.of(version.path) for version in versions):
-                check.files = RestoredFiles(places, self._events, set(present), versions)
+                check.present = set(present)
+                check.files = RestoredFiles(places, self._events, check.present, versions)
             check.details, job.resumption.replaced_unread = details, bool(saved)
             job.resumption.has_read_restored, job.resumption.read_checkpoint_at = (
                 None if has_read is None else bool(has_read),
@@ -185,20 +187,10 @@ def _checkpoints(
     return found
 
 
-def _option(job: LocalJob, newest_first: list[bytes]) -> str:
-    """The path must suit all members of an array, so the folders that are named after one become patterns."""
-    declared = [path for path in newest_first if path.startswith(DECLARED + b"/")]
-    path = roles.for_option(declared).partition(b"/")[2].decode(errors="backslashreplace") if declared else ""
-    if not (array := job.spec.array):
-        return path
-    values = [*map(param_text, job.spec.params.values()), str(array["index"])]
-    *folders, name = path.split("/")
-    return "/".join([*("*" if any(value and value in one for value in values) else one for one in folders), name])
-
-
 def _settle(job: LocalJob, check: _Check, verdict: Verdict) -> None:
-    if verdict.saved:
-        check.details = check.details._replace(saved=user_path(verdict.saved))
+    if verdict.saved and check.files is not None:
+        option = advice.suggest(job.spec, [file.path for file in check.files.versions], check.present, verdict.saved)
+        check.details = check.details._replace(checkpoint=option, saved=user_path(verdict.saved))
     job.resumption.read_checkpoint_at = verdict.read_at
     job.resumption.has_read_restored, job.resumption.replaced_unread = verdict.has_read, bool(verdict.saved)
     _write(job, [check.details, verdict.has_read, verdict.read_at, [], []])
@@ -208,7 +200,7 @@ def _settle(job: LocalJob, check: _Check, verdict: Verdict) -> None:
 def _close(check: _Check) -> None:
     if check.files is not None:
         check.files.close()
-        check.files = None
+        check.files, check.present = None, ()
 
 
 def _write(job: LocalJob, record: list[object]) -> None:

@@ -241,24 +241,18 @@ def test_new_run_is_told_from_a_program_that_skips_existing_files(earlier, new, 
     assert saves.starts_again(b"declared/out/" + new.encode()) == starts_again
 
 
-@pytest.mark.parametrize(
-    ("files", "option"),
-    [
-        ("model_best.pth.tar checkpoint-3.pth.tar last.pth.tar", "last.pth.tar"),
-        ("checkpoint-500/optimizer.pt checkpoint-500/model.safetensors", "checkpoint-*"),
-        ("epoch=2-step=30.ckpt", "epoch=*-step=*.ckpt"),
-        ("model.h5", "model.h5"),
-    ],
-)
-def test_suggested_path_is_the_last_checkpoint(files, option):
-    assert roles.for_option([b"out/" + path for path in files.encode().split()]) == b"out/" + option.encode()
-
-
 @pytest.mark.parametrize(("read", "saved_at"), [("epoch-4.pt", 2), ("best.pt", 0), ("vocabulary", 0)])
 def test_time_of_the_checkpoint_that_was_read_is_noted(tmp_path, read, saved_at):
     attempt = Attempt(tmp_path, "vocabulary", "epoch-4.pt", "best.pt")
     attempt.do(f"read {read}, look, restart, look")
     assert attempt.job.resumption.read_checkpoint_at == saved_at
+
+
+@pytest.mark.parametrize("steps", ["look", "restart"])
+def test_suggested_path_lacks_the_words_that_were_seen_to_change(start, atime, steps):
+    attempt = start("train/last.pt", command=["train"])
+    attempt.do(f"{steps}, write train2/last.pt, look")
+    assert attempt.checks.details(attempt.job).checkpoint == "out/*/last.pt"
 
 
 def test_suggested_path_suits_every_member_of_a_grid(tmp_path):

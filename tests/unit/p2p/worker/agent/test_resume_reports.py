@@ -52,7 +52,8 @@ async def test_warning_outlasts_later_attempts_and_notifies_once(leader):
     assert warnings(leader, id) == [
         "attempt 2 did not resume: it wrote 'out/best.pt' without reading any restored checkpoint. Neither did "
         "attempt 3. If the program has an option to resume, submit it with that option, as in --resume-with "
-        f"'--resume out/last.pt'. To get the earlier files: p2pctl fetch --attempt 1 {id}"
+        "'--resume out/last.pt' (the name --resume is only an example). To get the earlier files: "
+        f"p2pctl fetch --attempt 1 {id}"
     ]
     (sent,) = leader.notifications(id)
     assert sent["message"].startswith(f"Job {id} of ann has a warning: attempt 2 did not resume: it wrote")

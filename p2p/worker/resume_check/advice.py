@@ -1,0 +1,151 @@
+"""Chooses the ``--resume-with`` that a warning suggests. Pure. Names decide only the text of that warning.
+
+The suggestion must work in a new job, so each part of the path that may differ between runs becomes a wildcard. A
+wildcard too many does little harm, because a pattern selects the newest match among the job's own files.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+from collections.abc import Collection, Sequence
+from functools import partial
+from pathlib import PurePosixPath as Path
+
+from coordination.jobs.grids import param_text
+from coordination.jobs.values import resume_arguments
+from coordination.reads.resume_warnings import MOST_CHARS
+from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.resume_check.roles import essential
+
+# The option of each trainer, and what shows it in the command, the checkpoint's path and the names inside that.
+_TRAINERS = {
+    "--resume_from_checkpoint ": r" trainer_state\.json",
+    "--ckpt_path ": r"(?: fit |/lightning_logs/).*\.ckpt",
+    "--trained-agent ": r"(?:rl_zoo3| --algo ).*\.zip",
+    "resume=": r"\byolo .*/weights/last\.pt",
+}
+_TOPS = {"outputs": "$P2P_OUTPUT_DIR/", "checkpoints": "$P2P_CHECKPOINT_DIR/"}
+_SAVE = r"checkpoint|ckpt|chkpt|snapshot|epoch|step|iter|iteration|last|latest"
+_USUAL = re.compile(rf"(?i)(?:{_SAVE}|model|weight|state|save|best|out|output|result|run|log|lightning)s?|h5|hdf5|bz2")
+_NAMED_AS_SAVE = re.compile(rf"(?i)(?<![a-z])(?:{_SAVE})(?![a-z])")
+_NUMBERED_SAVE = re.compile(rf"(?i)(?<![a-z])(?:{_SAVE})[-_=]?\d|^(?:model|state|save)[-_=]?\d{{1,7}}$")
+_BEST, _LAST = re.compile(r"(?i)(?<![a-z])best"), re.compile(r"(?i)(?<![a-z])(?:last|latest)")
+_PART = re.compile(r"(?i)optim|sched|(?<![a-z])(?:ema|rng)(?![a-z])|replay|vecnormalize")  # saved beside a model
+_WORD, _LETTERS = re.compile(r"[^\W_]+"), re.compile(r"[^\W\d_]+")
+_NUMBERS = ("*", "[0-9]*", "*[0-9]")  # the later ones tell model_5.pt from model_best.pt and model_5_best.pt
+
+
+def suggest(spec: ClaimedSpec, newest_first: Sequence[bytes], present: Collection[bytes], saved: bytes = b"") -> str:
+    """The value of `ResumeCheck.checkpoint`. It takes the paths, as in a listing, of the restored checkpoints, of all
+    that was restored, and of a file that the attempt has saved since."""
+    file, paths = min(map(_path, essential(newest_first)), key=_preference), list(map(_path, present))
+    path = _checkpoint(file, _names_in(file.parent, paths))
+    evidence = " ".join([*spec.command, str(file), *_names_in(path, paths)])
+    option = next((option for option, sign in _TRAINERS.items() if re.search(sign, evidence)), "")
+    patterns = _patterns(spec, path, _varying_words(spec, newest_first, saved))
+    alike = [other for other in paths if _matches(patterns[0], other)]
+    rivals = [other for other in alike if _kind(other) != _kind(path)]
+    steps = min(patterns, key=lambda steps: (not _matches(steps, path), sum(map(partial(_matches, steps), rivals))))
+    if len("/".join(steps)) > MOST_CHARS - 50:
+        steps = [resume_arguments.ANY_DEPTH, steps[-1]]
+    return option + _top(spec, path) + "/".join(steps)
+
+
+def _path(path: bytes) -> Path:
+    return Path(os.fsdecode(path))
+
+
+def _names_in(folder: Path, paths: Sequence[Path]) -> list[str]:
+    return [path.name for path in paths if path.parts[:-1] == folder.parts]
+
+
+def _preference(path: Path) -> tuple[int, ...]:
+    """Lowest for the checkpoint to resume from."""
+    return len(_BEST.findall(str(path))), len(_PART.findall(str(path))), not _LAST.search(str(path))
+
+
+def _kind(path: Path) -> tuple[object, ...]:
+    """Equal for the checkpoints of successive saves, and different for a best model or a log."""
+    return _preference(path), _by_words(path.name)
+
+
+def _checkpoint(file: Path, beside: Sequence[str]) -> Path:
+    """The file, or the directory of which it is only a part."""
+    if _NAMED_AS_SAVE.search(file.name):
+        return file
+    for folder in reversed(file.parents[:-2]):
+        has_parts = folder == file.parent and any(map(_PART.search, beside))
+        is_step = folder.name.isdigit() and not file.suffix  # otherwise the number may be a time or a pid
+        if _NUMBERED_SAVE.search(folder.name) or is_step or (has_parts and not re.search(r"\d", file.stem)):
+            return folder
+    return file
+
+
+def _varying_words(spec: ClaimedSpec, restored: Sequence[bytes], saved: bytes) -> set[str]:
+    """The words in the host's name and in an array member's values, and those that the attempt's own save has shown
+    to change: it lacks them, although it is otherwise like a restored path."""
+
+    def words(path: bytes) -> set[str]:
+        return set(re.findall(r"[^\W\d_]+0?", re.sub(r"\d", "0", os.fsdecode(path))))  # train2 differs from train
+
+    changed = min((words(path) - words(saved) for path in restored), key=len) if saved else set()
+    texts = [*changed, socket.gethostname(), *(map(param_text, spec.params.values()) if spec.array else ())]
+    return {word for word in _LETTERS.findall(" ".join(texts)) if not _USUAL.fullmatch(word)}
+
+
+def _patterns(spec: ClaimedSpec, path: Path, varying: set[str]) -> list[list[str]]:
+    """The components of some patterns for a path, the most general first."""
+    declared = set(re.split(r"[\s/=]", " ".join([*spec.command, *spec.output_paths])))
+
+    def is_fixed(folder: str) -> bool:
+        is_number = re.search(r"\d" if spec.array else r"\d{4}|\d\d[-_:]\d\d", folder)
+        is_declared = folder in declared and not is_number and varying.isdisjoint(_LETTERS.findall(folder))
+        return is_declared or all(map(_USUAL.fullmatch, _WORD.findall(folder)))
+
+    def of_folder(folder: str, whole: str, number: str) -> str:
+        if is_fixed(folder):
+            return _escaped(folder)
+        return whole if whole and not folder.startswith(".") else _by_words(folder, varying, number)
+
+    return [
+        [*(of_folder(folder, whole, number) for folder in path.parts[1:-1]), _by_words(path.name, varying, number)]
+        for whole in (*_NUMBERS, "")
+        for number in _NUMBERS
+    ]
+
+
+def _by_words(name: str, varying: Collection[str] = (), number: str = "*") -> str:
+    """The pattern for a name, with `number` for its numbers and ``*`` for its ids and `varying` words."""
+
+    def marked(word: re.Match[str]) -> str:
+        letters = word[0].rstrip("0123456789")
+        if letters and re.fullmatch(r"[0-9a-f]{7,}", word[0]):
+            return "*"
+        if _USUAL.fullmatch(word[0]) or not (letters in varying or re.search(r"\d", word[0])):
+            return word[0]
+        is_counter = letters.isalpha() and letters not in varying and len(word[0]) - len(letters) <= 3
+        return f"{letters}#" if not letters or is_counter or _USUAL.fullmatch(letters) else "*"
+
+    marks = re.sub(r"(?<=[=_])-(?=#)|-v(?=#\.ckpt$)", "*", _WORD.sub(marked, _escaped(name)))  # -0.5, last-v1.ckpt
+    return re.sub(r"[#*](?:[-_.:]?[#*])*", lambda run: "*" if "*" in run[0] else number, marks)
+
+
+def _escaped(name: str) -> str:
+    """A question mark stands for each character that is special to a pattern, a placeholder or a shell."""
+    return re.sub(r"[^\w.=+,@%:()-]", "?", name)
+
+
+def _matches(steps: Sequence[str], path: Path) -> bool:
+    return len(steps) == len(path.parts) - 1 and all(map(resume_arguments.matches, steps, path.parts[1:]))
+
+
+def _top(spec: ClaimedSpec, path: Path) -> str:
+    """With ``./``, a name is not taken for an option or a key, and counts as a path without a suffix."""
+    place, first, *below = path.parts
+    if place in _TOPS:
+        return _TOPS[place]
+    if any(Path("/", first, *below).is_relative_to(output) for output in spec.output_paths):
+        return "/"
+    return "./" if re.search("^-|=", first) or not (below or path.suffix in (".pt", ".pth", ".ckpt")) else ""
