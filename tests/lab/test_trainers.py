@@ -1,10 +1,10 @@
 """A member's eight unchanged public trainers share one power cut, and continue on another host. test_lost_hosts.py
-runs two."""
+runs two. Each also resumes with the option that our warning suggests."""
 
 from __future__ import annotations
 
 import re
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import replace
 
 import pytest
@@ -13,11 +13,19 @@ from tests.lab import programs
 from tests.lab.lab import eventually
 from tests.lab.trainers.pace import STEPS_PER_SAVE
 from tests.lab.training import MAX_SAVES_LOST, Training
+from tests.support import advice
 from tests.support.sources.documents import Page
 
 pytestmark = pytest.mark.campaign("trainers")
 each_trainer = pytest.mark.parametrize("name", [program.name for program in programs.PUBLIC])
-CONTROL = replace(programs.TRL, name="control", submit=re.sub("--resume-with '.*?'", "", programs.TRL.submit))
+
+
+def with_option(program, option):
+    """The program with this text in place of its documented ``--resume-with``."""
+    return replace(program, submit=re.sub("--resume-with '.*?'", lambda _: option, program.submit))
+
+
+CONTROL = replace(with_option(programs.TRL, ""), name="control")
 
 
 @pytest.fixture(scope="module")
@@ -72,3 +80,28 @@ def test_trl_without_the_option_gets_a_warning_and_its_earlier_files_can_be_fetc
 @each_trainer
 def test_trainer_completes_without_a_warning_and_its_best_model_is_fetched(runs, name):
     runs[name].assert_outcome()
+
+
+@contextmanager
+def released(lab, name, program):
+    """A job on ``box-2`` that was stopped after two saves, and queued again."""
+    with closing(Training(lab, name, [replace(program, weights="")], cuts=0, options="--node box-2")) as training:
+        (run,) = training.runs.values()
+        run.wait_for_step(lab["box-2"], 2 * STEPS_PER_SAVE + 2)
+        run.project.run(f"p2pctl jobs release {run.id}")
+        run.step_at_cut, run.attempt = run.steps(lab["box-2"])[-1], run.attempt + 1
+        yield run
+
+
+@pytest.mark.parametrize("program", programs.PUBLIC, ids=lambda program: program.name)
+def test_new_job_resumes_with_the_suggested_option(lab, program):
+    """A trainer that resumes without an option gets no warning, and so no advice."""
+    if (bare := with_option(program, "")) != program:
+        with released(lab, "bare", bare) as run:
+            assert run.wait_for_step(lab["box-2"]) == 0
+            eventually(lambda: any("did not resume" in warning for warning in run.record()["warnings"]))
+            program = with_option(program, advice.resume_with(run.project.run(f"p2pctl job {run.id}")))
+    with released(lab, "advised", program) as run:
+        run.assert_resumed(lab["box-2"])
+        run.wait_for_step(lab["box-2"], run.steps(lab["box-2"])[0] + 2 * STEPS_PER_SAVE)
+        assert run.record()["warnings"] == []
