@@ -80,6 +80,7 @@ nav:
       - Settings: reference/settings.md
       - Events: reference/events.md
       - Alerts: reference/alerts.md
+      - Warnings: reference/warnings.md
       - Prometheus metrics: reference/metrics.md
       - Limits: reference/limits.md
       - Benchmarks: reference/benchmarks.md

@@ -1,153 +1,177 @@
-"""Warnings about a job: results that were dropped or changed, although its process did not fail because of them, and
-likely causes of a failure. Pure.
+"""Warnings about a job: results that were dropped or changed, likely causes of a failure, and problems of a running
+attempt. Pure.
 
-A worker appends its warnings to the ``error`` text of the attempt, so the journal has no field for them and every
-release stores them. Each warning starts with one of the prefixes below, by which `split` finds it again. The ``error``
-of a completed job consists of warnings only.
+Programs decide by a warning's code and fields. Its message is for people, and the text after its kind's prefix may be
+reworded. The prefixes are a format of earlier releases, which know no codes (`coordination.jobs.error_text`).
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+import json
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from enum import Flag, auto
+from typing import Any, TypedDict, TypeGuard
 
-# These prefixes are in stored jobs: add to them, but do not reword them.
-RESULT_DROPPED = "its result was not taken: "
-OUTPUTS_DROPPED = "its outputs were not taken: "
-SOME_OUTPUTS_DROPPED = "left out of its outputs: "
-CHECKPOINT_DROPPED = "its checkpoint was not taken: "
-CHECKPOINT_LOST = "it began anew, "
-SAVE_INTERRUPTED = "its last save is not used for a retry, because it may be incomplete: "
-NOT_RESTORED = "the next attempt does not get the last files of the one that was stopped: "
-SNAPSHOT_RESTORED = "its files were restored "
-NOT_RESUMED_WITH = "the arguments of --resume-with were not added: "
-OUTPUT_ABSENT = "it did not write a declared output: "  # a marker that the queue reads, so it never changes
-CURVES_INCOMPLETE = "its curves are incomplete: "
-METRICS = "its metrics: "
-STOPPED_IN_SAVE = "it was stopped early during a save, which may be incomplete: "
-NOT_COMPARED = "early stopping cannot compare it: "
-FILES_NOT_KEPT = "not kept from its working directory: "
-FEW_COPIES = "its outputs lacked copies when it finished: "
-FEW_LOG_COPIES = "its logs lacked copies when it finished: "
-INPUTS = "its inputs: "
-ENVIRONMENT = "its environment: "
-OLD_IMAGE = "it ran in the node's own copy of its image, which may be outdated: "
-OTHER_ARCHITECTURE = "its image is built for another architecture: "
-NOT_SENT = "missing from its working directory: "
-LFS_POINTER = "Git LFS pointer in its working directory: "
-BROKEN_LINK = "broken link in its working directory: "
-NO_ROUTE = "it was started although its nodes are not connected: "
-# It must come first in a result. Voters that do not know it then split the warnings of a gang in the same places.
-GPU_CONFLICT = "GPU conflict: "
-GPU_NAMES = "its CUDA_VISIBLE_DEVICES: "  # likewise, so the two are joined into one warning
-IMAGE = "its image: "  # likewise
-UNPARSED_UUID = "it cannot parse the UUIDs in CUDA_VISIBLE_DEVICES: "  # a marker that the leader reads
-NO_INDEXES = "--cuda-devices index cannot give it here"  # likewise, within that warning
-MAY_HANG = "it may be hung: "  # only while the attempt runs; see `coordination.leader.hangs`
-_HINTS = (NOT_SENT, LFS_POINTER, BROKEN_LINK, UNPARSED_UUID, OTHER_ARCHITECTURE)  # likely causes of a failure
-_DROPPED = (RESULT_DROPPED, OUTPUTS_DROPPED, SOME_OUTPUTS_DROPPED)
-_OTHERS = (
-    CHECKPOINT_DROPPED,
-    CHECKPOINT_LOST,
-    SAVE_INTERRUPTED,
-    NOT_RESTORED,
-    SNAPSHOT_RESTORED,
-    NOT_RESUMED_WITH,
-    OUTPUT_ABSENT,
-    CURVES_INCOMPLETE,
-    METRICS,
-    STOPPED_IN_SAVE,
-    NOT_COMPARED,
-    FILES_NOT_KEPT,
-    FEW_COPIES,
-    FEW_LOG_COPIES,
-    GPU_NAMES,
-    INPUTS,
-    ENVIRONMENT,
-    IMAGE,
-    OLD_IMAGE,
-    NO_ROUTE,
-    GPU_CONFLICT,
-)
-
-SEPARATOR = "; "
-MOST_NAMED = 3  # problems in one warning
-MOST_OF_GANG = 20  # warnings of all members together
-MORE_OF_GANG = "more members have warnings"
-_RANK = r"rank \d+ of attempt \d+: "
-_PREFIXES = "|".join(map(re.escape, (*_DROPPED, *_OTHERS, *_HINTS)))
-_START = re.compile(rf"(?:^|{SEPARATOR})(?={_RANK}|{_PREFIXES}|(?:result|checkpoint)\.json (?:is|has|cannot) )")
-_IS_DROPPED = re.compile(rf"(?:{_RANK})?(?:{'|'.join(map(re.escape, _DROPPED))})")
-# The queue and the leader append these.
-_NOT_RETRIED = re.compile(r" \((?:exit code -?\d+ is one of no_retry_exit_codes|not tried again: [^()]*)\)$")
+MOST_NAMED = 3  # problems in one message
+MAX_LISTED = 20  # items of a field
+MAX_BYTES = 64 << 10  # of the warnings in one report, as JSON
 
 
-class Split(NamedTuple):
-    """The ``error`` of a job. `cause` is why an attempt failed; it is empty if none did."""
+class JobWarning(TypedDict):
+    """The same in reports, in the journal, in the queue and in a job's record. `docs/reference/warnings.md` lists the
+    codes. A field is a text, an integer, a flag or a list of texts."""
 
-    cause: str
-    warnings: list[str]
-
-
-def split(error: str | None, *, completed: bool = False) -> Split:
-    """Separates the warnings from the cause of a failure."""
-    if not error:
-        return Split("", [])
-    if completed:
-        return Split("", [part for part in _START.split(error) if part])
-    # Warnings follow the last line of the job's stderr. A line that only looks like one belongs to the cause.
-    ending = found.group() if (found := _NOT_RETRIED.search(error)) else ""
-    text = error.removesuffix(ending)
-    first = _START.search(text, text.rfind("\n") + 1)  # "^" matches only at the start of the whole text
-    if first is None:
-        return Split(error, [])
-    return Split(text[: first.start()] + ending, _START.split(text[first.start() :])[1:])
+    code: str
+    fields: dict[str, Any]
+    message: str
 
 
-def drops_results(warning: str) -> bool:
-    """Whether the warning says that output files or ``result.json`` were dropped."""
-    return _IS_DROPPED.match(warning) is not None
+class Trait(Flag):
+    NONE = 0
+    DROPS_RESULTS = auto()  # `p2pctl fetch` fails
+    PARTIAL_OUTPUTS = auto()  # for a table of results
+    EXPLAINS_FAILURE = auto()
+    ABOUT_FILES = auto()  # it is kept even if its attempt was stopped
+    ENDS_RETRIES = auto()  # a record lists it under `not_retried`
 
 
-def explains_failure(warning: str) -> bool:
-    """Whether the warning names a likely cause of a failure, such as a file that the working directory lacked."""
-    return warning.startswith(_HINTS)
+@dataclass(frozen=True)
+class Kind:
+    """An entry of the catalogue. Calling it makes a warning."""
+
+    code: str
+    prefix: str
+    meaning: str
+    traits: Trait
+
+    def __call__(self, text: str, /, **fields: int | str | Sequence[str]) -> JobWarning:
+        bounded = {
+            name: value if isinstance(value, int | str) else list(value[:MAX_LISTED]) for name, value in fields.items()
+        }
+        return {"code": self.code, "fields": bounded, "message": self.prefix + text}
+
+    def matches(self, warning: JobWarning) -> bool:
+        return warning["code"] == self.code
 
 
-def is_about_earlier_save(warning: str, attempt: int) -> bool:
-    """Whether the warning says that the last save of an attempt before this running one was not used."""
-    return SAVE_INTERRUPTED in warning and f" of attempt {attempt}: " not in warning
+CATALOGUE: dict[str, Kind] = {}
 
 
-def joined(parts: Iterable[str | None]) -> str | None:
-    """The ``error`` text made of these parts; None if all are empty."""
-    return SEPARATOR.join(filter(None, parts)) or None
+def _kind(code: str, prefix: str, meaning: str, traits: Trait = Trait.NONE) -> Kind:
+    CATALOGUE[code] = Kind(code, prefix, meaning, traits)
+    return CATALOGUE[code]
+
+
+# The queue decides by the traits of these kinds and splits old entries at their prefixes, so neither may change.
+_FILES, _PARTIAL, _HINT = Trait.ABOUT_FILES, Trait.PARTIAL_OUTPUTS, Trait.EXPLAINS_FAILURE
+_DROPS = Trait.DROPS_RESULTS | _FILES
+# fmt: off
+RESULT_DROPPED = _kind("result_dropped", "its result was not taken: ", "`result.json` is invalid.", _DROPS)
+OUTPUTS_DROPPED = _kind("outputs_dropped", "its outputs were not taken: ", "No output was stored.", _DROPS | _PARTIAL)
+SOME_OUTPUTS_DROPPED = _kind("some_outputs_dropped", "left out of its outputs: ",
+    "Some outputs were unreadable, or exceeded a limit.", _DROPS | _PARTIAL)
+OUTPUT_ABSENT = _kind("output_absent", "it did not write a declared output: ",
+    "The declared `paths` were not written, so nothing is published.", _PARTIAL)
+FILES_NOT_KEPT = _kind("files_not_kept", "not kept from its working directory: ", "Files are not outputs.", _FILES)
+FEW_COPIES = _kind("few_copies", "its outputs lacked copies when it finished: ", "Only `nodes` had the outputs.")
+FEW_LOG_COPIES = _kind("few_log_copies", "its logs lacked copies when it finished: ", "The logs lack a second copy.")
+CHECKPOINT_DROPPED = _kind("checkpoint_dropped", "its checkpoint was not taken: ", "The last checkpoint is unusable.")
+CHECKPOINT_LOST = _kind("checkpoint_lost", "it began anew, ", "No checkpoint could be restored.")
+SAVE_INTERRUPTED = _kind("save_interrupted", "its last save is not used for a retry, because it may be incomplete: ",
+    "The attempt stopped during a save.", _FILES)
+STOPPED_IN_SAVE = _kind("stopped_in_save", "it was stopped early during a save, which may be incomplete: ",
+    "Early stopping interrupted a save.", _PARTIAL)
+NOT_RESTORED = _kind("not_restored", "the next attempt does not get the last files of the one that was stopped: ",
+    "The last files of `attempt` are only in its outputs.", _FILES)
+SNAPSHOT_RESTORED = _kind("snapshot_restored", "its files were restored ", "The restore differed from the usual one.")
+NOT_RESUMED_WITH = _kind("not_resumed_with", "the arguments of --resume-with were not added: ",
+    "The snapshot lacks a path that `resume_with` names.")
+CURVES_INCOMPLETE = _kind("curves_incomplete", "its curves are incomplete: ", "Some progress reports were not kept.")
+METRICS = _kind("metrics", "its metrics: ", "Values are missing or not finite.")
+NOT_COMPARED = _kind("not_compared", "early stopping cannot compare it: ", "The job reports `metric` too rarely.")
+INPUTS = _kind("inputs", "its inputs: ", "An input may differ from the expected one.")
+ENVIRONMENT = _kind("environment", "its environment: ", "The packages differ from those of the project.")
+IMAGE = _kind("image", "its image: ", "Settings of the image were not applied, or files stayed in the container.")
+OLD_IMAGE = _kind("old_image", "it ran in the node's own copy of its image, which may be outdated: ", "A pull failed.")
+OTHER_ARCHITECTURE = _kind("other_architecture", "its image is built for another architecture: ",
+    "The image's `architecture` is not the node's.", _HINT)
+NOT_SENT = _kind("not_sent", "missing from its working directory: ", "The upload omitted `pattern`.", _HINT)
+LFS_POINTER = _kind("lfs_pointer", "Git LFS pointer in its working directory: ", "`paths` lack their content.", _HINT)
+BROKEN_LINK = _kind("broken_link", "broken link in its working directory: ", "The node lacks a link's target.", _HINT)
+NO_ROUTE = _kind("no_route", "it was started although its nodes are not connected: ", "A gang lacks a route.")
+GPU_CONFLICT = _kind("gpu_conflict", "GPU conflict: ", "A process used a GPU that it was not given.")
+GPU_NAMES = _kind("gpu_names", "its CUDA_VISIBLE_DEVICES: ", "The GPUs or their names are not the requested ones.")
+UNPARSED_UUID = _kind("unparsed_uuid", "it cannot parse the UUIDs in CUDA_VISIBLE_DEVICES: ",
+    "The program needs GPU indexes. With `node_lacks_indexes`, its node cannot give it any.", _HINT)
+# fmt: on
+SPLIT_AT = tuple(CATALOGUE.values())
+
+# A new kind goes here. If workers report it, it borrows a prefix, by which earlier releases find it in an error.
+FILES_LEFT_OUT = _kind("files_left_out", SNAPSHOT_RESTORED.prefix, "The restore left out `paths`.")
+BEST_REPLACED = _kind("best_replaced", METRICS.prefix, "A worse model may have replaced `path` of `attempt`.")
+NOT_FINITE = _kind("not_finite", "", "A number in `result.json` or `checkpoint.json` was replaced with null.")
+OVER_MEMORY = _kind("over_memory", "", "The job used `used_mb`, which is more than its limit.")
+OLDER_NODE = _kind("older_node", "", "The release of `node` keeps no outputs.")
+NOT_RESUMED = _kind("not_resumed", "", "An attempt started over, although its files were restored.")
+UNCONFINED = _kind("unconfined", "", "`attempt` ran unconfined on `nodes`.")
+OTHER_IMAGE = _kind("other_image", "", "The image's tag stands for another image than before.")
+EARLY_STOPPING = _kind("early_stopping", "", "The direction of an array's `stop_early` is in doubt.")
+FILES_MISSING = _kind("files_missing", "", "No live node has some of the job's files; see `missing_files`.")
+MAY_HANG = _kind("may_hang", "it may be hung: ", "The running attempt makes no progress.")
+WORK_AT_RISK = _kind("work_at_risk", "a retry may lose recent work: ", "The newest files are in no snapshot.")
+NOT_DEPOSITED = _kind("not_deposited", "", "The newest files are only on an untrusted node.")
+GPU_FAILED = _kind("gpu_failed", "", "The GPU of an interactive job has failed.")
+MORE_MEMBERS = _kind("more_members", "", "More members of the gang or array have warnings than are listed.")
+OTHER = _kind("other", "", "An earlier release reported a text that has no code.")
+LISTED_EXIT_CODE = _kind("listed_exit_code", "", "The exit code is one of `no_retry_exit_codes`.", Trait.ENDS_RETRIES)
+NOT_RETRIED = _kind("not_retried", "not tried again: ", "A retry rule has failed the job.", Trait.ENDS_RETRIES)
+
+
+def has(warning: JobWarning, trait: Trait) -> bool:
+    """A code of a later release has no traits."""
+    return trait in CATALOGUE.get(warning["code"], OTHER).traits
+
+
+def messages(warnings: Iterable[JobWarning]) -> list[str]:
+    return [warning["message"] for warning in warnings]
+
+
+def about(subject: str, warning: JobWarning, **fields: int | str) -> JobWarning:
+    """The warning of a member, for the record of its gang or array."""
+    message = f"{subject}: {warning['message']}"
+    return {"code": warning["code"], "fields": warning["fields"] | fields, "message": message}
+
+
+def masked(warning: JobWarning, mask: Callable[[str], str]) -> JobWarning:
+    """Applies `mask` to the message and to every text in the fields."""
+
+    def hide(value: Any) -> Any:
+        if isinstance(value, str):
+            return mask(value)
+        return value if isinstance(value, int) else [mask(item) for item in value]
+
+    fields = {name: hide(value) for name, value in warning["fields"].items()}
+    return {"code": warning["code"], "fields": fields, "message": mask(warning["message"])}
+
+
+def are_valid(reported: Any) -> TypeGuard[list[JobWarning]]:
+    """Whether the leader may store these warnings of a worker. A wrong type in an entry would stop every voter."""
+    return isinstance(reported, list) and all(map(_is_valid, reported)) and len(json.dumps(reported)) <= MAX_BYTES
+
+
+def _is_valid(reported: Any) -> bool:
+    match reported:
+        case {"code": str(), "fields": dict(fields), "message": str(), **others} if not others:
+            return all(isinstance(name, str) and _is_field(value) for name, value in fields.items())
+    return False
+
+
+def _is_field(value: Any) -> bool:
+    return all(isinstance(item, str) for item in value) if isinstance(value, list) else isinstance(value, int | str)
 
 
 def first_of(problems: Sequence[str]) -> str:
     """The first few problems, and the number of the others."""
     more = len(problems) - MOST_NAMED
     return ", ".join(problems[:MOST_NAMED]) + (f", and {more:,} more" if more > 0 else "")
-
-
-def with_late(stored: str | None, attempt: int, rank: int | None, error: str | None) -> str | None:
-    """The ``error`` of a job, after an attempt or a gang member that was stopped has reported `error`. Only its
-    warnings about files that were not kept are added, and each only once."""
-    prefix = "" if rank is None else f"rank {rank} of attempt {attempt}: "
-    about_files = (*_DROPPED, FILES_NOT_KEPT, SAVE_INTERRUPTED, NOT_RESTORED)
-    late = [prefix + one for one in split(error).warnings if one.startswith(about_files)]
-    return joined([stored, *(warning for warning in late if warning not in (stored or ""))])
-
-
-def of_gang(stored: str | None, attempt: int, rank: int, error: str | None) -> str | None:
-    """The warnings of a gang's attempt after another member has completed with `error`. `stored` is the job's ``error``
-    so far, which may be that of an earlier attempt."""
-    is_current = stored is not None and re.match(rf"rank \d+ of attempt {attempt}: ", stored)
-    warnings = split(stored, completed=True).warnings if is_current else []
-    prefix = f"rank {rank} of attempt {attempt}: "
-    warnings += [prefix + warning for warning in split(error, completed=True).warnings]
-    if len(warnings) > MOST_OF_GANG:
-        warnings.sort(key=lambda warning: not drops_results(warning))  # these decide the exit code of `fetch`
-        warnings[MOST_OF_GANG:] = [prefix + MORE_OF_GANG]
-    return joined(warnings)

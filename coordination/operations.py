@@ -22,6 +22,7 @@ from coordination.daemon_manager import DaemonRecord, Supervisor
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
 from coordination.health import QueueFigures, judge, with_dead_nodes
+from coordination.job_warnings import FILES_MISSING
 from coordination.jobs.field_types import WORD
 from coordination.jobs.records import (
     ArrayRecord,
@@ -39,6 +40,7 @@ from coordination.jobs.records import (
     StateCounts,
     Submitted,
     SubmittedBatch,
+    add_warnings,
 )
 from coordination.jobs.schedules import ScheduleRecord
 from coordination.jobs.states import JobState
@@ -326,9 +328,8 @@ class Operations:
             record["notifications"] = sent
         if missing := await missing_of_job(self._dispatcher, id):
             record["missing_files"] = [one.as_json() for one in missing]
-            record["warnings"] += dict.fromkeys(one.warning() for one in missing)
-        if warnings := await single_log_copies(self._dispatcher, record, self._dispatcher.now_ms()):
-            record["warnings"] += warnings
+            add_warnings(record, map(FILES_MISSING, dict.fromkeys(one.warning() for one in missing)))
+        add_warnings(record, await single_log_copies(self._dispatcher, record, self._dispatcher.now_ms()))
         return record
 
     async def _array(self, id: str) -> ArrayRecord | MemberToCome:
@@ -339,7 +340,7 @@ class Operations:
             hint = "" if limit is None else f"; only the newest {limit:,} finished jobs are kept (queue.keep_finished)"
             raise Refused(404, f"there is no job {id[:80]!r}{hint}", field="id")
         if "counts" in record and _has_in_progress(record):
-            record["warnings"] += snapshot_warnings.of_array(self._dispatcher.leases, record["id"])
+            add_warnings(record, snapshot_warnings.of_array(self._dispatcher.leases, record["id"]))
         has_pools = any(supply.may_add_nodes for supply in self._dispatcher.hooks.node_supplies)
         if "counts" in record and record["counts"]["pending"] and (has_pools or self._dispatcher.rounds.planner.quotas):
             member = await self._dispatcher.ask(lambda reader: reader.next_member(id))
@@ -474,7 +475,7 @@ class Operations:
             record["progress"] = json.loads(lease.progress) if lease.progress else None
             record["how_far"] = _how_far(lease, record["progress"], self._dispatcher.mono_ms())
             record["last_sign_of_life_seconds"] = max((self._dispatcher.mono_ms() - lease.alive_at) / 1000, 0.0)
-            record["warnings"] += snapshot_warnings.of_job(self._dispatcher.leases, record["id"])
+            add_warnings(record, snapshot_warnings.of_job(self._dispatcher.leases, record["id"]))
         if record.get("service") and self._dispatcher.leads:
             port, problem = (
                 lease.readiness_now() if lease is not None and state == "running" else (None, f"it is {state}")

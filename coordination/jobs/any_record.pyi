@@ -17,6 +17,7 @@ from coordination.jobs.records import Rung
 from coordination.jobs.records import SavedFiles
 from coordination.jobs.records import StateCounts
 from coordination.jobs.records import Transition
+from coordination.jobs.records import WarningDetails
 from coordination.responses import AsOf
 from typing import Any
 from typing import Literal
@@ -60,6 +61,9 @@ class AnyRecord(_Sources, total=False):
     stopped_early: bool
     rungs: list[Rung]
     error: str | None
+    failure: str | None
+    not_retried: list[WarningDetails]
+    warning_details: list[WarningDetails]
     warnings: list[str]
     exit_code: int | None
     result: Any

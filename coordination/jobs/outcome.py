@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 
 from coordination import job_warnings
+from coordination.job_warnings import JobWarning
+from coordination.jobs import error_text
 from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.received import AnyRecord
 from coordination.jobs.states import FINISHED
@@ -91,24 +93,40 @@ def is_shortened(record: AnyRecord) -> bool:
 
 def cause(record: AnyRecord) -> str:
     """The error of the job's newest failed attempt, without warnings; empty if there is none."""
-    return _split(record).cause
+    failure, not_retried, _ = _parts(record)
+    return (failure or "") + "".join(f" ({message})" for message in job_warnings.messages(not_retried))
+
+
+def without_listed_exit_code(record: AnyRecord) -> AnyRecord:
+    """For a job whose `no_retry_exit_codes` its user has not set."""
+    failure, not_retried, warnings = _parts(record)
+    others = [ending for ending in not_retried if not job_warnings.LISTED_EXIT_CODE.matches(ending)]
+    return {**record, "failure": failure, "not_retried": others, "warning_details": warnings}
+
+
+def warning_details(record: AnyRecord) -> list[JobWarning]:
+    """The warnings of a job, or of an array's members."""
+    return _parts(record).warnings
 
 
 def warnings(record: AnyRecord) -> list[str]:
-    """What was dropped or changed of the results of a job, or of an array's members."""
-    # A leader of an earlier release sends no "warnings", but has them in "error".
-    return _split(record).warnings if (sent := record.get("warnings")) is None else list(sent)
+    return job_warnings.messages(warning_details(record))
+
+
+def warning_line(record: AnyRecord, warning: JobWarning) -> str:
+    """``warning: ID: …``. The warnings of an array name their member already."""
+    whose = "" if "counts" in record else f"{record['id']}: "
+    return plain(f"warning: {whose}{warning['message']}")
 
 
 def warning_lines(record: AnyRecord) -> list[str]:
-    """``warning: ID: …`` for each warning. Those of an array name their member already."""
-    whose = "" if "counts" in record else f"{record['id']}: "
-    return [plain(f"warning: {whose}{warning}") for warning in warnings(record)]
+    return [warning_line(record, warning) for warning in warning_details(record)]
 
 
 def not_resumed_lines(record: AnyRecord) -> list[str]:
-    """The `warning_lines` about attempts that did not resume (`coordination.reads.resume_warnings`)."""
-    return [line for line in warning_lines(record) if " did not resume: " in line]
+    """The `warning_lines` about attempts that did not resume."""
+    not_resumed = filter(job_warnings.NOT_RESUMED.matches, warning_details(record))
+    return [warning_line(record, warning) for warning in not_resumed]
 
 
 def choices(record: AnyRecord) -> list[str]:
@@ -121,8 +139,14 @@ def choices(record: AnyRecord) -> list[str]:
     return lines
 
 
-def _split(record: AnyRecord) -> job_warnings.Split:
-    return job_warnings.split(record.get("error"), completed=record.get("state") == "completed")
+def _parts(record: AnyRecord) -> error_text.Parts:
+    if "warning_details" in record:
+        return error_text.Parts(record.get("failure"), record.get("not_retried", []), record["warning_details"])
+    # A leader of an earlier release sends only text, and the first one has its warnings only in "error".
+    error = record.get("error") or ""
+    parts = error_text.split(error, error_text.parse_stored(error, completed=record.get("state") == "completed"))
+    sent = record.get("warnings")
+    return parts if sent is None else parts._replace(warnings=list(map(error_text.parse_message, sent)))
 
 
 def code_name(code: int | None) -> str | None:

@@ -6,11 +6,13 @@ uses the looser type of `received`.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Annotated, Any, Literal, NotRequired, final
 
 from pydantic import GetPydanticSchema
 from typing_extensions import TypedDict
 
+from coordination.job_warnings import JobWarning
 from coordination.jobs.experiments.timeline import Timeline
 from coordination.jobs.states import JobState
 from coordination.jobs.stored import ArrayFields, RecordFields
@@ -18,6 +20,14 @@ from coordination.responses import AbsenceState, AsOf, At, FilesRole, says
 
 State = Annotated[str, GetPydanticSchema(lambda _, schema_of: schema_of(JobState))]  # the value of a `JobState`
 DeliveryState = Literal["pending", "sent", "failed"]
+
+
+class WarningDetails(TypedDict):
+    """A warning about a job."""
+
+    code: Annotated[str, says("stable name of the kind of warning; later releases may add codes")]
+    fields: Annotated[dict[str, Any], says("facts that depend on the code, such as `paths`, `attempt` or `rank`")]
+    message: Annotated[str, says("description for people; its wording may change")]
 
 
 @final
@@ -314,6 +324,9 @@ class _QueuedJob(TypedDict):
     stopped_early: Annotated[bool, says("whether `stop_early` cut this completed job short; `reason` says why")]
     rungs: NotRequired[Annotated[list[Rung], says("only with `stop_early`: the comparisons so far")]]
     error: Annotated[str | None, says("error of the newest failed attempt, including the text of the warnings")]
+    failure: Annotated[str | None, says("`error` without the warnings and without `not_retried`")]
+    not_retried: Annotated[list[WarningDetails], says("why the job failed although it had attempts left, if it did")]
+    warning_details: Annotated[list[WarningDetails], says("each item of `warnings`, with its code and fields")]
     warnings: Annotated[
         list[str],
         says(
@@ -433,6 +446,7 @@ class ArrayRecord(ArraySummary):
     files_deleted: NotRequired[Annotated[FilesDeleted, says("only if its files were deleted")]]
     missing_files: NotRequired[Annotated[list[MissingTree], says("only if its inputs are missing")]]
     warnings: Annotated[list[str], says("warnings of the first three completed and running members, and their number")]
+    warning_details: Annotated[list[WarningDetails], says("each item of `warnings`, with its code and fields")]
 
 
 @final
@@ -530,3 +544,10 @@ class NamedJobs(Named):
     """The result of a search by name."""
 
     as_of: AsOf
+
+
+def add_warnings(record: JobRecord | ArrayRecord, warnings: Iterable[JobWarning], *, first: bool = False) -> None:
+    """Adds to `warning_details`, and keeps `warnings` equal to their messages."""
+    known = record["warning_details"]
+    record["warning_details"] = [*warnings, *known] if first else [*known, *warnings]
+    record["warnings"] = [warning["message"] for warning in record["warning_details"]]

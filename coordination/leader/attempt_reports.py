@@ -11,7 +11,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
+from coordination import job_warnings
 from coordination.errors import Refused
+from coordination.job_warnings import JobWarning
+from coordination.jobs import error_text
 from coordination.jobs.experiments import halving
 from coordination.jobs.limits import MAX_JOB_BYTES
 from coordination.jobs.values.images import Pin
@@ -33,6 +36,7 @@ class LiveMetrics(NamedTuple):
     attempt: int
     summary: bytes | None  # see `metric_summary.packed`
     warnings: tuple[str, ...]
+    details: list[JobWarning] | None = None  # the same with their codes; older workers send none
 
 
 class AttemptReports:
@@ -43,7 +47,7 @@ class AttemptReports:
         for item in items:
             lease = self._leader.leases.by_job.get(item.job)
             if lease is not None and lease.attempt == item.attempt:
-                lease.metrics, lease.metric_warnings = item.summary, tuple(item.warnings)
+                lease.metrics, lease.metric_warnings = item.summary, error_text.received(item.warnings, item.details)
 
     def live_metrics(self) -> dict[int, bytes]:
         """The `live` argument of `MetricReads`, by job number."""
@@ -80,14 +84,18 @@ class AttemptReports:
             command = replace(command, is_guessed=True, trend=trend)
         return bool(await self._leader.propose(command))
 
-    async def note_resume(self, job: str, attempt: int, arguments: Sequence[str], warnings: str) -> None:
+    async def note_resume(
+        self, job: str, attempt: int, arguments: Sequence[str], warnings: str, details: list[JobWarning] | None = None
+    ) -> None:
         """Records the arguments of `resume_with` that an attempt is about to get. Does nothing while a voter cannot
         read the entry. Raises Refused (422) if it is too large."""
         self._leader.check_leads()
         if sum(map(len, (*arguments, warnings))) > MAX_JOB_BYTES:
             raise Refused(422, "are longer than a job may be", field="arguments")
         if self._leader.level() >= c.RESUMING:
-            await self._leader.propose(c.NoteResume(self._leader.now_ms(), job, attempt, tuple(arguments), warnings))
+            details = details if job_warnings.are_valid(details) else None
+            note = c.NoteResume(self._leader.now_ms(), job, attempt, tuple(arguments), warnings, details)
+            await self._leader.propose(note)
 
     async def note_attempts(self, worker: str, clock_ms: int, items: Sequence[attempt_notes.WorkerNote]) -> None:
         """See `attempt_notes.from_worker`."""

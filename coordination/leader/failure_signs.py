@@ -1,14 +1,16 @@
-"""Extracts the facts that matter for a retry from the error of a failed attempt. Pure.
+"""Extracts the facts that matter for a retry from the `details` of a failed attempt's result. Pure.
 
-No other module of the leader reads that text to make a decision.
+The wording of its error matters only if an older worker has sent no details.
 """
 
 from __future__ import annotations
 
 import re
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from coordination import job_warnings
+from coordination.job_warnings import JobWarning
+from coordination.jobs import error_text
 from coordination.queue import commands as c
 from coordination.reads.error_groups import last_line
 
@@ -19,7 +21,7 @@ _NO_DIRECTORY = "cannot enter the directory"  # runners of all releases report a
 
 
 class FailureSigns(NamedTuple):
-    """What an attempt's error shows about the reason for its failure."""
+    """What an attempt's result shows about the reason for its failure."""
 
     cannot_parse_uuids: bool = False  # the program rejected the UUIDs in CUDA_VISIBLE_DEVICES
     node_lacks_indexes: bool = False  # its node cannot give it GPU indexes instead
@@ -29,14 +31,39 @@ class FailureSigns(NamedTuple):
 
 
 def signs_of(done: c.AttemptDone) -> FailureSigns:
-    error = done.error or ""
-    cause, warnings = job_warnings.split(error)
-    line = last_line(cause)
+    details = done.details or _parsed(done)
+    unparsed = next(filter(job_warnings.UNPARSED_UUID.matches, details["warnings"]), None)
+    line = details.get("last_line", "")
     bug = _BUG.match(line)
     return FailureSigns(
-        cannot_parse_uuids=any(warning.startswith(job_warnings.UNPARSED_UUID) for warning in warnings),
-        node_lacks_indexes=job_warnings.NO_INDEXES in error,
-        lacks_directory=error.startswith(_NO_DIRECTORY),
+        cannot_parse_uuids=unparsed is not None,
+        node_lacks_indexes=unparsed is not None and bool(unparsed["fields"].get("node_lacks_indexes")),
+        lacks_directory=details.get("lacks_directory", False),
         import_error=line[:MAX_IMPORT_ERROR_CHARS] if _IMPORT.match(line) else "",
         bug=bug[0] if bug else "",
     )
+
+
+def details_of(ending: str, warnings: list[JobWarning]) -> c.Details:
+    """`ending` is how the runner describes the end of a failed process, with the end of the process's output."""
+    return {"warnings": warnings, "last_line": last_line(ending), "lacks_directory": ending.startswith(_NO_DIRECTORY)}
+
+
+def with_valid_details(done: c.AttemptDone) -> c.AttemptDone:
+    """A result is never rejected for its details. If they are missing or invalid, they are taken from its error."""
+    if not done.error:
+        return done if done.details is None else done._replace(details=None)
+    return done._replace(details=_checked(done.details) or _parsed(done))
+
+
+def _checked(reported: Any) -> c.Details | None:
+    """Drops the keys of later releases."""
+    if not isinstance(reported, dict) or not job_warnings.are_valid(warnings := reported.get("warnings")):
+        return None
+    line, lacks_directory = last_line(str(reported.get("last_line", ""))), bool(reported.get("lacks_directory"))
+    return {"warnings": warnings, "last_line": line, "lacks_directory": lacks_directory}
+
+
+def _parsed(done: c.AttemptDone) -> c.Details:
+    warnings = error_text.parse(done.error, completed=done.ok)
+    return details_of(error_text.split(done.error or "", warnings).failure or "", warnings)

@@ -107,11 +107,11 @@ class Hangs:
         doubt = next((report.doubt[:MOST_CHARS] for report in reports if report.doubt), "")
         if obstacle := doubt or _obstacle(record, job, point, decision):
             is_new = not first.hang_warning
-            first.hang_warning = f"{MAY_HANG}{evidence}. It is not restarted, because {obstacle}"
+            first.hang_warning = f"{MAY_HANG.prefix}{evidence}. It is not restarted, because {obstacle}"
             if is_new:
                 await self._notify(record, first.hang_warning, is_restart=False)
             return ""
-        first.hang_warning = f"{MAY_HANG}{evidence}. It is being restarted"
+        first.hang_warning = f"{MAY_HANG.prefix}{evidence}. It is being restarted"
         restart = _Restart(causes.hung(causes.Hang(round(silent_seconds), point)), evidence, decision.ruling.renews)
         _remember(self._restarts, AttemptId(first.job, first.attempt), restart)
         await self._notify(record, first.hang_warning, is_restart=True)

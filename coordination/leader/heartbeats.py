@@ -6,6 +6,8 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.job_warnings import JobWarning
+from coordination.jobs import error_text
 from coordination.leader.attempts import Attempts
 from coordination.leader.core import LeaderCore
 from coordination.leader.endings import Ending
@@ -33,6 +35,7 @@ class LiveWarning(NamedTuple):
     job: str
     attempt: int
     text: str
+    details: list[JobWarning] | None = None  # the same with its code; older workers send none
 
 
 class Heartbeats:
@@ -68,7 +71,7 @@ class Heartbeats:
         stale, cancelled = leader.leases.renew(worker, [beat.activity for beat in beats], now)
         for warning in warnings:
             if (lease := leader.leases.of(worker, warning.job)) is not None and lease.attempt == warning.attempt:
-                lease.warning = warning.text
+                lease.warning = error_text.received([warning.text], warning.details)[0] if warning.text else None
         if first or whole:
             leader.leases.note_moving(worker, moving)
             for attempt in moving:

@@ -11,10 +11,11 @@ One gap remains: a machine that loses power just after a start, and returns with
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from coordination.job_warnings import JobWarning
 from coordination.jobs.values.services import UNKNOWN, Probe, Readiness
 from coordination.queue.specs import StoredSpec
 from coordination.wording import span
@@ -79,8 +80,8 @@ class Lease:
     first_progress: bytes | None = None  # the first report to this leader, for measuring the rate
     first_progress_at: int = 0
     metrics: bytes | None = None  # its summary so far, see `attempt_reports`
-    metric_warnings: tuple[str, ...] = ()
-    warning: str = ""  # see `heartbeats.LiveWarning`
+    metric_warnings: Sequence[JobWarning] = ()
+    warning: JobWarning | None = None  # see `heartbeats.LiveWarning`
     hang_report: HangReport | None = None
     hang_reported_at: int = 0
     hang_warning: str = ""  # in a gang, only the first member has it

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from functools import partial
 
+from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader import older_voters
@@ -12,6 +13,7 @@ from coordination.leader.attempt_ends import rulings_of, with_rulings
 from coordination.leader.attempts import Attempts
 from coordination.leader.core import LeaderCore
 from coordination.leader.endings import Ending
+from coordination.leader.failure_signs import with_valid_details
 from coordination.leader.hangs import Hangs
 from coordination.leader.leases import AttemptId
 from coordination.leader.proposals import MOST_ENDS, TOGETHER, entry_slices
@@ -36,6 +38,7 @@ class Results:
             await self.finish(tuple(item for item in items if not older_voters.has_files(item)))
             self._show_held(held)
             raise OutcomeUnknown("results with files are recorded once every voter is upgraded")
+        items = tuple(map(with_valid_details, items))
         items = tuple(_without_passwords(self._warn_of_no_outputs(self._hangs.explained(item))) for item in items)
         refusals = await self._record_ends(items)
         if any(refusals) and (late := await self._resume_late(items, refusals)):
@@ -86,8 +89,8 @@ class Results:
         capacity = self._leader.rounds.capacities.get(item.worker)
         if not item.ok or capacity is None or "outputs" in capacity.free.features:
             return item
-        warning = f"{item.worker} runs an older release, which sets no $P2P_OUTPUT_DIR and keeps no outputs"
-        return item._replace(error="; ".join(filter(None, [item.error, warning])))
+        text = f"{item.worker} runs an older release, which sets no $P2P_OUTPUT_DIR and keeps no outputs"
+        return item.with_warning(job_warnings.OLDER_NODE(text, node=item.worker))
 
     def _note_ends(self, items: Sequence[c.AttemptDone], refusals: list[Refused | None]) -> None:
         leader = self._leader
@@ -102,7 +105,12 @@ class Results:
 
 def _without_passwords(item: c.AttemptDone) -> c.AttemptDone:
     """An error ends with the job's output, and is repeated in events and alerts."""
-    return item._replace(error=masked_text(item.error)) if item.error and "@" in item.error else item
+    if not item.error:
+        return item
+    if (details := item.details) is not None:
+        warnings = [job_warnings.masked(warning, masked_text) for warning in details["warnings"]]
+        details = details | {"warnings": warnings, "last_line": masked_text(details.get("last_line", ""))}
+    return item._replace(error=masked_text(item.error), details=details)
 
 
 def check_trees(items: Iterable[c.Began | c.AttemptDone]) -> None:

@@ -17,11 +17,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import MISSING, dataclass, fields, replace
-from typing import Any, NamedTuple, get_args
+from typing import Any, NamedTuple, NotRequired, TypedDict, get_args
 
 import msgpack
 
 from coordination import causes
+from coordination.job_warnings import JobWarning
+from coordination.jobs import error_text
 from coordination.jobs.features import FEATURES
 from coordination.queue.rows import rows_as
 
@@ -45,8 +47,9 @@ HANGS = 18  # `NoteHang`
 IMAGE_PINS = 19  # `PinImage`
 UNTRUSTED = 19  # no new entry, but a node of a lower level rejects a worker's credential
 CONFINEMENT = 19  # no new entry, but a leader of a lower level would ignore `coordination.scheduling.trust`
+WARNINGS = 20  # `AttemptDone.details` and `NoteResume.details`
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(IMAGE_PINS, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(WARNINGS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},
@@ -63,8 +66,9 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "DropFiles": {"user": TEAMS, "only_own": TEAMS},
     "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
     "KeepSnapshots": {"by_attempt": RESUMING},
+    "NoteResume": {"details": WARNINGS},
     "NewJob": {"files": FILES},
-    "AttemptDone": {"outputs": FILES, "saved": FILES, "metrics": METRICS},
+    "AttemptDone": {"outputs": FILES, "saved": FILES, "metrics": METRICS, "details": WARNINGS},
 }
 # Causes that stop an attempt for the sake of other jobs. They do not count towards `max_attempts`.
 UNSPENT = frozenset({"preempted", "drained"})
@@ -121,6 +125,14 @@ class Place(NamedTuple):
     gpus: str | None  # JSON list of uuids
 
 
+class Details(TypedDict):
+    """The facts that the `error` of a result puts into words."""
+
+    warnings: list[JobWarning]  # in the order of the text
+    last_line: NotRequired[str]  # that the failed program wrote
+    lacks_directory: NotRequired[bool]  # its process could not enter its working directory
+
+
 class AttemptDone(NamedTuple):
     """The result of one attempt, as its worker reports it."""
 
@@ -139,7 +151,13 @@ class AttemptDone(NamedTuple):
     outputs: bytes | None = None  # JSON: the tree of its outputs; see `file_table.Outputs`
     saved: bytes | None = None  # as in `Began`
     metrics: bytes | None = None  # JSON: see `metric_summary.packed`
+    details: Details | None = None  # None without an error, and from workers of earlier releases
     is_final: bool = False  # not even a service is restarted. Encoded in `cause`, so it stays the last field
+
+    def with_warning(self, warning: JobWarning) -> AttemptDone:
+        details: Details = self.details or {"warnings": []}
+        details = details | {"warnings": [*details["warnings"], warning]}
+        return self._replace(error=error_text.joined([self.error, warning["message"]]), details=details)
 
 
 class Began(NamedTuple):
@@ -377,13 +395,15 @@ class KeepLogs:
 
 @dataclass(frozen=True, slots=True)
 class NoteResume:
-    """Records the `arguments` of `resume_with` that an attempt gets, and the `warnings` about its restored snapshot."""
+    """Records the `arguments` of `resume_with` that an attempt gets, and the `warnings` about its restored snapshot.
+    `details` are the same warnings with their codes."""
 
     at_ms: int
     id: str
     attempt: int
     arguments: tuple[str, ...]
     warnings: str
+    details: Sequence[JobWarning] | None = None
 
 
 @dataclass(frozen=True, slots=True)

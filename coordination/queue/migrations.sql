@@ -142,6 +142,8 @@ CREATE TABLE IF NOT EXISTS long_history (
     attempt INTEGER NOT NULL, worker TEXT, reason TEXT,
     PRIMARY KEY (seq, n)
 ) WITHOUT ROWID;
+-- The codes and fields of the warnings in a job's error (coordination/queue/tables/warnings).
+CREATE TABLE IF NOT EXISTS warnings (seq INTEGER PRIMARY KEY, checksum INTEGER NOT NULL, body TEXT NOT NULL);
 -- The images that the tags of jobs and arrays were resolved to (coordination/queue/tables/image_pins).
 CREATE TABLE IF NOT EXISTS image_pins (
     seq INTEGER PRIMARY KEY, batch TEXT NOT NULL, image TEXT NOT NULL, earlier TEXT NOT NULL, is_replaced INTEGER NOT NULL

@@ -23,7 +23,7 @@ KEY_AGE_MS = 86_400_000
 KEPT_MINUTES = 1_500
 _OF_JOBS = (
     "jobs", "history", "deps", "members", "outputs", "saved_files", "snapshots", "snapshot_trees", "needed_files",
-    "stored_logs", "metrics", "kept_jobs", "deleted_files", "rungs",
+    "stored_logs", "metrics", "kept_jobs", "deleted_files", "rungs", "warnings",
     "watched", "attempt_snapshots", "attempt_trees", "resume_checks", "attempt_notes", "long_history", "image_pins",
 )  # fmt: skip
 

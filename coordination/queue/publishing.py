@@ -5,13 +5,15 @@ This is part of the entry that completes the job. It therefore happens exactly o
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any
 
 from coordination import job_warnings
 from coordination.errors import Refused
+from coordination.jobs import error_text
 from coordination.queue import commands as c
 from coordination.queue import specs
+from coordination.queue.tables import warnings as warning_table
 from coordination.queue.tables.files import FileTable, Outputs
 
 CAUSE = "not_published"
@@ -26,7 +28,7 @@ def publish(run: Callable[..., Any], files: FileTable, seq: int, item: c.Attempt
     if (name := job.get("publish")) is None:
         return item
     problem = "it left no outputs"
-    if missing_output(job_warnings.split(item.error, completed=True).warnings):
+    if any(map(job_warnings.OUTPUT_ABSENT.matches, warning_table.of_result(item, completed=True))):
         problem = "a declared output is missing"
     elif item.outputs is not None and (left := Outputs.unpacked(item.outputs)).files:
         root, kind, tags, copies = run(_NEWEST, (name,)).fetchone() or ("", "data", "", 0)
@@ -36,10 +38,5 @@ def publish(run: Callable[..., Any], files: FileTable, seq: int, item: c.Attempt
             run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(spec, {"published": made["version"]}), seq))
             return item
         problem = made.detail
-    error = "; ".join(filter(None, [f"its process succeeded, but {name} was not published: {problem}", item.error]))
+    error = error_text.joined([f"its process succeeded, but {name} was not published: {problem}", item.error])
     return item._replace(ok=False, retryable=False, error=error, cause=CAUSE)
-
-
-def missing_output(warnings: Iterable[str]) -> str | None:
-    """The warning that a job did not write a declared output. Such a job publishes nothing."""
-    return next((one for one in warnings if one.startswith(job_warnings.OUTPUT_ABSENT)), None)

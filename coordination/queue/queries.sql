@@ -81,12 +81,12 @@ SELECT seq FROM jobs INDEXED BY jobs_by_state WHERE state = ? AND seq > ? AND se
 SELECT avg(took) FROM (SELECT finished_ms - started_ms AS took FROM jobs INDEXED BY jobs_by_state
                        WHERE state = 'completed' AND seq BETWEEN ? AND ? ORDER BY seq DESC LIMIT 30)
 -- name: members_with_warnings | the first completed members of an array that have warnings
-SELECT id, error FROM jobs INDEXED BY jobs_by_state
+SELECT seq, id, error FROM jobs INDEXED BY jobs_by_state
 WHERE state = 'completed' AND seq > ? AND seq < ? AND error IS NOT NULL ORDER BY seq LIMIT ?
 -- name: count_members_with_warnings | how many completed members of an array have warnings
 SELECT count(*) FROM jobs INDEXED BY jobs_by_state WHERE state = 'completed' AND seq > ? AND seq < ? AND error IS NOT NULL
 -- name: first_failed_members | the errors of the first failed members of an array
-SELECT id, error FROM jobs INDEXED BY jobs_by_state WHERE state = 'failed' AND seq > ? AND seq < ? ORDER BY seq LIMIT 10
+SELECT seq, id, error FROM jobs INDEXED BY jobs_by_state WHERE state = 'failed' AND seq > ? AND seq < ? ORDER BY seq LIMIT 10
 -- name: pending_member | the member of an array that is the next to start
 SELECT id FROM jobs INDEXED BY jobs_by_state WHERE state = 'pending' AND seq > ? AND seq < ? ORDER BY seq LIMIT 1
 -- name: open_arrays | arrays that a clear closes
@@ -133,12 +133,6 @@ UPDATE members SET state = 'ended', result = ? WHERE seq = ? AND rank = ?
 
 -- name: members_left | the number of unfinished members of an attempt
 SELECT count(*) FROM members WHERE seq = ? AND attempt = ? AND state <> 'ended'
-
--- name: job_error | the error of a job, or the warnings of the gang members that have completed
-SELECT error FROM jobs WHERE seq = ?
-
--- name: set_job_error | keeps the warnings of a gang member until the others have completed
-UPDATE jobs SET error = ? WHERE seq = ?
 
 -- name: first_result | the result of rank 0
 SELECT result FROM members WHERE seq = ? AND rank = 0

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import Any, Final, cast
+from typing import Any, Final, NotRequired, cast
 
 import msgpack
 from typing_extensions import TypedDict
 
+from coordination.job_warnings import JobWarning
 from coordination.jobs.records import ArrayPlace, GridFields, Input, ReceivedSource
 from coordination.jobs.stored import SpecFields
 from coordination.jobs.values.indexes import PLACEHOLDER
@@ -23,6 +24,7 @@ class Resumed(TypedDict):
     attempt: int
     arguments: list[str]
     warnings: str
+    details: NotRequired[list[JobWarning]]
 
 
 class Checkpointed(TypedDict):

@@ -26,6 +26,7 @@ from coordination.causes import RELEASED, RETRY, SERVICE_EXITED, STOPPED_EARLY
 from coordination.errors import Refused
 from coordination.events import Event
 from coordination.events import EventType as E
+from coordination.job_warnings import JobWarning
 from coordination.jobs.field_types import is_exit_code_of
 from coordination.jobs.states import FINISHED, IN_PROGRESS, NOT_STARTED, JobState
 from coordination.jobs.values import services
@@ -60,6 +61,7 @@ from coordination.queue.tables import logs as log_table
 from coordination.queue.tables import metrics as metric_table
 from coordination.queue.tables import resume_checks as resume_check_table
 from coordination.queue.tables import rungs as rung_table
+from coordination.queue.tables import warnings as warning_table
 from coordination.queue.tables.files import FileTable, Saved
 from coordination.queue.tables.notifications import NotificationTable
 from coordination.queue.tables.schedules import ScheduleTable
@@ -1071,12 +1073,11 @@ class QueueState:
             return None
         self._count_attempt(item.worker, 0 if item.ok or item.cause == SERVICE_EXITED else 1)
         self._files.publish(row.seq, item, rank, self.now_ms)
-        result, warnings = item.result, item.error
+        result, error = item.result, item.error
         if item.ok and rank >= 0 and command.gang_warnings:
-            stored = _single(self._run(self._q["job_error"], (row.seq,)))
-            warnings = job_warnings.of_gang(stored, row.attempt, rank, item.error)
-            if item.error:
-                self._run(self._q["set_job_error"], (warnings, row.seq))
+            error = warning_table.add_of_member(self._run, row.seq, item, rank)
+        elif item.ok and item.details is not None:
+            warning_table.put(self._run, row.seq, error, item.details["warnings"])
         if item.ok and rank >= 0:
             # Only rank 0's result is the job's; a thousand members with a megabyte each would be a gigabyte of rows.
             self._run(self._q["end_member"], (result if rank == 0 else None, row.seq, rank))
@@ -1092,7 +1093,7 @@ class QueueState:
                 row,
                 S.COMPLETED,
                 result=result,
-                error=warnings,
+                error=error,
                 exit_code=item.exit_code,
                 failures=row.failures,
                 reason=rung_table.stop_reason(self._run, row.seq) if item.cause == STOPPED_EARLY else None,
@@ -1111,6 +1112,7 @@ class QueueState:
                 gpu_memory_mb=item.gpu_memory_mb,
                 is_final=item.is_final,
                 ruling=ruling,
+                warnings=None if item.details is None else item.details["warnings"],
             )
         return None
 
@@ -1160,10 +1162,7 @@ class QueueState:
     def _publish_with_warnings(self, row: _Row, item: c.AttemptDone, rank: int | None) -> None:
         """For an attempt that was stopped, whose error is not the job's. `rank` is None outside a gang."""
         self._files.publish(row.seq, item._replace(ok=False), rank or 0, self.now_ms)
-        stored = _single(self._run(self._q["job_error"], (row.seq,)))
-        error = job_warnings.with_late(stored, row.attempt, rank, item.error)
-        if error != stored and len(error or "") <= MAX_ERROR_CHARS:
-            self._run(self._q["set_job_error"], (error, row.seq))
+        warning_table.add_late(self._run, row.seq, item, rank, MAX_ERROR_CHARS)
 
     def _attempt_failed(
         self,
@@ -1178,19 +1177,25 @@ class QueueState:
         gpu_memory_mb: int = 0,
         is_final: bool = False,
         ruling: c.Ruling = retry.ORDINARY,
+        warnings: Sequence[JobWarning] | None = None,
     ) -> None:
         """Counts a failed attempt. The job is retried after its backoff if it has attempts left, and fails otherwise.
         `worker` is where the attempt failed, which may be any member of a gang. A service ignores `retryable`, and is
-        restarted unless the failure `is_final`."""
+        restarted unless the failure `is_final`. `warnings` are those in `error`, if the entry has their codes."""
+        endings = []
         hints = _Hints(*cast(Any, self._run(self._q["job_hints"], (row.seq,)).fetchone()))
         if cause == "exit" and not ruling.renews and is_exit_code_of(hints.no_retry, exit_code):
             retryable, is_final, cause = False, True, causes.marked_final(f"exit: code {exit_code}")
-            error = f"{error[: MAX_ERROR_CHARS - 200]} (exit code {exit_code} is one of no_retry_exit_codes)"
+            endings.append(job_warnings.LISTED_EXIT_CODE(f"exit code {exit_code} is one of no_retry_exit_codes"))
+            error = f"{error[: MAX_ERROR_CHARS - 200]} ({endings[-1]['message']})"
         failures = 0 if ruling.renews else row.failures + 1
         may_retry = retryable and not ruling.is_last and failures < row.max_attempts
         if ruling.ending and not may_retry:
-            error = f"{error[: MAX_ERROR_CHARS - 150]} (not tried again: {ruling.ending})"
+            endings.append(job_warnings.NOT_RETRIED(ruling.ending))
+            error = f"{error[: MAX_ERROR_CHARS - 150]} ({endings[-1]['message']})"
         error = error[:MAX_ERROR_CHARS]
+        if warnings is not None:
+            warning_table.put(self._run, row.seq, error, [*warnings, *endings])
         fields = {"attempt": row.attempt, "worker": worker, "error": error, "exit_code": exit_code, "cause": cause}
         fields |= self._ran(row)
         if cause == "timeout":

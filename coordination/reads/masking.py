@@ -10,7 +10,7 @@ from config.urls import without_passwords, without_passwords_in_words
 from coordination.access.callers import CALLER, Role
 
 _SECRET = re.compile(r"KEY|TOKEN|SECRET|PASSW|CREDENTIAL|AUTH", re.IGNORECASE)
-_WITH_URLS = ("command", "setup", "params", "grid", "env", "error", "from", "resume_with", "resumed_with")
+_WITH_URLS = ("command", "setup", "params", "grid", "env", "error", "failure", "from", "resume_with", "resumed_with")
 Job = TypeVar("Job", bound=Mapping[str, Any])
 
 

@@ -24,7 +24,8 @@ import apsw
 
 from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY_REASON
-from coordination.jobs import grids
+from coordination.job_warnings import JobWarning, Trait
+from coordination.jobs import error_text, grids
 from coordination.jobs.fields import IN_ARRAY, with_defaults
 from coordination.jobs.lane import shown_hints, shown_requires
 from coordination.jobs.records import (
@@ -39,6 +40,7 @@ from coordination.jobs.records import (
     MemberFields,
     MemberToCome,
     StateCounts,
+    add_warnings,
 )
 from coordination.jobs.schedules import ScheduleRecord
 from coordination.jobs.values.indexes import parse
@@ -50,6 +52,7 @@ from coordination.queue.tables import attempt_notes
 from coordination.queue.tables import audit as audit_table
 from coordination.queue.tables import resume_checks as resume_check_table
 from coordination.queue.tables import rungs as rung_table
+from coordination.queue.tables import warnings as warning_table
 from coordination.queue.tables.access import AccessReads
 from coordination.queue.tables.image_pins import ImageReads
 from coordination.queue.tables.kept_jobs import RetentionReads
@@ -287,16 +290,17 @@ class QueueReader:
                 if attempt == record["attempt"]
             ]
         if record["attempt"] > 1:
-            record["warnings"][:0] = resume_warnings.of_job(self._execute, seq)
+            add_warnings(record, map(job_warnings.NOT_RESUMED, resume_warnings.of_job(self._execute, seq)), first=True)
         if record["attempt"] and record["user"] and (exempt := self.unconfined_on(seq, record["attempt"])) is not None:
             record["unconfined_on"] = exempt
             if exempt:
                 where = f"on {', '.join(exempt)}, where jobs cannot be confined and an admin has allowed that"
-                record["warnings"].append(f"attempt {record['attempt']} started unconfined {where}")
-        record["warnings"] += self.files.superseded_inputs(record)
+                text = f"attempt {record['attempt']} started unconfined {where}"
+                add_warnings(record, [job_warnings.UNCONFINED(text, attempt=record["attempt"], nodes=exempt)])
+        add_warnings(record, self.files.superseded_inputs(record))
         if image := record["image"]:
             record.update(cast(JobRecord, self.images.fields(job_id, image)))
-            record["warnings"] += self.images.warnings(job_id, image)
+            add_warnings(record, self.images.warnings(job_id, image))
         if deleted := self.files.deletion(seq):
             record["files_deleted"] = deleted
         if history:
@@ -344,22 +348,38 @@ class QueueReader:
             "reason": reason,
             "stopped_early": state == "completed" and (reason or "").startswith(STOPPED_EARLY_REASON),
             "error": error,
-            "warnings": job_warnings.split(error, completed=state == "completed").warnings if error else [],
+            "failure": None,
+            "not_retried": [],
+            "warning_details": [],
+            "warnings": [],
             "exit_code": exit_code,
             "result": _json(result),
             "checkpoint": _json(checkpoint),
             "outputs": [left.as_json() for left in self.files.left_by(seq)],
             **self.files.saved_by(seq, attempt, completed=state == "completed"),
         }
-        if state == "running" and (snapshot := record["snapshot"]) and snapshot["attempt"] == attempt:
-            record["warnings"] = [w for w in record["warnings"] if not job_warnings.is_about_earlier_save(w, attempt)]
+        if error:
+            self._explain_error(record, error)
+        if (note := carried.get("resumed")) is not None and note["attempt"] == attempt:
+            record["resumed_with"] = note["arguments"]
+            noted = resume_check_table.noted_warnings(note)
+            add_warnings(record, [warning for warning in noted if warning["message"] not in (error or "")])
         if "uncounted" in carried:
             record["uncounted_attempts"] = carried["uncounted"]
         if "published" in carried:
             record["published"] = carried["published"]
         if "depends_on_list" in carried:
             self._add_list(record, carried["depends_on_list"])
-        return resume_check_table.show_note(record, carried)
+        return record
+
+    def _explain_error(self, record: JobRecord, error: str) -> None:
+        """Sets the fields that `error` consists of."""
+        stored = warning_table.of_job(self._execute, record["number"], error, completed=record["state"] == "completed")
+        record["failure"], record["not_retried"], warnings = error_text.split(error, stored)
+        attempt, snapshot = record["attempt"], record["snapshot"]
+        if record["state"] == "running" and snapshot and snapshot["attempt"] == attempt:
+            warnings = [warning for warning in warnings if not _is_about_earlier_save(warning, attempt)]
+        add_warnings(record, warnings)
 
     def _add_list(self, record: JobRecord, number: int) -> None:
         """The dependencies of a job that names a list of them, see `coordination.queue.dependencies`."""
@@ -376,32 +396,40 @@ class QueueReader:
         if record is None:
             return None
         members = self._members(id)
-        warnings = resume_warnings.of_array(self._execute, *members)
+        warnings = [*map(job_warnings.NOT_RESUMED, resume_warnings.of_array(self._execute, *members))]
         warnings += [*self._member_warnings(id, *members), *self._failure_hints(*members)]
         warnings += self.files.superseded_inputs(record)
         if image := record["image"]:
             warnings += [*self.images.warnings(id, image), *self.images.member_warnings(*members)]
         if record["stop_early"]:
-            warnings += rung_table.warnings(self._execute, record["number"], record["count"], record["stop_early"])
-        whole: ArrayRecord = {**record, "left": self.files.left_between(*members), "warnings": warnings}
+            doubts = rung_table.warnings(self._execute, record["number"], record["count"], record["stop_early"])
+            warnings += map(job_warnings.EARLY_STOPPING, doubts)
+        left, texts = self.files.left_between(*members), job_warnings.messages(warnings)
+        whole: ArrayRecord = {**record, "left": left, "warnings": texts, "warning_details": warnings}
         if deleted := self.files.deletion(members[0]):
             whole["files_deleted"] = deleted
         return whole
 
-    def _failure_hints(self, first: int, last: int) -> list[str]:
+    def _failure_hints(self, first: int, last: int) -> list[JobWarning]:
         """The likely causes of the first members' failures. Members usually have the same hint."""
-        members: dict[str, str] = {}
-        for id, error in self._all("first_failed_members", (first, last)):
-            for hint in filter(job_warnings.explains_failure, job_warnings.split(error).warnings):
-                members.setdefault(hint, id)
-        return [f"{id}: {hint}" for hint, id in members.items()][: job_warnings.MOST_NAMED]
+        hints: dict[str, JobWarning] = {}
+        for seq, id, error in self._all("first_failed_members", (first, last)):
+            for warning in warning_table.of_job(self._execute, seq, error, completed=False):
+                if job_warnings.has(warning, Trait.EXPLAINS_FAILURE):
+                    hints.setdefault(warning["message"], job_warnings.about(id, warning, job=id))
+        return list(hints.values())[: job_warnings.MOST_NAMED]
 
-    def _member_warnings(self, array: str, first: int, last: int) -> list[str]:
+    def _member_warnings(self, array: str, first: int, last: int) -> list[JobWarning]:
         """The warnings of the first completed members that have some, and the number of the other such members."""
         rows = self._all("members_with_warnings", (first, last, job_warnings.MOST_NAMED))
-        warnings = [f"{id}: {one}" for id, error in rows for one in job_warnings.split(error, completed=True).warnings]
+        warnings = [
+            job_warnings.about(id, warning, job=id)
+            for seq, id, error in rows
+            for warning in warning_table.of_job(self._execute, seq, error, completed=True)
+        ]
         if rows and (total := self._all("count_members_with_warnings", (first, last))[0][0]) > len(rows):
-            warnings.append(f"{total:,} members have warnings; to list them: p2pctl jobs --array {array} --limit 0")
+            text = f"{total:,} members have warnings; to list them: p2pctl jobs --array {array} --limit 0"
+            warnings.append(job_warnings.MORE_MEMBERS(text, count=total))
         return warnings
 
     def array_row(self, id: str) -> ArraySummary | None:
@@ -819,3 +847,7 @@ def _array_record(row: tuple[Any, ...]) -> ArraySummary:
         "reason": reason,
         "seconds_left": None,
     }
+
+
+def _is_about_earlier_save(warning: JobWarning, attempt: int) -> bool:
+    return job_warnings.SAVE_INTERRUPTED.matches(warning) and warning["fields"].get("attempt") != attempt

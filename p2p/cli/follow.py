@@ -22,6 +22,7 @@ from coordination.errors import CoordinationError, NodeUnreachable, Refused
 from coordination.http.connection import TRANSIENT, concerns_another_node
 from coordination.http.endpoint import JsonObject
 from coordination.http.logs import LogStream
+from coordination.job_warnings import MAY_HANG, NOT_RESUMED
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record, get_record, job_path, records_in
 from p2p.cli.client import Client, cli_error
@@ -39,8 +40,6 @@ AGAIN_SECONDS = 0.3
 LAST_WORDS_SECONDS = 15.0
 NOT_FOUND = 404
 
-# See `coordination.reads.resume_warnings` and `coordination.leader.hangs`.
-_URGENT = re.compile(r"warning: \S+ (?:attempt \d+ did not resume|it may be hung): ")
 _NUMBER = re.compile(r"[0-9.]+")
 _AMOUNT = re.compile(r"(?<= )[0-9][0-9.,]*(?: (?:bytes|MB|GB))?")
 Sink = Callable[[bytes], None]
@@ -103,17 +102,20 @@ class WarningNotice:
 
     def __init__(self, say: Say) -> None:
         self._say = say
-        self._shown: set[str] = set()
+        self._shown: set[tuple[str, str]] = set()  # (job, code)
         self._attempts: dict[str, int | None] = {}  # by job, at the previous update
 
     def update(self, record: AnyRecord) -> None:
-        lines = () if outcome.is_over(record) else outcome.warning_lines(record)
-        urgent = {found[0]: line for line in lines if (found := _URGENT.match(line))}
-        for start, line in urgent.items():
-            if start not in self._shown:
+        urgent: dict[tuple[str, str], str] = {}
+        for warning in () if outcome.is_over(record) else outcome.warning_details(record):
+            if NOT_RESUMED.matches(warning) or MAY_HANG.matches(warning):
+                key = (warning["fields"].get("job", record["id"]), warning["code"])
+                urgent.setdefault(key, outcome.warning_line(record, warning))
+        for key, line in urgent.items():
+            if key not in self._shown:
                 self._say(line)
         # A warning of a hang is withdrawn when the job continues, and the next one is shown again.
-        withdrawn = {start for start in self._shown if start.startswith(f"warning: {record['id']}: it may be hung")}
+        withdrawn = self._shown & {(record["id"], MAY_HANG.code)}
         is_same_attempt = record["state"] == "running" and self._attempts.get(record["id"]) == record.get("attempt")
         if is_same_attempt and withdrawn.difference(urgent):
             self._say(f"{record['id']} continues, and is no longer suspected to hang")

@@ -17,7 +17,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from coordination.job_warnings import explains_failure
+from coordination.job_warnings import Trait, has
+from coordination.jobs.outcome import warning_details
 from coordination.jobs.received import AnyRecord, get_record
 from coordination.reads.ended_jobs import STATES
 from p2p.client.calls import CallBroken, Failed, outcomes_of, value_of
@@ -234,8 +235,9 @@ def value_in_job(outcome: Record, record: AnyRecord, *, as_pool: bool) -> Any:
     except Exception as error:
         # In a shared job, other kinds of errors do not show that this is the call that missed the file.
         if "calls" not in record["result"] or isinstance(error, OSError | ImportError | CallBroken):
-            for hint in filter(explains_failure, record.get("warnings") or ()):
-                error.add_note(f"job {record['id']}: {hint}")
+            for warning in warning_details(record):
+                if has(warning, Trait.EXPLAINS_FAILURE):
+                    error.add_note(f"job {record['id']}: {warning['message']}")
         raise
 
 

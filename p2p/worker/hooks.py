@@ -22,6 +22,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
+from coordination.job_warnings import JobWarning
 from coordination.jobs.experiments import metric_summary
 from coordination.jobs.experiments.metric_summary import Extent
 from coordination.queue.commands import SETUP_FAILED
@@ -117,7 +118,7 @@ class Collected(NamedTuple):
     """The metrics of a finished attempt, and the warnings about them."""
 
     extents: Mapping[str, Extent] = {}
-    warnings: Sequence[str] = ()
+    warnings: Sequence[JobWarning] = ()
     may_have_reports: bool = True  # False saves looking for its report files again
 
     def summary(self, result: bytes | None) -> bytes | None:

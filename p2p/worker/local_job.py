@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol, TypeVar, cast
 
 from coordination import job_warnings
+from coordination.job_warnings import JobWarning
 from coordination.leader.job_secrets import SecretValues
 from coordination.scheduling.fit import with_defaults
 from p2p.access.job_credentials import Claim
@@ -79,11 +80,11 @@ class GpuUse:
     advice: str = ""  # if it has used a GPU that it was not given
 
     @property
-    def warning(self) -> str:
+    def warnings(self) -> list[JobWarning]:
         if not self.conflicts:
-            return ""
+            return []
         conflicts = job_warnings.first_of(list(self.conflicts.values()))
-        return job_warnings.GPU_CONFLICT + ". ".join(filter(None, [conflicts, self.advice]))
+        return [job_warnings.GPU_CONFLICT(". ".join(filter(None, [conflicts, self.advice])))]
 
 
 @dataclass(slots=True)
@@ -132,15 +133,17 @@ class Outcome:
     outputs: bytes | None = None  # set once its outputs are stored; empty if there are none
     saved: bytes | None = None  # its last $P2P_CHECKPOINT_DIR, while some voter predates snapshots
     storage_failure: str = ""  # why it fails although its process succeeded
-    outputs_problem: str = ""
-    logs_problem: str = ""  # why its final logs are not on two nodes
-    gpu_names_warning: str = ""  # see `gpu.names.warning`
-    restore_warning: str = ""  # from the restoration of its snapshot
     known_failure: tuple[str, str] | None = None  # a last line of stderr, and the cause to report in place of it
-    environment_warning: str = ""  # how its packages differ from those that its project asks for
-    image_warning: str = ""  # why the image may be outdated
+    restore_warnings: list[JobWarning] = field(default_factory=list)  # recorded before its process starts
+    environment_warnings: list[JobWarning] = field(default_factory=list)  # shown while it runs
+    warnings: list[JobWarning] = field(default_factory=list)  # all others; see `warn`
     image_note: str = ""  # this and the next are for `image_notes`
     image_hint: str = ""  # what may explain a failure
+
+    def warn(self, *warnings: JobWarning) -> None:
+        """Adds warnings. They replace those with the same codes, because a step may be repeated."""
+        codes = {warning["code"] for warning in warnings}
+        self.warnings = [*(earlier for earlier in self.warnings if earlier["code"] not in codes), *warnings]
 
 
 @dataclass(slots=True, kw_only=True)
@@ -220,6 +223,14 @@ class LocalJob:
             reach = Reach((*reach.read, *read), (*reach.write, *write))
         return behalf.run(self.user, reach, work, *arguments)
 
+    def reportable(self, text: str) -> str:
+        """The text without the job's secrets, and with escapes for the bytes of a file name that are not UTF-8."""
+        return self.mask.text(text).encode(errors="backslashreplace").decode()
+
+    def masked(self, warnings: Iterable[JobWarning]) -> list[JobWarning]:
+        """Every warning passes through this before it leaves the node."""
+        return [job_warnings.masked(warning, self.reportable) for warning in warnings]
+
     @property
     def is_restricted(self) -> bool:
         """Whether it has fewer rights than the node. Then none of its files may be a hard link to the node's."""
@@ -285,9 +296,9 @@ class LocalJob:
         return self.gpu_use.given_ms or self.started_ms
 
     @property
-    def route_warning(self) -> str:
+    def route_warnings(self) -> list[JobWarning]:
         gang = self.spec.gang
-        return job_warnings.NO_ROUTE + gang["missing_route"] if gang is not None and "missing_route" in gang else ""
+        return [job_warnings.NO_ROUTE(gang["missing_route"])] if gang is not None and "missing_route" in gang else []
 
     @property
     def needs_preparation(self) -> bool:

@@ -66,7 +66,7 @@ class StartSpecs:
         env: Mapping[str, str]
         env = given = self.environment_of(job, cwd or folder)
         if job.gpus:
-            job.outcome.gpu_names_warning = gpu_names.warning(spec, self._allocations.read_gpus())
+            job.outcome.warn(*gpu_names.warnings(spec, self._allocations.read_gpus()))
         if launch.resume_arguments:
             argv = resume_arguments.appended(argv, launch.resume_arguments, given)
         view = launch.view if launch.view is not None and launch.view.is_mounted else None

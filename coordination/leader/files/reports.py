@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple, Protocol, TypeVar
 
 from coordination.errors import Refused
-from coordination.job_warnings import FEW_LOG_COPIES
+from coordination.job_warnings import FEW_LOG_COPIES, JobWarning
 from coordination.jobs.records import ArrayRecord, JobRecord, MissingTree
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import LOST, Absence
@@ -65,19 +65,20 @@ async def missing_of_job(leader: Leader, id: str) -> list[MissingFiles]:
     return _missing(leader.files, await leader.ask(lambda reader: reader.files.owners.of_job(id)))
 
 
-async def single_log_copies(leader: Leader, record: JobRecord | ArrayRecord, now_ms: int) -> list[str]:
+async def single_log_copies(leader: Leader, record: JobRecord | ArrayRecord, now_ms: int) -> list[JobWarning]:
     """Warnings for the record of a finished job whose logs should be on several nodes and are on one. The result of a
     short job is reported before its logs are stored, so it cannot contain this warning."""
     files, finished_at = leader.files, record.get("finished_at")
     if not files.short or finished_at is None or now_ms - finished_at * 1000 < REPORTED_MS:
         return []
-    if any(FEW_LOG_COPIES in warning for warning in record["warnings"]):
+    if any(map(FEW_LOG_COPIES.matches, record["warning_details"])):
         return []
     owners = await leader.ask(lambda reader: reader.files.owners.of_job(record["id"]))
     holders = [files.holders(owner.root) for owner in owners if owner.kind == LOGS and owner.root in files.short]
     nodes = sorted({node for some in holders if len(some) == 1 for node in some})
     advice = "Copying continues; to free space, see p2pctl files usage"
-    return [f"its logs are only on {', '.join(nodes)}, without a second copy. {advice}"] if nodes else []
+    message = f"its logs are only on {', '.join(nodes)}, without a second copy. {advice}"
+    return [JobWarning(code=FEW_LOG_COPIES.code, fields={"nodes": nodes}, message=message)] if nodes else []
 
 
 async def lost_for_retry(leader: Leader, id: str) -> tuple[tuple[str, ...], bool]:

@@ -1,41 +1,43 @@
 """Warnings about running jobs whose recent work is in no snapshot or checkpoint, and about hangs, metrics and GPUs.
 
 A worker reports the problem as ``checkpoint_error`` in the job's progress, so only the leases have it, and the warning
-disappears when the problem is solved. The warnings of finished attempts are `coordination.job_warnings`.
+disappears when the problem is solved.
 """
 
 from __future__ import annotations
 
 import json
 
-from coordination.job_warnings import MOST_NAMED
+from coordination.job_warnings import MAY_HANG, MORE_MEMBERS, MOST_NAMED, WORK_AT_RISK, JobWarning, about
 from coordination.leader.leases import Lease, LeaseTable
 
-PREFIX = "a retry may lose recent work: "
 # How a worker introduces a snapshot that it cannot store, and one of which it gets no second copy.
 NOT_TAKEN, NOT_KEPT = "no snapshot can be taken: ", "the newest snapshot is not kept: "
 
 
-def of_job(leases: LeaseTable, job: str) -> list[str]:
+def of_job(leases: LeaseTable, job: str) -> list[JobWarning]:
     """The warnings of a job's current attempt. Those of a gang name the node of the member."""
     if (first := leases.by_job.get(job)) is None:
         return []
     of_members = [
-        f"on {lease.worker}: {warning}" if lease.gang else warning
+        about(f"on {lease.worker}", warning, node=lease.worker) if lease.gang else warning
         for lease in leases.members(job)
         for warning in (_snapshot_warning(lease), lease.warning)
         if warning
     ]
-    return [*filter(None, [first.hang_warning]), *of_members[:MOST_NAMED], *first.metric_warnings]
+    hangs = [JobWarning(code=MAY_HANG.code, fields={}, message=first.hang_warning)] if first.hang_warning else []
+    return [*hangs, *of_members[:MOST_NAMED], *first.metric_warnings]
 
 
-def of_array(leases: LeaseTable, array: str) -> list[str]:
+def of_array(leases: LeaseTable, array: str) -> list[JobWarning]:
     """The warnings of an array's first running members, and their number if there are more."""
     prefix = f"{array}."
     warned = {job: found[0] for job in leases.by_job if job.startswith(prefix) and (found := of_job(leases, job))}
     first = sorted(warned, key=lambda job: int(job.removeprefix(prefix)))[:MOST_NAMED]
-    count = [f"{len(warned):,} running members have warnings"] if len(warned) > len(first) else []
-    return [*(f"{job}: {warned[job]}" for job in first), *count]
+    warnings = [about(job, warned[job], job=job) for job in first]
+    if len(warned) > len(first):
+        warnings.append(MORE_MEMBERS(f"{len(warned):,} running members have warnings", count=len(warned)))
+    return warnings
 
 
 def unprotected(leases: LeaseTable) -> dict[str, str]:
@@ -51,9 +53,9 @@ def unprotected(leases: LeaseTable) -> dict[str, str]:
     }
 
 
-def _snapshot_warning(lease: Lease) -> str:
+def _snapshot_warning(lease: Lease) -> JobWarning | None:
     error = _checkpoint_error(lease)
-    return error and PREFIX + error
+    return WORK_AT_RISK(error) if error else None
 
 
 def _checkpoint_error(lease: Lease) -> str:

@@ -21,7 +21,7 @@ from functools import partial
 from typing import Any
 
 from coordination.errors import Refused
-from coordination.job_warnings import first_of
+from coordination.job_warnings import OUTPUT_ABSENT, first_of
 from coordination.jobs import cache_keys
 from coordination.jobs.compound_fields import Source
 from coordination.jobs.records import Input
@@ -31,7 +31,7 @@ from coordination.leader.files.lost import LOST
 from coordination.leader.proposals import entry_slices
 from coordination.leader.submitting.image_tags import TagChecks
 from coordination.queue import commands as c
-from coordination.queue import publishing, specs
+from coordination.queue import specs
 from coordination.queue.dependencies import renamed, split
 from coordination.queue.specs import StoredSpec, parsed
 from coordination.reads.cached import Earlier
@@ -173,8 +173,8 @@ def _publication(id: str, spec: StoredSpec, now_ms: int, reader: QueueReader) ->
                 409, f"the same step is queued or running as {id}, without {name}; wait for it", field="publish"
             )
         return None
-    if warning := publishing.missing_output(record["warnings"]):
-        raise Refused(409, f"the same step has run as {id}, and {warning}", field="publish")
+    if warning := next(filter(OUTPUT_ABSENT.matches, record["warning_details"]), None):
+        raise Refused(409, f"the same step has run as {id}, and {warning['message']}", field="publish")
     left = next((one for one in record["outputs"] if one["attempt"] == record["attempt"] and one["files"]), None)
     if left is None:
         raise Refused(409, f"the same step has run as {id}, and left no outputs to publish", field="publish")

@@ -11,7 +11,9 @@ import asyncio
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any, cast
 
+from coordination import job_warnings
 from coordination.errors import Refused
+from coordination.job_warnings import JobWarning
 from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
@@ -38,7 +40,9 @@ OPEN = frozenset({
     "files", "cache", "cache_turn", "holders", "missing_files", "needed_files", "surplus_files", "old_snapshots",
     "hints", "departure",
 })  # fmt: skip
-NOT_DEPOSITED = "its newest files are only on an untrusted node, until a trusted one has room: see p2pctl files usage"
+NOT_DEPOSITED = job_warnings.NOT_DEPOSITED(
+    "its newest files are only on an untrusted node, until a trusted one has room: see p2pctl files usage"
+)
 MOST_SECONDS = 366 * 86_400  # of a notice, and the age of a snapshot
 MOST_CANDIDATES, MOST_WARNINGS = 16, 100
 _LEADERS_FACTS = ("noted", "clock_offset", "nodes", "silent", "inactive")
@@ -85,7 +89,7 @@ class UntrustedCalls(FileCalls):
     def _show_wait(self, item: Sequence[Any], *, waits: bool) -> None:
         lease = self.leader.leases.of(self.node, item[0])
         if lease is not None and (waits or lease.warning == NOT_DEPOSITED):
-            lease.warning = NOT_DEPOSITED if waits else ""
+            lease.warning = NOT_DEPOSITED if waits else None
 
     # -- attempts in progress ------------------------------------------------------------------------------------------
 
@@ -143,9 +147,11 @@ class UntrustedCalls(FileCalls):
         is_own = bool(await self._given([(job, attempt)]))
         return is_own and await self.leader.reports.reach_rungs(job, attempt, values, trend)
 
-    async def resume(self, job: str, attempt: int, arguments: Sequence[str], warnings: str) -> None:
+    async def resume(
+        self, job: str, attempt: int, arguments: Sequence[str], warnings: str, details: list[JobWarning] | None = None
+    ) -> None:
         if self._holds((job, attempt)):
-            await self.leader.reports.note_resume(job, attempt, arguments, warnings)
+            await self.leader.reports.note_resume(job, attempt, arguments, warnings, details)
 
     async def image(self, job: str, attempt: int, pulled: Pin | None, replaces: bool) -> Pin | None:
         """The node learns its job's image. Its own pull is not recorded, because other nodes would use that image."""

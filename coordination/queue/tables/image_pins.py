@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from coordination.job_warnings import OTHER_IMAGE, JobWarning
 from coordination.jobs.records import ImageFields
 from coordination.jobs.values import images
 from coordination.jobs.values.images import Pin
@@ -102,18 +103,18 @@ class ImageReads:
             return {"image_id": pinned.pin.id}
         return {"image_digest": pinned.pin.digest, "image_id": pinned.pin.id}
 
-    def warnings(self, id: str, reference: str) -> list[str]:
+    def warnings(self, id: str, reference: str) -> list[JobWarning]:
         """The warning, if any, that this job or array has another image than its user would expect."""
         pinned = self.pinned(id)
         if pinned is None or (old := pinned.earlier) is None or old.is_same(new := pinned.pin):
             return []
         if pinned.is_replaced:
             why = "it could not get that from a registry" if old.is_own else "the registry no longer has that"
-            return [f"node {new.node} used the image {new.name} in place of {old.name}, because {why}"]
+            return [OTHER_IMAGE(f"node {new.node} used the image {new.name} in place of {old.name}, because {why}")]
         advice = "" if old.is_own else f"; to use that one: --image {images.with_digest(reference, old.digest)}"
-        return [f"its image is {new.name}, but the run that it repeats had {old.name}{advice}"]
+        return [OTHER_IMAGE(f"its image is {new.name}, but the run that it repeats had {old.name}{advice}")]
 
-    def member_warnings(self, after: int, before: int) -> list[str]:
+    def member_warnings(self, after: int, before: int) -> list[JobWarning]:
         """The same for the members of an array, which have the numbers between these two."""
         ((count, example),) = self._run(_REPLACED, (after, before)).fetchall()
-        return [f"{count:,} of its members used another image; see {example}"] if count else []
+        return [OTHER_IMAGE(f"{count:,} of its members used another image; see {example}")] if count else []

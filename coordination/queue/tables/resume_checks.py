@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from coordination import job_warnings
-from coordination.jobs.records import JobRecord
+from coordination.job_warnings import JobWarning
+from coordination.jobs import error_text
 from coordination.queue import specs
 from coordination.queue.commands import NoteResume, ResumeCheck
 
@@ -82,14 +82,10 @@ def add_note(run: Run, command: NoteResume) -> None:
     row = run("SELECT seq, spec FROM jobs WHERE id = ? AND attempt = ?", (command.id, command.attempt)).fetchone()
     if row is not None:
         note = {"attempt": command.attempt, "arguments": command.arguments, "warnings": command.warnings}
+        if command.details is not None:
+            note["details"] = command.details
         run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(row[1], {"resumed": note}), row[0]))
 
 
-def show_note(record: JobRecord, spec: specs.StoredSpec) -> JobRecord:
-    """Adds the note to the job's record, unless a later attempt has been claimed. Returns the record."""
-    note = spec.get("resumed")
-    if note is not None and note["attempt"] == record["attempt"]:
-        record["resumed_with"] = note["arguments"]
-        noted = job_warnings.split(note["warnings"], completed=True).warnings
-        record["warnings"] += [one for one in noted if one not in (record["error"] or "")]
-    return record
+def noted_warnings(note: specs.Resumed) -> list[JobWarning]:
+    return note["details"] if "details" in note else error_text.parse(note["warnings"], completed=True)

@@ -15,12 +15,14 @@ from typing_extensions import TypedDict
 
 from config import json_text
 from coordination import job_warnings
+from coordination.job_warnings import JobWarning, Trait
 from coordination.jobs import grids
 from coordination.jobs.experiments.metric_summary import RunMetric, Summary
 from coordination.jobs.records import ArraySummary
 from coordination.jobs.states import JobState
 from coordination.jobs.values.indexes import PLACEHOLDER, parse
 from coordination.queue.tables import resume_checks as resume_check_table
+from coordination.queue.tables import warnings as warning_table
 from coordination.reads.experiments.metrics import MetricReads
 from coordination.reads.masking import masked
 from coordination.reads.numbers import JobNumbers
@@ -40,14 +42,6 @@ _HISTORIES = """
 SELECT h.seq, n, at_ms, h.state, h.attempt FROM jobs j CROSS JOIN history h ON h.seq = j.seq
 WHERE j.seq BETWEEN ? AND ? AND (j.attempt > 1 OR (j.attempt = 1 AND j.state IN ('waiting', 'pending', 'cancelled')))
 ORDER BY h.seq, n"""
-# The summaries of earlier releases have no `incomplete`. Their jobs have these warnings instead.
-_CUT_SHORT = ("the last values are missing", "some output exceeded the log's size limit")
-_PARTIAL = (
-    job_warnings.OUTPUTS_DROPPED,
-    job_warnings.SOME_OUTPUTS_DROPPED,
-    job_warnings.OUTPUT_ABSENT,
-    job_warnings.STOPPED_IN_SAVE,
-)
 
 
 class Run(TypedDict):
@@ -145,8 +139,7 @@ class RunReads:
             run = _run(id, seq, state, *json_text.read(described))
             run |= {"stopped_early": bool(is_stopped), "attempts": attempt, "metrics": summaries.get(seq, {})}
             run |= {"outputs": outputs, "restarted": seq in restarted}
-            if error:
-                _add_warnings(run, job_warnings.split(error, completed=state == "completed").warnings)
+            _add_warnings(run, warning_table.of_job(self._execute, seq, error, completed=state == "completed"))
             run["duration_seconds"], run["gpu_hours"] = _cost(attempts, _gpus(requires))
             runs.append(run)
         to_come, to_come_as = self._to_come(span)
@@ -196,14 +189,14 @@ def _run(id: str, number: int, state: JobState, name: str | None, params: dict[s
     }
 
 
-def _add_warnings(run: Run, warnings: Sequence[str]) -> None:
-    """Adds what the warnings of a job say about its metrics and its outputs. Those of a gang start with a rank."""
+def _add_warnings(run: Run, warnings: Sequence[JobWarning]) -> None:
+    """Adds what the warnings of a job say about its metrics and its outputs."""
     for warning in warnings:
-        run["restarted"] |= job_warnings.CHECKPOINT_LOST in warning
-        if run["outputs"] == "stored" and any(prefix in warning for prefix in _PARTIAL):
+        run["restarted"] |= job_warnings.CHECKPOINT_LOST.matches(warning) or job_warnings.NOT_RESUMED.matches(warning)
+        if run["outputs"] == "stored" and job_warnings.has(warning, Trait.PARTIAL_OUTPUTS):
             run["outputs"] = "partial"
-        if job_warnings.METRICS in warning and (why := next((one for one in _CUT_SHORT if one in warning), None)):
-            _mark_incomplete(run["metrics"], why)
+        if job_warnings.METRICS.matches(warning) and "incomplete" in warning["fields"]:
+            _mark_incomplete(run["metrics"], str(warning["fields"]["incomplete"]))
 
 
 def _mark_incomplete(metrics: Summary, why: str) -> None:

@@ -9,7 +9,7 @@ from typing import Annotated, Any, NamedTuple, NotRequired
 
 from typing_extensions import TypedDict
 
-from coordination import job_warnings
+from coordination.job_warnings import INPUTS, JobWarning
 from coordination.jobs.records import (
     ArrayRow,
     JobRecord,
@@ -165,11 +165,11 @@ class FileReads:
         """The owners of those names that have one."""
         return {name: user for name in names if (user := owner_of(self._run, name))}
 
-    def superseded_inputs(self, record: JobRecord | ArrayRow) -> list[str]:
+    def superseded_inputs(self, record: JobRecord | ArrayRow) -> list[JobWarning]:
         """Warnings about the inputs of a job or array with dependencies, if they got a newer version while it waited.
         The user may have expected the version that a dependency stores. Also about sources of which it got a part."""
         sources = record["from"].items()
-        warnings = [f"{job_warnings.INPUTS}{path!r} {one['warning']}" for path, one in sources if "warning" in one]
+        warnings = [INPUTS(f"{path!r} {one['warning']}", path=path) for path, one in sources if "warning" in one]
         since = record["created_at"] * 1000
         until = ((None if "counts" in record else record["claimed_at"]) or record["finished_at"] or math.inf) * 1000
         for path, one in record["inputs"].items() if record["depends_on"] else ():
@@ -179,8 +179,11 @@ class FileReads:
                     (one["name"], one["version"]),
                 )
                 warnings += [
-                    f"{job_warnings.INPUTS}{path!r} is {one['name']}@{one['version']}, because versions are fixed at "
-                    f"submission; {one['name']}@{version} was stored later, perhaps by a dependency"
+                    INPUTS(
+                        f"{path!r} is {one['name']}@{one['version']}, because versions are fixed at "
+                        f"submission; {one['name']}@{version} was stored later, perhaps by a dependency",
+                        path=path,
+                    )
                     for version, at_ms in list(rows)
                     if since <= at_ms <= until
                 ]

@@ -105,6 +105,12 @@ export function inBrief(error) {
   return [how, rest.trimEnd().split("\n").at(-1).trim()].filter(Boolean).join(": … ");
 }
 
+/** A job's error without its warnings. A leader of an earlier release sends no `failure`. */
+export function failureOf(job) {
+  if ("failure" in job) return [job.failure ?? "", ...job.not_retried.map(({ message }) => ` (${message})`)].join("");
+  return (job.warnings ?? []).reduceRight((text, warning) => text.replace(`; ${warning}`, "").replace(warning, ""), job.error ?? "");
+}
+
 /** The readable form of a machine-readable reason. */
 export function inWords(reason) {
   return reason === "cuda_oom" ? "out of GPU memory" : reason;

@@ -7,7 +7,7 @@ import { curvesOf } from "./curves.js";
 import { ask, attempt } from "./dialog.js";
 import { doing } from "./doing.js";
 import { changed, h, list, place, say, table } from "./dom.js";
-import { NONE, ago, bytes, clock, copyOf, duration, ending, exact, inWords, megabytes, plural, ranFor, shell } from "./format.js";
+import { NONE, ago, bytes, clock, copyOf, duration, ending, exact, failureOf, inWords, megabytes, plural, ranFor, shell } from "./format.js";
 import { icon, pill } from "./icons.js";
 import { jobsPart } from "./jobs.js";
 import { logView } from "./logs.js";
@@ -142,8 +142,7 @@ export function mount(root, { id }) {
 
   /** Shows how the job failed, and the last lines of its error. */
   function drawError(job) {
-    // The text of the error also contains the warnings, which are shown separately.
-    const failure = (job.warnings ?? []).reduceRight((text, warning) => text.replace(`; ${warning}`, "").replace(warning, ""), job.error ?? "");
+    const failure = failureOf(job);
     error.hidden = !failure;
     if (error.hidden || !changed(words, job.error, job.reason)) return;
     const { how, rest } = ending(failure);

@@ -2,7 +2,7 @@
 // select them for the Compare page.
 
 import { attr, changed, h, list, place, say, table } from "./dom.js";
-import { NONE, ago, count, duration, exact, inBrief, middle, plural, ranFor, shell } from "./format.js";
+import { NONE, ago, count, duration, exact, failureOf, inBrief, middle, plural, ranFor, shell } from "./format.js";
 import { pill } from "./icons.js";
 import { latestMetrics } from "./latest.js";
 import { activityOf, attemptOf, farBar, farOf, nameOf, readiness, waitsFor } from "./progress.js";
@@ -120,7 +120,7 @@ function jobRow(select, latest) {
       const far = farOf(job);
       bar.node.classList.toggle("gone", !far);
       if (far) bar.update(far.parts);
-      const error = job.error && job.state !== "completed" ? inBrief(job.error) : "";
+      const error = job.error && job.state !== "completed" ? inBrief(failureOf(job) || job.error) : "";
       const news = [waitsFor(job), job.state === "running" && readiness(job), far?.words, job.why_pending, job.why_pending && error ? `before: ${error}` : error].filter(Boolean).join("; ");
       const words = news || ((job.state === "cancelled" || job.stopped_early) && job.reason) || (called.includes(command) ? "" : command);
       say(text, words.length > 160 ? `${words.slice(0, 160)}…` : words);

@@ -10,7 +10,7 @@ import os
 import time
 from collections import Counter
 
-from coordination.job_warnings import drops_results
+from coordination.job_warnings import Trait, has
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord
 from coordination.jobs.states import FINISHED
@@ -55,7 +55,7 @@ class FetchReport:
         ):
             self._warnings[id] = outcome.warnings(record)
             if not self._choice.checkpoints and (left is not None or record["state"] == "completed"):
-                self._dropped |= any(map(drops_results, self._warnings[id]))
+                self._dropped |= any(has(warning, Trait.DROPS_RESULTS) for warning in outcome.warning_details(record))
             for line in outcome.warning_lines(record) if len(self._warnings) <= MOST_WARNED else ():
                 self._say_once(line)
 

@@ -9,6 +9,7 @@ from typing import Any
 
 from coordination.http.endpoint import JsonObject
 from coordination.job_warnings import MAY_HANG
+from coordination.jobs import outcome
 from coordination.removal import departures, is_released, is_removed, removed_lines
 from coordination.troubles import worst_first
 from coordination.wording import clock, count, few, last_line, span
@@ -54,7 +55,7 @@ def stuck(data: JsonObject) -> Shown:
 
 def may_be_hung(running: JsonObject) -> Shown:
     """A job that is suspected to hang counts as stuck much later, if ever."""
-    ids = [job["id"] for job in running["jobs"] if any(one.startswith(MAY_HANG) for one in job.get("warnings", ()))]
+    ids = [job["id"] for job in running["jobs"] if any(map(MAY_HANG.matches, outcome.warning_details(job)))]
     if not ids:
         return []
     return [plain(f"{count(len(ids), 'job')} may be hung ({few(ids)}); for the evidence: p2pctl why {ids[0]}")]

@@ -40,7 +40,6 @@ from p2p.transfer.sending import git_state
 from p2p.transfer.sending.working_dir import WorkingDir
 
 app = typer.Typer()
-_OWN_FAILURE = re.compile(r" \([^()]* is one of no_retry_exit_codes\)")  # the user has not set that field
 _Command = short_help.of(
     {
         "Job": ["--detach", "--attach", "--name", "--grid", "--time-limit", "--max-attempts"],
@@ -268,7 +267,7 @@ def _with_number(id: str, number: int) -> Callable[[str], None]:
     as_subject, as_argument = re.compile(rf"^(warning: )?{id}"), re.compile(rf"(?<= ){id}")
 
     def tell(text: str) -> None:
-        say(_OWN_FAILURE.sub("", as_argument.sub(str(number), as_subject.sub(rf"\1job {number}", text))))
+        say(as_argument.sub(str(number), as_subject.sub(rf"\1job {number}", text)))
 
     return tell
 
@@ -311,6 +310,7 @@ def _follow_job(client: Client, record: AnyRecord, say: follow.Say, until: float
     output = follow.Output(client, record["id"], {} if quiet else sinks_of(record), say, follow.Part())
     record = output.follow(strict=False, until=until, record=record, notice=_Steps(say))
     if outcome.is_over(record):
-        for line in (outcome.sentence(record), *outcome.choices(record), *outcome.warning_lines(record)):
+        sentence = outcome.sentence(outcome.without_listed_exit_code(record))
+        for line in (sentence, *outcome.choices(record), *outcome.warning_lines(record)):
             say(line)
     return record

@@ -65,7 +65,7 @@ def follow_grid(client: Client, id: str, into: Destination, say: follow.Say, unt
 
 def _line(member: AnyRecord) -> str:
     if outcome.is_over(member):
-        return outcome.sentence(member)
+        return outcome.sentence(outcome.without_listed_exit_code(member))
     again = f" (attempt {member['attempt']})" if member["attempt"] > 1 else ""
     return f"{member['id']} is running on {member['worker']}{again}" if member["state"] == "running" else ""
 

@@ -9,7 +9,7 @@ import platform
 from collections.abc import Callable
 from pathlib import Path
 
-from coordination.job_warnings import OLD_IMAGE, OTHER_ARCHITECTURE, joined
+from coordination.job_warnings import OLD_IMAGE, OTHER_ARCHITECTURE, JobWarning
 from coordination.jobs import features
 from coordination.jobs.values import images
 from coordination.jobs.values.image_paths import follows_docker
@@ -114,12 +114,12 @@ class Images(AttemptHook):
         outside = [path for path in paths if not Path(path).is_relative_to(job.directory)]
         of_host = await asyncio.to_thread(host_mounts.for_job, job, outside)
         job.launch.container = Image(pulled.id, pulled.source, runtime, of_host)
-        job.outcome.image_warning = warnings_about(pulled)
+        job.outcome.warn(*warnings_about(pulled))
 
 
-def warnings_about(pulled: Pulled) -> str:
+def warnings_about(pulled: Pulled) -> list[JobWarning]:
     """An image of another architecture is not rejected, because the node may emulate it, or its label may be wrong."""
-    ours = _ARCHITECTURES.get(platform.machine())
-    is_foreign = ours and pulled.architecture not in ("", ours)
-    foreign = f"{OTHER_ARCHITECTURE}{pulled.architecture}, but the node is {ours}" if is_foreign else ""
-    return joined([foreign, pulled.problem and f"{OLD_IMAGE}{pulled.problem}"]) or ""
+    ours, theirs, warnings = _ARCHITECTURES.get(platform.machine()), pulled.architecture, []
+    if ours and theirs not in ("", ours):
+        warnings.append(OTHER_ARCHITECTURE(f"{theirs}, but the node is {ours}", architecture=theirs))
+    return [*warnings, OLD_IMAGE(pulled.problem)] if pulled.problem else warnings

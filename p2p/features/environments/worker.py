@@ -61,7 +61,7 @@ class JobSetup(Setup):
         """After SetupFailed, the output is in the job's stderr."""
         if not recipes.may_have_one(job.spec):
             return
-        job.outcome.environment_warning = ""
+        job.outcome.environment_warnings = []
         try:
             order = await self._files.run(self._order_environment, job)
             prepared = await self._environment(order) if order is not None else None
@@ -175,5 +175,4 @@ class JobSetup(Setup):
 
 
 def _warn(job: LocalJob, warnings: Iterable[str]) -> None:
-    new = (job.mask.text(job_warnings.ENVIRONMENT + text) for text in warnings)
-    job.outcome.environment_warning = job_warnings.joined([job.outcome.environment_warning, *new]) or ""
+    job.outcome.environment_warnings += map(job_warnings.ENVIRONMENT, warnings)

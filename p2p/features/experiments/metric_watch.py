@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.job_warnings import messages
 from coordination.jobs.experiments import metric_summary
 from coordination.leader.attempt_reports import LiveMetrics
 from p2p.features.experiments import metric_files
@@ -181,7 +182,8 @@ class MetricWatch(AttemptHook, MetricReader):
                 if any(count > attempt.saved_counts.get(name, count) for name, count in counts.items()):
                     attempt.saved_counts = {}
                     self.on_ahead(job)
-            live, now = LiveMetrics(job.id, job.attempt, summary, tuple(warnings)), time.monotonic()
+            warnings, now = job.masked(warnings), time.monotonic()
+            live = LiveMetrics(job.id, job.attempt, summary, tuple(messages(warnings)), warnings or None)
             if (summary or warnings) and (live != attempt.sent or now - attempt.sent_at >= RESEND_SECONDS):
                 attempt.sent, attempt.sent_at = live, now
                 changed.append(live)

@@ -16,6 +16,9 @@ from typing import NamedTuple
 
 from coordination import job_warnings
 from coordination.causes import IDLE, SERVICE_EXITED, STOPPED_EARLY
+from coordination.job_warnings import JobWarning
+from coordination.jobs import error_text
+from coordination.leader import failure_signs
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone, AttemptLog
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
 from coordination.wording import span
@@ -231,7 +234,7 @@ def collect_results(
 def result_of(
     allocations: Allocations, report: AttemptReport, job: LocalJob, metrics: Collected = NOTHING
 ) -> AttemptDone:
-    """Builds an attempt's result. Reads ``result.json``, and ``checkpoint.json`` if the attempt did not complete."""
+    """Builds an attempt's result. Blocks."""
     outcome = job.outcome
     ok = completed(report) and not outcome.storage_failure
     if report.reason == STOPPED_EARLY:  # how the process took the signal is not a result of the job
@@ -239,69 +242,20 @@ def result_of(
     if report.reason == IDLE:
         why = f"it was stopped because it was idle for {span(job.spec.idle_seconds or 0)} (--idle-timeout)"
         report = report._replace(error=why, exit_code=None, signal=None)
-    error = outcome.storage_failure or report.error
-    result: bytes | None = None
-    checkpoint: bytes | None = None
-    warnings: list[str] = []
-    if report.started_ms is not None and outcome.has_folder:
-        try:
-            result = read_json(f"{job.directory}/result.json", MAX_RESULT_BYTES, warnings)
-        except ValueError as problem:
-            # Exit code 0 always completes the job: an unreadable result must not repeat a day of training.
-            warnings.append(f"{job_warnings.RESULT_DROPPED}{problem}")
-        try:
-            if not ok:
-                _check_written_before(job.folder / CHECKPOINT_FILE, trusted_until(job, report))
-                checkpoint = read_json(f"{job.directory}/{CHECKPOINT_FILE}", MAX_CHECKPOINT_BYTES, warnings)
-        except ValueError as problem:
-            warnings.append(f"{job_warnings.CHECKPOINT_DROPPED}{problem}")
-        if ok and metrics.may_have_reports and (gaps := progress_log.gaps(job.directory)):
-            warnings.append(job_warnings.CURVES_INCOMPLETE + ", ".join(gaps))
-    warnings += metrics.warnings
-    result = result and job.mask.json(result)
-    if not ok and error is None:
-        error = f"it finished with {report.reason}"
-    if not ok and report.reason == "exit" and _has_merged_output(job):
-        error = ": ".join(filter(None, [error, tail(job.directory, "stdout")]))
-    if not ok and outcome.known_failure is not None and error and error.endswith(outcome.known_failure[0]):
-        error = f"{error.partition(': ')[0]}: {outcome.known_failure[1]}"
-    if not ok and report.reason == "exit" and not job.spec.folder:
-        error = f"{error}; submit it with a folder to see what it prints"
-    if report.reason == "timeout" and python_stack.kept(job.folder):
-        error = f"{error}; for its stack trace: p2pctl logs ID --stack"
-    if outcome.stop_reason is not None and report.reason != "exit":
-        error = f"{error}: {outcome.stop_reason}"
-    over_mb = report.usage.get("over_memory_mb", 0)
-    if over_mb and report.reason != "memory_limit":
-        excess = f"it used {over_mb:.0f} MB of memory, more than its limit"
-        error = f"{error}; {excess}" if error else excess
+    result, checkpoint, warnings = _read_files(job, report, metrics, ok=ok)
+    ending = "" if ok else _ending(job, report)
     cause = OUTPUTS_NOT_STORED if outcome.storage_failure else report.reason or "exit"
-    if cause == "exit" and not ok and _ran_out_of_gpu_memory(job, error or ""):
+    if cause == "exit" and not ok and _ran_out_of_gpu_memory(job, ending):
         cause = "cuda_oom"
-    has_failed = not ok and cause in ("exit", "spawn_failed", SETUP_FAILED)
-    if has_failed and job.confinement is not None and "work.shared_paths" not in (error or ""):
-        error = job_warnings.joined([error, denials.explain(job, report.error or "")])
-    if has_failed:
-        warnings += missing_files.explain(job, report.error or "") + same_path.explain(job, report.error or "")
     if not ok and cause == "exit" and job.gpus:
         warnings[:0] = gpu_names.explain(job.spec, allocations.read_gpus(), _last_output(job))
-    if job.spec.inputs:
-        with acting(job.user):
-            warnings += input_notes.warnings(job.folder, None if ok else report.error)
-    about_image = image_notes.warning(job, has_failed=has_failed) if job.spec.image else ""
-    first = ". Also, ".join(filter(None, [job.gpu_use.warning, outcome.gpu_names_warning, about_image]))
-    error = job_warnings.joined(
-        [
-            *((first, error) if ok else (error, first)),  # see `GPU_CONFLICT`
-            *warnings,
-            outcome.outputs_problem,
-            outcome.logs_problem,
-            outcome.restore_warning,
-            outcome.environment_warning,
-            outcome.image_warning,
-            job.route_warning if not ok or (job.spec.gang and job.spec.gang["rank"] == 0) else "",  # once for a gang
-        ]
-    )
+    has_failed = not ok and cause in ("exit", "spawn_failed", SETUP_FAILED)
+    warnings += [*metrics.warnings, *_warnings_of(job, report, ok=ok, has_failed=has_failed)]
+    error, details = None, None
+    if warnings or not ok:
+        failure = None if ok else job.reportable(_with_advice(ending, job, report, has_failed=has_failed))
+        error, warnings = error_text.compose(failure, job.masked(warnings))
+        details = failure_signs.details_of(job.reportable(ending), warnings)
     if outcome.has_folder:
         note_end(job.directory, failed=not ok and cause not in NO_FAILURE)
     code = report.exit_code if report.exit_code is not None else (-report.signal if report.signal else None)
@@ -311,17 +265,81 @@ def result_of(
         worker=allocations.node,
         ok=ok,
         result=result,
-        error=error and job.mask.text(error),
+        error=error,
         exit_code=code,
         retryable=cause != SECRET_MISSING,
         started_ms=report.started_ms or 0,
         cause=cause,
         gpu_memory_mb=allocations.smallest_gpu_mb(job),
-        checkpoint=checkpoint and job.mask.json(checkpoint),
+        checkpoint=checkpoint,
         outputs=outcome.outputs or None,
         saved=outcome.saved or None,
         metrics=None if job.rank else metrics.summary(result),
+        details=details,
     )
+
+
+def _read_files(
+    job: LocalJob, report: AttemptReport, metrics: Collected, *, ok: bool
+) -> tuple[bytes | None, bytes | None, list[JobWarning]]:
+    """Reads ``result.json``, and ``checkpoint.json`` if the attempt did not complete."""
+    result, checkpoint, warnings = None, None, list[JobWarning]()
+    if report.started_ms is None or not job.outcome.has_folder:
+        return result, checkpoint, warnings
+    try:
+        result = read_json(f"{job.directory}/result.json", MAX_RESULT_BYTES, warnings)
+    except ValueError as problem:
+        # Exit code 0 always completes the job: an unreadable result must not repeat a day of training.
+        warnings.append(job_warnings.RESULT_DROPPED(str(problem)))
+    try:
+        if not ok:
+            _check_written_before(job.folder / CHECKPOINT_FILE, trusted_until(job, report))
+            checkpoint = read_json(f"{job.directory}/{CHECKPOINT_FILE}", MAX_CHECKPOINT_BYTES, warnings)
+    except ValueError as problem:
+        warnings.append(job_warnings.CHECKPOINT_DROPPED(str(problem)))
+    if ok and metrics.may_have_reports and (gaps := progress_log.gaps(job.directory)):
+        warnings.append(job_warnings.CURVES_INCOMPLETE(", ".join(gaps)))
+    return result and job.mask.json(result), checkpoint and job.mask.json(checkpoint), warnings
+
+
+def _ending(job: LocalJob, report: AttemptReport) -> str:
+    """How an attempt that did not complete has ended, with the end of its output."""
+    ending = job.outcome.storage_failure or report.error or f"it finished with {report.reason}"
+    if report.reason == "exit" and _has_merged_output(job) and (output := tail(job.directory, "stdout")):
+        ending = f"{ending}: {output}"
+    if (known := job.outcome.known_failure) is not None and ending.endswith(known[0]):
+        return f"{ending.partition(': ')[0]}: {known[1]}"
+    return ending
+
+
+def _with_advice(ending: str, job: LocalJob, report: AttemptReport, *, has_failed: bool) -> str:
+    """Adds what the node knows about the failure, and where to look."""
+    if report.reason == "exit" and not job.spec.folder:
+        ending += "; submit it with a folder to see what it prints"
+    if report.reason == "timeout" and python_stack.kept(job.folder):
+        ending += "; for its stack trace: p2pctl logs ID --stack"
+    if job.outcome.stop_reason is not None and report.reason != "exit":
+        ending += f": {job.outcome.stop_reason}"
+    if has_failed and job.confinement is not None and "work.shared_paths" not in ending:
+        return error_text.joined([ending, denials.explain(job, report.error or "")]) or ""
+    return ending
+
+
+def _warnings_of(job: LocalJob, report: AttemptReport, *, ok: bool, has_failed: bool) -> list[JobWarning]:
+    """`has_failed`: the program or its setup has failed, and not its node."""
+    outcome, warnings = job.outcome, job.gpu_use.warnings
+    if (used_mb := round(report.usage.get("over_memory_mb", 0))) and report.reason != "memory_limit":
+        text = f"it used {used_mb} MB of memory, more than its limit"
+        warnings.append(job_warnings.OVER_MEMORY(text, used_mb=used_mb))
+    if has_failed:
+        warnings += missing_files.explain(job, report.error or "") + same_path.explain(job, report.error or "")
+    if job.spec.inputs:
+        with acting(job.user):
+            warnings += input_notes.warnings(job.folder, None if ok else report.error)
+    if job.spec.image:
+        warnings += image_notes.warnings(job, has_failed=has_failed)
+    warnings += [*outcome.warnings, *outcome.restore_warnings, *outcome.environment_warnings]
+    return warnings + job.route_warnings if not ok or job.rank == 0 else warnings  # once for a gang
 
 
 def _check_written_before(path: Path, trusted_until: float) -> None:

@@ -10,7 +10,7 @@ calls are safe to repeat.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Coroutine
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from typing import Any, ClassVar, Generic, ParamSpec, TypeVar, cast
@@ -115,6 +115,23 @@ def _fields(encode: Callable[..., Body] | None = None, /, **decoders: Decode) ->
     )
 
 
+def _with_details(rows: str, request: _Request) -> _Request:
+    """An older leader rejects a row that has more fields, so the `details` of these rows have a key of their own."""
+
+    def decode(body: Body) -> dict[str, Any]:
+        arguments = request.decode(body)
+        if "details" in body:
+            pairs = zip(arguments[rows], body["details"], strict=True)
+            arguments[rows] = type(arguments[rows])(row._replace(details=details) for row, details in pairs)
+        return arguments
+
+    return _Request(request.encode, decode)
+
+
+def _details_of(rows: Collection[LiveWarning | LiveMetrics | AttemptDone]) -> Body:
+    return {"details": [row.details for row in rows]} if any(row.details for row in rows) else {}
+
+
 def _same(value: Any) -> Any:
     return value
 
@@ -161,7 +178,7 @@ def _encode_beats(
 ) -> Body:
     rows = [(*beat.activity, beat.started_ms) for beat in beats]
     body = {"worker": worker, "first": first, "whole": whole, "beats": rows, "moving": list(moving)}
-    return {**body, "warnings": list(warnings)} if warnings else body
+    return {**body, "warnings": [warning[:-1] for warning in warnings], **_details_of(warnings)} if warnings else body
 
 
 def _decode_beat(row: list[Any]) -> Beat:
@@ -205,7 +222,12 @@ def _encode_checkpoints(worker: str, saved: tuple[Began, ...]) -> Body:
 
 
 def _encode_results(items: tuple[AttemptDone, ...]) -> Body:
-    return {"items": [_shortened(item[:-1], 3) for item in items]}  # only the leader sets `is_final`
+    rows = [_shortened(item[:-2], 3) for item in items]  # only the leader sets `is_final`
+    return {"items": rows, **_details_of(items)}
+
+
+def _encode_metrics(items: Sequence[LiveMetrics]) -> Body:
+    return {"items": [item[:-1] for item in items], **_details_of(items)}
 
 
 def _encode_departure(node: str, remaining: Remaining | None, removal_ms: int) -> Body:
@@ -268,14 +290,17 @@ class DispatcherClient:
     heartbeat = Call(
         "heartbeat",
         lambda d: d.heartbeats.receive,
-        _fields(
-            _encode_beats,
-            worker=str,
-            beats=_each(_decode_beat),
-            first=bool,
-            whole=bool,
-            moving=_each(_ATTEMPT, set),
-            warnings=_each(_row(LiveWarning, str, int, str)),
+        _with_details(
+            "warnings",
+            _fields(
+                _encode_beats,
+                worker=str,
+                beats=_each(_decode_beat),
+                first=bool,
+                whole=bool,
+                moving=_each(_ATTEMPT, set),
+                warnings=_each(_row(LiveWarning, str, int, str)),
+            ),
         ),
         _Response(_encode_kills, _decode_kills, ("stale", "cancelled")),
     )
@@ -285,7 +310,10 @@ class DispatcherClient:
         _fields(_encode_checkpoints, worker=str, saved=_each(_row(Began), tuple)),
     )
     finish = SlowCall(
-        "finish", lambda d: d.results.finish, _fields(_encode_results, items=_each(_row(AttemptDone), tuple)), _REFUSALS
+        "finish",
+        lambda d: d.results.finish,
+        _with_details("items", _fields(_encode_results, items=_each(_row(AttemptDone), tuple))),
+        _REFUSALS,
     )
     describe = Call("describe", lambda d: d.attempts.describe, _fields(keys=_each(_ATTEMPT)), _JOBS)
     secrets_of = SlowCall(
@@ -311,7 +339,11 @@ class DispatcherClient:
         _fields(worker=str, reports=_each(_row(HangReport))),
         _listed("answers", list, _each(_row(HangAnswer))),
     )
-    send_metrics = Call("metrics", lambda d: d.reports.note_metrics, _fields(items=_each(_row(LiveMetrics))))
+    send_metrics = Call(
+        "metrics",
+        lambda d: d.reports.note_metrics,
+        _with_details("items", _fields(_encode_metrics, items=_each(_row(LiveMetrics)))),
+    )
     keep_logs = SlowCall(
         "logs", lambda d: d.reports.keep_logs, _fields(worker=str, root=str, items=_each(_row(AttemptLog)))
     )
@@ -322,7 +354,9 @@ class DispatcherClient:
         _flag("stop"),
     )
     note_resume = SlowCall(
-        "resume", lambda d: d.reports.note_resume, _fields(job=str, attempt=int, arguments=_each(str), warnings=str)
+        "resume",
+        lambda d: d.reports.note_resume,
+        _fields(job=str, attempt=int, arguments=_each(str), warnings=str, details=_same),
     )
     pin_image = SlowCall(
         "image",

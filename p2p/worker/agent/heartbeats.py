@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 
+from coordination import job_warnings
+from coordination.job_warnings import JobWarning
+from coordination.jobs import error_text
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.leases import AttemptId, Notice
 from p2p.runner.client import ActivitySample
@@ -118,7 +121,9 @@ class Heartbeats:
             first=first,
             whole=whole,
             moving=[AttemptId(*job.key) for job in jobs if job.moves_files],
-            warnings=[LiveWarning(*job.key, text) for job in jobs if (text := _warning_of(job))],
+            warnings=[
+                LiveWarning(*job.key, warning["message"], [warning]) for job in jobs if (warning := _warning_of(job))
+            ],
         )
         self._progress.sent(progress)
         if first or whole:
@@ -145,13 +150,18 @@ class Heartbeats:
         return [job for job in self._allocations.jobs.values() if job.spec.fence == "strict"]
 
 
-def _warning_of(job: LocalJob) -> str:
-    """Only an interactive job outlives the fault of its GPU."""
-    if job.spec.interactive and (fault := job.gpu_use.fault) is not None:
-        return f"{fault.message}. Save your work, and start a new job to get another GPU"
+def _warning_of(job: LocalJob) -> JobWarning | None:
+    """The most important warning. Only an interactive job outlives the fault of its GPU."""
     outcome = job.outcome
-    about_software = outcome.environment_warning or outcome.image_note
-    return job.gpu_use.warning or job.route_warning or outcome.gpu_names_warning or about_software
+    found = [*job.gpu_use.warnings, *job.route_warnings, *filter(job_warnings.GPU_NAMES.matches, outcome.warnings)]
+    if job.spec.interactive and (fault := job.gpu_use.fault) is not None:
+        advice = "Save your work, and start a new job to get another GPU"
+        found.insert(0, job_warnings.GPU_FAILED(f"{fault.message}. {advice}"))
+    if text := error_text.joined(job_warnings.messages(outcome.environment_warnings)):
+        found.append(outcome.environment_warnings[0] | {"message": text})
+    if outcome.image_note:
+        found.append(job_warnings.IMAGE(outcome.image_note))
+    return job.masked(found)[0] if found else None
 
 
 class ProgressOutbox:

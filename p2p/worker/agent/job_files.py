@@ -14,6 +14,7 @@ from functools import partial
 
 from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY
+from coordination.job_warnings import JobWarning
 from coordination.leader.older_voters import held_progress
 from coordination.queue.commands import UNSPENT
 from coordination.queue.tables.files import Outputs
@@ -112,7 +113,7 @@ class JobFiles:
         await self.snapshots.restore(job)
         if job.reach is not None:  # a snapshot may have links too
             await self._files.run(reach_checks.check_mounts, job)
-        if job.spec.resume_with or job.outcome.restore_warning:
+        if job.spec.resume_with or job.outcome.restore_warnings:
             await self.record_resume(job)
         await self._files.run(self.undeclared.mark_start, job)
 
@@ -145,7 +146,7 @@ class JobFiles:
             self._files.on_change()
             if (copies := await self._files.replicate(outputs.root, of=[job.key])).refusals:
                 warnings.append(_too_few_copies(copies))
-        job.outcome.outputs_problem = job_warnings.joined(warnings) or ""
+        job.outcome.warn(*warnings)
         job.outcome.outputs = outputs.packed() if outputs is not None else b""
         saved()
 
@@ -160,7 +161,7 @@ class JobFiles:
         if job.heartbeat.held_progress is not None:
             job.heartbeat.held_progress = b"null"
 
-    async def _take_patiently(self, job: LocalJob, report: AttemptReport) -> tuple[Outputs | None, list[str]]:
+    async def _take_patiently(self, job: LocalJob, report: AttemptReport) -> tuple[Outputs | None, list[JobWarning]]:
         """Retries for a while if the disk is full, unless the job continues elsewhere."""
         tries, waits = TRIES_WHILE_CHANGING, TRIES_WITHOUT_ROOM
         while True:
@@ -169,37 +170,37 @@ class JobFiles:
             except (BadTree, BadPart, Changed) as error:
                 tries -= 1
                 if isinstance(error, BadTree) or not tries:
-                    return None, [f"{job_warnings.OUTPUTS_DROPPED}{error}"]
+                    return None, [job_warnings.OUTPUTS_DROPPED(str(error))]
             except OSError as error:
                 if report.reason in STOPPED_FOR:
                     log.warning("the last files of job %s stay in %s: %s", job.id, job.folder, error)
-                    return None, [f"{job_warnings.CHECKPOINT_DROPPED}{error}"]
+                    return None, [job_warnings.CHECKPOINT_DROPPED(str(error))]
                 waits -= 1
                 if not waits:
                     return None, self._give_up(job, report, error.strerror or str(error))
                 log.warning("the outputs of job %s will be retried: %s", job.id, error.strerror)
                 await asyncio.sleep(AGAIN_SECONDS)
 
-    def _give_up(self, job: LocalJob, report: AttemptReport, cause: str) -> list[str]:
+    def _give_up(self, job: LocalJob, report: AttemptReport, cause: str) -> list[JobWarning]:
         """Fails an attempt that would have completed, so that no dependent job starts without its outputs. Any other
         attempt gets the returned warning."""
         problem = f"{cause}; its files are in {job.folder} on node {self._files.node}"
         log.warning("the outputs of job %s cannot be stored: %s", job.id, problem)
         if not completed(report):
-            return [f"{job_warnings.OUTPUTS_DROPPED}{problem}"]
+            return [job_warnings.OUTPUTS_DROPPED(problem, node=self._files.node, folder=job.directory)]
         job.outcome.storage_failure = f"its process succeeded, but its outputs could not be stored: {problem}"
         return []
 
-    async def _take(self, job: LocalJob, report: AttemptReport) -> tuple[Outputs | None, list[str]]:
+    async def _take(self, job: LocalJob, report: AttemptReport) -> tuple[Outputs | None, list[JobWarning]]:
         """Records the last snapshot, and returns the outputs and the warnings."""
         final, warnings = None, []
         if await self._files.run(self.snapshots.has_files, job):
             final = await self.snapshots.finish(job, report, completed=completed(report))
             if final.interruption and report.reason == STOPPED_EARLY:
-                warnings.append(f"{job_warnings.STOPPED_IN_SAVE}{final.interruption}")
+                warnings.append(job_warnings.STOPPED_IN_SAVE(final.interruption))
             elif final.interruption and (final.resumes or report.reason in STOPPED_FOR) and not job.is_session:
-                warnings.append(f"{job_warnings.SAVE_INTERRUPTED}{final.interruption}")
-                log.warning("job %s, attempt %d: %s", *job.key, warnings[0])
+                warnings.append(job_warnings.SAVE_INTERRUPTED(final.interruption, attempt=job.attempt))
+                log.warning("job %s, attempt %d: %s", *job.key, warnings[0]["message"])
         if not _publishes(job, report, final):
             return None, warnings
         choose = partial(outputs_of, job, final, self.undeclared, self._files.store, completed=ran_to_end(report))
@@ -207,7 +208,7 @@ class JobFiles:
         if outputs is not None and report.reason in UNSPENT and not job.is_session:
             advice = "" if warnings else f"; to continue from them next time, submit with {output_flag(job)}"
             fetch = f"p2pctl fetch --attempt {job.attempt} {job.id}"
-            warnings.append(f"{job_warnings.NOT_RESTORED}{fetch} downloads them{advice}")
+            warnings.append(job_warnings.NOT_RESTORED(f"{fetch} downloads them{advice}", attempt=job.attempt))
         return outputs, [*more, *warnings]
 
     async def stop(self) -> None:
@@ -222,10 +223,11 @@ def _create_links(job: LocalJob) -> None:
     job.act(partial(outside_links.create, may_exist=may_exist), job.work, job.spec.links)
 
 
-def _too_few_copies(copies: Copies) -> str:
-    return (
-        f"{job_warnings.FEW_COPIES}they were only on {', '.join(copies.nodes)}, instead of {copies.wanted} nodes "
-        f"({job_warnings.first_of(copies.refusals)}). Copying continues; if a node is full, see p2pctl files usage"
+def _too_few_copies(copies: Copies) -> JobWarning:
+    return job_warnings.FEW_COPIES(
+        f"they were only on {', '.join(copies.nodes)}, instead of {copies.wanted} nodes "
+        f"({job_warnings.first_of(copies.refusals)}). Copying continues; if a node is full, see p2pctl files usage",
+        nodes=copies.nodes,
     )
 
 

@@ -16,7 +16,6 @@ from functools import partial
 from signal import SIGKILL
 from typing import Any
 
-from coordination import job_warnings
 from coordination.causes import IDLE, STOPPED_EARLY
 from coordination.errors import Refused
 from coordination.leader.monitoring.snapshot_warnings import NOT_KEPT, NOT_TAKEN
@@ -152,8 +151,8 @@ class JobSnapshots:
         unsaved = [one.job for one in self._attempts.values() if one.job.outcome.outputs is None]
         at_work = {other.key for other in (*unsaved, *(one for one in self._running if not one.ended))} - {job.key}
         is_alone = all(other != job.id for other, _ in at_work)
-        warning = await self._files.run(partial(same_path.arrange, job, contents, is_alone=is_alone))
-        job.outcome.restore_warning = job_warnings.joined([job.outcome.restore_warning, warning]) or ""
+        warnings = await self._files.run(partial(same_path.arrange, job, contents, is_alone=is_alone))
+        job.outcome.restore_warnings += warnings
 
     # -- while it runs -------------------------------------------------------------------------------------------------
 

@@ -100,5 +100,5 @@ def _with_warning(item: AttemptDone, check: ResumeCheck | None) -> AttemptDone:
     """The warning names no earlier files, because their snapshots are kept only once every voter is upgraded."""
     if check is None:
         return item
-    warning = f"{job_warnings.CHECKPOINT_LOST}as {resume_warnings.text([check._replace(restored_from=0)])}"
-    return item._replace(error=job_warnings.joined([item.error, warning]))
+    text = resume_warnings.text([check._replace(restored_from=0)])
+    return item.with_warning(job_warnings.CHECKPOINT_LOST(f"as {text}"))

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 
 from coordination import job_warnings
 from coordination.errors import Refused
+from coordination.jobs import error_text
 from coordination.jobs.ids import id_time_ms
 from p2p.transfer.content import hash_file
 from p2p.worker.agent.dispatcher_client import DispatcherClient
@@ -51,13 +52,12 @@ def _content(path: bytes, *, is_file: bool) -> bytes:
 
 
 def set_arguments(job: LocalJob, contents: Contents, initial: Mapping[bytes, bytes]) -> None:
-    """Sets `job.launch.resume_arguments`, or else adds a warning to `job.outcome.restore_warning`. Blocks."""
+    """Sets `job.launch.resume_arguments`, or else adds a warning to `job.outcome.restore_warnings`. Blocks."""
     saved = _saved_files(job, contents, initial)
     spec = job.spec
     job.launch.resume_arguments, lacks = choose(spec.resume_with, spec.output_paths, program_folder(spec), saved)
     if lacks and not job.rank:
-        warning = f"{job_warnings.NOT_RESUMED_WITH}the restored snapshot has {lacks}"
-        job.outcome.restore_warning = job_warnings.joined([job.outcome.restore_warning, warning]) or ""
+        job.outcome.restore_warnings.append(job_warnings.NOT_RESUMED_WITH(f"the restored snapshot has {lacks}"))
 
 
 def _saved_files(job: LocalJob, contents: Contents, initial: Mapping[bytes, bytes]) -> SavedFiles:
@@ -77,11 +77,13 @@ def _saved_files(job: LocalJob, contents: Contents, initial: Mapping[bytes, byte
 
 async def record(dispatcher: DispatcherClient, job: LocalJob) -> None:
     """Has the queue record how the attempt resumes, before it starts. Raises the errors of a call to the leader."""
-    if job.rank or not (job.launch.resume_arguments or job.outcome.restore_warning):
+    if job.rank or not (job.launch.resume_arguments or job.outcome.restore_warnings):
         return
     arguments = [job.mask.text(_printable(word)) for word in job.launch.resume_arguments]
+    warnings = job.masked(job.outcome.restore_warnings)
+    text = error_text.joined(job_warnings.messages(warnings)) or ""
     try:
-        await dispatcher.note_resume(*job.key, arguments, job.mask.text(_printable(job.outcome.restore_warning)))
+        await dispatcher.note_resume(*job.key, arguments, text, warnings)
     except Refused as error:
         if error.status not in (404, 422):  # the attempt can run without the record
             raise

@@ -22,6 +22,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from coordination import job_warnings
+from coordination.job_warnings import JobWarning
 from coordination.jobs.limits import INPUT_MODE
 from p2p.system.job_user import acting
 from p2p.system.portable import READ_NO_FOLLOW
@@ -46,20 +47,20 @@ END_BYTES, MOST_LARGE_BYTES = 4 << 20, 256 << 20
 _TABLES = (b"csv", b"tsv", b"jsonl", b"ndjson")  # written like logs, but they may list files that the program reads
 
 
-def arrange(job: LocalJob, contents: Contents, *, is_alone: bool) -> str:
-    """Sets `job.launch.view`. Returns a warning or "". `is_alone`: no earlier attempt of the job is still at work on
+def arrange(job: LocalJob, contents: Contents, *, is_alone: bool) -> list[JobWarning]:
+    """Sets `job.launch.view`. Returns the warnings. `is_alone`: no earlier attempt of the job is still at work on
     this node. Raises OSError."""
     job.launch.view = None
     named = _named_paths(job, contents)
     if not named:
-        return ""
+        return []
     own = [path for path in named if path in contents.own_paths]
     if not (obstacle := _obstacle(job, view := View(job.directory, tuple(named)))):
         with acting(job.user):
             (job.folder / mount_rules.MOUNTS).mkdir(exist_ok=True)
         _record(job, [view.paths[0], job.directory, *own])
         job.launch.view = view
-        return ""
+        return []
     _record(job, [job.directory, *own])
     linkable = [path for path in own if is_alone and job.launch.container is None and _is_safe(job, path)]
     with acting(job.user):
@@ -73,19 +74,18 @@ def arrange(job: LocalJob, contents: Contents, *, is_alone: bool) -> str:
         if job.launch.view is not None
         else "A program that uses the stored path may start again, or write files that are not kept"
     )
-    return (
-        f"{job_warnings.SNAPSHOT_RESTORED}at another path than {path}, which {file} names, because {obstacle}. {effect}"
-    )
+    text = f"at another path than {path}, which {file} names, because {obstacle}. {effect}"
+    return [job_warnings.SNAPSHOT_RESTORED(text, path=path)]
 
 
-def explain(job: LocalJob, error: str) -> list[str]:
+def explain(job: LocalJob, error: str) -> list[JobWarning]:
     """The warnings for an attempt that has failed with `error`."""
     if job.spec.image or not overlays.may_have_caused(error):
         return []
     if (path := job.seen_paths()[0]) == str(job.folder):
         return []
     advice = f"which may have caused this error; try --env {INPUT_MODE}=copy"
-    return [f"{job_warnings.SNAPSHOT_RESTORED}in a private mount at {path}, {advice}"]
+    return [job_warnings.SNAPSHOT_RESTORED(f"in a private mount at {path}, {advice}", path=path)]
 
 
 def _record(job: LocalJob, paths: list[str]) -> None:

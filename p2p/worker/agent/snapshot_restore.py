@@ -14,6 +14,7 @@ from typing import NamedTuple
 import msgpack
 
 from coordination import job_warnings
+from coordination.job_warnings import JobWarning
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing
 from p2p.system.job_user import acting
@@ -45,7 +46,7 @@ def _sources(job: LocalJob) -> Iterator[_Source]:
 
 
 async def restore(files: NodeFiles, job: LocalJob, others: Collection[LocalJob]) -> Contents:
-    """Returns what was restored, and sets the job's `restore_warning`. `others` are the jobs that run on this node.
+    """Returns what was restored, and sets the job's `restore_warnings`. `others` are the jobs that run on this node.
     Waits for nodes that are away for a moment. Raises OSError, and Unavailable if a gang's members could differ."""
     contents, sources = Contents(), list(_sources(job))
     await files.run(_make_folders, job)
@@ -57,12 +58,14 @@ async def restore(files: NodeFiles, job: LocalJob, others: Collection[LocalJob])
             if job.nodes > 1 and await _is_held(files, source):
                 raise Unavailable(f"other members of the gang may have its newest snapshot: {error}") from None
             continue
-        older = f"{job_warnings.SNAPSHOT_RESTORED}from an older snapshot, because no node had the newest" if n else ""
-        job.outcome.restore_warning = job_warnings.joined([older, *warnings]) or ""
+        older = job_warnings.SNAPSHOT_RESTORED("from an older snapshot, because no node had the newest")
+        job.outcome.restore_warnings = [older, *warnings] if n else warnings
         break
     else:
         if sources:
-            job.outcome.restore_warning = f"{job_warnings.CHECKPOINT_LOST}because no node had its checkpoints any more"
+            job.outcome.restore_warnings = [
+                job_warnings.CHECKPOINT_LOST("because no node had its checkpoints any more")
+            ]
     if job.nodes > 1:
         await files.run(_write_borrowed, job, contents)
     return contents
@@ -83,7 +86,7 @@ async def _is_held(files: NodeFiles, source: _Source) -> bool:
 
 async def _bring(
     files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob]
-) -> tuple[Contents, list[str]]:
+) -> tuple[Contents, list[JobWarning]]:
     for root in source.roots.values():
         await files.ensure(root)
     with suppress(Missing):
@@ -97,7 +100,7 @@ async def _bring(
 
 def _lay_out(
     files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob]
-) -> tuple[Contents, list[str]]:
+) -> tuple[Contents, list[JobWarning]]:
     places, warnings = Places(job), []
     in_use = [place for other in others for place in Places(other).declared]
     writer = Restore(places, files.store, job.folder.name)
@@ -122,7 +125,7 @@ def _lay_out(
     if contents.conflicts:
         named = job_warnings.first_of([user_path(path) for path in sorted(contents.conflicts)])
         warnings.append(f"with each member's own version of files that differ between members: {named}")
-    return contents, [job_warnings.SNAPSHOT_RESTORED + warning for warning in warnings]
+    return contents, [job_warnings.SNAPSHOT_RESTORED(warning) for warning in warnings]
 
 
 def _inherit_owners(places: Places, contents: Contents) -> None:

@@ -9,7 +9,8 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from coordination.job_warnings import GPU_NAMES, NO_INDEXES, UNPARSED_UUID
+from coordination.job_warnings import GPU_NAMES, UNPARSED_UUID, JobWarning
+from coordination.jobs.error_text import NO_INDEXES
 from coordination.jobs.names import model_pattern
 from coordination.scheduling.fit import is_unasked_instance
 from coordination.scheduling.gpu_uuids import is_unparsed_uuid, needs_index
@@ -35,16 +36,16 @@ def variables(spec: ClaimedSpec, reading: Reading | None) -> dict[str, str]:
     return env
 
 
-def warning(spec: ClaimedSpec, reading: Reading | None) -> str:
-    """How `variables` differ from what the job's author asked for. Empty if they do not."""
+def warnings(spec: ClaimedSpec, reading: Reading | None) -> list[JobWarning]:
+    """How `variables` differ from what the job's author asked for."""
     if len(spec.gpus) > 1 and reading is not None:
         asked = model_pattern(model) if (model := spec.requires.get("gpu_model")) else None
         if any(is_unasked_instance(gpu.model, asked) for gpu in reading.gpus if gpu.uuid in spec.gpus):
-            return GPU_NAMES + _INSTANCES
+            return [GPU_NAMES(_INSTANCES)]
     if spec.cuda_devices != "index":
-        return ""
+        return []
     if why := _why_no_indexes(spec.gpus, reading):  # `run` asks for indexes, and must not always warn under MIG
-        return f"{GPU_NAMES}it got UUIDs, because {why}" if why == _SHIFTED else ""
+        return [GPU_NAMES(f"it got UUIDs, because {why}")] if why == _SHIFTED else []
     changes = []
     if spec.switched_to_indexes:
         changes.append(
@@ -52,20 +53,18 @@ def warning(spec: ClaimedSpec, reading: Reading | None) -> str:
         )
     if spec.env.get(ORDER, AS_NVML) != AS_NVML:
         changes.append(f"its {ORDER} was replaced by {AS_NVML}, which indexes require")
-    return GPU_NAMES + ", and ".join(changes) if changes else ""
+    return [GPU_NAMES(", and ".join(changes))] if changes else []
 
 
-def explain(spec: ClaimedSpec, reading: Reading | None, output: str) -> list[str]:
+def explain(spec: ClaimedSpec, reading: Reading | None, output: str) -> list[JobWarning]:
     """The warning for a failed attempt whose `output` shows that the names of its GPUs were the cause."""
     if is_unparsed_uuid(output):
         if why := _why_no_indexes(spec.gpus, reading):
-            return [f"{UNPARSED_UUID}it needs indexes, which {NO_INDEXES}, because {why}"]
-        return [f"{UNPARSED_UUID}it needs indexes, which it gets with --cuda-devices index"]
+            return [UNPARSED_UUID(f"it needs indexes, which {NO_INDEXES}, because {why}", node_lacks_indexes=True)]
+        return [UNPARSED_UUID("it needs indexes, which it gets with --cuda-devices index", node_lacks_indexes=False)]
     if _NO_SLOT.search(output):
-        return [
-            f"{GPU_NAMES}DeepSpeed rejected an index, as versions before 0.15.2 do unless the indexes start at 0. "
-            "Upgrade it and give it no --include, or start the script with --torchrun"
-        ]
+        problem = "DeepSpeed rejected an index, as versions before 0.15.2 do unless the indexes start at 0"
+        return [GPU_NAMES(f"{problem}. Upgrade it and give it no --include, or start the script with --torchrun")]
     return []
 
 

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from coordination.job_warnings import NOT_FINITE, JobWarning
 from coordination.jobs.validation import MAX_DEPTH, nested_deeper
 from p2p.system.portable import READ_NO_FOLLOW
 
@@ -52,7 +53,7 @@ def write_new(path: Path, data: bytes) -> None:
         file.write(data)
 
 
-def read_json(path: str | Path, limit: int, notes: list[str] | None = None) -> bytes | None:
+def read_json(path: str | Path, limit: int, notes: list[JobWarning] | None = None) -> bytes | None:
     """Returns the file as compact JSON, or None if it is missing. Changed values are reported in `notes`. Raises
     ValueError if the content is invalid or too large."""
     try:
@@ -86,7 +87,8 @@ def read_json(path: str | Path, limit: int, notes: list[str] | None = None) -> b
     except (ValueError, RecursionError) as error:
         raise ValueError(f"{Path(path).name} is not JSON: {error}") from None
     if notes is not None and replaced:
-        notes.append(f"{Path(path).name} has {replaced[0][:40]}, which is not finite and was replaced with null")
+        name = Path(path).name
+        notes.append(NOT_FINITE(f"{name} has {replaced[0][:40]}, which is not finite and was replaced with null"))
     if nested_deeper(value, MAX_DEPTH):
         raise ValueError(f"{Path(path).name} is nested more than {MAX_DEPTH} levels deep")
     return json.dumps(value, separators=(",", ":"), allow_nan=False).encode()

@@ -50,6 +50,7 @@ TABLES = (
     "attempt_notes",
     "long_history",
     "image_pins",
+    "warnings",
     "kept_jobs",
     "deleted_files",
     "watched",

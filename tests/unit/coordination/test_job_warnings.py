@@ -1,11 +1,15 @@
-"""Extracting warnings from a job's error text, including texts that earlier releases stored."""
+"""Finding the warnings in the error texts of earlier releases."""
 
 from __future__ import annotations
 
+from zlib import crc32
+
 import pytest
 
-from coordination.job_warnings import MOST_OF_GANG, drops_results, of_gang, split
+from coordination.job_warnings import SPLIT_AT, Trait, has
+from coordination.jobs import error_text, outcome
 from coordination.queue import commands as c
+from coordination.queue.tables.warnings import MOST_OF_GANG
 from tests.unit.coordination.drive import T0, Queue, new_job
 from tests.unit.coordination.leader.placing.test_gangs import GANG
 
@@ -28,13 +32,35 @@ NOT_RETRIED = " (exit code 2 is one of no_retry_exit_codes)"
     ],
 )
 def test_warnings_are_separated_from_the_cause(error: str | None, cause: str, warnings: list[str]) -> None:
-    assert split(error) == (cause, warnings)
+    record = {"state": "failed", "error": error}
+    assert (outcome.cause(record), outcome.warnings(record)) == (cause, warnings)
 
 
 def test_whole_error_of_a_completed_job_is_warnings() -> None:
-    warnings = split(f"it used 9 MB; too much; {CHANGED}; {LINK}", completed=True).warnings
-    assert warnings == ["it used 9 MB; too much", CHANGED, LINK]
-    assert [drops_results(warning) for warning in warnings] == [False, False, True]
+    warnings = error_text.parse(f"it used 9 MB; too much; {CHANGED}; {LINK}", completed=True)
+    assert [warning["message"] for warning in warnings] == ["it used 9 MB; too much", CHANGED, LINK]
+    assert [has(warning, Trait.DROPS_RESULTS) for warning in warnings] == [False, False, True]
+
+
+@pytest.mark.parametrize(
+    ("message", "code", "fields"),
+    [
+        (f"rank 2 of attempt 3: {LINK}", "some_outputs_dropped", {"rank": 2, "attempt": 3}),
+        ("abc.7: it may be hung: no progress", "may_hang", {"job": "abc.7"}),
+        ("attempt 2 did not resume: it wrote 'last.pt'", "not_resumed", {}),
+        ("something else", "other", {}),
+    ],
+)
+def test_warning_from_an_older_node_gets_a_code(message: str, code: str, fields: dict[str, object]) -> None:
+    assert outcome.warning_details({"warnings": [message]}) == [{"code": code, "fields": fields, "message": message}]
+
+
+def test_prefixes_and_traits_that_old_entries_depend_on_are_unchanged() -> None:
+    """A new kind belongs after `SPLIT_AT`."""
+    fixed = sorted(
+        (kind.prefix, Trait.DROPS_RESULTS in kind.traits, Trait.ABOUT_FILES in kind.traits) for kind in SPLIT_AT
+    )
+    assert crc32(repr(fixed).encode()) == 626523588
 
 
 @pytest.mark.parametrize(("level", "kept"), [(c.LEVEL, f"rank 0 of attempt 1: {LINK}"), (6, None)])
@@ -50,10 +76,25 @@ def test_gang_keeps_the_warning_of_a_member_that_completes_before_the_others(tmp
 
 
 def test_gang_forgets_earlier_attempts_and_keeps_dropped_results_when_it_has_too_many_warnings() -> None:
-    assert of_gang(f"rank 0 of attempt 1: {LINK}", 2, 0, None) is None
-    stored: str | None = f"rank 1 on w1: exit code 1; {INVALID}"
+    queue, workers = Queue(), [f"w{rank}" for rank in range(100)]
+    queue.submit(new_job("g", requires='{"cpus":1.0,"nodes":100}'))
+
+    def report(attempt: int, rank: int, error: str, *, ok: bool = True) -> None:
+        done = c.AttemptDone("g", attempt, workers[rank], ok, None, error, int(not ok), True, 1, "exit")
+        assert queue.apply(c.Finish(T0, (done,), gang_warnings=True)) == [None]
+
+    claim = c.ClaimGang(T0, 1, tuple(c.Place(worker, None) for worker in workers))
+    queue.apply(claim)
+    report(1, 0, LINK)
+    queue.apply(c.Release(T0, ("g",), "by hand"))
+    queue.apply(claim)
+    report(2, 0, CHANGED)
+    assert queue.column("g", "error") == f"rank 0 of attempt 2: {CHANGED}"
+    report(2, 1, f"exit code 1; {INVALID}", ok=False)
+    queue.apply(claim)
     for rank in range(100):
-        stored = of_gang(stored, 2, rank, LINK if rank == 70 else CHANGED)
-    warnings = split(stored, completed=True).warnings
+        report(3, rank, LINK if rank == 70 else CHANGED)
+    warnings = error_text.parse_stored(queue.column("g", "error"), completed=True)
     assert len(warnings) == MOST_OF_GANG + 1
-    assert [warning for warning in warnings if drops_results(warning)] == [f"rank 70 of attempt 2: {LINK}"]
+    dropped = [warning["message"] for warning in warnings if has(warning, Trait.DROPS_RESULTS)]
+    assert dropped == [f"rank 70 of attempt 3: {LINK}"]

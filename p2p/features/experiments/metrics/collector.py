@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import logging
 import math
+import os
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from coordination import job_warnings
+from coordination.job_warnings import JobWarning
 from coordination.jobs.experiments import halving
 from coordination.jobs.experiments.metric_summary import MOST_METRICS, Extent
 from coordination.reads.experiments.curves import GREATEST, LONGEST_NAME, Sample, step_name
@@ -218,12 +220,11 @@ class Collector:
         of_pattern = self._patterns.incomplete.get(name) if self._patterns is not None else None
         return of_pattern or self._incomplete.get(metric.kind) or (UNREAD if final and self._is_behind else "")
 
-    def warnings(self, *, complete: bool = False) -> list[str]:
-        """What was skipped, each with a prefix of `job_warnings`. For `complete`, see `Patterns.warnings`."""
+    def warnings(self, *, complete: bool = False) -> list[JobWarning]:
+        """What was skipped. For `complete`, see `Patterns.warnings`."""
         # An attempt that inherits values may have little left to print.
         inherits = any(metric.saved is not None for metric in self._metrics.values())
         found = self._patterns.warnings(complete=complete and not inherits) if self._patterns is not None else []
-        found += self._about_best()
         if self._left_out:
             limit = f"a job has at most {MOST_METRICS} metrics, with names of up to {LONGEST_NAME} characters"
             found.append(f"{limit}, so some were left out, such as {', '.join(map(repr, self._left_out))}")
@@ -232,9 +233,9 @@ class Collector:
             found.append(f"{names} became NaN or infinite, so the run may have diverged")
         if self._problems:
             found.append(job_warnings.first_of(list(self._problems)))
-        return [self._job.mask.text(job_warnings.METRICS + problem) for problem in found]
+        return [*self._about_best(), *map(job_warnings.METRICS, found)]
 
-    def _about_best(self) -> list[str]:
+    def _about_best(self) -> list[JobWarning]:
         judges = [metric for metric in self._metrics.values() if metric.judges_models and metric.own.count]
         if not judges:
             lost, why = self.best.suspect, "and may be worse now, because some programs forget their best score"
@@ -246,7 +247,8 @@ class Collector:
             return []
         option = " --checkpoints" if lost.path.startswith(CHECKPOINTS + b"/") else ""
         fetch = f"p2pctl fetch{option} --attempt {lost.attempt} {self._job.id}"
-        return [f"{user_path(lost.path)} was replaced after an interruption, {why}; to get the earlier file: {fetch}"]
+        text = f"{user_path(lost.path)} was replaced after an interruption, {why}; to get the earlier file: {fetch}"
+        return [job_warnings.BEST_REPLACED(text, path=os.fsdecode(lost.path.partition(b"/")[2]), attempt=lost.attempt)]
 
 
 def _patterns_of(job: LocalJob, matcher: Matcher) -> Patterns:

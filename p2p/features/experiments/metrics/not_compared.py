@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Collection
 
-from coordination.job_warnings import NOT_COMPARED
+from coordination.job_warnings import NOT_COMPARED, JobWarning
 from coordination.jobs.experiments import halving
 from coordination.jobs.experiments.metric_patterns import similar
 from p2p.features.experiments.metrics.collector import Collector
@@ -15,7 +15,7 @@ PATIENCE_SECONDS = 600.0
 MOST_NAMED = 20
 
 
-def while_running(job: LocalJob, collector: Collector) -> list[str]:
+def while_running(job: LocalJob, collector: Collector) -> list[JobWarning]:
     """Most programs report other metrics long before their first validation, so at first only a similar name counts."""
     if not (text := job.spec.stop_early):
         return []
@@ -24,7 +24,7 @@ def while_running(job: LocalJob, collector: Collector) -> list[str]:
     return [_missing("has not", metric, names)] if metric not in names and (is_late or similar(metric, names)) else []
 
 
-def at_end(job: LocalJob, collector: Collector) -> list[str]:
+def at_end(job: LocalJob, collector: Collector) -> list[JobWarning]:
     """For an attempt that ran to its end. A later attempt may have had only a few reports left to make."""
     if not (text := job.spec.stop_early):
         return []
@@ -34,14 +34,15 @@ def at_end(job: LocalJob, collector: Collector) -> list[str]:
         return [_missing("never", metric, collector.extents())]
     if count < rule.after and job.attempt == 1:
         times = "once" if count == 1 else f"{count:,} times"
-        return [f"{NOT_COMPARED}it reported {metric!r} only {times}, and the first rung is at {rule.after:,} reports"]
+        text = f"it reported {metric!r} only {times}, and the first rung is at {rule.after:,} reports"
+        return [NOT_COMPARED(text, metric=metric)]
     return []
 
 
-def _missing(negation: str, metric: str, names: Collection[str]) -> str:
-    start = f"{NOT_COMPARED}it {negation} reported {metric!r}"
+def _missing(negation: str, metric: str, names: Collection[str]) -> JobWarning:
+    start = f"it {negation} reported {metric!r}"
     if not names:
-        return f"{start} or any other metric"
+        return NOT_COMPARED(f"{start} or any other metric", metric=metric)
     ordered = list(dict.fromkeys([*similar(metric, names), *sorted(names)]))
     more = f" and {len(ordered) - MOST_NAMED:,} more" if len(ordered) > MOST_NAMED else ""
-    return f"{start}, only {', '.join(ordered[:MOST_NAMED])}{more}"
+    return NOT_COMPARED(f"{start}, only {', '.join(ordered[:MOST_NAMED])}{more}", metric=metric)

@@ -9,6 +9,7 @@ import shlex
 from contextlib import suppress
 
 from coordination import job_warnings
+from coordination.job_warnings import JobWarning
 from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.output_paths import normalize
 from p2p.runner.containers import unkept
@@ -20,14 +21,14 @@ LARGE_BYTES = 5_000_000  # in the plain mode, only weights and files of this siz
 MOST_BYTES = 1 << 20
 
 
-def warning(job: LocalJob, *, has_failed: bool) -> str:
+def warnings(job: LocalJob, *, has_failed: bool) -> list[JobWarning]:
     """`has_failed`: the program or its setup has failed, and not its node."""
-    notes = [job.outcome.image_note, job.outcome.image_hint * has_failed]
+    notes = [job.outcome.image_note, job.outcome.image_hint if has_failed else ""]
     with suppress(ValueError, TypeError, KeyError, AttributeError):  # the job can write anything there
         found = json.loads(read_end(job.folder / unkept.FILE, MOST_BYTES))
         notes += [_lost(job, found["lost"]), _rescued(found["rescued"])]
     text = ". ".join(filter(None, notes))
-    return text and job_warnings.IMAGE + text
+    return [job_warnings.IMAGE(text)] if text else []
 
 
 def _lost(job: LocalJob, sizes: dict[str, int]) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 
 from coordination import job_warnings
+from coordination.job_warnings import JobWarning
 from coordination.queue.tables.files import Outputs
 from p2p.filestore.store import Store
 from p2p.transfer.tree import BadTree, tree_of
@@ -21,21 +22,21 @@ from p2p.worker.snapshots.watcher import Final, summary
 
 def outputs_of(
     job: LocalJob, final: Final | None, undeclared: UndeclaredFiles, store: Store, *, completed: bool
-) -> tuple[Outputs | None, list[str]]:
+) -> tuple[Outputs | None, list[JobWarning]]:
     """Stores the outputs, and returns them with the warnings. `final` is None if the job has no snapshot files. Raises
     BadTree, BadPart if a file changes meanwhile, and OSError if the disk is full."""
     warnings = _unwritten(job, final) if completed and not job.is_session else []
     if job.reach is not None and (denials := list(Places(job).denials())):
-        warnings.append(job_warnings.SOME_OUTPUTS_DROPPED + job_warnings.first_of(denials))
+        warnings.append(job_warnings.SOME_OUTPUTS_DROPPED(job_warnings.first_of(denials)))
     if os.path.lexists(job.outputs_folder) and not _can_read_outputs(job):
         problem = "$P2P_OUTPUT_DIR is not a readable directory"
         if final is None or not final.outputs.entries:
             raise BadTree(problem)
-        warnings.append(job_warnings.SOME_OUTPUTS_DROPPED + problem)
+        warnings.append(job_warnings.SOME_OUTPUTS_DROPPED(problem))
     if final is not None and final.skipped:
-        warnings.append(job_warnings.SOME_OUTPUTS_DROPPED + job_warnings.first_of(final.skipped))
+        warnings.append(job_warnings.SOME_OUTPUTS_DROPPED(job_warnings.first_of(final.skipped)))
     if final is not None and final.outside_links:
-        warnings.append(job_warnings.FILES_NOT_KEPT + job_warnings.first_of(final.outside_links))
+        warnings.append(job_warnings.FILES_NOT_KEPT(job_warnings.first_of(final.outside_links)))
     if final is not None and not job.is_session and any(path.startswith((OUTPUTS, DECLARED)) for path in final.written):
         return summary(final.outputs), [*warnings, *undeclared.left_behind(job)]
     scanned, more = undeclared.collect(job)
@@ -56,9 +57,12 @@ def _can_read_outputs(job: LocalJob) -> bool:
     return os.access(f"{job.outputs_folder}/.", os.R_OK) and (not job.user or job.user.can_reach(job.outputs_folder))
 
 
-def _unwritten(job: LocalJob, final: Final | None) -> list[str]:
+def _unwritten(job: LocalJob, final: Final | None) -> list[JobWarning]:
     """A declared output that a completed job never wrote may be misspelled. Of a gang, only rank 0 is checked."""
     written = final.written if final is not None else ()
     places = [place for place in Places(job).declared if not job.rank and not any(map(place.holds, written))]
-    named = [user_path(place.prefix) for place in places if not place.is_project]
-    return [job_warnings.OUTPUT_ABSENT + job_warnings.first_of(named)] if named else []
+    prefixes = [place.prefix for place in places if not place.is_project]
+    paths = [os.fsdecode(prefix.partition(b"/")[2]) for prefix in prefixes]
+    return (
+        [job_warnings.OUTPUT_ABSENT(job_warnings.first_of([*map(user_path, prefixes)]), paths=paths)] if paths else []
+    )

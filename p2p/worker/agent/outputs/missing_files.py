@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from coordination.job_warnings import BROKEN_LINK, LFS_POINTER, MOST_NAMED, NOT_SENT
+from coordination.job_warnings import BROKEN_LINK, LFS_POINTER, MOST_NAMED, NOT_SENT, JobWarning
 from coordination.wording import few
 from p2p.transfer.sending.choose import OWN
 from p2p.transfer.sending.omitted import (
@@ -64,11 +64,11 @@ _READ_A_POINTER = re.compile(
 )
 
 
-def explain(job: LocalJob, error: str) -> list[str]:
+def explain(job: LocalJob, error: str) -> list[JobWarning]:
     """The warnings for an attempt that has failed with `error`. Blocks for at most `MAX_SECONDS`."""
     if not (job.spec.not_sent or job.spec.links):
         return []
-    warnings: list[str] = []
+    warnings: list[JobWarning] = []
 
     def look() -> None:
         streams = [read_end(job.folder / name, TAIL_BYTES) for name in ("stderr", "stdout")]
@@ -95,20 +95,21 @@ class Failure:
         self._pointers = spec.not_sent.get(LFS, ())
         self._rules = {pattern: rule for rule, patterns in spec.not_sent.items() if rule != LFS for pattern in patterns}
 
-    def warnings(self) -> Iterator[str]:
+    def warnings(self) -> Iterator[JobWarning]:
         missing: dict[str, str] = {}  # the first thing that the job missed, by pattern
         for what, pattern in (*self._missing_modules(), *self._missing_paths()):
             missing.setdefault(pattern, what)
         for pattern, what in list(missing.items())[:MOST_NAMED]:
-            yield NOT_SENT + _why_missing(what, pattern, self._rules[pattern])
+            yield NOT_SENT(_why_missing(what, pattern, self._rules[pattern]), pattern=pattern)
         if pointers := self._pointers_read():
-            yield (
-                f"{LFS_POINTER}{', '.join(map(_quoted, pointers[:MOST_NAMED]))}. Only the pointer was sent, not the "
-                "content. Run `git lfs pull` and submit the job again"
+            yield LFS_POINTER(
+                f"{', '.join(map(_quoted, pointers[:MOST_NAMED]))}. Only the pointer was sent, not the "
+                "content. Run `git lfs pull` and submit the job again",
+                paths=pointers,
             )
         if broken := self._broken_links():
-            yield (
-                f"{BROKEN_LINK}{few(broken, MOST_NAMED)}. The target does not exist on the node that ran "
+            yield BROKEN_LINK(
+                f"{few(broken, MOST_NAMED)}. The target does not exist on the node that ran "
                 "the job. Choose nodes that have it (--node, --label), or send the data with --input"
             )
 

@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
-from coordination.job_warnings import FILES_NOT_KEPT, MOST_NAMED, SOME_OUTPUTS_DROPPED, first_of
+from coordination.job_warnings import FILES_NOT_KEPT, MOST_NAMED, SOME_OUTPUTS_DROPPED, JobWarning, first_of
 from p2p.filestore.keeper import size_text
 from p2p.runner.confinement.behalf import by_node, thread_time
 from p2p.transfer.sending.scan import Scanned, scan
@@ -43,10 +43,10 @@ CPU_SHARE = 0.0025  # of one core, for all jobs of the node: large directories l
 
 class Collected(NamedTuple):
     """`scanned` is None if no file is kept. Add it to the store without hard links: a file in a working directory may
-    be a hard link to one of the user's own. Each warning starts with a prefix of `coordination.job_warnings`."""
+    be a hard link to one of the user's own."""
 
     scanned: Scanned | None
-    warnings: list[str]
+    warnings: list[JobWarning]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -91,29 +91,30 @@ class UndeclaredFiles:
             protect(job.folder)
             limit = f"{self.limit_bytes >> 20:,} MiB, {MAX_ENTRIES:,} files"
             reason = f"exceeded the limit for undeclared files ({limit})"
-            warnings.insert(0, f"{SOME_OUTPUTS_DROPPED}{_summary(left)} {reason}. {self._advice(job, base, left)}")
+            warnings.insert(0, SOME_OUTPUTS_DROPPED(f"{_summary(left)} {reason}. {self._advice(job, base, left)}"))
         return Collected(scanned if scanned.tree.entries else None, [*warnings, *self._strays(job)])
 
-    def left_behind(self, job: LocalJob) -> list[str]:
+    def left_behind(self, job: LocalJob) -> list[JobWarning]:
         """The warnings for a finished attempt that has other outputs, so that its undeclared files are not kept."""
         return job.act(self._left_behind, job)
 
-    def _left_behind(self, job: LocalJob) -> list[str]:
+    def _left_behind(self, job: LocalJob) -> list[JobWarning]:
         base, found = _relative(job, list(changes(job)))
         if not _matters(found):
             return self._strays(job)
-        warning = f"{FILES_NOT_KEPT}{_summary(found)}, outside the job's outputs. {self._advice(job, base, found)}"
+        warning = FILES_NOT_KEPT(f"{_summary(found)}, outside the job's outputs. {self._advice(job, base, found)}")
         return [warning, *self._strays(job)]
 
-    def _strays(self, job: LocalJob) -> list[str]:
+    def _strays(self, job: LocalJob) -> list[JobWarning]:
         found = list(strays(job))
         if not _matters(found):
             return []
-        return [
-            f"{FILES_NOT_KEPT}{_summary(found)}, written into an input or above the working directory, where no file "
+        text = (
+            f"{_summary(found)}, written into an input or above the working directory, where no file "
             f"is an output. Look in {job.folder} on node {self.node} (host {self.host}), and next time write elsewhere "
             "in the working directory"
-        ]
+        )
+        return [FILES_NOT_KEPT(text, node=self.node, folder=job.directory)]
 
     def unprotected(self, job: LocalJob) -> str:
         """The warning for a running attempt that has written large files outside its snapshots, or ""."""
@@ -171,15 +172,13 @@ def _within(found: Sequence[Change], limit_bytes: int) -> tuple[list[Change], li
     return kept, left
 
 
-def _skipped_warnings(scanned: Scanned, kept: Sequence[Change]) -> list[str]:
+def _skipped_warnings(scanned: Scanned, kept: Sequence[Change]) -> list[JobWarning]:
     """An unreadable file is a dropped result. A link that leads outside is not, because tools such as wandb make them
     in every run."""
     names = {shown(change.path) for change in kept if change.is_link} if scanned.skipped else set()
     links = [problem for problem in scanned.skipped if problem.partition(" is a link to ")[0] in names]
     others = sorted(set(scanned.skipped).difference(links))
-    return [
-        prefix + first_of(some) for prefix, some in ((SOME_OUTPUTS_DROPPED, others), (FILES_NOT_KEPT, links)) if some
-    ]
+    return [kind(first_of(some)) for kind, some in ((SOME_OUTPUTS_DROPPED, others), (FILES_NOT_KEPT, links)) if some]
 
 
 def _write_keep_script(job: LocalJob, base: Path, left: Sequence[Change]) -> Path:

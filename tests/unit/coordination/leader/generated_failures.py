@@ -8,7 +8,8 @@ import random
 from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
-from coordination.job_warnings import NO_INDEXES, UNPARSED_UUID
+from coordination.job_warnings import UNPARSED_UUID
+from coordination.jobs.error_text import NO_INDEXES
 from coordination.leader.leases import Verdict
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
@@ -16,7 +17,7 @@ from coordination.queue.tables.snapshots import Snapshot
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 
 NODES = ("n1", "n2", "n3")
-UUIDS = f"exit code 1; {UNPARSED_UUID}it needs indexes"
+UUIDS = f"exit code 1; {UNPARSED_UUID.prefix}it needs indexes"
 RESULTS = [
     *(("exit", code, "boom") for code in (1, 1, 1, 3, 127, 143, 200, -9, -11)),
     *(("exit", 1, error) for error in ("TypeError: x", "ImportError: x", UUIDS, f"{UUIDS}, which {NO_INDEXES}")),

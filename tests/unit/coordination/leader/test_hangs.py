@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from coordination import causes
+from coordination.job_warnings import messages
 from coordination.leader.hangs import FRESH_MS, HangAnswer
 from coordination.leader.leases import HangReport
 from coordination.leader.monitoring import snapshot_warnings
@@ -61,7 +62,7 @@ def save(leader: LeaderWithWorkers) -> None:
 
 
 def warnings(leader: LeaderWithWorkers) -> list[str]:
-    return snapshot_warnings.of_job(leader.dispatcher.leases, "a")
+    return messages(snapshot_warnings.of_job(leader.dispatcher.leases, "a"))
 
 
 @pytest.mark.parametrize(

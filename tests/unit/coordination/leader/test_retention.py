@@ -222,6 +222,6 @@ async def test_logs_of_a_short_job_that_stay_on_one_node_give_a_warning(leader):
 
     assert await warnings() == [], "the second node's report may still arrive"
     leader.clock.advance(60_000)
-    assert "its logs are only on n" in (await warnings())[0]
+    assert "its logs are only on n" in (await warnings())[0]["message"]
     files.report(FilesReport("other", "life", 1, (root,), whole=True))
     assert await warnings() == []

@@ -270,7 +270,7 @@ async def test_job_that_needs_indexes_is_retried_immediately_on_a_node_that_has_
 ) -> None:
     leader.add()
     await leader.start("n1")
-    record = await leader.fail(error=f"exit code 1; {UNPARSED_UUID}it needs indexes, which {how}")
+    record = await leader.fail(error=f"exit code 1; {UNPARSED_UUID.prefix}it needs indexes, which {how}")
     assert (record["reason"], record["state"], record["placement_hints"] or {}) == ("retry: gpu_uuids", state, hints)
 
 
@@ -278,8 +278,8 @@ async def test_warning_about_an_interrupted_save_lasts_until_the_next_attempt_sa
     leader.add()
     await leader.start("n1")
     leader.save()
-    await leader.fail(error=f"exit code 1; {SAVE_INTERRUPTED}last.pt was open")
+    await leader.fail(error=f"exit code 1; {SAVE_INTERRUPTED.prefix}last.pt was open")
     await leader.start("n1")
-    assert outcome.warnings(leader.reader.job("a")) == [f"{SAVE_INTERRUPTED}last.pt was open"]
+    assert outcome.warnings(leader.reader.job("a")) == [f"{SAVE_INTERRUPTED.prefix}last.pt was open"]
     leader.save()
     assert outcome.warnings(leader.reader.job("a")) == []

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
@@ -17,8 +18,11 @@ from typing import Any, NamedTuple
 import msgpack
 import pytest
 
+from coordination import job_warnings
+from coordination.jobs import error_text
 from coordination.queue import commands as c
-from tests.support.platforms.builds import unpack
+from coordination.queue.tables.files import Outputs
+from tests.support.platforms.builds import SECOND_RELEASE, THIRD_RELEASE, unpack
 from tests.support.repository import ROOT
 from tests.unit.coordination.drive import Queue, connection, new_job
 
@@ -61,6 +65,7 @@ BUILDS = {
     "first release": Build("0afae84", later=False, events=False, answers=False),
     "a statement a row": Build("01e4a34", later=True, events=True, answers=False),
     "an event a job": Build("a81e044a", later=True, events=True, answers=True),
+    "0.3.0": Build("2fa1dd11", later=True, events=True, answers=True),
 }
 
 
@@ -228,7 +233,53 @@ def test_earlier_build_applies_the_same_entries_identically(name: str, tmp_path:
         for (answer, events), (their_answer, their_events) in zip(mine, done, strict=True):
             assert events == their_events or not build.events
             # These journals have no snapshots, and an earlier build has neither of these fields.
-            assert (
-                re.sub(r", snapshots=\(\)|, (array_seq|needs_gpu_indexes)=\d+", "", answer) == their_answer
-                or not build.answers
-            )
+            shortened = re.sub(r", snapshots=\(\)|, (array_seq|needs_gpu_indexes)=\d+", "", answer)
+            assert their_answer in (answer, shortened) or not build.answers
+
+
+def warned_journal(seed: int, level: int, kinds: list[job_warnings.Kind]) -> list[tuple[int, int, bytes]]:
+    """Results with these kinds of warnings, as a leader writes them for voters of this level. The jobs publish, run as
+    gangs, are cancelled or preempted, and print lines that look like warnings."""
+    dice, queue = Random(seed), Queue()
+    spec = b'{"command":["true"],"publish":"model","publisher":{"user":"","only_own":false}}'
+    outputs = Outputs("a" * 64, 1, 1).packed()
+    for seq in range(1, 150):
+        id, workers = f"j{seq}", WORKERS[: dice.choice([1, 3])]
+        needs = {"nodes": len(workers)} if len(workers) > 1 else {}
+        needs |= {"features": ["publish_outputs"]} if level >= c.SNAPSHOTS and dice.random() < 0.5 else {}
+        queue.submit(new_job(id, spec=spec, requires=json.dumps(needs, separators=(",", ":")), no_retry="2"))
+        for attempt in (1, 2):
+            gang = c.ClaimGang(queue.now, seq, tuple(c.Place(worker, None) for worker in workers))
+            queue.apply(gang if len(workers) > 1 else c.Claim(queue.now, workers[0], (c.Pick(seq, None),)))
+            if dice.random() < 0.1:
+                queue.apply(c.Cancel(queue.now, (id,), "by hand"))
+            for worker in workers:
+                ok = dice.random() < 0.6
+                warnings = [
+                    kind(f"text {dice.randrange(3)}") for kind in dice.sample(kinds, dice.choice([0, 1, 3, 12]))
+                ]
+                printed = dice.choice(["", "\n", "; rank 1 of attempt 1: "]).join(["x", dice.choice(kinds).prefix, ""])
+                error, warnings = error_text.compose(None if ok else f"exit code 1: {printed}", warnings)
+                cause = "exit" if ok else dice.choice(["exit", "preempted"])
+                done = c.AttemptDone(
+                    id, attempt, worker, ok, None, error, 0 if ok else dice.choice([1, 2]), True, 1, cause
+                )
+                done = done._replace(outputs=outputs, details={"warnings": warnings})
+                rulings = (c.Ruling(id, attempt, worker, is_last=dice.random() < 0.2, ending="it would recur"),)
+                finish = c.Finish(queue.now, (done,), True, gang_warnings=True, late_outputs=True, rulings=rulings)
+                queue.apply(c.decode(c.encode(finish, level)))
+    return queue.entries
+
+
+@pytest.mark.parametrize(("commit", "level"), [(SECOND_RELEASE, 6), (THIRD_RELEASE, 15), ("2fa1dd11", 19)])
+def test_release_applies_results_with_warnings_identically(commit: str, level: int, tmp_path: Path) -> None:
+    theirs = unpack(commit, tmp_path / "build")
+    source = "".join(path.read_text() for path in theirs.rglob("*.py"))
+    known = [kind for kind in job_warnings.CATALOGUE.values() if f'"{kind.prefix}' in source]
+    for seed in SEEDS:
+        entries = warned_journal(seed, level, known)
+        their_results, their_tables = applied(theirs, entries, at_once=1)
+        results, tables = applied(ROOT, entries, at_once=7)
+        assert {name: tables[name] for name in their_tables} == their_tables
+        assert [events for _, events in results] == [events for _, events in their_results]
+        assert not tables["warnings"]

@@ -39,7 +39,7 @@ def test_final_failure_is_encoded_as_released_voters_expect() -> None:
 
 def test_flag_has_no_position_of_its_own_in_an_entry() -> None:
     with pytest.raises(c.UnknownCommand):
-        c.decode(released_entry("exit", 0, None, None, None, None, True))
+        c.decode(released_entry("exit", 0, None, None, None, None, None, True))
 
 
 @pytest.mark.parametrize(("is_final", "state"), [(True, "failed"), (False, "pending")])
@@ -74,7 +74,8 @@ def test_markers_are_those_of_the_releases() -> None:
     assert causes.unconfirmed_claim("w") == (
         "worker w stopped renewing its lease before it reported a start; the job may have started there"
     )
-    assert job_warnings.OUTPUT_ABSENT == "it did not write a declared output: "
+    assert job_warnings.OUTPUT_ABSENT.prefix == "it did not write a declared output: "
+    assert job_warnings.NOT_RETRIED.prefix == "not tried again: "
     assert node_maintenance.LEAVING == "its machine is being taken away"
     assert node_maintenance.CORDONED_BEFORE == "its machine is being taken away; cordoned before that: "
     assert (node_maintenance.AUTOMATIC, FOR_REMOVAL) == ("by itself: ", "leaves the cluster: ")

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from coordination import job_warnings
+from coordination.jobs import error_text
 from coordination.scheduling.fit import Offer
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.attempt_results import result_of
@@ -20,6 +20,7 @@ from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
 from p2p.worker.local_job import LocalJob
 from p2p.worker.occupancy import LINGER_SECONDS
 from p2p.worker.phases import Phase
+from tests.support.warning_texts import text_of
 
 FOLDER = Path("/data/jobs")
 
@@ -98,7 +99,7 @@ def test_occupant_is_named() -> None:
 def test_setting_turns_the_rule_off() -> None:
     machine = Machine(avoid_occupied=False)
     job = machine.start("a", "G0")
-    assert (machine.read(program("python", 78_000)), job.gpu_use.warning) == ("", "")
+    assert (machine.read(program("python", 78_000)), text_of(job.gpu_use.warnings)) == ("", "")
 
 
 @pytest.mark.parametrize(
@@ -115,7 +116,7 @@ def test_untraceable_use_belongs_to_the_job_until_it_outlasts_it(holders: list[H
     assert not machine.occupied, "the next job would wait for a reading"
     assert not machine.read(*holders, used_mb=9_000), "the driver is still releasing the memory"
     assert machine.read(*holders, used_mb=9_000, after=LINGER_SECONDS)
-    assert not job.gpu_use.warning
+    assert not text_of(job.gpu_use.warnings)
 
 
 def test_unlisted_memory_passes_from_job_to_job() -> None:
@@ -132,7 +133,7 @@ def test_earlier_occupant_is_not_mistaken_for_a_fractional_job(holders: list[Hol
     assert machine.read(*holders, used_mb=9_000)
     job = machine.start("a", "G0", share=0.5)
     assert machine.read(*holders, used_mb=9_000)
-    assert not job.gpu_use.warning
+    assert not text_of(job.gpu_use.warnings)
 
 
 def test_adopted_job_is_not_foreign() -> None:
@@ -147,7 +148,9 @@ def test_job_is_warned_of_a_process_that_came_after_the_reading() -> None:
     machine = Machine()
     job = machine.start("a", "G0")
     assert machine.read(program("python", 500), process_of("a"))
-    assert job.gpu_use.warning.endswith("GPU 0 was also used outside the queue, by python (user ann, pid 7, 500 MB)")
+    assert text_of(job.gpu_use.warnings).endswith(
+        "GPU 0 was also used outside the queue, by python (user ann, pid 7, 500 MB)"
+    )
 
 
 @pytest.mark.parametrize(
@@ -164,12 +167,12 @@ def test_both_jobs_are_warned_when_one_takes_the_gpu_of_the_other(
     machine = Machine()
     owner, taker = machine.start("a", "G0"), machine.start("b", *gpus, command=command)
     assert machine.read(process_of("b")) == "GPU 0 is used by job b (pid 8, 9000 MB)"
-    assert owner.gpu_use.warning == "GPU conflict: GPU 0 was also used by job b, which was not given it"
-    assert taker.gpu_use.warning.startswith("GPU conflict: it used GPU 0, which belongs to job a. ")
-    assert advice in taker.gpu_use.warning
+    assert text_of(owner.gpu_use.warnings) == "GPU conflict: GPU 0 was also used by job b, which was not given it"
+    assert text_of(taker.gpu_use.warnings).startswith("GPU conflict: it used GPU 0, which belongs to job a. ")
+    assert advice in text_of(taker.gpu_use.warnings)
     owner.phase = Phase.ENDED
     machine.read(process_of("b"))
-    assert "belongs to job a" in taker.gpu_use.warning
+    assert "belongs to job a" in text_of(taker.gpu_use.warnings)
     taker.phase = Phase.ENDED
     assert not machine.occupied
 
@@ -180,4 +183,6 @@ def test_warning_is_separate_from_the_cause_of_a_failure() -> None:
     machine.read(process_of("b"))
     job.outcome = replace(job.outcome, has_folder=False)
     report = AttemptReport(job="b", attempt=1, state="exited", reason="timeout", error="too slow")
-    assert job_warnings.split(result_of(machine.node, report, job).error) == ("too slow", [job.gpu_use.warning])
+    done = result_of(machine.node, report, job)
+    assert error_text.parse(done.error) == done.details["warnings"] == job.gpu_use.warnings
+    assert error_text.split(done.error, done.details["warnings"]).failure == "too slow"

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from coordination.job_warnings import drops_results
+from coordination.job_warnings import WORK_AT_RISK, Trait
 from coordination.jobs.features import FEATURES
 from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import ActivityReport
@@ -44,7 +44,7 @@ async def test_the_warning_lasts_as_long_as_the_error_and_drops_no_results(leade
     await leader.claim("n1", ALL)
     await report(leader, "n1", job, {"step": 1, "checkpoint_error": "the disk is full"})
     assert await warnings(leader, job) == [WARNING]
-    assert not drops_results(WARNING)
+    assert Trait.DROPS_RESULTS not in WORK_AT_RISK.traits
     await report(leader, "n1", job, solved)
     assert await warnings(leader, job) == []
 

@@ -81,7 +81,7 @@ async def test_missing_route_is_named_while_the_gang_waits_and_after_it_has_star
     assert all(map(leader.dispatcher.rounds.route_checks.take_summons, "ab"))
     ((job,), _), _ = await asyncio.gather(*claims(leader, "a", "b"))
     warning = _warning_of(Allocations("a", box("a"), tmp_path, 1).add(job))
-    assert warning == f"{job_warnings.NO_ROUTE}a cannot connect to b (lan: no response)"
+    assert warning == job_warnings.NO_ROUTE("a cannot connect to b (lan: no response)")
 
 
 async def test_gang_avoids_a_worker_that_does_not_respond_to_its_summons(leader):

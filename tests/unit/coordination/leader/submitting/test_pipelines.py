@@ -288,7 +288,7 @@ async def test_several_sources_can_be_placed_where_the_job_runs(leader: Leader, 
 
 async def test_job_that_did_not_write_a_declared_output_publishes_nothing(leader: Leader) -> None:
     (job,) = await leader.post({"publish": "m", "outputs": "reports.txt"})
-    leader.complete(job, warning=f"{OUTPUT_ABSENT}reports.txt")
+    leader.complete(job, warning=f"{OUTPUT_ABSENT.prefix}reports.txt")
     record = leader.record(job)
     assert (record["state"], record["reason"], leader.versions("m")) == ("failed", "not_published", [])
     assert "reports.txt" in record["error"]
@@ -297,7 +297,7 @@ async def test_job_that_did_not_write_a_declared_output_publishes_nothing(leader
 async def test_reused_job_that_did_not_write_a_declared_output_publishes_nothing(leader: Leader) -> None:
     step = {"cache": True, "outputs": "reports.txt"}
     (job,) = await leader.post(step)
-    leader.complete(job, warning=f"{OUTPUT_ABSENT}reports.txt")
+    leader.complete(job, warning=f"{OUTPUT_ABSENT.prefix}reports.txt")
     with pytest.raises(Refused, match="did not write a declared output"):
         await leader.post({**step, "publish": "m"})
 

@@ -134,8 +134,8 @@ def test_live_metrics_count_only_while_the_job_is_running(queue: Stored) -> None
 def test_run_has_what_the_warnings_and_the_outputs_of_its_job_say(queue: Stored) -> None:
     errors = {
         "whole": None,
-        "cut": f"{job_warnings.METRICS}the last values are missing, because reading took over 60 s",
-        "again": f"{job_warnings.CHECKPOINT_LOST}because of a loss; {job_warnings.OUTPUT_ABSENT}'best.pt'",
+        "cut": f"{job_warnings.METRICS.prefix}the last values are missing, because reading took over 60 s",
+        "again": "it began anew, because of a loss; it did not write a declared output: 'best.pt'",
         "gone": None,
         "empty": None,
     }

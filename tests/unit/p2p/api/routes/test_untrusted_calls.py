@@ -7,6 +7,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
+import pytest
+
 from coordination.jobs.lane import url_tag
 from coordination.leader.files.lost import Absence
 from coordination.leader.untrusted.calls import NOT_DEPOSITED
@@ -84,7 +86,7 @@ async def test_root_that_was_not_deposited_is_not_recorded(rented: Rented) -> No
         assert (await rented.call(name, CALLS[name].body(own._replace(result=theirs)))).body == wanted
     assert (await rented.finish(own, outputs=tree(theirs).packed())).body == wanted
     assert len(rented.nodes.queue.commands) == entries
-    assert NOT_DEPOSITED in (await rented.admin("GET", f"/jobs/{own.job}"))["warnings"]
+    assert NOT_DEPOSITED in (await rented.admin("GET", f"/jobs/{own.job}"))["warning_details"]
 
     saved = json.dumps({"name": "last", **tree(theirs)._asdict()}).encode()
     await rented.call("keep", {"worker": "rented", "saved": [[own.job, 1, 5, b"7", saved]]})
@@ -199,3 +201,21 @@ async def test_trusted_only_step_does_not_reuse_the_result_of_an_untrusted_node(
     again = {"command": ["true"], "working_dir": step.root, "cache": True}
     assert (await rented.admin("POST", "/jobs", again))["id"] == step.job
     assert (await rented.admin("POST", "/jobs", {**again, "trusted_only": True}))["id"] != step.job
+
+
+@pytest.mark.parametrize(
+    ("warning", "code"),
+    [
+        ({"code": "inputs", "fields": {"paths": ["a"]}, "message": "why"}, "inputs"),
+        ({"code": "inputs", "fields": {"paths": [b"a"]}, "message": "why"}, "other"),
+        ({"code": "inputs", "fields": {"paths": ["a" * 70_000]}, "message": "why"}, "other"),
+        ({"code": ["inputs"], "fields": {}, "message": "why"}, "other"),
+        ({"code": "inputs", "fields": {}}, "other"),
+        (7, "other"),
+    ],
+)
+async def test_result_with_invalid_details_is_recorded_from_its_text(rented: Rented, warning: Any, code: str) -> None:
+    row = [rented.own.job, 1, "rented", True, None, "why", 0, True, 5, "exit"]
+    assert (await rented.call("finish", {"items": [row], "details": [{"warnings": [warning]}]})).status == 200
+    record = await rented.admin("GET", f"/jobs/{rented.own.job}")
+    assert [(details["code"], details["message"]) for details in record["warning_details"]] == [(code, "why")]

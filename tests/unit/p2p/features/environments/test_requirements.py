@@ -9,6 +9,7 @@ import pytest
 from p2p.features.environments.requirements import plan
 from p2p.features.environments.worker import SetupFailed
 from tests.support.servers.package_index import Index, make_pip_wheel, make_source_package, make_wheel
+from tests.support.warning_texts import text_of
 
 REQUIREMENTS = {"environment": "requirements.txt"}
 SOURCE = "grep -h Summary .venv/lib/*/site-packages/tiny-*/METADATA"
@@ -81,7 +82,7 @@ async def test_dead_extra_index_is_skipped_with_a_warning_unless_it_is_private(n
     for _ in range(2):
         job = node.job(INSTALLER, env={"PIP_EXTRA_INDEX_URL": dead_index}, **REQUIREMENTS)
         assert (await node.start(job)).stdout == "uv"
-        assert "accepted no connection" in job.outcome.environment_warning
+        assert "accepted no connection" in text_of(job.outcome.environment_warnings)
     cause = await first_cause(node, env={"PIP_EXTRA_INDEX_URL": dead_index.replace("//", "//me:hidden@")})
     assert "the private index" in cause and "hidden" not in cause
 

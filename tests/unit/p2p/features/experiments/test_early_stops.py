@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from coordination.errors import Refused
+from coordination.job_warnings import NOT_COMPARED
 from coordination.jobs.experiments import halving
 from p2p.features.experiments.early_stops import EarlyStops, rungs_of
 from p2p.features.experiments.metric_watch import MetricWatch
@@ -149,4 +150,4 @@ async def test_later_attempt_of_a_loser_is_stopped_before_it_reports(worker):
     ],
 )
 def test_run_that_could_not_be_compared_has_a_warning(worker, values, name, warning):
-    assert worker.finish(worker.start("a", *values, name=name)) == [f"early stopping cannot compare it: {warning}"]
+    assert worker.finish(worker.start("a", *values, name=name)) == [NOT_COMPARED(warning, metric="val")]

@@ -29,6 +29,7 @@ from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import Hooks
 from p2p.worker.phases import Phase
 from p2p.worker.reports import progress_log
+from tests.support.warning_texts import text_of
 
 SAMPLES = Path(__file__).parents[4] / "data/metrics"
 EVENTS = next((SAMPLES / "torch").glob("*tfevents*"))
@@ -70,7 +71,7 @@ class Node:
         """Returns the summary and the warnings."""
         collected = self.watch.finish(self.job, math.inf, completed=completed)
         body = collected.summary(None)
-        return metric_summary.of_job([body] if body else [], {}), "; ".join(collected.warnings)
+        return metric_summary.of_job([body] if body else [], {}), text_of(self.job.masked(collected.warnings))
 
     def curves(self):
         return {curve.name: curve.points for curve in of_job([progress_log.read(self.job.folder).samples])}

@@ -25,6 +25,7 @@ from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import Hooks
 from p2p.worker.phases import Phase
 from p2p.worker.snapshots import rhythm
+from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.snapshots.attempt import read
 
 
@@ -179,8 +180,8 @@ async def test_the_newest_snapshot_that_some_node_has_is_restored(node, away, fo
     job = node.add("a", snapshots=await node.inherited("step-1", "step-2"))
     node.away = {one.whole.root for one in node.recorded[::-1][:away]}
     await node.snapshots.restore(job)
-    assert (sorted(read(job.checkpoints_folder)), bool(job.outcome.restore_warning)) == (found, bool(warning))
-    assert warning in job.outcome.restore_warning
+    assert (sorted(read(job.checkpoints_folder)), bool(text_of(job.outcome.restore_warnings))) == (found, bool(warning))
+    assert warning in text_of(job.outcome.restore_warnings)
 
 
 async def test_a_member_of_a_gang_does_not_fall_back_to_an_older_snapshot_alone(node):
@@ -251,7 +252,7 @@ async def test_a_placeholder_in_a_declared_output_does_not_hide_the_files_writte
     (job.work / "model.pt").write_text("weights")
     await node.end(job, exit_code=0)
     kept = [entry.path for entry in node.store.tree(Outputs.unpacked(job.outcome.outputs).root).entries]
-    assert (kept, job.outcome.outputs_problem) == (
+    assert (kept, text_of(job.outcome.warnings)) == (
         [b"checkpoints/.gitkeep", b"model.pt"],
         "it did not write a declared output: 'checkpoints'",
     )

@@ -11,6 +11,7 @@ import msgpack
 import pytest
 
 from coordination.errors import Refused
+from coordination.job_warnings import INPUTS
 from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
@@ -20,7 +21,7 @@ from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import Absence
 from coordination.leader.grants import Rights
 from coordination.leader.hangs import HangAnswer
-from coordination.leader.heartbeats import Beat
+from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, HangReport
 from coordination.leader.next_hosts import Hint
@@ -49,6 +50,7 @@ JOB, ATTEMPT, SPARE = {"id": "j", "attempt": 1}, AttemptId("j", 1), c.SpareSnaps
 ROOTS, OFFER = {"roots": ["r"]}, CacheOffer("i", "r", b"", ("n",))
 REMAINING = {"reasons": ["why"], "blocked": False, "vote": False, "jobs": 1, "files": 0, "bytes": 0}
 LISTENER, PIN = Listener(1, b"key", ("host",)), Pin("digest", "id", "n")
+WARNING, NO_BEATS = INPUTS("why", paths=["a"]), {"worker": "w", "first": False, "whole": False, "beats": []}
 CASES = [
     Case(
         "heartbeat",
@@ -71,6 +73,30 @@ CASES = [
         request={"worker": "w", "saved": [("j", 1, 5, b"1")]},
     ),
     Case("finish", "finish", {"items": (c.AttemptDone(*DONE),)}, [None], {"answers": [None]}, {"items": [DONE]}),
+    # Earlier releases ignore the key "details", but would reject longer rows.
+    Case(
+        "finish",
+        "finish",
+        {"items": (c.AttemptDone(*DONE), c.AttemptDone(*DONE, details={"warnings": [WARNING]}))},
+        [None, None],
+        {"answers": [None, None]},
+        {"items": [DONE, DONE], "details": [None, {"warnings": [WARNING]}]},
+    ),
+    Case(
+        "heartbeat",
+        "heartbeat",
+        {**NO_BEATS, "moving": set(), "warnings": [LiveWarning("j", 1, "why", [WARNING])]},
+        ([], []),
+        {"stale": [], "cancelled": [], "attempts": [[], []]},
+        {**NO_BEATS, "moving": [], "warnings": [("j", 1, "why")], "details": [[WARNING]]},
+    ),
+    Case(
+        "send_metrics",
+        "metrics",
+        {"items": [LiveMetrics("j", 1, b"{}", ["why"], [WARNING])]},
+        request={"items": [("j", 1, b"{}", ["why"])], "details": [[WARNING]]},
+    ),
+    Case("note_resume", "resume", {"job": "j", "attempt": 1, "arguments": [], "warnings": "", "details": [WARNING]}),
     Case(
         "next_probes",
         "probes",
@@ -88,7 +114,12 @@ CASES = [
         {"values": [("A", "b")], "version": "v"},
     ),
     Case("leave", "leave", {"worker": "w", "seconds": 1.5}),
-    Case("send_metrics", "metrics", {"items": [LiveMetrics("j", 1, b"{}", ["why"])]}),
+    Case(
+        "send_metrics",
+        "metrics",
+        {"items": [LiveMetrics("j", 1, b"{}", ["why"])]},
+        request={"items": [("j", 1, b"{}", ["why"])]},
+    ),
     Case("keep_logs", "logs", {"worker": "w", "root": "r", "items": [c.AttemptLog("j", 1, 0, 9, 5, True)]}),
     Case(
         "reach_rungs",

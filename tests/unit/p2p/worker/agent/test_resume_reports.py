@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from coordination import job_warnings
 from coordination.errors import Refused
+from coordination.jobs import error_text
 from coordination.queue import commands as c
 from coordination.reads import resume_warnings
 from p2p.cli import follow
@@ -15,6 +15,7 @@ from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob, Resumption
 from p2p.worker.resume_check.checks import Details, ResumeChecks
+from tests.support.warning_texts import text_of
 from tests.unit.coordination.drive import dump
 from tests.unit.coordination.leader.test_new_leader import leading
 from tests.unit.p2p.features.notifications.test_job_notifications import Leader
@@ -98,7 +99,8 @@ async def test_beside_an_older_voter_the_result_carries_the_warning(leader, monk
     monkeypatch.setattr(ResumeChecks, "details", lambda self, job: Details(restored_from=1))
     reports = ResumeReports(ResumeChecks(), SimpleNamespace(jobs={job.key: job}), dispatcher)
     (item,) = await reports.before_results((c.AttemptDone("a", 2, "w", False, None, "boom", 1, True, 1, "exit"),))
-    cause, (warning,) = job_warnings.split(item.error)
+    cause, _, warnings = error_text.split(item.error, error_text.parse(item.error))
+    warning = text_of(warnings)
     assert (cause, f"attempt 2 did not resume: {STEPS}" in warning) == ("boom", True)
     assert "fetch" not in warning
 

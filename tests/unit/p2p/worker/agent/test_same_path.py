@@ -29,6 +29,7 @@ from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.writers import JobWriters
 from p2p.worker.start_specs import StartSpecs
+from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.agent.test_job_snapshots import Node
 
 pytestmark = pytest.mark.system
@@ -113,7 +114,7 @@ async def test_every_later_attempt_has_the_paths_of_the_first(hosts):
     assert (hosts.out, attempts(first)) == (paths, ["1"])
     shutil.rmtree(hosts.folder / "a")
     last = await hosts.run("b", f"{RESUMES}; {PATHS}")
-    assert (hosts.out, attempts(last), last.outcome.restore_warning) == (paths, ["1", "2", "3"], "")
+    assert (hosts.out, attempts(last), text_of(last.outcome.restore_warnings)) == (paths, ["1", "2", "3"], "")
     assert not first.folder.exists()
 
 
@@ -128,7 +129,7 @@ async def test_node_recognizes_the_process_and_its_files_after_the_earlier_folde
         assert JobWriters(lambda: [read_stat(process.pid)]).open_files(Places(job)) == {b"declared/out/model.pt": False}
         assert process.communicate()[0] == f"{first.folder}\n"
     assert attempts(job) == ["1", "2"]
-    assert "private mount" in same_path.explain(job, "sudo: effective uid is not 0")[0]
+    assert "private mount" in same_path.explain(job, "sudo: effective uid is not 0")[0]["message"]
 
 
 async def test_overlay_is_inside_the_moved_folder(hosts, tmp_path):
@@ -190,7 +191,7 @@ async def test_path_is_kept_only_if_the_restored_state_names_it(hosts, monkeypat
     file.symlink_to(data) if isinstance(data, Path) else file.write_bytes(data)
     await hosts.node.end(first)
     job = await hosts.prepare("b", ":")
-    assert (job.launch.view is not None, job.outcome.restore_warning) == (is_named, "")
+    assert (job.launch.view is not None, text_of(job.outcome.restore_warnings)) == (is_named, "")
 
 
 @pytest.mark.parametrize("hosts_after", ["aa", "bb"])
@@ -203,7 +204,8 @@ async def test_without_a_mount_links_lead_to_the_new_files_and_the_job_is_warned
         job = await hosts.run(host, f'{RESUMES}; echo "$P2P_OUTPUT_DIR"')
     assert (attempts(job), hosts.out) == (["1", "2", "3"], f"{first.outputs_folder}\n")
     assert all(
-        part in job.outcome.restore_warning for part in (first.directory, "'out/state'", "not permitted", "Links lead")
+        part in text_of(job.outcome.restore_warnings)
+        for part in (first.directory, "'out/state'", "not permitted", "Links lead")
     )
     job_folders.note_end(first.folder, failed=True)
     hosts.allocations.make_room(1 << 60)
@@ -214,12 +216,14 @@ async def test_folder_of_another_node_is_never_replaced_by_links(hosts):
     first = await hosts.run("a", SAVES)
     job = await hosts.prepare("b", ":", env=COPY)
     assert (job.launch.view, first.work.is_symlink()) == (None, False)
-    assert f"{INPUT_MODE}=copy. A program that uses the stored path may start again" in job.outcome.restore_warning
+    assert f"{INPUT_MODE}=copy. A program that uses the stored path may start again" in text_of(
+        job.outcome.restore_warnings
+    )
 
 
 async def test_script_that_needs_the_host_gets_no_namespace(hosts):
     await hosts.run("a", f"{SAVES}; echo 'sudo nvidia-smi -pm 1' > out/run.sh")
-    assert "the command uses sudo" in (await hosts.prepare("b", "sh out/run.sh")).outcome.restore_warning
+    assert "the command uses sudo" in text_of((await hosts.prepare("b", "sh out/run.sh")).outcome.restore_warnings)
 
 
 def test_manifest_keeps_only_paths_that_can_be_those_of_an_attempt():

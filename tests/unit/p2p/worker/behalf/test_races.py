@@ -28,6 +28,7 @@ from p2p.worker.overlays import Mount
 from p2p.worker.snapshots.capture import Capture
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents, Restore
+from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.behalf.host import TOKEN
 
 
@@ -145,7 +146,7 @@ def test_job_cannot_choose_the_earlier_paths_of_its_folder(host):
 @pytest.mark.parametrize("path", ["rw/x/a.1", "tmp/a.1", "node/jobs/b.1/a.1", "node/homes/bob/a.1", "python3.1"])
 def test_folder_is_not_shown_at_a_path_that_a_job_can_redirect(host, path):
     job, earlier = host.job(2, checkpoint={"at": path}, env={"P2P_INPUT_MODE": "copy"}), host.folder / path
-    warning = same_path.arrange(job, Contents(own_paths=[str(earlier)]), is_alone=True)
+    warning = text_of(same_path.arrange(job, Contents(own_paths=[str(earlier)]), is_alone=True))
     assert (earlier.exists(), "a confined job gets no mount" in warning) == (not host.confines, host.confines)
 
 

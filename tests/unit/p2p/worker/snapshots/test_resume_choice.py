@@ -13,6 +13,7 @@ from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.resume_choice import SavedFiles, choose
+from tests.support.warning_texts import text_of
 
 FILES = {
     b"declared/out/last.pt": 5,
@@ -94,6 +95,6 @@ def test_file_that_is_older_than_the_job_does_not_count_in_a_directory_of_the_ho
     description = {"cwd": str(tmp_path), "output_paths": ["out"], "resume_with": ["out/*"]}
     job = LocalJob(id="000000010" + "a" * 12, attempt=2, spec=ClaimedSpec(description), directory=str(tmp_path / "job"))
     resuming.set_arguments(job, Contents(newest={b"declared/out/trial.pt": 31_000_000}), {})
-    assert (job.launch.resume_arguments, job.outcome.restore_warning) == ([], "")
+    assert (job.launch.resume_arguments, text_of(job.outcome.restore_warnings)) == ([], "")
     resuming.set_arguments(job, Contents(newest={b"declared/out/own.pt": 33_000_000}), {})
     assert job.launch.resume_arguments == ["out/own.pt"]

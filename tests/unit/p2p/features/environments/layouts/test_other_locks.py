@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from tests.support.warning_texts import text_of
 from tests.unit.p2p.features.environments.layouts.comparison import BUILD_SYSTEM, Layout, each
 
 PROJECT = '[project]\nname = "mine"\nversion = "1"\ndependencies = ["tiny"]\n'
@@ -65,4 +66,4 @@ WITH_PYPI = {"UV_INDEX": "@PUBLIC@", "UV_DEFAULT_INDEX": os.environ.get("UV_DEFA
 )
 async def test_job_gets_the_packages_of_the_projects_own_tool(comparison, layout):
     job = await comparison.check(layout)
-    assert job.outcome.environment_warning == ""
+    assert text_of(job.outcome.environment_warnings) == ""

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from config.settings import WorkerSettings
+from coordination.job_warnings import messages
 from coordination.jobs.limits import INPUT_MODE
 from coordination.scheduling.fit import Offer
 from p2p.features.environments.worker import JobSetup
@@ -131,7 +132,7 @@ def mode(request: pytest.FixtureRequest) -> str:
 
 
 def warnings_of(job: LocalJob, error: str | None = None) -> str:
-    return "\n".join(input_notes.warnings(job.folder, error))
+    return "\n".join(messages(input_notes.warnings(job.folder, error)))
 
 
 def inodes(job: LocalJob) -> dict[str, int]:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from coordination import job_warnings
+from coordination.jobs import error_text, outcome
 from coordination.leader.failure_signs import signs_of
 from coordination.queue.commands import AttemptDone
 from p2p.worker.agent.outputs import missing_files
@@ -40,7 +41,7 @@ def work(tmp_path: Path) -> Path:
 
 
 def explained(work: Path, output: str, **fields: Any) -> list[str]:
-    return list(
+    return job_warnings.messages(
         Failure(ClaimedSpec({"not_sent": NOT_SENT, **fields}), work, [output.replace("WORK", str(work))]).warnings()
     )
 
@@ -128,12 +129,12 @@ def test_reading_an_lfs_pointer_is_explained(work: Path, output: str) -> None:
 def test_invalid_json_is_blamed_only_on_json_pointers(work: Path) -> None:
     output = "JSONDecodeError: Expecting value: line 1 column 1 (char 0)"
     (warning,) = explained(work, output, not_sent={"git-lfs": ["model.bin", "tokenizer.json"]})
-    assert warning.startswith(f"{job_warnings.LFS_POINTER}'tokenizer.json'. ")
+    assert warning.startswith(f"{job_warnings.LFS_POINTER.prefix}'tokenizer.json'. ")
 
 
 def test_only_broken_links_are_named(work: Path) -> None:
     (warning,) = explained(work, "", links={"here": str(work), "gone": f"{work}/nowhere"})
-    assert warning.startswith(f"{job_warnings.BROKEN_LINK}'gone' -> '{work}/nowhere'. ")
+    assert warning.startswith(f"{job_warnings.BROKEN_LINK.prefix}'gone' -> '{work}/nowhere'. ")
 
 
 def test_file_system_that_hangs_does_not_hold_up_the_result(work: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -151,6 +152,7 @@ def test_hint_is_separate_from_the_cause_and_does_not_affect_retries(work: Path)
     line = "ModuleNotFoundError: No module named 'gen'"
     cause, ending = f"exit code 1: Traceback\n{line}", " (not tried again: it fits no other node than n1 now)"
     hints = explained(work, cause)
-    error = job_warnings.joined([cause, *hints])
-    assert job_warnings.split(f"{error}{ending}") == (cause + ending, hints)
+    error = error_text.joined([cause, *hints])
+    record = {"state": "failed", "error": f"{error}{ending}"}
+    assert (outcome.cause(record), outcome.warnings(record)) == (cause + ending, hints)
     assert signs_of(AttemptDone("id", 1, "n1", False, None, error, 1, True, 0, cause="exit")).import_error == line

@@ -13,7 +13,8 @@ from typing import Any
 import msgpack
 import pytest
 
-from coordination.job_warnings import drops_results, joined, split
+from coordination.job_warnings import Trait, has
+from coordination.jobs import error_text
 from p2p.runner.client import ActivitySample
 from p2p.worker.agent.activity import changed_progress
 from p2p.worker.agent.outputs.changes import MANIFEST, changes
@@ -99,8 +100,8 @@ def test_link_that_leads_outside_is_reported_but_is_no_dropped_result(tmp_path: 
     (job.work / "wandb/run-1/debug-core.log").symlink_to("/home/me/.cache/wandb/core.log")
     assert kept(job) == ["wandb/latest-run", "wandb/run-1/history"]
     [warning] = POLICY.collect(job).warnings
-    assert "debug-core.log" in warning and not drops_results(warning)
-    assert split(joined(["exit code 1", warning])) == ("exit code 1", [warning])
+    assert "debug-core.log" in warning["message"] and not has(warning, Trait.DROPS_RESULTS)
+    assert error_text.parse(error_text.compose("exit code 1", [warning])[0]) == [warning]
 
 
 def test_dataset_of_small_files_does_not_displace_a_checkpoint(tmp_path: Path) -> None:
@@ -116,9 +117,9 @@ def test_files_above_the_limit_are_reported_and_the_script_keeps_them(tmp_path: 
     write(job.work, "out/ckpt.pt", "-odd\nname", size=2_000)
     assert kept(job) == ["out/log.txt"]
     [warning] = POLICY.collect(job).warnings
-    assert drops_results(warning) and "\n" not in warning
+    assert has(warning, Trait.DROPS_RESULTS) and "\n" not in warning["message"]
     for fact in ("2 files", f"{job.work} on node n1 (host box)", "7 days", "--output out", "submit --node n1"):
-        assert fact in warning
+        assert fact in warning["message"]
     assert job.folder.stat().st_mode & stat.S_ISUID, "the folder is pruned last"
     (outputs := tmp_path / "outputs").mkdir()
     subprocess.run(["sh", job.folder / KEEP_SCRIPT], env=os.environ | {"P2P_OUTPUT_DIR": str(outputs)}, check=True)
@@ -132,7 +133,7 @@ def test_only_large_files_outside_the_declared_outputs_cause_warnings(tmp_path: 
     assert (POLICY.left_behind(job), POLICY.unprotected(job)) == ([], "")
     write(job.work, "exp/runs/best.pt", size=LARGE_BYTES)
     [warning] = POLICY.left_behind(job)
-    assert "'runs/best.pt'" in warning and not drops_results(warning)
+    assert "'runs/best.pt'" in warning["message"] and not has(warning, Trait.DROPS_RESULTS)
     assert "--output runs" in POLICY.unprotected(job)
 
 
@@ -185,7 +186,7 @@ def test_even_a_small_model_that_is_not_kept_is_named(tmp_path: Path, path: str)
     job.phase, job.started_ms = Phase.RUNNING, 1
     write(job.folder, path)
     (warning,) = UndeclaredFiles().left_behind(job)
-    assert (path.removeprefix("work/") in warning, "given" in warning) == (True, False)
+    assert (path.removeprefix("work/") in warning["message"], "given" in warning["message"]) == (True, False)
 
 
 def test_manifest_of_a_released_node_is_understood(tmp_path: Path) -> None:
