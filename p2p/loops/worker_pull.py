@@ -605,15 +605,15 @@ class WorkerPullLoop(Loop):
 
     async def _report(self) -> None:
         while True:
-            await self._outbox.added.wait()
             self._outbox.added.clear()
-            while self._outbox:
+            while self._outbox:  # at first, those that were left when the previous connection was lost
                 await self._excuse_terminated()
                 try:
                     await self._outbox.deliver(self.runner)
                 except NO_ANSWER as error:
                     self._failed(error)
                     await self._pause(RETRY_SECONDS)
+            await self._outbox.added.wait()
 
     async def _excuse_terminated(self) -> None:
         """Slurm, Kubernetes and init signal all processes of a machine that is reclaimed. A job that dies of that has

@@ -125,6 +125,8 @@ class FakeDispatcher:
 
     async def keep(self, worker: str, saved: tuple[Began, ...]) -> None: ...
 
+    async def note_attempts(self, *notes: Any) -> None: ...
+
     async def send_metrics(self, items: Any) -> None: ...
 
     async def describe(self, keys: list[Key]) -> dict[Key, dict[str, Any]]:
@@ -284,6 +286,23 @@ async def test_a_job_the_runner_has_is_not_started_again(worker: Worker) -> None
     worker.runner.lose()
     await worker.until(lambda: len(worker.dispatcher.first_beats) == 2)
     assert worker.runner.started == [("a", 1)]
+
+
+async def test_running_attempt_that_a_new_runner_does_not_know_fails_and_is_not_started_again(worker: Worker) -> None:
+    await worker.holds("a")
+    worker.runner.report(running("a"))
+    worker.runner.lose()
+    await worker.until(lambda: len(worker.dispatcher.first_beats) == 2)
+    assert worker.runner.started == [("a", 1)]
+    await worker.until(lambda: worker.dispatcher.finished)
+    assert [(item.cause, item.started_ms) for item in worker.dispatcher.finished] == [("runner_lost", 5)]
+
+
+async def test_result_of_an_unstarted_attempt_survives_a_lost_connection(worker: Worker) -> None:
+    worker.runner.failing_calls = {"ack"}
+    claimed = {"id": "a", "attempt": 1, "command": ["true"], "requires": {}}
+    worker.dispatcher.claims.put_nowait(([claimed], [Notice("a", 1, "cancelled")]))
+    await worker.until(lambda: worker.runner.acked == [("a", 1)])
 
 
 async def test_result_is_acknowledged_to_the_runner_only_after_the_leader_accepts_it(worker: Worker) -> None:

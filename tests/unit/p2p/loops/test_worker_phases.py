@@ -1,0 +1,138 @@
+"""Events in random orders cause only legal transitions, and every attempt gets a result."""
+
+import asyncio
+import random
+from collections import Counter
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from coordination.errors import Refused
+from coordination.leader.leases import Notice
+from p2p.loops import worker_pull
+from p2p.runner.client import AttemptReport, RunnerUnavailable
+from p2p.system.tasks import cancel_all
+from p2p.worker.agent.job_files import JobFiles
+from p2p.worker.hooks import CannotStart, Hooks
+from p2p.worker.local_job import LocalJob
+from p2p.worker.phases import EDGES
+from tests.support.patience import HUNG
+from tests.unit.p2p.loops.test_worker_pull import FakeRunner, Worker
+
+
+async def delay(dice):
+    for _ in range(dice.choice([0, 1, 10, 60])):
+        await asyncio.sleep(0)
+
+
+class Runner(FakeRunner):
+    """Keeps its attempts between connections. A request may be lost together with its connection."""
+
+    def __init__(self, loop, dice):
+        super().__init__(loop)
+        self.dice, self.attempts, self.ran, self.loss = dice, {}, Counter(), 0.1
+
+    async def connect(self):
+        await delay(self.dice)
+        self.connected = True
+        return list(self.attempts.values())
+
+    def lose(self):
+        if self.connected:
+            self.connected = False
+            super().lose()
+
+    def arrives(self):
+        if not self.connected:
+            raise RunnerUnavailable("not connected")
+        if self.dice.random() < self.loss:
+            self.lose()
+        return self.connected
+
+    async def start(self, specs):
+        for spec in specs if self.arrives() else ():
+            self.attempts.setdefault(spec.key, AttemptReport(*spec.key, "starting"))
+
+    async def stop(self, job, attempt, **how):
+        self.arrives()
+
+    kill = stop
+
+    async def ack(self, items):
+        for key in items if self.arrives() else ():
+            self.attempts.pop(key, None)
+
+    def advance(self, key):
+        """Starts or ends an attempt, or repeats its exit."""
+        report = self.attempts[key]
+        if report.state == "starting" and self.dice.random() < 0.8:
+            self.ran[key] += 1
+            report = report._replace(state="running", pid=1, started_ms=5)
+        else:
+            report = report._replace(state="exited", reason="exit", exit_code=0)
+        self.attempts[key] = report
+        if self.connected:
+            self.report(report)
+
+
+class Files(JobFiles):
+    def __init__(self, dice):
+        super().__init__(Mock(), Mock(), Mock(turn=AsyncMock(), before_stop=lambda jobs: delay(dice)), Hooks())
+        self.dice = dice
+
+    async def _make_folder(self, job):
+        await delay(self.dice)
+        if self.dice.random() < 0.2:
+            raise CannotStart("its setup failed", "setup_failed")
+
+    def has_left(self, job, report):
+        return report.started_ms is not None and job.outcome.outputs is None
+
+    async def _save(self, job, report, saved):
+        await delay(self.dice)
+        job.outcome.outputs = b""
+        saved()
+
+
+@pytest.mark.parametrize("seed", range(8))
+async def test_every_attempt_gets_a_result_through_legal_transitions(tmp_path, monkeypatch, seed):
+    dice, worker, transitions, enter = random.Random(seed), Worker(tmp_path), set(), LocalJob.enter
+    loop, dispatcher = worker.loop, worker.dispatcher
+    runner = loop.runner = Runner(loop, dice)
+    loop.files = loop._outbox._files = Files(dice)
+    loop.interval_seconds = 0
+    monkeypatch.setattr(worker_pull, "RETRY_SECONDS", 0)
+    monkeypatch.setattr(LocalJob, "enter", lambda job, new: transitions.add((job.phase, new)) or enter(job, new))
+    task, claimed = asyncio.create_task(loop.run()), set()
+    runner.attempts["adopted", 1] = AttemptReport("adopted", 1, "starting")
+    await worker.until(lambda: loop.restored)
+    for number in range(300):
+        jobs, event = list(loop.allocations.jobs.values()), dice.random()
+        if event < 0.2:
+            claimed.add(name := f"j{number}")
+            job = {"id": name, "attempt": 1, "command": ["true"], "requires": {}}
+            job |= dice.choice([{}, {"working_dir": "0" * 64}])
+            dispatcher.claims.put_nowait(([job], [Notice(name, 1)] if dice.random() < 0.1 else []))
+        elif event < 0.6 and runner.attempts:
+            runner.advance(dice.choice(list(runner.attempts)))
+        elif event < 0.7 and jobs:
+            await loop.end_attempt(dice.choice(jobs).key, "cancelled", "it was cancelled")
+        elif event < 0.75 and jobs:
+            await loop.kill_attempt(dice.choice(jobs), "hung", "it hung")
+        elif event < 0.8:
+            runner.lose()
+        elif event < 0.85:
+            dispatcher.finish_errors.append(Refused(503, "there is no leader"))
+        await delay(dice)
+    runner.loss = 0
+    try:
+        async with asyncio.timeout(HUNG):
+            while (loop.allocations.jobs or not dispatcher.claims.empty()) and transitions <= EDGES.keys():
+                for key in [key for key, report in runner.attempts.items() if report.state != "exited"]:
+                    runner.advance(key)
+                await asyncio.sleep(0.001)
+    finally:
+        await cancel_all([task])
+    assert transitions <= EDGES.keys()
+    assert {item.id for item in dispatcher.finished} == claimed | {"adopted"}
+    assert set(runner.ran.values()) == {1}
