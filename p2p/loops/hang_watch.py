@@ -90,7 +90,8 @@ class HangWatchLoop(Loop):
         and sessions are silent by nature."""
         now, known = time.monotonic(), self._attempts
         self._attempts = {
-            key: known.get(key) or _Attempt(job, Output(job.folder), Inquiry(Rhythm(now, self._least_seconds)))
+            key: known.get(key)
+            or _Attempt(job, Output(job.folder), Inquiry(Rhythm(now, self._least_seconds), is_gang=job.nodes > 1))
             for key, job in self._worker.allocations.jobs.items()
             if job.pid is not None and not job.ended
             if not (job.spec.service or job.spec.interactive)

@@ -23,8 +23,8 @@ EARLIER_SAMPLES = 5
 
 
 class Inquiry:
-    def __init__(self, rhythm: Rhythm) -> None:
-        self.rhythm = rhythm
+    def __init__(self, rhythm: Rhythm, *, is_gang: bool = False) -> None:
+        self.rhythm, self._is_gang = rhythm, is_gang
         self._earlier: deque[Sample] = deque(maxlen=EARLIER_SAMPLES)  # each was followed by progress
         self._unconfirmed: Sample | None = None
         self._silent: deque[Sample] = deque()  # since the last sign of work
@@ -107,7 +107,7 @@ class Inquiry:
             return None
         is_still = activity is not None and activity.seconds >= STILL_SHARE * limit and len(self._probes) > 1
         if is_still and activity is not None and self._probes[-1].processes.keys() == activity.last.processes.keys():
-            found = verdict.judge(activity, self._probes[-1], self.rhythm.silent_since)
+            found = verdict.judge(activity, self._probes[-1], self.rhythm.silent_since, is_gang=self._is_gang)
             may_be_starting = not activity.has_past and silent_seconds < TIMES_LIMIT * self.rhythm.least_seconds
             return None if may_be_starting and found.doubt != verdict.NO_PAST else found
         if silent_seconds < TIMES_LIMIT * limit or len(self._earlier) < 2:

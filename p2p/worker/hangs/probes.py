@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import os
 import re
+import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from p2p.system.tasks import in_thread
-from p2p.worker.hangs import memory
+from p2p.worker.hangs import channels, memory
 from p2p.worker.hangs.activity import Activity
-from p2p.worker.hangs.samples import Sample
 from p2p.worker.inspection import python_stack
 from p2p.worker.inspection.processes import command_of
 from p2p.worker.inspection.python_stack import Stack, Unreadable
@@ -22,6 +22,7 @@ from p2p.worker.reports.small_files import opened
 MOST_PROCESSES = 128  # whose stacks are read
 DUMPS = 4  # that must be equal if a process waits for a stuck GPU
 MOST_SOURCE_BYTES = 1 << 20
+WAIT_READS, WAIT_READ_SECONDS = 20, 0.01  # a thread that only ticks may be running when it is read
 _LOOP = re.compile(rb"\s*(while|pass|continue)\b")
 
 
@@ -39,6 +40,7 @@ class Probe(NamedTuple):
     work: str = ""
     processes: Mapping[int, ProbedProcess] = {}
     waits: Mapping[int, Wait] = {}  # by thread
+    outside: Mapping[str, bool] = {}  # see `channels.leading_outside`
 
 
 async def take(activity: Activity) -> Probe:
@@ -55,7 +57,8 @@ async def take(activity: Activity) -> Probe:
             return Probe("its processes compute")
         if changes is None:
             problems[pid] = "the memory of a busy process could not be read"
-    waits, processes = await in_thread(_from_proc, sample)
+    probe = await in_thread(_from_proc, activity)
+    processes = dict(probe.processes)
     for n, (pid, process) in enumerate(processes.items()):
         try:
             if n >= MOST_PROCESSES:
@@ -65,7 +68,7 @@ async def take(activity: Activity) -> Probe:
             processes[pid] = process._replace(stacks=stacks, problem=problems.get(pid, ""), is_looping=is_looping)
         except Unreadable as error:
             processes[pid] = process._replace(problem=str(error))
-    return Probe("", processes, waits)
+    return probe._replace(processes=processes)
 
 
 def waits_for_gpu(activity: Activity, pid: int) -> bool:
@@ -99,9 +102,18 @@ def _is_looping(pid: int, stacks: tuple[Stack, ...]) -> bool:
     return False
 
 
-def _from_proc(sample: Sample) -> tuple[dict[int, Wait], dict[int, ProbedProcess]]:
-    waits = {id: wait_of(thread.pid, id, disk=thread.state == "D") for id, thread in sample.threads.items()}
-    return waits, {pid: ProbedProcess(command_of(stat), _rank_of(pid)) for pid, stat in sample.processes.items()}
+def _from_proc(activity: Activity) -> Probe:
+    sample, waits = activity.last, dict[int, Wait]()
+    for _ in range(WAIT_READS):
+        for id, thread in sample.threads.items():
+            if id not in waits or not waits[id].is_known:
+                waits[id] = wait_of(thread.pid, id, disk=thread.state == "D")
+        if all(wait.is_known or id in activity.busy for id, wait in waits.items()):
+            break
+        time.sleep(WAIT_READ_SECONDS)
+    awaited = {name for wait in waits.values() for name in wait.channels or ()}
+    processes = {pid: ProbedProcess(command_of(stat), _rank_of(pid)) for pid, stat in sample.processes.items()}
+    return Probe("", processes, waits, channels.leading_outside(awaited, processes))
 
 
 def _rank_of(pid: int) -> str:

@@ -1,7 +1,8 @@
 """Says where a silent, inactive job is stuck, and whether anything could explain that. Pure.
 
 The *drivers* are the processes that run the job's main loop: the topmost ones that are not launchers. A job certainly
-hangs if each driver spins in place or waits for the job itself, and no thread waits for a timer, a disk or a server.
+hangs if each driver spins in place or waits for the job itself, and no thread may be waiting for a timer or for
+anything outside the job.
 """
 
 from __future__ import annotations
@@ -12,10 +13,11 @@ from typing import NamedTuple
 
 from p2p.worker.hangs.activity import Activity
 from p2p.worker.hangs.probes import Probe, waits_for_gpu
+from p2p.worker.inspection import summary
 from p2p.worker.inspection.python_stack import Stack
 from p2p.worker.inspection.waits import CHILD
 
-MOST_COMMAND, MOST_NAMED = 60, 2  # characters; processes
+MOST_NAMED = 2  # processes
 NO_PAST = "it has not made regular progress before"  # the last doubt, so it is given only if there is no other
 # These match the frames of a stack, as ``FILE FUNCTION``.
 _COLLECTIVE = re.compile(r"/(distributed_c10d|parallel/distributed|deepspeed/comm/\w+|horovod/.*|multihost_utils)\.py ")
@@ -24,6 +26,7 @@ _DATA_LOADER = re.compile(r"/dataloader\.py _try_get_data$")
 _FOR_PRODUCER = re.compile(r"/(queue|threading|multiprocessing/\w+)\.py (?!is_set)")
 _FOR_SERVER = re.compile(r"/(socket|ssl)\.py (?!accept)|/asyncio/base_events\.py _run_once|/grpc/")
 _TELEMETRY = re.compile(r"/wandb/")  # it is always connected
+_TELEMETRY_SERVICE = "wandb-core"
 _LIBRARY = re.compile(r"/(site|dist)-packages/|/lib/python3[.\d]*/|^<frozen")
 
 
@@ -35,7 +38,7 @@ class Finding(NamedTuple):
     in_collective: bool = False  # all its drivers wait for other ranks
 
 
-def judge(activity: Activity, probe: Probe, silent_since: float) -> Finding:
+def judge(activity: Activity, probe: Probe, silent_since: float, *, is_gang: bool) -> Finding:
     """`activity` has shown no work, and `probe` has the same processes."""
     case = _Case(activity, probe, silent_since)
     outside = [pid for pid in case.drivers if not case.is_in_collective(pid)]
@@ -44,7 +47,7 @@ def judge(activity: Activity, probe: Probe, silent_since: float) -> Finding:
     if 0 < len(outside) < len(case.drivers):
         evidence.append("its other ranks wait in a collective")
     evidence += ["it does little or no I/O", *case.gpu_evidence()]
-    return Finding(", and ".join(evidence), next(case.doubts(), ""), bool(case.drivers) and not outside)
+    return Finding(", and ".join(evidence), next(case.doubts(is_gang), ""), bool(case.drivers) and not outside)
 
 
 class _Case:
@@ -79,7 +82,7 @@ class _Case:
 
     # -- why it may be healthy -----------------------------------------------------------------------------------------
 
-    def doubts(self) -> Iterator[str]:
+    def doubts(self, is_gang: bool) -> Iterator[str]:
         yield from (process.problem for process in self._probe.processes.values() if process.problem)
         if "unknown" in self._activity.gpus:
             yield "the use of its GPU is unknown"
@@ -87,6 +90,9 @@ class _Case:
             if not (self._probe.processes[pid].is_looping or self.is_in_collective(pid)):
                 yield "native code may compute without writing to memory"
         yield from filter(None, map(self._doubt_of_driver, self.drivers))
+        for id in sorted(self._threads.keys() - self._activity.busy):
+            if self._may_wait_outside(id, is_gang):
+                yield f"{self._name(self._threads[id].pid)} may be waiting for something outside the job"
         yield from filter(None, map(self._doubt_of_thread, self._threads.keys() - {*self.drivers, *self._launchers}))
         stacks = [stack for process in self._probe.processes.values() for stack in process.stacks]
         if any(_has(stack, _FOR_SERVER) and not _has(stack, _TELEMETRY) for stack in stacks):
@@ -106,16 +112,32 @@ class _Case:
             return ""  # their timeouts only serve to detect failures
         if wait.kind == "pause" or wait.has_timeout:
             return "it waits for a timer"
-        if wait.kind not in ("lock", "pipe") or wait.file:
+        if wait.kind not in ("lock", "pipe") or self._is_in(pid, _TELEMETRY):
             return "it may be waiting for something outside the job"
         return "it still wakes up" if self._activity.now[pid].wakes else ""
+
+    def _may_wait_outside(self, id: int, is_gang: bool) -> bool:
+        """A dormant thread counts too, because the job may have lived on its buffers since that thread's wait began."""
+        pid, wait = self._threads[id].pid, self._probe.waits[id]
+        family = (self._probe.processes.get(relative) for relative in (pid, self._stats[pid].parent))
+        if any(process and process.command.partition(" ")[0] == _TELEMETRY_SERVICE for process in family):
+            return False
+        if not wait.is_known or wait.kind in ("disk", "network disk", "file lock"):
+            return True
+        has_ranks = is_gang and (pid in self.drivers or pid in self._launchers)
+        outside = self._probe.outside
+        if any(name in outside and not (has_ranks and outside[name]) for name in wait.channels or ()):
+            return True
+        # Without a stack, a pause before the next request looks like any other wait.
+        is_opaque = id == pid and not self._probe.processes[pid].stacks and wait.kind not in ("pipe", CHILD)
+        return is_opaque and pid not in self._launchers and not self._activity.is_dormant(id)
 
     def _doubt_of_thread(self, id: int) -> str:
         """A driver may wait for any other thread."""
         activity, thread, wait = self._activity, self._threads[id], self._probe.waits[id]
         if id in activity.busy or activity.is_dormant(id):
             return ""
-        if wait.kind in ("disk", "network disk", "file lock", "network") or (wait.kind == "pipe" and wait.file):
+        if wait.kind == "network":
             return f"one of its threads {wait}"
         if id != thread.pid and not self._probe.processes[thread.pid].stacks:
             return ""  # a runtime's own thread, such as Go's
@@ -131,10 +153,11 @@ class _Case:
 
     # -- in words ------------------------------------------------------------------------------------------------------
 
+    def _name(self, pid: int) -> str:
+        return summary.name_of(pid, self._probe.processes[pid].command, self._probe.processes[pid].rank)
+
     def describe(self, pid: int) -> str:
-        process = self._probe.processes[pid]
-        command = process.command[:MOST_COMMAND] + "…" * (len(process.command) > MOST_COMMAND)
-        name = f"`{command}` ({f'rank {process.rank}, ' if process.rank else ''}pid {pid})"
+        process, name = self._probe.processes[pid], self._name(pid)
         frames = process.stacks[0].frames if process.stacks else ()
         own = [frame for frame in frames if not _LIBRARY.search(frame.file)] or frames
         place = f" at {own[0].file.rpartition('/')[2]}:{own[0].line} in {own[0].function}" if own else ""

@@ -9,12 +9,13 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
 from p2p.runner.linux import processes
 
-_SOCKET, _LISTEN = "socket:[", "0A"
+_LISTEN = "0A"
 
 
 class Port(NamedTuple):
@@ -36,35 +37,34 @@ class Connection:
 
 def listening(pids: Collection[int]) -> list[Port]:
     """Reads the file descriptors of these processes only. Does not see other network namespaces. Blocks."""
-    sockets = {pid: inodes for pid in pids if (inodes := _socket_inodes(pid))}
+    # The workers of a forking server share one socket, which counts as the first one's.
+    holders = {name: pid for pid in reversed(list(pids)) for name in descriptors(pid).values()}
     found = {}
-    for inode, address, port in _listeners() if sockets else ():
-        for pid in (pid for pid, inodes in sockets.items() if inode in inodes):
-            found[port, pid] = Port(port, _hosts(address), pid, processes.name_of(pid))
-            break  # the workers of a forking server share one socket
+    for fields in socket_table("tcp", "tcp6") if any(name.startswith("socket:") for name in holders) else ():
+        if fields[3] == _LISTEN and (pid := holders.get(f"socket:[{fields[9]}]")):
+            host, _, digits = fields[1].partition(":")
+            words = (int(host[at : at + 8], 16).to_bytes(4, sys.byteorder) for at in range(0, len(host), 8))
+            port = int(digits, 16)
+            found[port, pid] = Port(port, _hosts(ip_address(b"".join(words))), pid, processes.name_of(pid))
     return [found[key] for key in sorted(found)]
 
 
-def _socket_inodes(pid: int) -> set[str]:
-    found = set()
-    with suppress(OSError), os.scandir(f"/proc/{pid}/fd") as descriptors:  # the process may have exited
-        for descriptor in descriptors:
+def descriptors(pid: int) -> dict[str, str]:
+    """What each descriptor of a process refers to, by its path in /proc. Blocks."""
+    found = {}
+    with suppress(OSError), os.scandir(f"/proc/{pid}/fd") as entries:  # the process may have exited
+        for entry in entries:
             with suppress(OSError):  # or have closed it
-                target = os.readlink(descriptor.path)  # noqa: PTH115 - it is not a path
-                if target.startswith(_SOCKET):
-                    found.add(target[len(_SOCKET) : -1])
+                found[entry.path] = os.readlink(entry.path)  # noqa: PTH115 - it is not a path
     return found
 
 
-def _listeners() -> Iterator[tuple[str, IPv4Address | IPv6Address, int]]:
-    """The inode, address and port of each listening socket (man 5 proc_net)."""
-    for table in ("tcp", "tcp6"):
-        with suppress(FileNotFoundError), Path("/proc/net", table).open(encoding="ascii") as lines:  # without IPv6
-            for fields in (line.split() for line in lines if f" {_LISTEN} " in line):
-                if fields[3] == _LISTEN:
-                    host, port = fields[1].split(":")
-                    words = (int(host[at : at + 8], 16).to_bytes(4, sys.byteorder) for at in range(0, len(host), 8))
-                    yield fields[9], ip_address(b"".join(words)), int(port, 16)
+def socket_table(*protocols: str) -> Iterator[list[str]]:
+    """The fields of each socket of these protocols (man 5 proc_net). Blocks."""
+    for protocol in protocols:
+        with suppress(FileNotFoundError), Path("/proc/net", protocol).open("rb") as lines:  # without IPv6
+            rows = (line.decode(errors="replace").split() for line in islice(lines, 1, None))
+            yield from (fields for fields in rows if len(fields) > 6)  # the name of a Unix socket may span lines
 
 
 def _hosts(address: IPv4Address | IPv6Address) -> tuple[str, ...]:

@@ -72,9 +72,13 @@ def _reason(found: Sequence[Process], living: Sequence[Process]) -> str:
     return f"{_name(last)} {says(last)}"
 
 
+def name_of(pid: int, command: str, rank: str = "") -> str:
+    shown = f"{command[:MOST_COMMAND]}…" if len(command) > MOST_COMMAND else command
+    return f"`{shown}` (rank {rank}, pid {pid})" if rank else f"`{shown}` (pid {pid})"
+
+
 def _name(process: Process) -> str:
-    command = process.command
-    return f"`{command[:MOST_COMMAND]}{'…' * (len(command) > MOST_COMMAND)}` (pid {process.pid})"
+    return name_of(process.pid, process.command)
 
 
 def _span(idle: Idle) -> str:

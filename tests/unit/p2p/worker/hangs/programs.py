@@ -172,6 +172,71 @@ def slow_response_in_an_event_loop():
     asyncio.run_coroutine_threadsafe(asyncio.sleep(LONG), loop).result()
 
 
+def batches_from(read):
+    """The main thread waits for a lock, as in a deadlock, while another thread calls `read`."""
+    batches = queue.Queue()
+    background(forever, lambda: batches.put(read() if GO.exists() else time.sleep(0.02)))
+    steps(batches.get)
+    forever(batches.get)
+
+
+def curl(*options, port=None):
+    url = f"http://127.0.0.1:{port or os.environ['SERVER_PORT']}/shard.tar"
+    return subprocess.Popen(["curl", "-s", *options, url], stdout=subprocess.PIPE).stdout
+
+
+def poll(descriptor, poller=select.poll):
+    """Waits as a native library does, without a Python frame that shows a socket."""
+    waiting = poller()
+    waiting.register(descriptor, select.POLLIN)
+    return waiting.poll
+
+
+@healthy
+def curl_waits_for_a_paused_server():
+    shard = curl()
+    steps()
+    shard.read(1)
+
+
+@healthy
+def curl_waits_to_retry():
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        batches_from(
+            lambda: curl(
+                "--retry", "9", "--retry-connrefused", "--retry-delay", str(LONG), port=closed.getsockname()[1]
+            ).read(1)
+        )
+
+
+@healthy
+def library_waits_for_a_server():
+    server = connection()
+    background(poll(server, select.epoll))
+    steps()
+    deadlock()
+
+
+@healthy
+def library_waits_for_a_unix_socket():
+    server = socket.socket(socket.AF_UNIX)
+    server.connect(f"\0hangs-{os.environ['SERVER_PORT']}")
+    batches_from(lambda: poll(server)())
+
+
+@healthy
+def library_waits_for_a_named_pipe():
+    os.mkfifo("samples")
+    batches_from(poll(os.open("samples", os.O_RDONLY | os.O_NONBLOCK)))
+
+
+@healthy
+def library_waits_in_select():
+    server = connection()
+    batches_from(lambda: select.select([server], [], []))
+
+
 @healthy
 def long_sleep():
     steps()
@@ -282,6 +347,11 @@ def torch_data_loader_waits_for_storage():
     batches_of(lambda: connection().recv(1))
 
 
+@healthy
+def torch_data_loader_reads_from_curl():
+    batches_of(lambda: curl().read(1))
+
+
 def gang_steps(rank, then):
     """After the steps, one rank calls `then` while the other waits in a collective."""
     import torch
@@ -306,6 +376,11 @@ def torch_gang_rank_0_evaluates():
 @healthy
 def torch_gang_quiet_rank_sleeps():
     gang_steps(1, lambda: time.sleep(LONG))
+
+
+@healthy
+def torch_gang_rank_1_reads_from_curl():
+    gang_steps(1, lambda: curl().read(1))
 
 
 # -- hung --------------------------------------------------------------------------------------------------------------
@@ -335,6 +410,26 @@ def deadlocked():
     background(forever, lambda: threading.Event().wait(0.5))  # as the monitor of tqdm does
     steps()
     deadlock()
+
+
+@hung
+def deadlocked_beside_its_own_connections():
+    listener = socket.create_server(("127.0.0.1", 0))
+    held = [listener, socket.create_connection(listener.getsockname()), listener.accept()[0], *socket.socketpair()]
+    for descriptor in (*held, os.pipe()[0]):
+        background(poll(descriptor))
+        background(poll(descriptor, select.epoll))
+    steps()
+    deadlock()
+
+
+@hung
+def deadlocked_beside_wandb():
+    """Its service waits for wandb's server, and the program keeps a connection on which no thread waits."""
+    with connection() as of_service, connection():
+        subprocess.Popen(["/wandb/bin/wandb-core"], executable="cat", stdin=of_service)
+        steps()
+        deadlock()
 
 
 @hung

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -122,18 +122,19 @@ async def _ignore(*_: object) -> None:
 
 
 async def _serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    with suppress(ConnectionError):
-        if await reader.read(100):
+    with suppress(ConnectionError), closing(writer):
+        if await reader.read(100) == b"trickle":
             while not reader.at_eof():
                 writer.write(b"x")
                 await writer.drain()
                 await asyncio.sleep(0.5)
-    writer.close()
+        await reader.read()  # any other request gets no response
 
 
 @pytest.fixture
 async def site(tmp_path: Path) -> AsyncIterator[Site]:
     server = await asyncio.start_server(_serve, "127.0.0.1", port := free_port())
+    local_server = await asyncio.start_unix_server(_serve, f"\0hangs-{port}")
     site = Site(tmp_path, port)
     await site.leader.dispatcher.begin_term()
     yield site
@@ -142,10 +143,12 @@ async def site(tmp_path: Path) -> AsyncIterator[Site]:
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
     server.close()
+    local_server.close()
     site.leader.close()
 
 
 SHORT = ["evaluation_in_python", "long_wait_with_a_timeout", "reduction_that_only_reads", "spinning", "deadlocked"]
+WAITS = [name for name in (*programs.HEALTHY, *programs.HUNG) if name.startswith(("curl", "library", "deadlocked_"))]
 ALL = [*programs.HEALTHY, *programs.HUNG, *programs.UNCLEAR]
 PARTS = 4  # so that the busy programs do not starve the machine
 EVIDENCE = {
@@ -153,6 +156,7 @@ EVIDENCE = {
     "deadlocked": "in deadlock waits for a lock",
     "long_wait_with_a_timeout": "It is not restarted, because it waits for a timer",
     "blocked_on_a_socket": "It is not restarted, because it may be waiting for something outside the job",
+    "curl_waits_for_a_paused_server": "It is not restarted, because `curl -s http://127.0.0.1:",
     "torch_gang_rank_1_spins": "rank 1 on n1 is not in the collective",
     "torch_gang_rank_0_is_deadlocked": "rank 0 on n0 is not in the collective",
 }
@@ -163,6 +167,7 @@ EVIDENCE = {
     ("names", "least_seconds"),
     [
         pytest.param(SHORT, 2.0, id="short"),
+        pytest.param(WAITS, 2.0, id="waits"),
         *(
             pytest.param(ALL[n::PARTS], 6.0, id=f"part {n}", marks=pytest.mark.campaign("libraries"))
             for n in range(PARTS)
