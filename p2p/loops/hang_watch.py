@@ -25,7 +25,7 @@ from p2p.worker.gpu.devices import Reading
 from p2p.worker.hangs import probes, samples
 from p2p.worker.hangs.activity import Activity
 from p2p.worker.hangs.inquiry import Inquiry
-from p2p.worker.hangs.output import Output
+from p2p.worker.hangs.output import Output, point_of
 from p2p.worker.hangs.rhythm import LEAST_SECONDS, Rhythm
 from p2p.worker.hangs.verdict import Finding
 from p2p.worker.inspection.processes import members
@@ -42,6 +42,7 @@ class _Attempt:
     job: LocalJob
     output: Output
     inquiry: Inquiry
+    point: str = ""  # as of its last probe
     own_progress_at: float = -math.inf
     gang_progress_at: float = -math.inf
     probing: asyncio.Task[None] | None = None
@@ -125,6 +126,7 @@ class HangWatchLoop(Loop):
         self.stats["probes"] += 1
         began_at = time.monotonic()
         try:
+            attempt.point = await in_thread(point_of, attempt.job.folder)
             attempt.inquiry.add_probe(activity, await probes.take(activity), began_at)
         except OSError as error:
             self._failed(error)
@@ -178,7 +180,7 @@ def _report_of(attempt: _Attempt, finding: Finding | None, now: float) -> HangRe
         progress_age_seconds=now - attempt.own_progress_at if attempt.own_progress_at > -math.inf else None,
         silent_seconds=now - rhythm.silent_since,
         longest_seconds=rhythm.longest_seconds,
-        point=attempt.output.point,
+        point=attempt.point,
         evidence=job.mask.text(evidence),
         doubt=job.mask.text(doubt),
         in_collective=in_collective,

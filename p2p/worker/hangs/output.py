@@ -19,11 +19,13 @@ from p2p.worker.reports.small_files import last_bytes
 
 FILES = ("stdout", "stderr", "progress.json")
 MOST_BYTES, MOST_LINES = 4_096, 16  # of the end of a file
+POINT_BYTES = 1 << 20  # likewise
 _CLOCKS = re.compile(
-    rb"\d{4}-\d\d-\d\d[T ]?|\d+(?::\d\d)+(?:[.,]\d+)?"  # dates and times
-    rb"|\b\d+(?:\.\d+)? ?(?:[kMG]?[a-zA-Z]+/s|s/[a-z]+|ms|s|secs?|seconds?|mins?|minutes?)\b"  # rates and durations
+    rb"(?:\d{4}-\d\d-\d\d[T ])?\d+(?::\d\d)+(?!\d)(?:[.,]\d+)?"  # times, with their dates
+    rb"|\b\d+(?:\.\d+)? ?(?:[a-zA-Z]+/s|s/[a-z]+|ms|s|secs?|seconds?|mins?|minutes?)\b"  # rates and durations
+    rb"(?!/?\w*[ =:]+-?\d)"  # but not a counter before a label, as in "step 5 tokens/s 900"
 )
-_ALARM = re.compile(rb"(?i)watchdog|timed out|stuck|stalled|still waiting|no progress")
+_ALARM = re.compile(rb"(?i)\b(?:watchdog|timed out|stuck|stalled|still waiting|no progress)\b")
 _DECIMALS = re.compile(rb"\d*\.\d+(?:e[-+]?\d+)?")
 _NUMBER = re.compile(rb"\d")
 
@@ -33,20 +35,18 @@ class Lines:
 
     def __init__(self) -> None:
         self._recent: deque[bytes] = deque(maxlen=MOST_LINES)
-        self.position = b""  # the last line with a whole number, such as a step
+        self._has_alarm = False
 
     def add(self, text: bytes) -> bool:
-        """Returns whether the new text shows progress."""
+        """Returns whether the new text shows progress. An alarm that keeps changing may be the program's own log."""
         has_progress = False
         for line in [line for line in text.splitlines() if line.strip()][-MOST_LINES:]:
-            timeless, clocks = _CLOCKS.subn(b"", line)
-            timeless = b" ".join(timeless.split())
-            if _ALARM.search(line) or (clocks and timeless in self._recent):
+            timeless, is_alarm = _without_clocks(line), bool(_ALARM.search(line))
+            if (is_alarm or _CLOCKS.search(line)) and timeless in self._recent:
                 continue
-            has_progress = True
             self._recent.append(timeless)
-            if _NUMBER.search(whole := _DECIMALS.sub(b"", timeless)):
-                self.position = whole
+            has_progress = has_progress or self._has_alarm or not is_alarm
+            self._has_alarm = self._has_alarm or is_alarm
         return has_progress
 
 
@@ -55,11 +55,6 @@ class Output:
         self._lines = {folder / name: Lines() for name in FILES}
         self._seen: dict[Path, os.stat_result] = {}
         self._progress_at = -math.inf
-
-    @property
-    def point(self) -> str:
-        """Identifies how far the job has come. Attempts that stop at the same step have the same point."""
-        return f"{zlib.crc32(b'|'.join(lines.position for lines in self._lines.values())):08x}"
 
     def progress_at(self) -> float:
         """When the job last showed progress (monotonic), or -inf. Blocks."""
@@ -74,6 +69,31 @@ class Output:
                     age_seconds = max(time.time() - now.st_mtime, 0.0)
                     self._progress_at = max(self._progress_at, time.monotonic() - age_seconds)
         return self._progress_at
+
+
+def point_of(folder: Path) -> str:
+    """Identifies how far a job has come. Attempts that stop at the same step have the same point. Blocks."""
+    positions = [_position(last_bytes(folder / name, POINT_BYTES)) for name in FILES]
+    return f"{zlib.crc32(b'|'.join(positions)):08x}"
+
+
+def _position(text: bytes) -> bytes:
+    """The last line with a whole number, such as a step, and the number of measurements since. Their values differ
+    between attempts, and so does the number of times that a progress bar is redrawn."""
+    step, measurements = b"", 0
+    for line in text.splitlines(keepends=True):
+        whole, decimals = _DECIMALS.subn(b"", _without_clocks(line))
+        if _ALARM.search(line):
+            continue
+        if whole != step and _NUMBER.search(whole):
+            step, measurements = whole, 0
+        elif decimals and line.endswith(b"\n"):
+            measurements += 1
+    return b"%s %d" % (step, measurements)
+
+
+def _without_clocks(line: bytes) -> bytes:
+    return b" ".join(_CLOCKS.sub(b"", line).split())
 
 
 def silent_seconds(folder: Path) -> float:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
@@ -14,7 +15,7 @@ from p2p.loops.hang_watch import HangWatchLoop
 from p2p.runner.linux.processes import Stat
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.hangs.inquiry import Inquiry
-from p2p.worker.hangs.output import Lines
+from p2p.worker.hangs.output import Lines, point_of
 from p2p.worker.hangs.probes import Probe, ProbedProcess
 from p2p.worker.hangs.rhythm import Rhythm
 from p2p.worker.hangs.samples import Counters, GpuSample, Sample, Thread
@@ -163,6 +164,15 @@ def test_busy_gpu_at_a_high_or_varying_draw_works(watts: Callable[[float], float
         (b"\r45/100 [00:12<00:15, 3.20it/s]", b"\r45/100 [00:22<00:15, 2.05s/it]", False),
         (b"2026-01-02 12:00:01,123 alive\n", b"2026-01-02 12:00:31,456 alive\n", False),
         (b"step 1\n", b"[Rank 1] Watchdog caught collective operation timeout\n", False),
+        (b"stuck for 30 s\n", b"stuck for 60 s\n", False),
+        (b"still waiting\n", b"still waiting\n", False),
+        (b"step 1\n", b"Successfully installed six\n", True),
+        (b"step 1\n", b"step 2 stuck_envs 0 watchdog_resets 0\n", True),
+        (b"episode 1 timed out\n", b"episode 2 timed out\n", True),
+        (b"step 1 tokens/s 900\n", b"step 2 tokens/s 900\n", True),
+        (b"step 1 min 0.0 max 1.0\n", b"step 2 min 0.0 max 1.0\n", True),
+        (b"batch 1:100\n", b"batch 1:200\n", True),
+        (b"reading 2020-01-01\n", b"reading 2020-01-02\n", True),
     ],
 )
 def test_output_that_only_repeats_is_no_progress(before: bytes, after: bytes, is_progress: bool) -> None:
@@ -171,10 +181,21 @@ def test_output_that_only_repeats_is_no_progress(before: bytes, after: bytes, is
     assert lines.add(after) == is_progress
 
 
-def test_position_ignores_times_and_decimals() -> None:
-    first, second = Lines(), Lines()
-    first.add(b"12:00:01 step 500 loss 0.51 (3.1 it/s)\nevaluating\n")
-    second.add(b"14:10:09 step 500 loss 0.49 (2.9 it/s)\nevaluating\n")
-    assert first.position == second.position
-    second.add(b"14:10:10 step 501 loss 0.49 (2.9 it/s)\n")
-    assert first.position != second.position
+@pytest.mark.parametrize(
+    ("first", "second", "is_same"),
+    [
+        (b"12:00:01 step 500 loss 0.51 (3.1 it/s)\nevaluating\n", b"14:10:09 step 500 loss 0.49 (2.9 it/s)\n", True),
+        (b"step 500 loss 0.5\nevaluating\n", b"step 500 loss 0.5\nstep 501 loss 0.5\n", False),
+        (b"step 1 loss 0.9\nstep 2 loss 0.5\n", b"step 2 loss 0.5\n", True),
+        (b"loss 2.31\nloss 0.87\n", b"loss 2.30\nloss 0.91\nrank 0 is stuck\n", True),
+        (b"loss 2.31\n", b"loss 2.31\nloss 0.87\n", False),
+        (b"epoch 1 loss 2.31\n", b"epoch 1 loss 2.31\nepoch 1 loss 0.87\n", False),
+        (b"\r45/100 [00:12] loss=0.5", b"\r45/100 [00:12] loss=0.6\r45/100 [00:22] loss=0.5", True),
+    ],
+)
+def test_point_depends_only_on_the_step(tmp_path: Path, first: bytes, second: bytes, is_same: bool) -> None:
+    points = set()
+    for text in (first, second):
+        (tmp_path / "stdout").write_bytes(text)
+        points.add(point_of(tmp_path))
+    assert (len(points) == 1) == is_same
