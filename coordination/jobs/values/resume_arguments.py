@@ -8,7 +8,7 @@ from __future__ import annotations
 import posixpath
 import re
 import shlex
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
 
@@ -101,6 +101,19 @@ def _overlap(steps: Sequence[str] | None, output: str) -> bool:
 def matches(step: str, name: str) -> bool:
     """As in a shell, a wildcard does not match a leading dot."""
     return step == name or (fnmatchcase(name, step) and (step.startswith(".") or not name.startswith(".")))
+
+
+def covers(steps: Sequence[str], names: Iterable[str]) -> bool:
+    """Whether the path with these `names` matches the `steps`, or is below a match."""
+    reached = {0}  # the numbers of steps that can have matched so far
+    for name in names:
+        for at in range(min(reached, default=0), len(steps)):
+            if at in reached and steps[at] == ANY_DEPTH:
+                reached.add(at + 1)
+        if len(steps) in reached:
+            return True
+        reached = {at if steps[at] == ANY_DEPTH else at + 1 for at in reached if matches(steps[at], name)}
+    return len(steps) in reached
 
 
 def check_paths(words: Sequence[str], outputs: Collection[str], cwd: str | None) -> list[str]:

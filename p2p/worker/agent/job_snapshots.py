@@ -38,11 +38,11 @@ from p2p.worker.hooks import Hooks
 from p2p.worker.inspection import processes as job_processes
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.resume_check.checks import ResumeChecks
+from p2p.worker.resume_check.first_access import FirstAccess
 from p2p.worker.resume_check.new_work import NewWork
-from p2p.worker.snapshots import names
+from p2p.worker.snapshots import half_saves, names
 from p2p.worker.snapshots.activity import Activity, End
 from p2p.worker.snapshots.capture import STAGING, Capture
-from p2p.worker.snapshots.names import is_weights
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.watcher import Final, Taken, Watcher
@@ -87,6 +87,7 @@ class JobSnapshots:
         self.runner_pid: Callable[[], int | None] = lambda: None
         self.undeclared = UndeclaredFiles()  # set by `JobFiles`
         self.resume_checks, self.gpu_faults = ResumeChecks(), GpuFaults()
+        self._reads = FirstAccess()
         files.old.is_in_use = self._is_in_use
         delete(files.store.folder / STAGING)
 
@@ -101,7 +102,7 @@ class JobSnapshots:
             started = time.monotonic() if job.started_ms is None else _monotonic(job.started_ms)
             activity = Activity(places, writers, started=started, borrowed=borrowed)
             capture = Capture(places, self._files.store, lambda size: self._files.make_room(size))  # noqa: PLW0108 - it is set later
-            new_work = NewWork(job)
+            new_work = NewWork(job, activity, self._reads)
             watcher = Watcher(
                 activity,
                 capture,
@@ -142,9 +143,9 @@ class JobSnapshots:
                 await self._files.run(resuming.set_arguments, job, contents, initial)
             await self._files.run(self._hooks.metrics.record_start, job, contents)
             await self._keep_path(job, contents)
-            await self._files.run(self.resume_checks.start, job, contents, self._files.store, self._hooks.metrics)
-            attempt = await self._attempt(job)
-            await self._files.run(attempt.new_work.start_from, contents)
+            attempt, store, metrics = await self._attempt(job), self._files.store, self._hooks.metrics
+            await self._files.run(self.resume_checks.start, job, contents, store, metrics, attempt.new_work.has_resumed)
+            await self._files.run(attempt.new_work.start_from, contents, metrics.is_metric_file)
             await self._files.run(attempt.watcher.start_from, contents)
 
     async def _keep_path(self, job: LocalJob, contents: Contents) -> None:
@@ -187,9 +188,12 @@ class JobSnapshots:
             attempt.watcher.note_new_metrics()
 
     def is_saving(self, job: LocalJob) -> bool:
-        """Whether the job has weights or a temporary file open for writing among the files that it keeps. Blocks."""
-        paths = JobWriters(lambda: self._processes(job)).open_files(Places(job))
-        return any(is_weights(path) or any(map(names.is_temporary, path.split(b"/"))) for path in paths)
+        """Whether the job has one of the files that it keeps open for writing, other than a log. Blocks."""
+        places = Places(job)
+        written = JobWriters(lambda: self._processes(job)).open_files(places)
+        saves = (path for path, appends in written.items() if names.is_weights(path) or not appends)
+        saves = (path for path in saves if places.is_for_resuming(path) or not names.is_log(path))
+        return any(not job.act(half_saves.stays_open, places.locate(path)) for path in saves)
 
     def _show_problem(self, attempt: _Attempt, now: float) -> None:
         problem = attempt.copy_problem or attempt.watcher.problem
@@ -307,13 +311,16 @@ class JobSnapshots:
     def reported(self, job: LocalJob) -> None:
         """Cleans up after the leader has accepted the result."""
         if (attempt := self._attempts.pop(job.key, None)) is not None:
+            attempt.new_work.close()
             self._spawn(attempt.copies.discard_old(is_over=True), job)
 
     async def stop(self) -> None:
         for attempt in self._attempts.values():
             attempt.watcher.capture.is_aborted = True
+            attempt.new_work.close()
         await cancel_all(self._tasks)
         await asyncio.to_thread(self.resume_checks.forget, self.resume_checks.attempts)
+        await asyncio.to_thread(self._reads.close_if_unused)
 
 
 def _graceful_from(attempt: _Attempt, report: AttemptReport, ended_at: float) -> float:

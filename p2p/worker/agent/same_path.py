@@ -34,7 +34,6 @@ from p2p.worker.folder_layout import CHECKPOINT_FILE
 from p2p.worker.folder_paths import View
 from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import read_end
-from p2p.worker.resume_check import roles
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.places import Places, user_path
 from p2p.worker.snapshots.restore import Contents
@@ -198,7 +197,8 @@ def _mentions(places: Places, contents: Contents, wanted: Collection[bytes]) -> 
 def _samples(places: Places, contents: Contents) -> Iterator[tuple[bytes, bytes]]:
     """Links, then small files, then large ones, each with the newest first."""
     paths = [path for path in contents.entries if places.of(path) and not _is_record(path)]
-    entries = [contents.entries[path] for path in paths if not roles.is_result(path)]
+    paths = [path for path in paths if names.role_of(path) is not names.Role.RESULT or places.is_for_resuming(path)]
+    entries = [contents.entries[path] for path in paths]
     entries.sort(key=lambda entry: -contents.times.get(entry.path, 0))
     yield from ((entry.path, entry.content) for entry in entries if entry.is_link)
     for entry in [entry for entry in entries if entry.is_file and entry.size <= SMALL_BYTES][:MOST_SMALL_FILES]:

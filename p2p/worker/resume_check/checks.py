@@ -6,7 +6,7 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -22,6 +22,7 @@ from p2p.worker.reports.report_file import FLAGS
 from p2p.worker.resume_check import advice, roles
 from p2p.worker.resume_check.first_access import FirstAccess
 from p2p.worker.resume_check.restored import RestoredFiles, Verdict, Version
+from p2p.worker.snapshots.names import Role, role_of
 from p2p.worker.snapshots.places import Listing, Places, user_path
 from p2p.worker.snapshots.restore import Contents
 
@@ -50,6 +51,7 @@ class _Check:
     present: Collection[bytes] = ()  # the paths that existed at the start; likewise
     details: Details = field(default_factory=Details)
     look_at: float = 0.0  # monotonic
+    has_resumed: Callable[[], bool] = lambda: False  # from a file that is not observed here
 
 
 class ResumeChecks:
@@ -59,7 +61,14 @@ class ResumeChecks:
         self._events = FirstAccess()
         self._checks: dict[Key, _Check] = {}
 
-    def start(self, job: LocalJob, contents: Contents, store: Store, metrics: MetricReader) -> None:
+    def start(
+        self,
+        job: LocalJob,
+        contents: Contents,
+        store: Store,
+        metrics: MetricReader,
+        has_resumed: Callable[[], bool] = lambda: False,
+    ) -> None:
         """Call this after the node's last read of the restored files, and before `Watcher.start_from`. An interactive
         job is not checked, because a person decides what it reads. Nor is one that resumes from ``checkpoint.json``."""
         if job.attempt == 1 or not contents.entries or job.spec.interactive or job.spec.checkpoint is not None:
@@ -73,6 +82,7 @@ class ResumeChecks:
             if (stamp.size, stamp.mtime_ns) == (contents.entries[path].size, contents.times.get(path))
         }
         check = self._checks.setdefault(job.key, _Check())
+        check.has_resumed = has_resumed
 
         def observe() -> None:
             _close(check)
@@ -120,7 +130,7 @@ class ResumeChecks:
             verdict = check.files.look()
             check.look_at = time.monotonic() + (thread_time() - cpu) / CPU_SHARE
             if verdict.is_final or has_ended:
-                _settle(job, check, verdict)
+                _settle(job, check, Verdict(True) if verdict.saved and check.has_resumed() else verdict)
 
     def _load(self, job: LocalJob, check: _Check) -> None:
         """Continues after a restart of the node. The job may have put anything in the manifest's place."""
@@ -175,14 +185,15 @@ def _checkpoints(
     job: LocalJob, contents: Contents, listing: Listing, uploaded: set[tuple[bytes, bytes]], metrics: MetricReader
 ) -> Listing:
     """The restored files whose reading shows that the program resumes. The node itself reads those with metrics."""
-    found = {}
+    found, places = {}, Places(job)
     for path, entry in contents.entries.items():
         name, stamp = path.rpartition(b"/")[2], listing.get(path)
         if stamp is None or not (stamp.is_file and stamp.size) or (name, entry.content) in uploaded:
             continue
-        if roles.may_be_checkpoint(path) and not metrics.is_metric_file(os.fsdecode(name)):
+        may_be_checkpoint = role_of(path) > (Role.LOG if places.is_for_resuming(path) else Role.RECORD)
+        if may_be_checkpoint and not metrics.is_metric_file(os.fsdecode(name)):
             found[path] = stamp
-    if job.spec.service and roles.WEIGHTS not in map(roles.likelihood, found):
+    if job.spec.service and Role.WEIGHTS not in map(role_of, found):
         return {}  # a server rewrites its status files at every start
     return found
 

@@ -1,63 +1,98 @@
 """Finds an attempt's new work in a snapshot: checkpoints that it has written, and that differ from the restored ones.
 
-Logs, configuration and results are no work, because another attempt could not continue from them. The leader uses the
-finding to decide how long it waits for a silent node, and whether a failed attempt counts.
+A file is a checkpoint if the user has declared it as one, or if it is named like one. Under any other name, it must
+behave like one: it is saved repeatedly, and an attempt that gets it reads it. A status file therefore earns one retry
+at most. The leader uses the finding to decide how long it waits for a silent node, and whether a failed attempt counts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+import os
+from collections.abc import Callable, Collection
 
 from p2p.worker.local_job import LocalJob
-from p2p.worker.resume_check import roles
+from p2p.worker.resume_check.first_access import Access, FirstAccess
 from p2p.worker.snapshots import names
+from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.capture import Files
-from p2p.worker.snapshots.places import CHECKPOINTS
+from p2p.worker.snapshots.names import Role
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.watcher import Work
 
+MOST_WATCHED = 500  # restored files of an attempt, the newest first
+
 
 class NewWork:
-    """Belongs to one attempt. After a restart of the node, only the times of the files show which are new."""
+    """Belongs to one attempt. After a restart of the node, only the times of the files show which are new. `events`
+    must not be that of the resume check, which may watch the same files."""
 
-    def __init__(self, job: LocalJob) -> None:
-        self._job = job
+    def __init__(self, job: LocalJob, activity: Activity, events: FirstAccess) -> None:
+        self._job, self._activity, self._events = job, activity, events
         self._restored: set[bytes] = set()  # contents
+        self._restored_series: set[bytes] = set()
+        self._watches: dict[bytes, int | None] = {}  # by path: the restored files that no name shows to be checkpoints
         self._first: dict[bytes, bytes] = {}  # series -> the first content that was seen
-        self._saves_repeatedly = False
 
-    def start_from(self, contents: Contents) -> None:
-        for path, entry in contents.entries.items():
-            if entry.is_file and self._is_state(path):
-                self._restored.add(entry.content)
-                self._first.setdefault(names.series_of(path), entry.content)
+    def start_from(self, contents: Contents, is_read_by_node: Callable[[str], bool]) -> None:
+        """Call this after the node's last read of the restored files. `is_read_by_node` gets a file's name. Blocks."""
+        places = self._activity.places
+        files = [entry for entry in contents.entries.values() if entry.is_file and places.of(entry.path)]
+        files.sort(key=lambda entry: -contents.times.get(entry.path, 0))
+        for entry in files:
+            self._restored.add(entry.content)
+            self._restored_series.add(series := names.series_of(entry.path))
+            self._first.setdefault(series, entry.content)
+        paths = [entry.path for entry in files if names.role_of(entry.path) < Role.ARRAYS]
+        watched = [path for path in paths if not is_read_by_node(os.fsdecode(names.name_of(path)))][:MOST_WATCHED]
+        self._watches = self._job.act(lambda: {path: self._events.watch(places.locate(path)) for path in watched})
+
+    def _read_series(self) -> set[bytes]:
+        self._events.collect()
+        read = (path for path, watch in self._watches.items() if self._events.of(watch) is Access.READ)
+        return set(map(names.series_of, read))
+
+    def has_resumed(self) -> bool:
+        """Whether the attempt has read a restored file of another name, and has saved its successor."""
+        changed = self._activity.growth.changed_series()
+        return not self._read_series().isdisjoint(changed)
 
     def in_snapshot(self, files: Files, without: Collection[bytes]) -> Work:
         """`without` are the paths that the snapshot leaves out."""
         if self._job.started_ms is None:
             return Work()
-        started_ns = self._job.started_ms * 1_000_000
-        written = (path for path, one in files.listing.items() if min(one.mtime_ns, one.ctime_ns) >= started_ns)
-        new = [path for path in written if path not in without and self._is_new_state(path, files)]
-        if not new:
+        started_ns, read = self._job.started_ms * 1_000_000, self._read_series()
+        written = (path for path, stamp in files.listing.items() if min(stamp.mtime_ns, stamp.ctime_ns) >= started_ns)
+        changed = (path for path in written if path not in without and self._has_new_content(path, files))
+        roles = {path: names.role_of(path) for path in changed if self._is_checkpoint(path, read)}
+        if not roles:
             return Work()
-        for path in new:
-            content = files.entries[path].content
-            if not names.is_shard(path) and self._first.setdefault(names.series_of(path), content) != content:
-                self._saves_repeatedly = True
-        best = max(map(roles.likelihood, new))  # a small state file may be rewritten far more often than the weights
-        saved_ns = max(files.listing[path].mtime_ns for path in new if roles.likelihood(path) == best)
-        is_for_resuming = self._job.spec.resume_with or self._saves_repeatedly or any(map(roles.is_for_resuming, new))
+        best = max(roles.values())  # a small state file may be rewritten far more often than the weights
+        saved_ns = max(files.listing[path].mtime_ns for path, role in roles.items() if role == best)
+        judged = [path for path, role in roles.items() if role >= min(best, Role.ARRAYS)]
+        repeated = [path for path in judged if best < Role.ARRAYS or self._is_repeated(path, files)]
+        is_declared = bool(self._job.spec.resume_with) or any(map(self._activity.places.is_for_resuming, roles))
+        is_for_resuming = is_declared or bool(repeated) or any(map(names.is_checkpoint, judged))
         return Work(max((saved_ns - started_ns) // 1_000_000, 1), is_only_model=not is_for_resuming)
 
-    def _is_new_state(self, path: bytes, files: Files) -> bool:
+    def _has_new_content(self, path: bytes, files: Files) -> bool:
         entry = files.entries.get(path)
-        if entry is None or not (entry.is_file and entry.size):
-            return False
-        return entry.content not in self._restored and self._is_state(path)
+        return entry is not None and entry.is_file and entry.size > 0 and entry.content not in self._restored
 
-    def _is_state(self, path: bytes) -> bool:
-        if not roles.may_be_checkpoint(path):
-            return False
-        takes_any_name = bool(self._job.spec.resume_with) or names.is_weights(path)
-        return path.startswith(CHECKPOINTS + b"/") or roles.has_checkpoint([path], is_training=takes_any_name)
+    def _is_checkpoint(self, path: bytes, read: Collection[bytes]) -> bool:
+        role, growth = names.role_of(path), self._activity.growth
+        is_declared = self._activity.places.is_for_resuming(path)
+        if role >= (Role.UNKNOWN if self._job.spec.resume_with else Role.ARRAYS) or (is_declared and role > Role.LOG):
+            return True
+        if (series := names.series_of(path)) in self._restored_series:
+            return series in read
+        return (is_declared or growth.is_repeated(path)) and not growth.is_log(path)
+
+    def _is_repeated(self, path: bytes, files: Files) -> bool:
+        """Several shards may belong to one save."""
+        content = files.entries[path].content
+        has_changed = self._first.setdefault(names.series_of(path), content) != content
+        return (has_changed or self._activity.growth.is_repeated(path)) and not names.is_shard(path)
+
+    def close(self) -> None:
+        for watch in self._watches.values():
+            self._events.forget(watch)

@@ -17,6 +17,7 @@ from p2p.worker.folder_scan import Stamp, open_quietly
 from p2p.worker.resume_check import roles
 from p2p.worker.resume_check.first_access import Access, FirstAccess
 from p2p.worker.snapshots.growth import TAIL_BYTES, ends_with
+from p2p.worker.snapshots.names import Role, role_of
 from p2p.worker.snapshots.places import Listing, Places
 
 MOST_FILES = 500  # of an attempt are observed: the newest of those that look most like checkpoints
@@ -76,7 +77,7 @@ class RestoredFiles:
         """Starts to observe these files before the job starts, which changes their inodes' times. `captured` are the
         paths that the next snapshot need not read."""
         newest_first = sorted(checkpoints, key=lambda path: -checkpoints[path].mtime_ns)
-        chosen = set(sorted(newest_first, key=roles.likelihood, reverse=True)[:MOST_FILES])
+        chosen = set(sorted(newest_first, key=role_of, reverse=True)[:MOST_FILES])
         for path in filter(chosen.__contains__, newest_first):
             with suppress(OSError):  # the job cannot read it either
                 version, has_events = self._try_out(path)
@@ -128,7 +129,7 @@ class RestoredFiles:
     def _resumed_at(self, read: Version) -> float:
         """A program may also look at its best model, or at a file that is no checkpoint."""
         is_checkpoint = b"best" not in read.path and read.path in roles.essential(list(self._files))
-        return read.stamp.mtime_ns / 1e9 if is_checkpoint and roles.likelihood(read.path) else 0.0
+        return read.stamp.mtime_ns / 1e9 if is_checkpoint and role_of(read.path) > Role.UNKNOWN else 0.0
 
     def _is_read(self, file: _File, listing: Listing, by_identity: Mapping[tuple[int, int], bytes]) -> bool:
         """If it is not, notes whether the file was replaced or appended to."""
@@ -186,7 +187,7 @@ class RestoredFiles:
         raise _Unobservable
 
     def _has_grown(self, version: Version, now: Stamp) -> bool:
-        if now.size <= version.stamp.size or roles.likelihood(version.path) == roles.WEIGHTS:
+        if now.size <= version.stamp.size or role_of(version.path) is Role.WEIGHTS:
             return False
         with suppress(OSError), open_quietly(self._places.locate(version.path)) as handle:
             return ends_with(handle, version.stamp.size, version.tail)
@@ -196,7 +197,7 @@ class RestoredFiles:
         """A new checkpoint that does not continue the restored ones, or nothing."""
         new = sorted(path for path in listing.keys() - self._judged if listing[path].is_file and listing[path].size)
         self._judged.update(new)
-        return max(filter(self._earlier.starts_again, new), key=roles.likelihood, default=b"")
+        return max(filter(self._earlier.starts_again, new), key=role_of, default=b"")
 
     def close(self) -> None:
         for file in self._files.values():

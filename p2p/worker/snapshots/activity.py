@@ -8,6 +8,8 @@ Programs do not announce their saves, so the judgement has limits:
 - A save that lacks a file of the previous one is awaited for `DOUBT_SECONDS` more, and is then taken as it is.
 - In a very first save, a truncated ZIP, safetensors, pickle or JSON file is recognized, but a missing file is not.
 - After a kill, a save in any other format is kept if it had settled, was seen closed, or seems to have been renamed.
+- A file that is named like a best model is not expected in every save, and so is never awaited.
+- A first save that is text, and is named like a log, is copied as far as it has been written.
 - A file that stays open delays the first snapshot by `OPEN_SECONDS` or `WEIGHTS_OPEN_SECONDS`, and is then copied.
 - The open files of another user or of a container daemon are not seen, so only the quiet time applies to them.
 """
@@ -89,9 +91,9 @@ class Activity:
         clock: Callable[[], float] = time.monotonic,
         wall_clock: Callable[[], float] = time.time,
     ) -> None:
-        self._places, self._writers, self._borrowed = places, writers, borrowed
+        self.places, self._writers, self._borrowed = places, writers, borrowed
         self._clock, self._wall_clock = clock, wall_clock
-        self.rhythm, self._growth, self._drafts = Rhythm(started), Growth(), Drafts(self._is_unfinished)
+        self.rhythm, self.growth, self._drafts = Rhythm(started), Growth(places), Drafts(self._is_unfinished)
         self.listing: Listing = {}
         self._base: Listing = {}  # of the last snapshot
         self.looked = started  # when the last scan started
@@ -107,7 +109,7 @@ class Activity:
         self.listing = self._base = self._list()
 
     def _list(self) -> Listing:
-        listing = self._places.list()
+        listing = self.places.list()
         for path, version in self._borrowed.items():
             stamp = listing.get(path)
             if stamp is not None and (stamp.size, stamp.mtime_ns) == version:
@@ -120,8 +122,8 @@ class Activity:
         self.listing = self._list()
         if self.listing != before:
             now = min(self._clock(), latest)
-            temporary = [path for path in before.keys() - self.listing.keys() if self._was_temporary(path, before)]
-            changes: list[Change] = self._places.job.act(list, self._changes(before, set(temporary), now))
+            temporary = self._temporary(before)
+            changes: list[Change] = self.places.job.act(list, self._changes(before, temporary, now))
             self.rhythm.note(changes, looked=self.looked, now=now, is_due=is_due)
             for path in temporary:
                 self.rhythm.forget(path)
@@ -133,12 +135,18 @@ class Activity:
         elif self.period.is_open:
             self.period.until = min(began, latest)
 
-    def _was_temporary(self, path: bytes, before: Listing) -> bool:
-        self._growth.forget(path)
-        is_saved = (before[path].is_directory or is_weights(path)) and not any(
-            map(names.is_temporary, path.split(b"/"))
-        )
-        return path not in self._base and not is_saved
+    def _temporary(self, before: Listing) -> set[bytes]:
+        """The files that have vanished before any snapshot had them, without those that seem to be earlier saves."""
+        gone = before.keys() - self.listing.keys()
+        renamed = names.beside_finished(list(filter(names.is_temporary, gone)), self.listing)
+        inside, temporary = tuple(path + b"/" for path in renamed), set()
+        for path in gone:
+            self.growth.forget(path)
+            is_numbered = b"#" in names.series_of(names.name_of(path)) or names.parent_of(path) in gone
+            is_saved = before[path].is_directory or is_weights(path) or is_numbered
+            if path not in self._base and ((path + b"/").startswith(inside) or not is_saved):
+                temporary.add(path)
+        return temporary
 
     def drafts(self, at: float) -> set[bytes]:
         """The paths of the listing that a snapshot leaves out."""
@@ -148,7 +156,7 @@ class Activity:
         return path in self._left_open(unchanged=True) or self._is_whole(path) is False
 
     def _is_whole(self, path: bytes) -> bool | None:
-        return self._places.job.act(half_saves.is_whole, self._places.locate(path))
+        return self.places.job.act(half_saves.is_whole, self.places.locate(path))
 
     def _changes(self, before: Listing, temporary: set[bytes], now: float) -> Iterator[Change]:
         offset = self._clock() - self._wall_clock()
@@ -156,12 +164,14 @@ class Activity:
             old = before.get(path)
             if old == stamp or (old and old.is_directory and stamp.is_directory and old.inode == stamp.inode):
                 continue
-            has_grown = stamp.is_file and self._growth.note(path, self._places.locate(path), old, stamp)
-            if has_grown and self._growth.is_log(path):
+            has_grown = stamp.is_file and self.growth.note(path, old, stamp, self.looked)
+            if has_grown and self.growth.is_log(path):
                 self.logs_grew = True
-                if old is not None and not names.is_log(path):
+                if old is not None:
                     self.rhythm.forget(path)
                 continue
+            if names.is_log(path) and self.growth.is_repeated(path):
+                self.rhythm.note_overlooked(path)
             at = min(max(max(stamp.ctime_ns, stamp.mtime_ns) / 1e9 + offset, self.looked), now)
             is_rewritten = old is not None and not has_grown and old.mtime_ns != stamp.mtime_ns
             yield Change(path, at, stamp.is_directory, is_rewritten and self.rhythm.has_changed(path))
@@ -170,19 +180,19 @@ class Activity:
 
     def log_tail(self, path: bytes) -> bytes | None:
         """See `Capture.copy`."""
-        return self._growth.tail(path) if self._growth.is_log(path) else None
+        return self.growth.tail(path) if self.growth.is_log(path) else None
 
     # -- while the job runs --------------------------------------------------------------------------------------------
 
     def writing(self, *, ignore_drafts: bool = False) -> str:
         """Names a file that the job is writing, or has only just closed; "" if there is none."""
         now, before, self.open = self._clock(), self.open, {}
-        for path, appends in self._writers.open_files(self._places).items():
+        for path, appends in self._writers.open_files(self.places).items():
             if (stamp := self.listing.get(path)) is None or not stamp.is_file:
                 continue
             if appends and not is_weights(path):
-                self._growth.note_appending(path)
-            if self._growth.is_log(path):
+                self.growth.note_appending(path)
+            if self.growth.is_log(path):
                 continue
             known = before.get(path) or _Open(now, stamp.size)
             is_fast = stamp.size - known.size > SAVE_BYTES_PER_SECOND * max(now - known.since, 1.0)
@@ -200,12 +210,11 @@ class Activity:
 
     def _was_just_saved(self, path: bytes, opened: _Open, now: float) -> bool:
         is_same = path in self.listing and self.listing[path].size == opened.size
-        return is_same and not self._growth.is_log(path) and self._is_being_saved(path, opened, now)
+        return is_same and not self.growth.is_log(path) and self._is_being_saved(path, opened, now)
 
-    @staticmethod
-    def _is_being_saved(path: bytes, opened: _Open, now: float) -> bool:
+    def _is_being_saved(self, path: bytes, opened: _Open, now: float) -> bool:
         limit = WEIGHTS_OPEN_SECONDS if is_weights(path) or names.is_temporary(path) else OPEN_SECONDS
-        return not names.is_always_open(path) and now - opened.since < limit
+        return now - opened.since < limit and not self.places.job.act(half_saves.stays_open, self.places.locate(path))
 
     def doubt(self, drafts: Collection[bytes]) -> str:
         """Why the last save looks incomplete, or "". A program may change what it saves, so a doubt expires."""
@@ -218,8 +227,11 @@ class Activity:
         return ""
 
     def _signs(self, drafts: Collection[bytes], *, after_crash: bool) -> Iterator[Sign]:
-        signs = half_saves.signs(list(self.rhythm.paths()), self._without(drafts), self._base, self._places.locate)
-        yield from self._places.job.act(list[Sign], signs) if self._places.job.is_restricted else signs
+        status = {path for pattern in self.rhythm.status_files() for path in self.rhythm.changed[pattern].paths}
+        logs = filter(self.growth.is_log, self.listing)
+        saves = self._without({*drafts, *logs})
+        signs = half_saves.signs(list(self.rhythm.paths()), status, saves, self._base, self.places.locate)
+        yield from self.places.job.act(list[Sign], signs) if self.places.job.is_restricted else signs
         if (found := self.rhythm.missing_partner(after_crash=after_crash)) is not None:
             path = min(found[0].paths)
             yield Sign(path, f"{user_path(path)} was saved without {user_path(found[1])}")
@@ -254,7 +266,8 @@ class Activity:
         self._stop = _Stop(self.looked, self._is_settled(self.looked), self._left_open())
 
     def _is_settled(self, at: float) -> bool:
-        return all(series.settles_at <= at or series.is_chatter for series in self.rhythm.changed.values())
+        status = self.rhythm.status_files()
+        return all(series.settles_at <= at or pattern in status for pattern, series in self.rhythm.changed.items())
 
     def _left_open(self, *, unchanged: bool = False) -> list[bytes]:
         """The files that were being saved at the last check. With `unchanged`, only those that have not grown since."""
@@ -292,10 +305,11 @@ class Activity:
         for path in [*(stop.writing if stop and not went_on else ()), *self._left_open(unchanged=True)]:
             if path in self.listing and path not in drafts:
                 return f"{user_path(path)} was still open for writing"
-        renames = half_saves.Renames(self._base, self._places.locate)
+        renames = half_saves.Renames(self._base, self.places.locate)
+        status = self.rhythm.status_files()
         for series in changed:
             was_closed = (stop is not None and series.last <= stop.at) or series.last > end.graceful_from
-            if series.settles_at > end.at and not series.is_chatter and not was_closed:
+            if series.settles_at > end.at and series.pattern not in status and not was_closed:
                 for path in sorted(series.paths)[-half_saves.MOST_READ :]:
                     if path not in drafts and self._may_be_partial(path, renames):
                         return f"it was killed just after a write to {user_path(path)}"
@@ -306,4 +320,4 @@ class Activity:
         if stamp is None or not stamp.is_file or half_saves.was_moved(path, self.listing):
             return False
         is_whole = self._is_whole(path)
-        return not (self._places.job.act(renames.includes, path, stamp) if is_whole is None else is_whole)
+        return not (self.places.job.act(renames.includes, path, stamp) if is_whole is None else is_whole)

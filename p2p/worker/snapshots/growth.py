@@ -1,4 +1,8 @@
-"""Recognises files that only grow, such as logs. A snapshot takes them up to their current length."""
+"""Observes how each file changes: a log only grows, and a save is written again.
+
+A snapshot does not wait for a log, and takes it up to its current length. A name such as ``train.log`` counts until
+the file behaves like a save. A file of any name is a log once it has been seen to behave like one.
+"""
 
 from __future__ import annotations
 
@@ -7,27 +11,43 @@ from dataclasses import dataclass
 
 from p2p.worker.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import names
-from p2p.worker.snapshots.names import is_weights
+from p2p.worker.snapshots.places import Places
 
 TAIL_BYTES = 64
-APPENDS = 3  # of whole lines, after which a file of any name is a log
+APPENDS = 3  # in a row, after which a file is a log
+_NEVER_IN_TEXT = frozenset([*range(7), *range(16, 27)])  # control characters that not even a progress bar prints
 
 
 @dataclass(slots=True)
 class _File:
-    tail: bytes  # its last bytes, which stay in place while it grows
-    appends: int
+    tail: bytes = b""  # its last bytes, which stay in place while it grows
+    appends: int = 0
 
 
 class Growth:
     """The files of one attempt that have changed while it was watched."""
 
-    def __init__(self) -> None:
+    def __init__(self, places: Places) -> None:
+        self._places = places
         self._files: dict[bytes, _File] = {}
+        self._first_seen: dict[bytes, float] = {}  # by series: the scan that first found it changed
+        self._repeated: set[bytes] = set()
 
     def is_log(self, path: bytes) -> bool:
         known = self._files.get(path)
-        return names.is_log(path) if known is None else known.appends >= APPENDS and not is_weights(path)
+        return self._seems_log(path) if known is None else known.appends >= APPENDS and not names.is_weights(path)
+
+    def is_repeated(self, path: bytes) -> bool:
+        """Whether a later scan than the first found a file of its series rewritten, or another such file."""
+        return names.series_of(path) in self._repeated
+
+    def changed_series(self) -> list[bytes]:
+        return list(self._first_seen)
+
+    def _seems_log(self, path: bytes) -> bool:
+        if names.is_event_log(path) or not names.is_log(path):
+            return names.is_event_log(path)
+        return not (self._places.is_for_resuming(path) or self.is_repeated(path))
 
     def tail(self, path: bytes) -> bytes:
         known = self._files.get(path)
@@ -35,28 +55,34 @@ class Growth:
 
     def note_appending(self, path: bytes) -> None:
         """A process has the file open for appending."""
-        self._files.setdefault(path, _File(b"", 0)).appends = APPENDS
+        self._files.setdefault(path, _File()).appends = APPENDS
 
     def forget(self, path: bytes) -> None:
         self._files.pop(path, None)
 
-    def note(self, path: bytes, location: bytes, before: Stamp | None, now: Stamp) -> bool:
+    def note(self, path: bytes, before: Stamp | None, now: Stamp, scanned_at: float) -> bool:
         """Notes that a file has changed. Returns whether it is new or has only grown."""
-        known = self._files.setdefault(path, _File(b"", APPENDS if names.is_log(path) else 0))
+        is_first, known = path not in self._files, self._files.setdefault(path, _File())
         old_end = before.size if before is not None else 0
         try:
-            with open_quietly(location) as handle:
+            with open_quietly(self._places.locate(path)) as handle:
                 is_kept = ends_with(handle, old_end, known.tail)
                 known.tail = os.pread(handle, min(now.size, TAIL_BYTES), max(now.size - TAIL_BYTES, 0))
         except OSError:
             is_kept, known.tail = False, b""
-        if before is None:
-            return True
-        if not is_kept or before.inode != now.inode or now.size <= old_end:
-            known.appends = APPENDS - 1 if names.is_log(path) else 0
-            return False
-        known.appends += names.is_log(path) or (known.tail.endswith(b"\n") and b"\0" not in known.tail)
-        return True
+        has_grown = before is not None and is_kept and before.inode == now.inode and now.size > old_end
+        series = names.series_of(path)
+        if self._first_seen.setdefault(series, scanned_at) < scanned_at and not has_grown:
+            self._repeated.add(series)
+        if names.is_event_log(path):
+            known.appends = APPENDS
+        elif not _NEVER_IN_TEXT.isdisjoint(known.tail) or not (has_grown or before is None):
+            known.appends = 0
+        elif is_first and self._seems_log(path):
+            known.appends = APPENDS
+        else:
+            known.appends += has_grown and (known.tail.endswith(b"\n") or names.is_log(path))
+        return has_grown or before is None
 
 
 def ends_with(handle: int, size: int, tail: bytes) -> bool:

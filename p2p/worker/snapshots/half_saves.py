@@ -18,6 +18,7 @@ from p2p.worker.snapshots.places import Listing, user_path
 MOST_READ = 200  # of the changed files, the newest
 ZIP_END_BYTES = 22 + 65_535  # the end record and the longest comment
 MOST_HEADER_BYTES = 4 << 20
+FEW_BYTES = 100  # as in a lock file, or a status of a few words
 SMALLER = 0.9  # of the size that the previous save had
 
 
@@ -30,9 +31,14 @@ class Sign(NamedTuple):
 
 
 def signs(
-    changed: Collection[bytes], listing: Listing, before: Listing, locate: Callable[[bytes], bytes]
+    changed: Collection[bytes],
+    status: Collection[bytes],
+    listing: Listing,
+    before: Listing,
+    locate: Callable[[bytes], bytes],
 ) -> Iterator[Sign]:
-    """`changed` are the paths in which `listing` differs from `before`, that of the last snapshot."""
+    """`changed` are the paths in which `listing` differs from `before`, that of the last snapshot. `status` are
+    those of them that are status files. `listing` has no logs."""
     present = [path for path in changed if path in listing]
     newest = sorted(present, key=lambda path: listing[path].ctime_ns)[-MOST_READ:]
     unknown = []
@@ -40,17 +46,35 @@ def signs(
         whole = is_whole(locate(path))
         if whole is False:
             yield Sign(path, f"{user_path(path)} is cut off", is_certain=True)
-        elif whole is None and not was_moved(path, listing):
+        elif whole is None and path not in status and not was_moved(path, listing):
             unknown.append(path)
-    gone = [path for path in changed if path not in listing and path in before and _holds_weights(path, before)]
-    if gone and not any(_holds_weights(path, listing) for path in listing):
+    gone = [path for path in changed if path not in listing and path in before and _holds_state(path, before)]
+    if gone and not _has_successor(gone, status, listing, before):
         yield Sign(min(gone), f"{user_path(min(gone))} was deleted, and no checkpoint is left")
     yield from _smaller(unknown, listing, before)
     yield from _sparser([path for path in newest if listing[path].is_directory], listing)
 
 
-def _holds_weights(path: bytes, listing: Listing) -> bool:
-    return listing[path].is_file and names.may_be_weights(path)
+def _holds_state(path: bytes, listing: Listing) -> bool:
+    return listing[path].is_file and (names.may_be_weights(path) or listing[path].size >= FEW_BYTES)
+
+
+def _has_successor(gone: Collection[bytes], status: Collection[bytes], listing: Listing, before: Listing) -> bool:
+    """Whether a save remains after the deletion: another file of their series, or one that was written since."""
+    deleted, written_ns = set(map(names.series_of, gone)), max(before[path].mtime_ns for path in gone)
+    left = [path for path in listing if path not in status and _holds_state(path, listing)]
+    if any(map(names.is_weights, gone)):
+        left = list(filter(names.may_be_weights, left))
+    return any(listing[path].mtime_ns >= written_ns or names.series_of(path) in deleted for path in left)
+
+
+def stays_open(location: bytes) -> bool:
+    """Whether it is a lock file or part of an SQLite database, which a program keeps open between saves."""
+    database = location.rpartition(b"-")[0] if location.endswith((b"-wal", b"-shm", b"-journal")) else location
+    with suppress(OSError), open_quietly(database) as handle:
+        start = os.pread(handle, FEW_BYTES, 0)
+        return start.startswith(b"SQLite format 3") or (location.endswith(b"lock") and len(start) < FEW_BYTES)
+    return False
 
 
 def was_moved(path: bytes, listing: Listing) -> bool:
@@ -95,7 +119,7 @@ def _smaller(paths: Collection[bytes], listing: Listing, before: Listing) -> Ite
         size, usual = listing[path].size, before[path].size if path in before else least.get(names.series_of(path), 0)
         if not size and (usual or is_weights(path)):
             yield Sign(path, f"{user_path(path)} is empty")
-        elif size < SMALLER * usual and names.may_be_weights(path):
+        elif size < SMALLER * usual and (names.may_be_weights(path) or usual >= FEW_BYTES):
             yield Sign(path, f"{user_path(path)} is smaller than in the previous save")
 
 
@@ -109,15 +133,16 @@ def _sparser(directories: Collection[bytes], listing: Listing) -> Iterator[Sign]
     for series, others in siblings.items():
         path, previous = numbered[series], max(others, key=lambda other: listing[other].mtime_ns)
         has, had = _contents(path, listing), _contents(previous, listing)
-        if has < had and (lacking := sorted(filter(names.may_be_weights, had - has))):
+        if has.keys() < had.keys() and (lacking := sorted(name for name in had.keys() - has.keys() if had[name])):
             name = lacking[0].decode(errors="backslashreplace")
             yield Sign(path, f"{user_path(path)} lacks {name!r}, which the previous save has")
 
 
-def _contents(directory: bytes, listing: Listing) -> set[bytes]:
+def _contents(directory: bytes, listing: Listing) -> dict[bytes, bool]:
+    """The series of the files below a directory, and whether each may hold a part of a save."""
     start = directory + b"/"
     inside = (path for path, stamp in listing.items() if path.startswith(start) and stamp.is_file)
-    return {names.series_of(path[len(start) :]) for path in inside}
+    return {names.series_of(path[len(start) :]): _holds_state(path, listing) for path in inside}
 
 
 def is_whole(location: bytes) -> bool | None:

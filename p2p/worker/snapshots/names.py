@@ -1,65 +1,113 @@
-"""What the name of a file suggests about the way it is written. Pure."""
+"""The classifier: what the name of a file suggests about it. Pure.
+
+These are guesses. What the user has declared (`Places.is_for_resuming`) and what the node has observed outrank them. A
+guess may choose a warning, keep a file, make a snapshot wait or grant a retry. It must never be the only reason to
+leave out a file, or to fail a job.
+"""
 
 from __future__ import annotations
 
+import enum
 import re
 from collections.abc import Collection, Iterable
 from functools import lru_cache
 
-_NUMBERED = re.compile(rb"[A-Za-z0-9]*[0-9][A-Za-z0-9]*(?:\.[0-9]+)*")
-_COUNTED = re.compile(rb"([A-Za-z]+)[0-9]+")
-_LOG = re.compile(
-    rb"tfevents|\.(?:log|out|err|csv|tsv|jsonl|ndjson|wandb)$|(?:^|[._-])(?:logs?|stdout|stderr)(?:\.txt)?$"
+
+class Role(enum.IntEnum):
+    """What a file seems to hold. A later role is likelier to be a checkpoint."""
+
+    LOG = enum.auto()
+    RECORD = enum.auto()  # settings, source code, a picture or a tokenizer
+    RESULT = enum.auto()  # which a retry is expected to write again
+    UNKNOWN = enum.auto()
+    ARRAYS = enum.auto()  # a format that weights have too
+    STATE = enum.auto()
+    WEIGHTS = enum.auto()
+
+
+def _set(text: bytes) -> frozenset[bytes]:
+    return frozenset(text.split())
+
+
+_MODEL_FORMATS = _set(b"pt pth ckpt safetensors distcp keras h5 hdf5")
+_ARRAY_FORMATS = _set(b"pt pth ckpt safetensors distcp keras bin pkl pickle npy npz msgpack joblib onnx zip tar")
+_LOG_FORMATS = _set(b"log out err csv tsv jsonl ndjson")
+_SETTINGS_FORMATS = _set(b"yaml yml toml ini cfg conf gin env")
+_RECORD_FORMATS = _set(b"py pyc sh ipynb md html pdf png jpg jpeg gif svg mp4 patch diff cache keep gitkeep")
+_RECORD_FOLDERS = _set(b"wandb .git .hydra __pycache__")
+_RECORD_WORDS = _set(
+    b"config cfg arg argument hparam hyperparam hyperparameter option setting command requirement lock pid host "
+    b"hostname id runid tokenizer vocab merge token template"
+)
+_RESULT_WORDS = _set(
+    b"result output answer prediction pred submission embedding feature summary report score metric eval stat status"
+)
+_CHECKPOINT_WORDS = _set(b"checkpoint ckpt chkpt state resume")
+_RESUMING_WORDS = _CHECKPOINT_WORDS | _set(b"optim optimizer last latest epoch step iter progress restart")
+_STATE_WORDS = _RESUMING_WORDS | _set(
+    b"model weight best save saved snapshot backup count counter net network agent policy actor learner trainer study"
 )
 _TEMPORARY_SUFFIXES = (b".tmp", b".temp", b".part", b".partial", b".new")
 _TEMPORARY = re.compile(  # the part of a name that a rename removes: all of it, if the name is random
     rb"\.(?:tmp|temp|part|partial|new)$|(?:\.orbax-checkpoint)?[_-]tmp(?:-\d+)?$"
     rb"|^\.?tmp(?:[A-Za-z0-9_]{6,8}(?:\..*)?$|[._-])"
 )
-_ALWAYS_OPEN = re.compile(rb"(?:^|\.)lock$|\.(?:db|sqlite3?)(?:-wal|-shm|-journal)?$", re.IGNORECASE)
-_STATE = re.compile(rb"model|weight|optim|sched|scaler|rng|state|latest|index|meta|shard|rank")
-_SHARD = re.compile(rb"-of-|shard|rank|\.distcp$")
-_WEIGHTS = re.compile(
-    rb"\.(?:pt|pth|ckpt|safetensors|bin|distcp|pkl|pickle|npy|npz|keras|msgpack|joblib|onnx|zip|tar)$|\.data-\d+-of-\d+$"
-)
+_WORD = re.compile(rb"[a-z]+")
+_NUMBERED = re.compile(rb"[A-Za-z0-9]*[0-9][A-Za-z0-9]*(?:\.[0-9]+)*")
+_COUNTED = re.compile(rb"([A-Za-z]+)[0-9]+")
 
 
-def name_of(path: bytes) -> bytes:
-    return path.rpartition(b"/")[2]
+def role_of(path: bytes) -> Role:
+    words, is_arrays = words_in(name_of(path)), is_weights(path)
+    if suffix(path) in _MODEL_FORMATS or path.endswith(b".pth.tar"):
+        return Role.WEIGHTS
+    if is_log(path):
+        return Role.LOG
+    if _is_record(path, words):
+        return Role.RECORD
+    if words & _RESULT_WORDS and not words & _CHECKPOINT_WORDS and not (is_arrays and words & _STATE_WORDS):
+        return Role.RESULT
+    if words_in(path) & _STATE_WORDS:
+        return Role.WEIGHTS if is_arrays else Role.STATE
+    return Role.ARRAYS if is_arrays else Role.UNKNOWN
 
 
-def suffix(path: bytes) -> bytes:
-    _, dot, after = name_of(path).rpartition(b".")
-    return after if dot else b""
+def _is_record(path: bytes, words: frozenset[bytes]) -> bool:
+    if suffix(path) in _RECORD_FORMATS or not _RECORD_FOLDERS.isdisjoint(path.split(b"/")[:-1]):
+        return True
+    if suffix(path) in _SETTINGS_FORMATS:
+        return not words & _RESUMING_WORDS
+    return bool(words & _RECORD_WORDS or (words & {b"opt", b"param"} and suffix(path) in (b"json", b"txt")))
 
 
-@lru_cache(maxsize=4_096)
-def _pattern(name: bytes) -> bytes:
-    return _NUMBERED.sub(lambda word: counted[1] + b"#" if (counted := _COUNTED.fullmatch(word[0])) else b"#", name)
-
-
-def series_of(path: bytes) -> bytes:
-    """The path without its counters, times and random parts: ``checkpoint-500/model.pt`` is ``checkpoint-#/model.pt``.
-    Successive saves write the same series."""
-    return b"/".join(map(_pattern, path.split(b"/")))
+def is_checkpoint(path: bytes) -> bool:
+    """Whether a saved file is named like one to resume from, and not only like a trained model."""
+    words = words_in(name_of(path))
+    return bool(words & _RESUMING_WORDS or words_in(path) & _CHECKPOINT_WORDS) and b"final" not in words
 
 
 def is_log(path: bytes) -> bool:
-    return _LOG.search(name_of(path)) is not None
+    last_part = name_of(path).removesuffix(b".txt").replace(b"_", b".").replace(b"-", b".").rpartition(b".")[2]
+    return suffix(path) in _LOG_FORMATS or last_part in (b"log", b"logs", b"stdout", b"stderr") or is_event_log(path)
+
+
+def is_event_log(path: bytes) -> bool:
+    """Whether it has the name that TensorBoard or wandb gives its binary log."""
+    return b"tfevents" in name_of(path) or suffix(path) == b"wandb"
+
+
+def is_weights(path: bytes) -> bool:
+    """Whether it has the suffix of a format that is useless until the file is complete."""
+    return suffix(path) in _ARRAY_FORMATS or (suffix(path).startswith(b"data-") and b"-of-" in suffix(path))
 
 
 def may_be_weights(path: bytes) -> bool:
     return is_weights(path) or not suffix(path)
 
 
-def is_training_state(path: bytes) -> bool:
-    """Whether it is named like a part of a checkpoint that every save writes."""
-    return _STATE.search(name_of(path)) is not None and b"best" not in path
-
-
 def is_shard(path: bytes) -> bool:
     """Whether the files of its series may all belong to one save."""
-    return _SHARD.search(path) is not None
+    return any(part in path for part in (b"-of-", b"shard", b"rank", b".distcp"))
 
 
 def is_temporary(path: bytes) -> bool:
@@ -80,15 +128,31 @@ def beside_finished(temporary: Collection[bytes], paths: Iterable[bytes]) -> lis
     return [path for path, target in renamed.items() if series_of(target) in finished]
 
 
-def is_always_open(path: bytes) -> bool:
-    """Whether it is a lock file or a database, which a program keeps open for writing between saves."""
-    return _ALWAYS_OPEN.search(name_of(path)) is not None
+def series_of(path: bytes) -> bytes:
+    """The path without its counters, times and random parts: ``checkpoint-500/model.pt`` is ``checkpoint-#/model.pt``.
+    Successive saves write the same series."""
+    return b"/".join(map(_pattern, path.split(b"/")))
+
+
+@lru_cache(maxsize=4_096)
+def _pattern(name: bytes) -> bytes:
+    return _NUMBERED.sub(lambda word: counted[1] + b"#" if (counted := _COUNTED.fullmatch(word[0])) else b"#", name)
+
+
+def words_in(text: bytes) -> frozenset[bytes]:
+    """In lower case, and also in the singular."""
+    words = _WORD.findall(text.lower())
+    return frozenset([*words, *(word.removesuffix(b"s") for word in words)])
+
+
+def name_of(path: bytes) -> bytes:
+    return path.rpartition(b"/")[2]
 
 
 def parent_of(path: bytes) -> bytes:
     return path.rpartition(b"/")[0]
 
 
-def is_weights(path: bytes) -> bool:
-    """Whether it has the suffix of a format that is useless until the file is complete."""
-    return _WEIGHTS.search(path) is not None
+def suffix(path: bytes) -> bytes:
+    _, dot, after = name_of(path).rpartition(b".")
+    return after if dot else b""

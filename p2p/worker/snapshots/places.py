@@ -11,6 +11,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple
 
+from coordination.jobs.values import resume_arguments
 from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.output_paths import outermost
 from p2p.transfer.sending.choose import NEVER_SENT
@@ -22,6 +23,11 @@ from p2p.worker.snapshots.names import parent_of
 OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
 HISTORY = b"metrics"  # beside them in the tree of a snapshot: `p2p.features.experiments.metrics.history`
 _NOT_SOURCE = frozenset(map(os.fsencode, NEVER_SENT))
+OF_VARIABLE = {
+    resume_arguments.START: DECLARED,
+    resume_arguments.CHECKPOINTS: CHECKPOINTS,
+    resume_arguments.OUTPUTS: OUTPUTS,
+}
 Listing = dict[bytes, Stamp]
 
 
@@ -48,6 +54,17 @@ class Places:
         paths = outermost(job.spec.output_paths)  # a placeholder may have nested them
         self.declared = [_declared(job, path, others) for path in paths]
         self.all = [Place(OUTPUTS, job.outputs_folder), Place(CHECKPOINTS, job.checkpoints_folder), *self.declared]
+        cwd = image_layout.program_folder(job.spec)
+        named = filter(None, (resume_arguments.path_in(word, paths, cwd) for word in job.spec.resume_with))
+        self._resume_paths = [(OF_VARIABLE[path.variable], path.steps) for path in named if path.steps is not None]
+
+    def is_for_resuming(self, path: bytes) -> bool:
+        """Whether the user has declared a file to be a checkpoint, with $P2P_CHECKPOINT_DIR or `resume_with`."""
+        prefix, *below = path.split(b"/")
+        patterns = (steps for place, steps in self._resume_paths if place == prefix)
+        return prefix == CHECKPOINTS or any(
+            resume_arguments.covers(steps, map(os.fsdecode, below)) for steps in patterns
+        )
 
     def of(self, path: bytes) -> Place | None:
         return next((place for place in self.all if place.holds(path)), None)

@@ -19,19 +19,9 @@ from coordination.job_warnings import first_of
 from coordination.jobs.values import resume_arguments
 from coordination.jobs.values.resume_arguments import ANY_DEPTH, PathWord
 from p2p.worker.snapshots import names
-from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, OUTPUTS, user_path
+from p2p.worker.snapshots.places import CHECKPOINTS, OF_VARIABLE, user_path
 
 MOST_LINKS = 8  # in a chain
-_PLACES = {
-    resume_arguments.START: DECLARED,
-    resume_arguments.CHECKPOINTS: CHECKPOINTS,
-    resume_arguments.OUTPUTS: OUTPUTS,
-}
-# Programs write these before their first checkpoint.
-_NO_CHECKPOINT = re.compile(
-    rb"\.(?:ya?ml|toml|ini|cfg|md|py|png|jpe?g|svg|html|pdf|lock)$|/\.(?:git)?keep$"
-    rb"|(?:args|config|params|command)\.(?:json|txt)$"
-)
 _NEEDS_QUOTES = re.compile(r"[=,()\[\]{}]")  # in a value of Hydra, and Lightning's names have "="
 
 
@@ -50,7 +40,7 @@ def choose(words: Sequence[str], outputs: Collection[str], cwd: str | None, save
     arguments = list(words)
     wanted = [(at, path, path.steps) for at, path in enumerate(paths) if path is not None and path.steps is not None]
     for at, path, steps in wanted:
-        if (found := saved.newest(_PLACES[path.variable], steps)) is None:
+        if (found := saved.newest(OF_VARIABLE[path.variable], steps)) is None:
             return Choice([], f"no {(path.top + '/'.join(steps))[:200]!r}, only {saved.in_words()}")
         if found != steps:
             arguments[at] = _with_match(path, "/".join(found))
@@ -66,7 +56,10 @@ def _with_match(path: PathWord, found: str) -> str:
 
 
 def _may_be_checkpoint(path: bytes) -> bool:
-    return not (names.is_log(path) or _NO_CHECKPOINT.search(path))
+    """Programs write logs and settings before their first checkpoint."""
+    if names.may_be_weights(path) or names.role_of(path) > names.Role.RECORD:
+        return True
+    return path.startswith(CHECKPOINTS + b"/") and not names.is_log(path)
 
 
 class SavedFiles:

@@ -46,6 +46,7 @@ class Series:
     has_repeated: bool = False  # it has been saved more than once since the last snapshot
     rewrites: tuple[float, ...] = ()  # the pauses before the last rewrites of its only file
     snapshots: int = 0  # that found it changed
+    saved_at: float = 0.0  # its last change before the last of those
     partners: frozenset[bytes] = frozenset()  # the series that all of those found changed
     paths: set[bytes] = field(default_factory=set)  # that differ from the last snapshot
 
@@ -97,6 +98,20 @@ class Rhythm:
         """The series of files that have ever changed, without status files if there are others."""
         files = [one for one in self._series.values() if not one.is_directory]
         return [one for one in files if not one.is_chatter] or files
+
+    def status_files(self) -> set[bytes]:
+        """The changed series that chatter beside a much slower one, which is saved repeatedly or holds weights.
+        Otherwise a file that changes rapidly is part of a rapid save."""
+        files = (series for series in self._series.values() if not series.is_directory)
+        saved = (series for series in files if series.snapshots > 1 or names.may_be_weights(series.pattern))
+        slowest = max((series.pause for series in saved), default=0.0)
+        return {pattern for pattern, series in self.changed.items() if series.is_chatter and series.pause < slowest / 2}
+
+    def note_overlooked(self, path: bytes) -> None:
+        """A file that was taken for a log may have been part of the earlier saves."""
+        pattern = names.series_of(path)
+        for series in self._series.values() if pattern not in self._series else ():
+            series.partners |= {pattern}
 
     def has_changed(self, path: bytes) -> bool:
         series = self.changed.get(names.series_of(path))
@@ -171,20 +186,25 @@ class Rhythm:
 
     def missing_partner(self, *, after_crash: bool) -> tuple[Series, bytes] | None:
         """A series that has changed, and one that has not although it always changed with it, like the optimizer's
-        state with the model's. If they have changed together only once, their names must suggest it too."""
-        files = [series for series in self.changed.values() if not series.is_directory and not series.is_chatter]
-        files = [series for series in files if b"best" not in series.pattern]  # it has a rhythm of its own
+        state with the model's."""
+        status = self.status_files()
+        files = [series for series in self.changed.values() if not (series.is_directory or series.pattern in status)]
         files.sort(key=lambda series: series.last)
-        for series in {series.partners: series for series in files}.values():
-            for partner in series.partners:
+        for series in {(series.partners, series.pattern.count(b"best")): series for series in files}.values():
+            for partner in series.partners - status:
                 other = self.changed.get(partner)
-                if other is not None and (other.is_chatter or other.last >= series.last - series.pause / 2):
-                    continue
-                is_alike = after_crash and names.suffix(partner) == names.suffix(series.pattern)
-                is_state = names.is_training_state(partner) and names.may_be_weights(partner)
-                if (series.snapshots > 1 or is_alike or is_state) and b"best" not in partner:
+                is_missing = other is None or other.last < series.last - series.pause / 2
+                if is_missing and self._belong_together(series, partner, after_crash=after_crash):
                     return series, partner
         return None
+
+    def _belong_together(self, series: Series, partner: bytes, *, after_crash: bool) -> bool:
+        """A best model has a rhythm of its own. A partner from only one snapshot must have followed closely."""
+        if partner.count(b"best") != series.pattern.count(b"best"):
+            return False
+        is_alike = after_crash and names.suffix(partner) == names.suffix(series.pattern)
+        delay = self._series[partner].saved_at - series.saved_at if partner in self._series else 0.0
+        return series.snapshots > 1 or is_alike or 0 < delay < series.quiet
 
     def taken(self) -> None:
         together = frozenset(pattern for pattern, series in self.changed.items() if not series.is_directory)
@@ -193,6 +213,6 @@ class Rhythm:
             if series.partners not in shared:
                 shared[series.partners] = series.partners & together
             series.partners = shared[series.partners] if series.snapshots else together
-            series.snapshots += 1
+            series.snapshots, series.saved_at = series.snapshots + 1, series.last
             series.paths, series.revisions, series.has_repeated = set(), 0, False
         self.changed = {}

@@ -10,6 +10,8 @@ from coordination.queue.tables.snapshots import FAILED
 from p2p.filestore.store import Store
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
+from p2p.worker.resume_check.first_access import FirstAccess
+from p2p.worker.resume_check.new_work import NewWork
 from p2p.worker.snapshots.activity import Activity, End
 from p2p.worker.snapshots.capture import Capture
 from p2p.worker.snapshots.places import Places
@@ -18,6 +20,7 @@ from p2p.worker.snapshots.watcher import Watcher
 
 START = 4e9  # later than any real timestamp, so the times that `Attempt` gives its files count
 SLOT_SECONDS = 8.0
+READS = FirstAccess()  # one for all attempts, as on a node
 
 
 def read(folder):
@@ -44,7 +47,9 @@ class Attempt:
         self.places = Places(self.job)
         clock = lambda: self.now  # noqa: E731
         activity = Activity(self.places, self, started=self.now, borrowed={}, clock=clock, wall_clock=clock)
-        self.watcher = Watcher(activity, Capture(self.places, self.store, lambda size: None), self, clock=clock)
+        self.job.started_ms, self.new_work = 1, NewWork(self.job, activity, READS)
+        capture = Capture(self.places, self.store, lambda size: None)
+        self.watcher = Watcher(activity, capture, self, clock=clock, work=self.new_work.in_snapshot)
         self.snapshots = []
         self._program, self._resumes_at, self._look_at, self._due_at = iter(()), self.now, self.now + 1, self.now
 
@@ -137,4 +142,5 @@ class Attempt:
         restore = Restore(self.places, self.store, self.job.folder.name)
         for place in self.places.all:
             restore.place(place, contents)
+        self.new_work.start_from(contents, lambda name: name == "metrics.csv")
         self.watcher.start_from(contents)

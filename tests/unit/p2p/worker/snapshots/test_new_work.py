@@ -2,58 +2,99 @@
 
 from __future__ import annotations
 
-import stat
-from pathlib import Path
+import os
 
 import pytest
 
-from p2p.transfer.tree import Entry
-from p2p.worker.folder_scan import Stamp
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
-from p2p.worker.resume_check.new_work import NewWork
-from p2p.worker.snapshots.capture import Files
-from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.watcher import Work
+from tests.unit.p2p.worker.snapshots.attempt import START, Attempt
 
-STARTED = 1_000
+pytestmark = pytest.mark.system
+
+NO_WORK, ONLY_MODEL, WORK = (False, False), (True, True), (True, False)
+CHECKPOINTS = "../../checkpoints/"
 
 
 @pytest.fixture
-def work() -> NewWork:
-    job = LocalJob(id="a", attempt=1, spec=ClaimedSpec({"output_paths": ["."]}), directory="/nowhere")
-    job.started_ms = STARTED * 1000
-    return NewWork(job)
+def job(tmp_path):
+    return Attempt(tmp_path)
 
 
-def files(*written: tuple[str, int, bytes]) -> Files:
-    """Each has a path, the seconds from the attempt's start to the write, and its content."""
-    found = Files({}, Path())
-    for name, after, content in written:
-        path, at_ns = name.encode(), (STARTED + after) * 10**9
-        found.listing[path] = Stamp._make([0] * len(Stamp._fields))._replace(mtime_ns=at_ns, ctime_ns=at_ns)
-        found.entries[path] = Entry(path, stat.S_IFREG, 1, content)
-    return found
+def work_of(job):
+    """The attempt crashes."""
+    job.end()
+    snapshot = job.snapshots[-1].snapshot
+    return bool(snapshot.saved_after_ms), snapshot.is_only_model
+
+
+def save(job, name, *contents):
+    for content in contents:
+        job.write(name, content)
+        job.run(10)
 
 
 @pytest.mark.parametrize(
     "name", ["train.log", "tb/events.out.tfevents.1", "config.json", "model.yaml", "metrics.json", "notes.txt"]
 )
-def test_logs_and_configuration_are_no_work(work: NewWork, name: str) -> None:
-    assert work.in_snapshot(files((f"declared/{name}", 5, b"x")), ()) == Work()
+def test_logs_and_configuration_are_no_work(job, name):
+    save(job, name, b"x")
+    assert work_of(job) == NO_WORK
 
 
-@pytest.mark.parametrize("path", ["declared/last.pt", "declared/checkpoint-5/model.safetensors", "checkpoints/x"])
-def test_work_has_the_time_of_its_checkpoint(work: NewWork, path: str) -> None:
-    assert work.in_snapshot(files((path, 5, b"x"), ("declared/train.log", 9, b"y")), ()) == Work(5_000)
+@pytest.mark.parametrize("name", ["train.log", "history", f"{CHECKPOINTS}train.log"])
+def test_file_that_only_grows_is_no_work(job, name):
+    for line in range(5):
+        job.write(name, b"%d\n" % line, "ab")
+        job.run(10)
+    assert work_of(job) == NO_WORK
 
 
-def test_model_is_a_checkpoint_once_it_is_saved_again(work: NewWork) -> None:
-    assert work.in_snapshot(files(("declared/model.pt", 5, b"x")), ()) == Work(5_000, is_only_model=True)
-    assert work.in_snapshot(files(("declared/model.pt", 7, b"y")), ()) == Work(7_000)
+@pytest.mark.parametrize("name", ["last.pt", "checkpoint-5/model.safetensors", f"{CHECKPOINTS}x"])
+def test_work_has_the_time_of_its_checkpoint(job, name):
+    save(job, name, b"x")
+    save(job, "train.log", b"y")
+    assert work_of(job) == WORK
+    assert job.snapshots[-1].snapshot.saved_after_ms == START * 1000 - job.job.started_ms
 
 
-def test_restored_checkpoint_is_no_new_work_even_if_it_is_written_again(work: NewWork) -> None:
-    uploaded, again = ("declared/base.pt", -1, b"u"), ("declared/last.pt", 5, b"x")
-    work.start_from(Contents(files(again).entries))
-    assert work.in_snapshot(files(uploaded, again), ()) == Work()
+@pytest.mark.parametrize("name", ["vocab_head.ckpt", "config_search_state.pkl", "config.json", "results", "a.out"])
+@pytest.mark.parametrize("resume_with", [None, "out/{}", "$PWD/**/{}", "out"])
+def test_declared_checkpoint_is_work_under_any_name(tmp_path, name, resume_with):
+    job = Attempt(tmp_path, resume_with=[resume_with.format(name)] if resume_with else [])
+    save(job, name if resume_with else CHECKPOINTS + name, b"x")
+    assert work_of(job) == WORK
+
+
+def test_resume_with_declares_only_its_own_paths(tmp_path):
+    job = Attempt(tmp_path, resume_with=["--resume", "out/**/*.ckpt"])
+    save(job, "run/config.json", b"x")
+    assert work_of(job) == NO_WORK
+
+
+@pytest.mark.parametrize("name", ["model.pt", "wandb/run-1/files/model.pt"])
+@pytest.mark.parametrize(("saves", "expected"), [(1, ONLY_MODEL), (2, WORK)])
+def test_model_is_a_checkpoint_once_it_is_saved_again(job, name, saves, expected):
+    save(job, "status.json", b"1", b"2")
+    save(job, name, *[b"x", b"y"][:saves])
+    assert work_of(job) == expected
+
+
+@pytest.mark.parametrize("name", ["config.json", "results", "state.csv", "模型"])
+@pytest.mark.parametrize("reads", [True, False], ids=["a checkpoint", "a status file"])
+def test_file_of_any_name_is_work_if_it_is_saved_repeatedly_and_then_read(job, name, reads):
+    save(job, name, b"1", b"2")
+    assert work_of(job) == WORK
+    after = job.next_attempt()
+    if reads:
+        (after.out / name).read_bytes()
+    save(after, name, b"3", b"4")
+    assert after.new_work.has_resumed() == reads
+    assert work_of(after) == (WORK if reads else NO_WORK)
+
+
+def test_restored_checkpoint_is_no_new_work_even_if_it_is_written_again(job):
+    save(job, "last.pt", b"x")
+    after = job.next_attempt()
+    after.write("base.pt", b"uploaded")
+    os.utime(after.out / "base.pt", (0, 0))
+    save(after, "last.pt", b"x")
+    assert work_of(after) == NO_WORK

@@ -36,7 +36,7 @@ def saved(job, **files):
 
 def zipped():
     with zipfile.ZipFile(buffer := io.BytesIO(), "w") as archive:
-        archive.writestr("data.pkl", b"weights" * 100)
+        archive.writestr(zipfile.ZipInfo("data.pkl"), b"weights" * 100)
     return buffer.getvalue()
 
 
