@@ -28,6 +28,7 @@ _BROKEN_DEPENDENCY = re.compile(r"dependency (\S+) (failed|cancelled)$")
 NOT_RETRIED = "is not retried"  # the description of `FINAL`
 CAUSES = {
     "exit": "its process failed",
+    "not_resumed": "its process failed after it had started over",
     SERVICE_EXITED: "its process exited with code 0",
     "timeout": "it reached its time limit",
     IDLE: "it was idle for too long",

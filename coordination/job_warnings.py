@@ -7,7 +7,6 @@ reworded. The prefixes are a format of earlier releases, which know no codes (`c
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Flag, auto
@@ -15,7 +14,7 @@ from typing import Any, TypedDict, TypeGuard
 
 MOST_NAMED = 3  # problems in one message
 MAX_LISTED = 20  # items of a field
-MAX_BYTES = 64 << 10  # of the warnings in one report, as JSON
+MAX_CHARS = 65_000  # of the warnings in one report
 
 
 class JobWarning(TypedDict):
@@ -113,7 +112,7 @@ BEST_REPLACED = _kind("best_replaced", METRICS.prefix, "A worse model may have r
 NOT_FINITE = _kind("not_finite", "", "A number in `result.json` or `checkpoint.json` was replaced with null.")
 OVER_MEMORY = _kind("over_memory", "", "The job used `used_mb`, which is more than its limit.")
 OLDER_NODE = _kind("older_node", "", "The release of `node` keeps no outputs.")
-NOT_RESUMED = _kind("not_resumed", "", "An attempt started over, although its files were restored.")
+NOT_RESUMED = _kind("not_resumed", "", "`attempt` started over, although its files were restored.")
 UNCONFINED = _kind("unconfined", "", "`attempt` ran unconfined on `nodes`.")
 OTHER_IMAGE = _kind("other_image", "", "The image's tag stands for another image than before.")
 EARLY_STOPPING = _kind("early_stopping", "", "The direction of an array's `stop_early` is in doubt.")
@@ -125,7 +124,7 @@ GPU_FAILED = _kind("gpu_failed", "", "The GPU of an interactive job has failed."
 MORE_MEMBERS = _kind("more_members", "", "More members of the gang or array have warnings than are listed.")
 OTHER = _kind("other", "", "An earlier release reported a text that has no code.")
 LISTED_EXIT_CODE = _kind("listed_exit_code", "", "The exit code is one of `no_retry_exit_codes`.", Trait.ENDS_RETRIES)
-NOT_RETRIED = _kind("not_retried", "not tried again: ", "A retry rule has failed the job.", Trait.ENDS_RETRIES)
+NOT_RETRIED = _kind("not_retried", "not tried again: ", "The retry `rule` has failed the job.", Trait.ENDS_RETRIES)
 
 
 def has(warning: JobWarning, trait: Trait) -> bool:
@@ -157,7 +156,7 @@ def masked(warning: JobWarning, mask: Callable[[str], str]) -> JobWarning:
 
 def are_valid(reported: Any) -> TypeGuard[list[JobWarning]]:
     """Whether the leader may store these warnings of a worker. A wrong type in an entry would stop every voter."""
-    return isinstance(reported, list) and all(map(_is_valid, reported)) and len(json.dumps(reported)) <= MAX_BYTES
+    return isinstance(reported, list) and len(repr(reported)) <= MAX_CHARS and all(map(_is_valid, reported))
 
 
 def _is_valid(reported: Any) -> bool:

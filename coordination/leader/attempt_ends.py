@@ -60,6 +60,8 @@ def rulings_of(items: Sequence[c.AttemptDone | c.Lapse], rulings: Sequence[c.Rul
 def _journaled(failure: Failure, decision: Decision, *, has_ruling: bool) -> c.AttemptDone:
     """The result, with those parts of the decision that the queue does not take from a ruling."""
     done, ruling = failure.done._replace(cause=decision.cause), decision.ruling
+    if done.details is not None:
+        done = done._replace(details=done.details | {"rule": decision.rule})
     if failure.policy.is_service and ruling.is_last and failure.signal_code:
         done = done._replace(cause=f"{done.cause}: code {failure.signal_code}", is_final=True)
     if has_ruling or not (ruling.is_last and ruling.ending):

@@ -60,8 +60,8 @@ def _checked(reported: Any) -> c.Details | None:
     """Drops the keys of later releases."""
     if not isinstance(reported, dict) or not job_warnings.are_valid(warnings := reported.get("warnings")):
         return None
-    line, lacks_directory = last_line(str(reported.get("last_line", ""))), bool(reported.get("lacks_directory"))
-    return {"warnings": warnings, "last_line": line, "lacks_directory": lacks_directory}
+    line = last_line(str(reported.get("last_line", ""))[: job_warnings.MAX_CHARS])
+    return {"warnings": warnings, "last_line": line, "lacks_directory": bool(reported.get("lacks_directory"))}
 
 
 def _parsed(done: c.AttemptDone) -> c.Details:

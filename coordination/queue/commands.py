@@ -131,6 +131,7 @@ class Details(TypedDict):
     warnings: list[JobWarning]  # in the order of the text
     last_line: NotRequired[str]  # that the failed program wrote
     lacks_directory: NotRequired[bool]  # its process could not enter its working directory
+    rule: NotRequired[str]  # that the leader has applied (`leader.retry_decision`)
 
 
 class AttemptDone(NamedTuple):
@@ -208,7 +209,7 @@ class ResumeCheck(NamedTuple):
     saved: str  # the quoted path that it wrote without having read one, or ""
     steps: str  # how its steps started again, or ""
     restored_from: int  # the attempt that took the snapshot; 0 if unknown
-    checkpoint: str  # the path or pattern of a restored checkpoint, or ""
+    checkpoint: str  # a pattern for a restored checkpoint, after the option of a known trainer, or ""
     got_arguments: bool | None = None  # those of `resume_with`; None if the job has none. The leader sets it
 
 

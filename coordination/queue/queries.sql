@@ -329,10 +329,7 @@ ORDER BY seq DESC LIMIT 1
 
 -- name: tried | a failed job, for deciding whether the node is at fault
 SELECT seq, id, kind, created_ms, iif(length(spec) < 65536, json_extract(CAST(spec AS TEXT), '$.command'), id),
-       substr(coalesce(error, ''), -1500), coalesce(asked, (SELECT requires FROM shapes s WHERE s.shape = j.shape)),
-       no_retry, checkpoint,
-       EXISTS (SELECT 1 FROM snapshots f WHERE f.seq = j.seq AND f.attempt = j.attempt AND f.resumes),
-       json_extract(CAST(spec AS TEXT), '$.cuda_devices'), json_extract(CAST(spec AS TEXT), '$.command[0]')
+       substr(coalesce(error, ''), -1500), coalesce(asked, (SELECT requires FROM shapes s WHERE s.shape = j.shape))
 FROM jobs j WHERE id = ?
 
 -- name: done_since | the newest completed jobs

@@ -26,7 +26,6 @@ from coordination.causes import RELEASED, RETRY, SERVICE_EXITED, STOPPED_EARLY
 from coordination.errors import Refused
 from coordination.events import Event
 from coordination.events import EventType as E
-from coordination.job_warnings import JobWarning
 from coordination.jobs.field_types import is_exit_code_of
 from coordination.jobs.states import FINISHED, IN_PROGRESS, NOT_STARTED, JobState
 from coordination.jobs.values import services
@@ -1112,7 +1111,7 @@ class QueueState:
                 gpu_memory_mb=item.gpu_memory_mb,
                 is_final=item.is_final,
                 ruling=ruling,
-                warnings=None if item.details is None else item.details["warnings"],
+                details=item.details,
             )
         return None
 
@@ -1177,11 +1176,11 @@ class QueueState:
         gpu_memory_mb: int = 0,
         is_final: bool = False,
         ruling: c.Ruling = retry.ORDINARY,
-        warnings: Sequence[JobWarning] | None = None,
+        details: c.Details | None = None,
     ) -> None:
         """Counts a failed attempt. The job is retried after its backoff if it has attempts left, and fails otherwise.
         `worker` is where the attempt failed, which may be any member of a gang. A service ignores `retryable`, and is
-        restarted unless the failure `is_final`. `warnings` are those in `error`, if the entry has their codes."""
+        restarted unless the failure `is_final`."""
         endings = []
         hints = _Hints(*cast(Any, self._run(self._q["job_hints"], (row.seq,)).fetchone()))
         if cause == "exit" and not ruling.renews and is_exit_code_of(hints.no_retry, exit_code):
@@ -1191,11 +1190,12 @@ class QueueState:
         failures = 0 if ruling.renews else row.failures + 1
         may_retry = retryable and not ruling.is_last and failures < row.max_attempts
         if ruling.ending and not may_retry:
-            endings.append(job_warnings.NOT_RETRIED(ruling.ending))
+            rule = details.get("rule", "") if details is not None else ""
+            endings.append(job_warnings.NOT_RETRIED(ruling.ending, rule=rule))
             error = f"{error[: MAX_ERROR_CHARS - 150]} ({endings[-1]['message']})"
         error = error[:MAX_ERROR_CHARS]
-        if warnings is not None:
-            warning_table.put(self._run, row.seq, error, [*warnings, *endings])
+        if details is not None:
+            warning_table.put(self._run, row.seq, error, [*details["warnings"], *endings])
         fields = {"attempt": row.attempt, "worker": worker, "error": error, "exit_code": exit_code, "cause": cause}
         fields |= self._ran(row)
         if cause == "timeout":

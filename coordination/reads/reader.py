@@ -290,7 +290,7 @@ class QueueReader:
                 if attempt == record["attempt"]
             ]
         if record["attempt"] > 1:
-            add_warnings(record, map(job_warnings.NOT_RESUMED, resume_warnings.of_job(self._execute, seq)), first=True)
+            add_warnings(record, resume_warnings.of_job(self._execute, seq), first=True)
         if record["attempt"] and record["user"] and (exempt := self.unconfined_on(seq, record["attempt"])) is not None:
             record["unconfined_on"] = exempt
             if exempt:
@@ -396,7 +396,7 @@ class QueueReader:
         if record is None:
             return None
         members = self._members(id)
-        warnings = [*map(job_warnings.NOT_RESUMED, resume_warnings.of_array(self._execute, *members))]
+        warnings = resume_warnings.of_array(self._execute, *members)
         warnings += [*self._member_warnings(id, *members), *self._failure_hints(*members)]
         warnings += self.files.superseded_inputs(record)
         if image := record["image"]:

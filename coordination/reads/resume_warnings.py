@@ -6,7 +6,7 @@ import re
 import shlex
 from collections.abc import Sequence
 
-from coordination.job_warnings import MOST_NAMED, first_of
+from coordination.job_warnings import MORE_MEMBERS, MOST_NAMED, NOT_RESUMED, JobWarning, about, first_of
 from coordination.queue.commands import ResumeCheck
 from coordination.queue.tables import attempt_snapshots
 from coordination.queue.tables import resume_checks as resume_check_table
@@ -16,24 +16,25 @@ MOST_CHARS = 300  # of each text in a `ResumeCheck`
 _OPTION = re.compile(r"--[\w-]+ |resume=")  # of a known trainer, before the path in `ResumeCheck.checkpoint`
 
 
-def of_job(run: Run, seq: int) -> list[str]:
+def of_job(run: Run, seq: int) -> list[JobWarning]:
     """One warning for all attempts of a job, or none."""
     checks = resume_check_table.failed(run, seq)
     if not checks:
         return []
     first, *later = checks
-    return [text([first._replace(restored_from=attempt_snapshots.best_kept(run, seq, first.restored_from)), *later])]
+    first = first._replace(restored_from=attempt_snapshots.best_kept(run, seq, first.restored_from))
+    return [NOT_RESUMED(text([first, *later]), attempt=first.attempt)]
 
 
-def of_array(run: Run, after: int, before: int) -> list[str]:
+def of_array(run: Run, after: int, before: int) -> list[JobWarning]:
     """The warning of the first member that has one, and the other members. They run the same program."""
     members = resume_check_table.failed_members(run, after, before)
     if not members:
         return []
     first, *others = (resume_check_table.failed(run, seq) for seq in members[: 1 + MOST_NAMED])
     named = first_of([*(checks[0].id for checks in others), *[""] * (len(members) - 1 - len(others))])
-    more = [f"other members did not resume either: {named}"] if others else []
-    return [f"{first[0].id}: {of_job(run, members[0])[0]}", *more]
+    more = [MORE_MEMBERS(f"other members did not resume either: {named}")] if others else []
+    return [about(first[0].id, of_job(run, members[0])[0], job=first[0].id), *more]
 
 
 def text(checks: Sequence[ResumeCheck]) -> str:

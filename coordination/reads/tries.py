@@ -24,11 +24,6 @@ class TriedJob(NamedTuple):
     command: str  # JSON
     error: str
     requires: str  # JSON, as its author wrote it
-    no_retry: str = ""  # exit codes that fail it without a retry
-    checkpoint: bytes | None = None  # JSON: what its newest attempt was given
-    has_saved: bool = False  # its newest attempt has a snapshot from which another can continue
-    cuda_devices: str | None = None  # None unless its author has chosen
-    program: str = ""  # known even if the spec is too large for `command`
     steps: tuple[HistoryStep, ...] = ()
 
     @property

@@ -157,3 +157,12 @@ def test_queue_of_an_earlier_release_opens_with_its_warnings(tmp_path: Path) -> 
         db.execute("DROP TABLE warnings")
     with closing(QueueState(path)), closing(QueueReader(path)) as reader:
         assert reader.job("a")["warning_details"] == [DROPPED | {"fields": {}}]
+
+
+async def test_record_names_the_rule_that_failed_the_job(leader: LeaderWithWorkers) -> None:
+    leader.give("a", "n1")
+    done = result("a", "n1", "killed", DROPPED)._replace(cause="memory_limit", started_ms=leader.clock.now)
+    record = await report(leader, done)
+    (ending,) = record["not_retried"]
+    assert (ending["code"], ending["fields"]) == ("not_retried", {"rule": "memory_limit"})
+    assert (outcome.cause(record), record["warning_details"]) == (f"killed ({ending['message']})", [DROPPED])

@@ -342,4 +342,4 @@ async def test_failed_gpu_kills_all_its_jobs_except_an_interactive_one(node: Gpu
     node.reading = Reading(gpus=(GPU,), faults=(fault._replace(is_fatal=True),))
     await node.loop.run_once()
     assert node.runner.stopped == [(name, "gpu_failed") for name in ("first", "second", "stopping")]
-    assert _warning_of(node.place.jobs["shell", 1]).startswith("GPU G1 failed. Save your work")
+    assert _warning_of(node.place.jobs["shell", 1])["message"].startswith("GPU G1 failed. Save your work")

@@ -55,7 +55,7 @@ def test_every_link_within_a_page_has_a_target(name: str) -> None:
     page = PAGES[name]()
     headings = {_slug(line.lstrip("# ")) for line in page.splitlines() if line.startswith("#")}
     links = re.findall(r"\]\(#([\w-]+)\)", page)
-    assert links or name in ("settings.md", "alerts.md")
+    assert links or name in ("settings.md", "alerts.md", "warnings.md")
     assert set(links) <= headings
 
 

@@ -1,0 +1,50 @@
+"""The error and the details of an attempt's result."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgpack
+
+from coordination import job_warnings
+from coordination.leader.failure_signs import FailureSigns, signs_of, with_valid_details
+from coordination.queue.commands import AttemptDone
+from p2p.runner.client import AttemptReport
+from p2p.runner.masking import Mask
+from p2p.worker.agent.attempt_results import result_of
+from tests.unit.p2p.worker.test_occupancy import Machine
+
+
+def result(
+    folder: Path, *warnings: job_warnings.JobWarning, error: str | None = None, reason: str = "exit"
+) -> AttemptDone:
+    machine = Machine()
+    job = machine.start("a")
+    job.directory, job.mask = str(folder), Mask(["output_absent", "hunter2-hunter2"])
+    job.outcome.warn(*warnings)
+    report = AttemptReport(job="a", attempt=1, state="exited", reason=reason, error=error, exit_code=int(bool(error)))
+    return result_of(machine.node, report, job)
+
+
+def test_plain_completion_has_no_error_and_no_details(tmp_path: Path) -> None:
+    done = result(tmp_path)
+    assert (done.ok, done.error, done.details) == (True, None, None)
+
+
+def test_secrets_are_masked_in_every_text_but_not_in_codes(tmp_path: Path) -> None:
+    warning = job_warnings.OUTPUT_ABSENT(
+        "hunter2-hunter2", paths=["hunter2-hunter2", "caf\udce9"], path="hunter2-hunter2"
+    )
+    done = result(tmp_path, warning, error="exit code 1: ImportError: hunter2-hunter2")
+    assert b"hunter2" not in msgpack.packb(done)
+    assert with_valid_details(done) == done and done.details["warnings"][0]["code"] == "output_absent"
+
+
+def test_signs_do_not_depend_on_the_error(tmp_path: Path) -> None:
+    def signs(error: str, reason: str) -> FailureSigns:
+        return signs_of(result(tmp_path, error=error, reason=reason)._replace(error="other words"))
+
+    assert signs("exit code 1: x\nImportError: y", "exit") == FailureSigns(
+        import_error="ImportError: y", bug="ImportError"
+    )
+    assert signs("cannot enter the directory '/x': gone", "spawn_failed") == FailureSigns(lacks_directory=True)
