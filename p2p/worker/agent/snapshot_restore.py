@@ -23,7 +23,7 @@ from p2p.transfer.tree import BadTree
 from p2p.worker.folder_scan import read_manifest
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.activity import Borrowed
-from p2p.worker.snapshots.places import Place, Places, user_path
+from p2p.worker.snapshots.places import Place, Places, plain_path, user_path
 from p2p.worker.snapshots.restore import Contents, Restore, checkpoint_contents, contents_of
 
 log = logging.getLogger(__name__)
@@ -63,9 +63,8 @@ async def restore(files: NodeFiles, job: LocalJob, others: Collection[LocalJob])
         break
     else:
         if sources:
-            job.outcome.restore_warnings = [
-                job_warnings.CHECKPOINT_LOST("because no node had its checkpoints any more")
-            ]
+            lost = job_warnings.CHECKPOINT_LOST("because no node had its checkpoints any more")
+            job.outcome.restore_warnings = [lost]
     if job.nodes > 1:
         await files.run(_write_borrowed, job, contents)
     return contents
@@ -119,13 +118,16 @@ def _lay_out(
     if job.spec.image_start and not job.is_restricted and os.geteuid() == 0:
         _inherit_owners(places, contents)
     warnings += [f"over other files, which were moved to {aside}" for aside in sorted(writer.moved_to)]
-    if contents.left_out:
-        named = job_warnings.first_of([user_path(path) for path in sorted(contents.left_out)])
-        warnings.append(f"without what was unfinished or unreadable when the snapshot was taken: {named}")
     if contents.conflicts:
         named = job_warnings.first_of([user_path(path) for path in sorted(contents.conflicts)])
         warnings.append(f"with each member's own version of files that differ between members: {named}")
-    return contents, [job_warnings.SNAPSHOT_RESTORED(warning) for warning in warnings]
+    return contents, [*map(job_warnings.SNAPSHOT_RESTORED, warnings), *_about_left_out(contents)]
+
+
+def _about_left_out(contents: Contents) -> list[JobWarning]:
+    paths = sorted(contents.left_out)
+    text = f"without what was unfinished or unreadable: {job_warnings.first_of(list(map(user_path, paths)))}"
+    return [job_warnings.FILES_LEFT_OUT(text, paths=list(map(plain_path, paths)))] if paths else []
 
 
 def _inherit_owners(places: Places, contents: Contents) -> None:

@@ -28,8 +28,7 @@ class NewWork:
 
     def __init__(self, job: LocalJob, activity: Activity, events: FirstAccess) -> None:
         self._job, self._activity, self._events = job, activity, events
-        self._restored: set[bytes] = set()  # contents
-        self._restored_series: set[bytes] = set()
+        self._restored: dict[bytes, set[bytes]] = {}  # series -> contents
         self._watches: dict[bytes, int | None] = {}  # by path: the restored files that no name shows to be checkpoints
         self._first: dict[bytes, bytes] = {}  # series -> the first content that was seen
 
@@ -39,8 +38,7 @@ class NewWork:
         files = [entry for entry in contents.entries.values() if entry.is_file and places.of(entry.path)]
         files.sort(key=lambda entry: -contents.times.get(entry.path, 0))
         for entry in files:
-            self._restored.add(entry.content)
-            self._restored_series.add(series := names.series_of(entry.path))
+            self._restored.setdefault(series := names.series_of(entry.path), set()).add(entry.content)
             self._first.setdefault(series, entry.content)
         paths = [entry.path for entry in files if names.role_of(entry.path) < Role.ARRAYS]
         watched = [path for path in paths if not is_read_by_node(os.fsdecode(names.name_of(path)))][:MOST_WATCHED]
@@ -75,15 +73,15 @@ class NewWork:
         return Work(max((saved_ns - started_ns) // 1_000_000, 1), is_only_model=not is_for_resuming)
 
     def _has_new_content(self, path: bytes, files: Files) -> bool:
-        entry = files.entries.get(path)
-        return entry is not None and entry.is_file and entry.size > 0 and entry.content not in self._restored
+        entry, restored = files.entries.get(path), self._restored.get(names.series_of(path), ())
+        return entry is not None and entry.is_file and entry.size > 0 and entry.content not in restored
 
     def _is_checkpoint(self, path: bytes, read: Collection[bytes]) -> bool:
         role, growth = names.role_of(path), self._activity.growth
         is_declared = self._activity.places.is_for_resuming(path)
         if role >= (Role.UNKNOWN if self._job.spec.resume_with else Role.ARRAYS) or (is_declared and role > Role.LOG):
             return True
-        if (series := names.series_of(path)) in self._restored_series:
+        if (series := names.series_of(path)) in self._restored:
             return series in read
         return (is_declared or growth.is_repeated(path)) and not growth.is_log(path)
 

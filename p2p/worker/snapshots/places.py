@@ -148,7 +148,12 @@ def _without(of_image: image_layout.Manifest, listing: Listing) -> Listing:
 
 
 def user_path(path: bytes) -> str:
+    """The quoted `plain_path`, for a message."""
+    return repr(plain_path(path))
+
+
+def plain_path(path: bytes) -> str:
     """A path of a listing as the job's author knows it."""
     prefix, _, inside = path.partition(b"/")
     variable = {OUTPUTS: "$P2P_OUTPUT_DIR/", CHECKPOINTS: "$P2P_CHECKPOINT_DIR/"}.get(prefix, "")
-    return repr(variable + inside[:200].decode(errors="backslashreplace"))
+    return variable + inside[:200].decode(errors="backslashreplace")

@@ -63,6 +63,16 @@ def test_crashes_after_new_checkpoints_do_not_count(node: NodeProcess, project: 
     assert "does not count, because it saved new work" in said.err
 
 
+@pytest.mark.parametrize("path", ["out/resnet-new/last.pt", "$P2P_CHECKPOINT_DIR/vocab_head.ckpt"])
+def test_crash_is_resumed_under_any_name_and_a_draft_is_named(node: NodeProcess, project: Path, path: str) -> None:
+    script = f"""
+        test -e {path} && exec cat {path}*
+        sleep 0.1; mkdir -p out/resnet-new; echo 3 > {path}; echo half > {path}.tmp; exit 1"""
+    said = run(node, project, "sh", "-c", script)
+    assert (said.code, said.out) == (0, "3\n"), said.err
+    assert said.err.count(f"'{path}.tmp'") == 1
+
+
 def test_detached_run_says_that_it_fits_nowhere(node: NodeProcess, project: Path) -> None:
     said = run(node, project, "-d", "--gpus", 2, "true")
     assert "warning: the job fits on no node" in said.err, said.err
