@@ -12,7 +12,7 @@ import math
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -226,17 +226,18 @@ class WorkerPullLoop(Loop):
 
     def _tasks(self) -> list[tuple[str, Callable[[], Awaitable[None]]]]:
         """What runs while the runner is connected, by name."""
+        files, logs = self.files, self._logs
         return [
             ("pull", self._pull),
             ("beat", self._heartbeats.run),
             ("save", self._save_checkpoints),
             ("snapshot", self._take_snapshots),
-            ("warn", self._warn_of_unprotected_files),
+            *([("warn", lambda: watch_unprotected(files.undeclared, self.allocations))] if files is not None else []),
             ("resumes", self._resumes.run),
             ("notes", self._notes.run),
             ("faults", lambda: self.gpu_faults.run(self._on_report)),
             ("report", self._report),
-            ("logs", self._store_logs),
+            *([("logs", logs.run)] if logs is not None else []),
             ("tidy", self._prune_folders),
             *([("routes", self.route_checks.run)] if self.route_checks is not None else []),
             *((type(hook).__name__, hook.run) for hook in self.hooks.attempts),
@@ -424,10 +425,8 @@ class WorkerPullLoop(Loop):
     # -- pulling -----------------------------------------------------------------------------------------------
 
     async def _pull(self) -> None:
-        try:
+        with closing(self._ports):
             await self._claim_and_start()
-        finally:
-            self._ports.close()
 
     async def _claim_and_start(self) -> None:
         while True:
@@ -571,14 +570,6 @@ class WorkerPullLoop(Loop):
             except NO_ANSWER as error:
                 log.info("snapshots will be offered again: %s", error)
             await asyncio.sleep(TURN_SECONDS)
-
-    async def _store_logs(self) -> None:
-        if self._logs is not None:
-            await self._logs.run()
-
-    async def _warn_of_unprotected_files(self) -> None:
-        if self.files is not None:
-            await watch_unprotected(self.files.undeclared, self.allocations)
 
     async def _sample(self) -> dict[Key, ActivitySample]:
         """Samples each attempt's resource use. Returns {} if the runner is slow, so that leases are renewed in time."""

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -13,6 +11,7 @@ from p2p.runner.linux import processes
 from p2p.runner.linux.processes import Stat
 from p2p.worker.gpu.accounting import GpuGrant, ownership, utilization
 from p2p.worker.gpu.devices import Reading
+from p2p.worker.inspection.processes import threads_of
 
 
 class Counters(NamedTuple):
@@ -60,11 +59,9 @@ def take(stats: Iterable[Stat], gpus: tuple[GpuSample, ...]) -> Sample:
     booted_at = now - time.clock_gettime(time.CLOCK_BOOTTIME)
     threads = {}
     for pid in living:
-        with suppress(OSError):  # it has exited
-            for id in map(int, os.listdir(f"/proc/{pid}/task")):  # noqa: PTH208 - only the names are needed
-                if (stat := processes.read_stat(f"{pid}/task/{id}")) is not None:
-                    started_at = booted_at + stat.start / processes.TICKS_PER_SECOND
-                    threads[id] = Thread(pid, stat.state, started_at, counters_of(pid, id))
+        for id, stat in threads_of(pid).items():
+            started_at = booted_at + stat.start / processes.TICKS_PER_SECOND
+            threads[id] = Thread(pid, stat.state, started_at, counters_of(pid, id))
     return Sample(now, living, threads, gpus)
 
 

@@ -100,7 +100,7 @@ def describe(
     cpu = max(stat.cpu_seconds - earlier.stat.cpu_seconds, 0.0) / seconds
     read = _rate(earlier.read_bytes, sample.read_bytes, seconds)
     written = _rate(earlier.written_bytes, sample.written_bytes, seconds)
-    threads = _threads(stat.pid)
+    threads = threads_of(stat.pid, MOST_THREADS)
     works = cpu >= LEAST_CPU_SHARE or max(read or 0, written or 0) >= LEAST_BYTES
     state = ENDED if not stat.alive else STOPPED if stat.state in "Tt" else WORKS if works else WAITS
     held = [holder.memory_mb or 0 for holder in holders if holder.pid == stat.pid]
@@ -125,18 +125,17 @@ def _rate(before: int | None, now: int | None, seconds: float) -> int | None:
     return None if before is None or now is None else round(max(now - before, 0) / seconds)
 
 
-def _threads(pid: int) -> dict[int, str]:
+def threads_of(pid: int, most: int | None = None) -> dict[int, Stat]:
     try:
-        ids = sorted(map(int, os.listdir(f"/proc/{pid}/task")))[:MOST_THREADS]  # noqa: PTH208
-    except OSError:
+        ids = sorted(map(int, os.listdir(f"/proc/{pid}/task")))[:most]  # noqa: PTH208
+    except OSError:  # it has exited
         return {}
-    stats = ((thread, processes.read_stat(f"{pid}/task/{thread}")) for thread in ids)
-    return {thread: stat.state for thread, stat in stats if stat is not None}
+    return {thread: stat for thread in ids if (stat := processes.read_stat(f"{pid}/task/{thread}")) is not None}
 
 
-def _wait(pid: int, threads: Mapping[int, str]) -> Wait:
+def _wait(pid: int, threads: Mapping[int, Stat]) -> Wait:
     """What a process waits for. A thread that waits for a disk takes precedence."""
-    hangs = next((thread for thread, state in threads.items() if state == "D"), None)
+    hangs = next((thread for thread, stat in threads.items() if stat.state == "D"), None)
     return wait_of(pid, pid if hangs is None else hangs, disk=hangs is not None)
 
 
