@@ -66,6 +66,7 @@ def _advice(check: ResumeCheck) -> str:
     if check.got_arguments is not None:
         restored = f", such as {path!r}" if path else ""
         return f"It did not get the arguments of --resume-with, which must name a restored path{restored}"
-    example = shlex.quote((option or "--resume ") + (f'"{path}"' if " " in path else path or "PATH"))
+    words = (option or "--resume ") + (f'"{path}"' if " " in path else path or "PATH")
+    example = shlex.quote(words) if "'" in words else f"'{words}'"  # always quoted, because a period may follow
     note = "" if option else " (the name --resume is only an example)"
     return f"If the program has an option to resume, submit it with that option, as in --resume-with {example}{note}"

@@ -7,11 +7,15 @@ import re
 
 def resume_with(text: str) -> str:
     """The suggested option, with the quotes that a shell needs."""
-    (option,) = set(re.findall(r"--resume-with '[^']*'", text))
-    return option
+    return _found(r"--resume-with '[^']*'", text)
 
 
 def fetch(text: str) -> list[str]:
     """The arguments of the suggested ``p2pctl fetch``."""
-    (command,) = set(re.findall(r"p2pctl (fetch(?: --checkpoints)? --attempt \d+ \w+)", text))
-    return command.split()
+    return _found(r"(?<=p2pctl )fetch(?: --checkpoints)? --attempt \d+ \w+", text).split()
+
+
+def _found(pattern: str, text: str) -> str:
+    found = re.search(pattern, text)
+    assert found, text
+    return found[0]

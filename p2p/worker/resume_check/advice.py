@@ -44,7 +44,7 @@ def suggest(spec: ClaimedSpec, newest_first: Sequence[bytes], present: Collectio
     path = _checkpoint(file, _names_in(file.parent, paths))
     evidence = " ".join([*spec.command, str(file), *_names_in(path, paths)])
     option = next((option for option, sign in _TRAINERS.items() if re.search(sign, evidence)), "")
-    patterns = _patterns(spec, path, _varying_words(spec, newest_first, saved))
+    patterns = _patterns(spec, path, _path(saved) if saved else path, _varying_words(spec, newest_first, saved))
     alike = [other for other in paths if _matches(patterns[0], other)]
     rivals = [other for other in alike if _kind(other) != _kind(path)]
     steps = min(patterns, key=lambda steps: (not _matches(steps, path), sum(map(partial(_matches, steps), rivals))))
@@ -86,18 +86,17 @@ def _checkpoint(file: Path, beside: Sequence[str]) -> Path:
 def _varying_words(spec: ClaimedSpec, restored: Sequence[bytes], saved: bytes) -> set[str]:
     """The words in the host's name and in an array member's values, and those that the attempt's own save has shown
     to change: it lacks them, although it is otherwise like a restored path."""
-
-    def words(path: bytes) -> set[str]:
-        return set(re.findall(r"[^\W\d_]+0?", re.sub(r"\d", "0", os.fsdecode(path))))  # train2 differs from train
-
-    changed = min((words(path) - words(saved) for path in restored), key=len) if saved else set()
+    new = _LETTERS.findall(os.fsdecode(saved))
+    lacking = (set(_LETTERS.findall(os.fsdecode(path))).difference(new) for path in restored)
+    changed = min(lacking, key=len) if saved else set()
     texts = [*changed, socket.gethostname(), *(map(param_text, spec.params.values()) if spec.array else ())]
     return {word for word in _LETTERS.findall(" ".join(texts)) if not _USUAL.fullmatch(word)}
 
 
-def _patterns(spec: ClaimedSpec, path: Path, varying: set[str]) -> list[list[str]]:
-    """The components of some patterns for a path, the most general first."""
-    declared = set(re.split(r"[\s/=]", " ".join([*spec.command, *spec.output_paths])))
+def _patterns(spec: ClaimedSpec, path: Path, newest: Path, varying: set[str]) -> list[list[str]]:
+    """The components of some patterns for a path, the most general first. A folder that the user has named stays as it
+    is, if the `newest` save has it too."""
+    declared = set(re.split(r"[\s/=]", " ".join([*spec.command, *spec.output_paths]))).intersection(newest.parts)
 
     def is_fixed(folder: str) -> bool:
         is_number = re.search(r"\d" if spec.array else r"\d{4}|\d\d[-_:]\d\d", folder)

@@ -168,7 +168,7 @@ def test_suggestion_selects_the_newest_checkpoint_of_another_run(seed, monkeypat
             "checkpoint-50/model.safetensors checkpoint-50/trainer_state.json",
             "--resume_from_checkpoint out/checkpoint-*",
         ),
-        ("yolo classify", "classify/train/weights/last.pt", "resume=out/classify/*/weights/last.pt"),
+        ("yolo classify train", "classify/train/weights/last.pt", "resume=out/classify/train/weights/last.pt"),
         (
             "python -m rl_zoo3.train --algo ppo",
             "ppo/Env-v0_1/rl_model_100_steps.zip ppo/Env-v0_1/rl_model_replay_buffer_100_steps.pkl",

@@ -252,10 +252,10 @@ def test_time_of_the_checkpoint_that_was_read_is_noted(tmp_path, read, saved_at)
     assert attempt.job.resumption.read_checkpoint_at == saved_at
 
 
-@pytest.mark.parametrize("steps", ["look", "restart"])
-def test_suggested_path_lacks_the_words_that_were_seen_to_change(start, atime, steps):
+@pytest.mark.parametrize(("steps", "folder"), [("look", "train-2"), ("restart", "train2")])
+def test_suggested_path_lacks_a_folder_that_was_seen_to_change(start, atime, steps, folder):
     attempt = start("train/last.pt", command=["train"])
-    attempt.do(f"{steps}, write train2/last.pt, look")
+    attempt.do(f"{steps}, write {folder}/last.pt, look")
     assert attempt.checks.details(attempt.job).checkpoint == "out/*/last.pt"
 
 
