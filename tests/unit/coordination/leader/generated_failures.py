@@ -12,6 +12,7 @@ from coordination.job_warnings import UNPARSED_UUID
 from coordination.jobs.error_text import NO_INDEXES
 from coordination.leader.leases import Verdict
 from coordination.queue import commands as c
+from coordination.queue.retry import MAX_BACKOFF_MS
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
@@ -85,11 +86,11 @@ async def play(leader: LeaderWithWorkers, id: str, seed: int) -> AsyncIterator[t
     """Yields each ending, with the job's record before and after it."""
     rng = random.Random(seed)
     leader.submit(id, **job_fields(rng))
+    record = leader.reader.job(id, history=False)
     for ending in endings(rng):
-        leader.clock.advance(60_000 if ending.ran_ms < 60_000 else 600_000)
-        while (record := leader.reader.job(id, history=False))["state"] == "waiting":
-            leader.clock.advance(10_000)
-            leader.apply(c.Wake(leader.clock.now, 100))
+        if record["state"] == "waiting":
+            leader.clock.advance(MAX_BACKOFF_MS)
+            leader.apply(c.Wake(leader.clock.now, 1))
         leader.give(id, ending.node)
         started_ms = _run(leader, id, ending) if ending.has_started else 0
         await asyncio.sleep(0)
@@ -101,6 +102,7 @@ async def play(leader: LeaderWithWorkers, id: str, seed: int) -> AsyncIterator[t
         yield ending, record, after
         if after["state"] == "failed":
             return
+        record = after
     leader.apply(c.Cancel(leader.clock.now, (id,), "enough", ""))
 
 
