@@ -105,7 +105,7 @@ async def _lost_member(leader: LeaderCore, done: c.AttemptDone, job: Standing, o
     member counts as silent, or has made contact and reported its GPUs. The next attempt would have to wait for them
     anyway."""
     asked_at, limit_ms = leader.mono_ms(), leader.leases.lease_ms * SILENT_SHARE
-    waits = job.new_work is not None and job.policy.renews and not job.policy.restarts_crashes
+    waits = job.saved is not None and job.policy.renews and not job.policy.restarts_crashes
     capacities = leader.rounds.capacities
     outdated = {worker: capacities.get(worker) for worker in others if _gpus_of(leader, done.id, worker)}
     for worker in others if waits else ():

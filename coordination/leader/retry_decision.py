@@ -20,6 +20,7 @@ from coordination.reads.saved_work import OWN_CODES, Policy, Standing
 
 MAX_CRASHES, CRASH_WINDOW_MS = 20, 3_600_000  # the history of a job holds about 30 attempts
 MAX_RENEWED_ATTEMPTS = 1_000  # later attempts always count
+MAX_DOUBTED_ATTEMPTS = 10  # later ones count if they seem to have started over, even after an interruption
 LONG_MS = 600_000  # an attempt that ran this long may have saved its own state
 NOT_FOUND = 127  # the exit code that shells and the runner use
 NOT_RESUMED = "not_resumed"  # replaces the cause "exit", for which the queue would treat the exit code as final
@@ -182,7 +183,10 @@ class Failure(NamedTuple):
 
     @property
     def may_renew(self) -> bool:
-        return self.policy.renews and self.job.new_work is not None and self.job.attempt < MAX_RENEWED_ATTEMPTS
+        """The resume check may be wrong, and its verdict alone must not fail a job that has only lost machines."""
+        is_excused = self.done.cause in INTERRUPTIONS and self.job.attempt <= MAX_DOUBTED_ATTEMPTS
+        work = self.job.saved if is_excused else self.job.new_work
+        return self.policy.renews and work is not None and self.job.attempt < MAX_RENEWED_ATTEMPTS
 
     @property
     def has_crashed_after_work(self) -> bool:

@@ -182,6 +182,18 @@ async def test_failed_resume_check_only_withholds_the_renewal(leader: Leader) ->
     assert record["error"].endswith("(not tried again: this attempt did not resume)")
 
 
+async def test_job_that_seems_to_start_over_survives_a_limited_number_of_lost_machines(leader: Leader) -> None:
+    leader.add()
+    for attempt, failures in enumerate([*[0] * 10, 1, 2, 3], 1):
+        await leader.start("n1")
+        leader.save()
+        check = c.ResumeCheck("a", attempt, False, "'last.pt'", "", 1, "")
+        leader.apply(c.KeepResumeChecks(leader.clock.now, (check,)))
+        record = await leader.fail("machine_restarted", None)
+        assert record["failed_attempts"] == failures
+    assert record["state"] == "failed"
+
+
 async def test_job_that_saves_and_crashes_forever_fails_and_is_not_blamed_on_its_node(leader: Leader) -> None:
     leader.add(**RUN)
     for _ in range(MAX_CRASHES):
