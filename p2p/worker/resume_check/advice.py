@@ -27,12 +27,11 @@ _TRAINERS = {
     "resume=": r"\byolo .*/weights/last\.pt",
 }
 _TOPS = {"outputs": "$P2P_OUTPUT_DIR/", "checkpoints": "$P2P_CHECKPOINT_DIR/"}
-_SAVE = r"checkpoint|ckpt|chkpt|snapshot|epoch|step|iter|iteration|last|latest"
-_USUAL = re.compile(rf"(?i)(?:{_SAVE}|model|weight|state|save|best|out|output|result|run|log|lightning)s?|h5|hdf5|bz2")
-_NAMED_AS_SAVE = re.compile(rf"(?i)(?<![a-z])(?:{_SAVE})(?![a-z])")
-_NUMBERED_SAVE = re.compile(rf"(?i)(?<![a-z])(?:{_SAVE})[-_=]?\d|^(?:model|state|save)[-_=]?\d{{1,7}}$")
-_BEST, _LAST = re.compile(r"(?i)(?<![a-z])best"), re.compile(r"(?i)(?<![a-z])(?:last|latest)")
-_PART = re.compile(r"(?i)optim|sched|(?<![a-z])(?:ema|rng)(?![a-z])|replay|vecnormalize")  # saved beside a model
+_LAST = {"last", "latest"}
+_SAVE = _LAST | {"checkpoint", "ckpt", "chkpt", "snapshot", "epoch", "step", "iter", "iteration"}
+_MODEL = {"model", "state", "save"}
+_USUAL = _SAVE | _MODEL | {"weight", "best", "out", "output", "result", "run", "log", "lightning", "h5", "hdf5", "bz2"}
+_PARTS = {"optim", "optimizer", "sched", "scheduler", "ema", "rng", "replay", "vecnormalize"}  # saved beside a model
 _WORD, _LETTERS = re.compile(r"[^\W_]+"), re.compile(r"[^\W\d_]+")
 _NUMBERS = ("*", "[0-9]*", "*[0-9]")  # the later ones tell model_5.pt from model_best.pt and model_5_best.pt
 
@@ -57,13 +56,22 @@ def _path(path: bytes) -> Path:
     return Path(os.fsdecode(path))
 
 
+def _words(text: Path | str) -> set[str]:
+    return set(_LETTERS.findall(str(text).lower()))
+
+
+def _is_usual(word: str) -> bool:
+    """Whether it is the same in every run of most programs that use it."""
+    return word.lower().removesuffix("s") in _USUAL
+
+
 def _names_in(folder: Path, paths: Sequence[Path]) -> list[str]:
     return [path.name for path in paths if path.parts[:-1] == folder.parts]
 
 
 def _preference(path: Path) -> tuple[int, ...]:
     """Lowest for the checkpoint to resume from."""
-    return len(_BEST.findall(str(path))), len(_PART.findall(str(path))), not _LAST.search(str(path))
+    return str(path).lower().count("best"), len(_words(path) & _PARTS), not _words(path) & _LAST
 
 
 def _kind(path: Path) -> tuple[object, ...]:
@@ -73,12 +81,14 @@ def _kind(path: Path) -> tuple[object, ...]:
 
 def _checkpoint(file: Path, beside: Sequence[str]) -> Path:
     """The file, or the directory of which it is only a part."""
-    if _NAMED_AS_SAVE.search(file.name):
+    if _words(file.name) & _SAVE:
         return file
     for folder in reversed(file.parents[:-2]):
-        has_parts = folder == file.parent and any(map(_PART.search, beside))
-        is_step = folder.name.isdigit() and not file.suffix  # otherwise the number may be a time or a pid
-        if _NUMBERED_SAVE.search(folder.name) or is_step or (has_parts and not re.search(r"\d", file.stem)):
+        words, digits = _words(folder.name), sum(map(str.isdigit, folder.name))
+        has_parts = folder == file.parent and _words(" ".join(beside)) & _PARTS and not re.search(r"\d", file.stem)
+        is_bare_step = folder.name.isdigit() and not file.suffix  # above a usual file, it may be a time or a pid
+        is_counted = 0 < digits < 8 and (words <= _MODEL if words else is_bare_step)
+        if has_parts or is_counted or (digits and words & _SAVE):
             return folder
     return file
 
@@ -90,7 +100,7 @@ def _varying_words(spec: ClaimedSpec, restored: Sequence[bytes], saved: bytes) -
     lacking = (set(_LETTERS.findall(os.fsdecode(path))).difference(new) for path in restored)
     changed = min(lacking, key=len) if saved else set()
     texts = [*changed, socket.gethostname(), *(map(param_text, spec.params.values()) if spec.array else ())]
-    return {word for word in _LETTERS.findall(" ".join(texts)) if not _USUAL.fullmatch(word)}
+    return {word for word in _LETTERS.findall(" ".join(texts)) if not _is_usual(word)}
 
 
 def _patterns(spec: ClaimedSpec, path: Path, newest: Path, varying: set[str]) -> list[list[str]]:
@@ -101,7 +111,7 @@ def _patterns(spec: ClaimedSpec, path: Path, newest: Path, varying: set[str]) ->
     def is_fixed(folder: str) -> bool:
         is_number = re.search(r"\d" if spec.array else r"\d{4}|\d\d[-_:]\d\d", folder)
         is_declared = folder in declared and not is_number and varying.isdisjoint(_LETTERS.findall(folder))
-        return is_declared or all(map(_USUAL.fullmatch, _WORD.findall(folder)))
+        return is_declared or all(map(_is_usual, _WORD.findall(folder)))
 
     def of_folder(folder: str, whole: str, number: str) -> str:
         if is_fixed(folder):
@@ -122,10 +132,10 @@ def _by_words(name: str, varying: Collection[str] = (), number: str = "*") -> st
         letters = word[0].rstrip("0123456789")
         if letters and re.fullmatch(r"[0-9a-f]{7,}", word[0]):
             return "*"
-        if _USUAL.fullmatch(word[0]) or not (letters in varying or re.search(r"\d", word[0])):
+        if _is_usual(word[0]) or not (letters in varying or re.search(r"\d", word[0])):
             return word[0]
         is_counter = letters.isalpha() and letters not in varying and len(word[0]) - len(letters) <= 3
-        return f"{letters}#" if not letters or is_counter or _USUAL.fullmatch(letters) else "*"
+        return f"{letters}#" if not letters or is_counter or _is_usual(letters) else "*"
 
     marks = re.sub(r"(?<=[=_])-(?=#)|-v(?=#\.ckpt$)", "*", _WORD.sub(marked, _escaped(name)))  # -0.5, last-v1.ckpt
     return re.sub(r"[#*](?:[-_.:]?[#*])*", lambda run: "*" if "*" in run[0] else number, marks)

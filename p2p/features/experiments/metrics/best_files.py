@@ -22,7 +22,6 @@ from p2p.worker.snapshots.restore import Contents
 MOST_FILES = 20
 SAVE_NS, SAVE_NS_PER_BYTE = 100_000_000, 100  # the time that may pass between the files of one save
 _BEST = re.compile(rb"(?<![A-Za-z])(?i:best)|Best")
-_CHECKPOINT = re.compile(rb"(?i)last|latest|checkpoint|ckpt|epoch|step|optim|state|\d")
 Versions = Mapping[bytes, tuple[int, int, bytes]]  # by the path in a listing: modification time, size and content
 
 
@@ -38,10 +37,14 @@ def restored(contents: Contents) -> Versions:
     files = {path: entry for path, entry in contents.entries.items() if entry.is_file and not names.is_log(path)}
     versions = {path: (contents.times.get(path, 0), entry.size, entry.content) for path, entry in files.items()}
     weights = {path for path in files if names.is_weights(path) and not _BEST.search(path)}
-    models = {path for path in weights if not _CHECKPOINT.search(names.name_of(path).rpartition(b".")[0])}
+    models = {path for path in weights if not _is_checkpoint(names.name_of(path))}
     saved_ns = max((versions[path][0] for path in weights - models), default=0)
     best = [path for path in files if _BEST.search(path) or (path in models and _lags(*versions[path][:2], saved_ns))]
     return {path: versions[path] for path in sorted(best, key=lambda path: -files[path].size)[:MOST_FILES]}
+
+
+def _is_checkpoint(name: bytes) -> bool:
+    return names.is_checkpoint(name) or names.series_of(name) != name
 
 
 def _lags(mtime_ns: int, size: int, saved_ns: float) -> bool:

@@ -153,6 +153,7 @@ def test_suggestion_selects_the_newest_checkpoint_of_another_run(seed, monkeypat
     [
         ("train.py", "last.pth.tar checkpoint-3.pth.tar model_best.pth.tar", "--resume out/last.pth.tar"),
         ("train.py", "2026-01-05/10-00-00/epoch=2-step=30.ckpt", "--resume out/*/*/epoch=*-step=*.ckpt"),
+        ("train.py", "10-00-00/state", "--resume out/*/state"),
         ("train.py", "model.h5", "--resume out/model.h5"),
         ("train.py", "last-v1.ckpt", "--resume out/last*.ckpt"),
         ("train.py", "500/default/d/0f3a 500/_METADATA", "--resume out/*"),
