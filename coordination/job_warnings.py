@@ -32,6 +32,7 @@ class Trait(Flag):
     PARTIAL_OUTPUTS = auto()  # for a table of results
     EXPLAINS_FAILURE = auto()
     ABOUT_FILES = auto()  # it is kept even if its attempt was stopped
+    URGENT = auto()  # printed while the user can still cancel the job
     ENDS_RETRIES = auto()  # a record lists it under `not_retried`
 
 
@@ -62,7 +63,7 @@ def _kind(code: str, prefix: str, meaning: str, traits: Trait = Trait.NONE) -> K
     return CATALOGUE[code]
 
 
-# The queue decides by the traits of these kinds and splits old entries at their prefixes, so neither may change.
+# The queue splits old entries at these prefixes and decides by `_DROPS` and `_FILES`, so none of those may change.
 _FILES, _PARTIAL, _HINT = Trait.ABOUT_FILES, Trait.PARTIAL_OUTPUTS, Trait.EXPLAINS_FAILURE
 _DROPS = Trait.DROPS_RESULTS | _FILES
 # fmt: off
@@ -76,7 +77,7 @@ FILES_NOT_KEPT = _kind("files_not_kept", "not kept from its working directory: "
 FEW_COPIES = _kind("few_copies", "its outputs lacked copies when it finished: ", "Only `nodes` had the outputs.")
 FEW_LOG_COPIES = _kind("few_log_copies", "its logs lacked copies when it finished: ", "The logs lack a second copy.")
 CHECKPOINT_DROPPED = _kind("checkpoint_dropped", "its checkpoint was not taken: ", "The last checkpoint is unusable.")
-CHECKPOINT_LOST = _kind("checkpoint_lost", "it began anew, ", "No checkpoint could be restored.")
+CHECKPOINT_LOST = _kind("checkpoint_lost", "it began anew, ", "`attempt` got no checkpoint.", Trait.URGENT)
 SAVE_INTERRUPTED = _kind("save_interrupted", "its last save is not used for a retry, because it may be incomplete: ",
     "The attempt stopped during a save.", _FILES)
 STOPPED_IN_SAVE = _kind("stopped_in_save", "it was stopped early during a save, which may be incomplete: ",
@@ -85,7 +86,7 @@ NOT_RESTORED = _kind("not_restored", "the next attempt does not get the last fil
     "The last files of `attempt` are only in its outputs.", _FILES)
 SNAPSHOT_RESTORED = _kind("snapshot_restored", "its files were restored ", "The restore differed from the usual one.")
 NOT_RESUMED_WITH = _kind("not_resumed_with", "the arguments of --resume-with were not added: ",
-    "The snapshot lacks a path that `resume_with` names.")
+    "The snapshot for `attempt` lacks a path that `resume_with` names.", Trait.URGENT)
 CURVES_INCOMPLETE = _kind("curves_incomplete", "its curves are incomplete: ", "Some progress reports were not kept.")
 METRICS = _kind("metrics", "its metrics: ", "Values are missing or not finite.")
 NOT_COMPARED = _kind("not_compared", "early stopping cannot compare it: ", "The job reports `metric` too rarely.")
@@ -107,17 +108,18 @@ UNPARSED_UUID = _kind("unparsed_uuid", "it cannot parse the UUIDs in CUDA_VISIBL
 SPLIT_AT = tuple(CATALOGUE.values())
 
 # A new kind goes here. If workers report it, it borrows a prefix, by which earlier releases find it in an error.
-FILES_LEFT_OUT = _kind("files_left_out", SNAPSHOT_RESTORED.prefix, "The restore left out `paths`.")
+FILES_LEFT_OUT = _kind("files_left_out", SNAPSHOT_RESTORED.prefix, "`attempt` did not get `paths`.", Trait.URGENT)
+OLDER_SNAPSHOT = _kind("older_snapshot", SNAPSHOT_RESTORED.prefix, "`attempt` got an older snapshot.", Trait.URGENT)
 BEST_REPLACED = _kind("best_replaced", METRICS.prefix, "A worse model may have replaced `path` of `attempt`.")
 NOT_FINITE = _kind("not_finite", "", "A number in `result.json` or `checkpoint.json` was replaced with null.")
 OVER_MEMORY = _kind("over_memory", "", "The job used `used_mb`, which is more than its limit.")
 OLDER_NODE = _kind("older_node", "", "The release of `node` keeps no outputs.")
-NOT_RESUMED = _kind("not_resumed", "", "`attempt` started over, although its files were restored.")
+NOT_RESUMED = _kind("not_resumed", "", "`attempt` started over, although its files were restored.", Trait.URGENT)
 UNCONFINED = _kind("unconfined", "", "`attempt` ran unconfined on `nodes`.")
 OTHER_IMAGE = _kind("other_image", "", "The image's tag stands for another image than before.")
 EARLY_STOPPING = _kind("early_stopping", "", "The direction of an array's `stop_early` is in doubt.")
 FILES_MISSING = _kind("files_missing", "", "No live node has some of the job's files; see `missing_files`.")
-MAY_HANG = _kind("may_hang", "it may be hung: ", "The running attempt makes no progress.")
+MAY_HANG = _kind("may_hang", "it may be hung: ", "The running attempt makes no progress.", Trait.URGENT)
 WORK_AT_RISK = _kind("work_at_risk", "a retry may lose recent work: ", "The newest files are in no snapshot.")
 NOT_DEPOSITED = _kind("not_deposited", "", "The newest files are only on an untrusted node.")
 GPU_FAILED = _kind("gpu_failed", "", "The GPU of an interactive job has failed.")

@@ -363,7 +363,12 @@ class QueueReader:
         if (note := carried.get("resumed")) is not None and note["attempt"] == attempt:
             record["resumed_with"] = note["arguments"]
             noted = resume_check_table.noted_warnings(note)
-            add_warnings(record, [warning for warning in noted if warning["message"] not in (error or "")])
+            if state in ("claimed", "running"):  # the error of an earlier attempt may have the same messages
+                again = job_warnings.messages(noted)
+                record["warning_details"] = [old for old in record["warning_details"] if old["message"] not in again]
+            else:
+                noted = [warning for warning in noted if warning["message"] not in (error or "")]
+            add_warnings(record, noted)
         if "uncounted" in carried:
             record["uncounted_attempts"] = carried["uncounted"]
         if "published" in carried:

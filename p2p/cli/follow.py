@@ -22,7 +22,7 @@ from coordination.errors import CoordinationError, NodeUnreachable, Refused
 from coordination.http.connection import TRANSIENT, concerns_another_node
 from coordination.http.endpoint import JsonObject
 from coordination.http.logs import LogStream
-from coordination.job_warnings import MAY_HANG, NOT_RESUMED
+from coordination.job_warnings import MAY_HANG, Trait, has
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record, get_record, job_path, records_in
 from p2p.cli.client import Client, cli_error
@@ -97,25 +97,26 @@ def preparing_member(ask: Callable[[str], JsonObject], array: AnyRecord) -> AnyR
 
 
 class WarningNotice:
-    """Prints that a job did not resume, or may be hung, while the user can still cancel it. Other warnings are shown
+    """Prints that a job has lost work, or may be hung, while the user can still cancel it. Other warnings are shown
     when it ends."""
 
     def __init__(self, say: Say) -> None:
         self._say = say
-        self._shown: set[tuple[str, str]] = set()  # (job, code)
+        self._shown: set[tuple[str, str, str]] = set()  # (job, code, attempt)
         self._attempts: dict[str, int | None] = {}  # by job, at the previous update
 
     def update(self, record: AnyRecord) -> None:
-        urgent: dict[tuple[str, str], str] = {}
+        urgent: dict[tuple[str, str, str], str] = {}
         for warning in () if outcome.is_over(record) else outcome.warning_details(record):
-            if NOT_RESUMED.matches(warning) or MAY_HANG.matches(warning):
-                key = (warning["fields"].get("job", record["id"]), warning["code"])
+            if has(warning, Trait.URGENT):
+                fields = warning["fields"]
+                key = (str(fields.get("job", record["id"])), warning["code"], str(fields.get("attempt", "")))
                 urgent.setdefault(key, outcome.warning_line(record, warning))
         for key, line in urgent.items():
             if key not in self._shown:
                 self._say(line)
         # A warning of a hang is withdrawn when the job continues, and the next one is shown again.
-        withdrawn = self._shown & {(record["id"], MAY_HANG.code)}
+        withdrawn = self._shown & {(record["id"], MAY_HANG.code, "")}
         is_same_attempt = record["state"] == "running" and self._attempts.get(record["id"]) == record.get("attempt")
         if is_same_attempt and withdrawn.difference(urgent):
             self._say(f"{record['id']} continues, and is no longer suspected to hang")

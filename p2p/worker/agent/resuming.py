@@ -57,7 +57,8 @@ def set_arguments(job: LocalJob, contents: Contents, initial: Mapping[bytes, byt
     spec = job.spec
     job.launch.resume_arguments, lacks = choose(spec.resume_with, spec.output_paths, program_folder(spec), saved)
     if lacks and not job.rank:
-        job.outcome.restore_warnings.append(job_warnings.NOT_RESUMED_WITH(f"the restored snapshot has {lacks}"))
+        warning = job_warnings.NOT_RESUMED_WITH(f"the restored snapshot has {lacks}", attempt=job.attempt)
+        job.outcome.restore_warnings.append(warning)
 
 
 def _saved_files(job: LocalJob, contents: Contents, initial: Mapping[bytes, bytes]) -> SavedFiles:

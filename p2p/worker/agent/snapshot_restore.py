@@ -58,12 +58,14 @@ async def restore(files: NodeFiles, job: LocalJob, others: Collection[LocalJob])
             if job.nodes > 1 and await _is_held(files, source):
                 raise Unavailable(f"other members of the gang may have its newest snapshot: {error}") from None
             continue
-        older = job_warnings.SNAPSHOT_RESTORED("from an older snapshot, because no node had the newest")
+        older = job_warnings.OLDER_SNAPSHOT(
+            "from an older snapshot, because no node had the newest", attempt=job.attempt
+        )
         job.outcome.restore_warnings = [older, *warnings] if n else warnings
         break
     else:
         if sources:
-            lost = job_warnings.CHECKPOINT_LOST("because no node had its checkpoints any more")
+            lost = job_warnings.CHECKPOINT_LOST("because no node had its checkpoints any more", attempt=job.attempt)
             job.outcome.restore_warnings = [lost]
     if job.nodes > 1:
         await files.run(_write_borrowed, job, contents)
@@ -121,13 +123,13 @@ def _lay_out(
     if contents.conflicts:
         named = job_warnings.first_of([user_path(path) for path in sorted(contents.conflicts)])
         warnings.append(f"with each member's own version of files that differ between members: {named}")
-    return contents, [*map(job_warnings.SNAPSHOT_RESTORED, warnings), *_about_left_out(contents)]
+    return contents, [*map(job_warnings.SNAPSHOT_RESTORED, warnings), *_about_left_out(contents, job.attempt)]
 
 
-def _about_left_out(contents: Contents) -> list[JobWarning]:
+def _about_left_out(contents: Contents, attempt: int) -> list[JobWarning]:
     paths = sorted(contents.left_out)
     text = f"without what was unfinished or unreadable: {job_warnings.first_of(list(map(user_path, paths)))}"
-    return [job_warnings.FILES_LEFT_OUT(text, paths=list(map(plain_path, paths)))] if paths else []
+    return [job_warnings.FILES_LEFT_OUT(text, paths=list(map(plain_path, paths)), attempt=attempt)] if paths else []
 
 
 def _inherit_owners(places: Places, contents: Contents) -> None:

@@ -166,3 +166,16 @@ async def test_record_names_the_rule_that_failed_the_job(leader: LeaderWithWorke
     (ending,) = record["not_retried"]
     assert (ending["code"], ending["fields"]) == ("not_retried", {"rule": "memory_limit"})
     assert (outcome.cause(record), record["warning_details"]) == (f"killed ({ending['message']})", [DROPPED])
+
+
+async def test_follower_prints_what_a_restore_left_out_once_for_each_attempt(leader: LeaderWithWorkers) -> None:
+    printed: list[str] = []
+    notice = WarningNotice(printed.append)
+    for attempt in (1, 2):
+        warning = job_warnings.FILES_LEFT_OUT("without 'b'", paths=["b"], attempt=attempt)
+        leader.give("a", "n1")
+        await leader.dispatcher.reports.note_resume("a", attempt, [], warning["message"], [warning])
+        notice.update(running := leader.reader.job("a"))
+        assert running["warning_details"] == [warning]
+        notice.update(await report(leader, result("a", "n1", "exit code 1", warning)._replace(attempt=attempt)))
+        assert printed == [f"warning: a: {warning['message']}"] * attempt
