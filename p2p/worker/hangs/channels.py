@@ -42,6 +42,12 @@ def leading_outside(channels: Collection[str], pids: Collection[int]) -> dict[st
     return outside
 
 
+def open_to_clients(channels: Collection[str]) -> frozenset[str]:
+    """Those of the `channels` that listen on a port, or receive datagrams from any sender."""
+    unconnected = (fields for fields in socket_table("tcp", "tcp6", "udp", "udp6") if fields[2].endswith(":0000"))
+    return frozenset(f"socket:[{fields[9]}]" for fields in unconnected).intersection(channels)
+
+
 def _inner_pipes(ends: list[tuple[str, str]]) -> set[str]:
     """The pipes that are open both for reading and for writing. `ends` are descriptors' paths and names."""
     read, written = set[str](), set[str]()

@@ -20,6 +20,7 @@ from p2p.worker.reports.small_files import last_bytes
 FILES = ("stdout", "stderr", "progress.json")
 MOST_BYTES, MOST_LINES = 4_096, 16  # of the end of a file
 POINT_BYTES = 1 << 20  # likewise
+MOST_LINE_BYTES = 300  # for a point, because the patterns take quadratic time on a run of digits
 _CLOCKS = re.compile(
     rb"(?:\d{4}-\d\d-\d\d[T ])?\d+(?::\d\d)+(?!\d)(?:[.,]\d+)?"  # times, with their dates
     rb"|\b\d+(?:\.\d+)? ?(?:[a-zA-Z]+/s|s/[a-z]+|ms|s|secs?|seconds?|mins?|minutes?)\b"  # rates and durations
@@ -82,7 +83,7 @@ def _position(text: bytes) -> bytes:
     between attempts, and so does the number of times that a progress bar is redrawn."""
     step, measurements = b"", 0
     for line in text.splitlines(keepends=True):
-        whole, decimals = _DECIMALS.subn(b"", _without_clocks(line))
+        whole, decimals = _DECIMALS.subn(b"", _without_clocks(line[:MOST_LINE_BYTES]))
         if _ALARM.search(line):
             continue
         if whole != step and _NUMBER.search(whole):

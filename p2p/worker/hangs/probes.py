@@ -41,6 +41,7 @@ class Probe(NamedTuple):
     processes: Mapping[int, ProbedProcess] = {}
     waits: Mapping[int, Wait] = {}  # by thread
     outside: Mapping[str, bool] = {}  # see `channels.leading_outside`
+    listening: frozenset[str] = frozenset()  # see `channels.open_to_clients`
 
 
 async def take(activity: Activity) -> Probe:
@@ -113,7 +114,7 @@ def _from_proc(activity: Activity) -> Probe:
         time.sleep(WAIT_READ_SECONDS)
     awaited = {name for wait in waits.values() for name in wait.channels or ()}
     processes = {pid: ProbedProcess(command_of(stat), _rank_of(pid)) for pid, stat in sample.processes.items()}
-    return Probe("", processes, waits, channels.leading_outside(awaited, processes))
+    return Probe("", processes, waits, channels.leading_outside(awaited, processes), channels.open_to_clients(awaited))
 
 
 def _rank_of(pid: int) -> str:

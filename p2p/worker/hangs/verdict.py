@@ -97,6 +97,8 @@ class _Case:
         stacks = [stack for process in self._probe.processes.values() for stack in process.stacks]
         if any(_has(stack, _FOR_SERVER) and not _has(stack, _TELEMETRY) for stack in stacks):
             yield "it may be waiting for a server"
+        if self._probe.listening and any(map(self._may_await_client, self.drivers)):
+            yield "it may be waiting for a client"
         if not self.drivers:
             yield "its processes behave as they did before"
         if not self._activity.has_past:
@@ -147,6 +149,10 @@ class _Case:
         if is_new and id != thread.pid and (wait.has_timeout or wait.kind == "input"):
             return "a thread that started during the silence waits for a timer or for input"
         return ""
+
+    def _may_await_client(self, pid: int) -> bool:
+        """An idle listener alone is no doubt, because every distributed program has some."""
+        return self._awaits_producer(pid) and not (self.is_in_collective(pid) or self._is_in(pid, _DATA_LOADER))
 
     def _awaits_producer(self, pid: int) -> bool:
         return self._probe.waits[pid].kind == "pipe" or self._is_in(pid, _FOR_PRODUCER)

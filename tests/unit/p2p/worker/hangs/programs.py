@@ -219,6 +219,18 @@ def library_waits_for_a_server():
 
 
 @healthy
+def thread_waits_for_a_client():
+    batches_from(socket.create_server(("127.0.0.1", 0)).accept)
+
+
+@healthy
+def thread_waits_for_a_datagram():
+    receiver = socket.socket(type=socket.SOCK_DGRAM)
+    receiver.bind(("127.0.0.1", 0))
+    batches_from(poll(receiver))
+
+
+@healthy
 def library_waits_for_a_unix_socket():
     server = socket.socket(socket.AF_UNIX)
     server.connect(f"\0hangs-{os.environ['SERVER_PORT']}")

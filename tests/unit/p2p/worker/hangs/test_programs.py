@@ -148,7 +148,11 @@ async def site(tmp_path: Path) -> AsyncIterator[Site]:
 
 
 SHORT = ["evaluation_in_python", "long_wait_with_a_timeout", "reduction_that_only_reads", "spinning", "deadlocked"]
-WAITS = [name for name in (*programs.HEALTHY, *programs.HUNG) if name.startswith(("curl", "library", "deadlocked_"))]
+WAITS = [
+    name
+    for name in (*programs.HEALTHY, *programs.HUNG)
+    if name.startswith(("curl", "library", "thread_waits", "deadlocked_"))
+]
 ALL = [*programs.HEALTHY, *programs.HUNG, *programs.UNCLEAR]
 PARTS = 4  # so that the busy programs do not starve the machine
 EVIDENCE = {
