@@ -87,7 +87,7 @@ class JobSnapshots:
         self.runner_pid: Callable[[], int | None] = lambda: None
         self.undeclared = UndeclaredFiles()  # set by `JobFiles`
         self.resume_checks, self.gpu_faults = ResumeChecks(), GpuFaults()
-        self._reads = FirstAccess()
+        self._reads, self._created_at = FirstAccess(), time.monotonic()
         files.old.is_in_use = self._is_in_use
         delete(files.store.folder / STAGING)
 
@@ -100,7 +100,8 @@ class JobSnapshots:
             places = SessionPlaces(job, self.undeclared) if job.is_session else Places(job)
             writers = (SessionWriters if job.spec.interactive else JobWriters)(lambda: self._processes(job))
             started = time.monotonic() if job.started_ms is None else _monotonic(job.started_ms)
-            activity = Activity(places, writers, started=started, borrowed=borrowed)
+            is_adopted = started < self._created_at
+            activity = Activity(places, writers, started=started, borrowed=borrowed, is_adopted=is_adopted)
             capture = Capture(places, self._files.store, lambda size: self._files.make_room(size))  # noqa: PLW0108 - it is set later
             new_work = NewWork(job, activity, self._reads)
             watcher = Watcher(

@@ -1,8 +1,8 @@
 """Finds an attempt's new work in a snapshot: checkpoints that it has written, and that differ from the restored ones.
 
 A file is a checkpoint if the user has declared it as one, or if it is named like one. Under any other name, it must
-behave like one: it is saved repeatedly, and an attempt that gets it reads it. A status file therefore earns one retry
-at most. The leader uses the finding to decide how long it waits for a silent node, and whether a failed attempt counts.
+behave like one: it is saved repeatedly, and an attempt that gets it reads it. A status file therefore earns only a few
+retries. The leader uses the finding to decide how long it waits for a silent node, and whether a failed attempt counts.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.watcher import Work
 
 MOST_WATCHED = 500  # restored files of an attempt, the newest first
+MAX_UNPROVEN_ATTEMPTS = 5  # in which a file that was never restored may count, although its name suggests no checkpoint
 
 
 class NewWork:
@@ -28,7 +29,7 @@ class NewWork:
 
     def __init__(self, job: LocalJob, activity: Activity, events: FirstAccess) -> None:
         self._job, self._activity, self._events = job, activity, events
-        self._restored: dict[bytes, set[bytes]] = {}  # series -> contents
+        self._restored: dict[bytes, set[bytes]] = {}  # contents, by `_kind`
         self._watches: dict[bytes, int | None] = {}  # by path: the restored files that no name shows to be checkpoints
         self._first: dict[bytes, bytes] = {}  # series -> the first content that was seen
 
@@ -38,27 +39,26 @@ class NewWork:
         files = [entry for entry in contents.entries.values() if entry.is_file and places.of(entry.path)]
         files.sort(key=lambda entry: -contents.times.get(entry.path, 0))
         for entry in files:
-            self._restored.setdefault(series := names.series_of(entry.path), set()).add(entry.content)
-            self._first.setdefault(series, entry.content)
+            self._restored.setdefault(_kind(entry.path), set()).add(entry.content)
+            self._first.setdefault(names.series_of(entry.path), entry.content)
         paths = [entry.path for entry in files if names.role_of(entry.path) < Role.ARRAYS]
         watched = [path for path in paths if not is_read_by_node(os.fsdecode(names.name_of(path)))][:MOST_WATCHED]
         self._watches = self._job.act(lambda: {path: self._events.watch(places.locate(path)) for path in watched})
 
-    def _read_series(self) -> set[bytes]:
+    def _read_kinds(self) -> set[bytes]:
         self._events.collect()
         read = (path for path, watch in self._watches.items() if self._events.of(watch) is Access.READ)
-        return set(map(names.series_of, read))
+        return set(map(_kind, read))
 
     def has_resumed(self) -> bool:
         """Whether the attempt has read a restored file of another name, and has saved its successor."""
-        changed = self._activity.growth.changed_series()
-        return not self._read_series().isdisjoint(changed)
+        return not self._read_kinds().isdisjoint(map(_kind, self._activity.growth.changed_series()))
 
     def in_snapshot(self, files: Files, without: Collection[bytes]) -> Work:
         """`without` are the paths that the snapshot leaves out."""
         if self._job.started_ms is None:
             return Work()
-        started_ns, read = self._job.started_ms * 1_000_000, self._read_series()
+        started_ns, read = self._job.started_ms * 1_000_000, self._read_kinds()
         written = (path for path, stamp in files.listing.items() if min(stamp.mtime_ns, stamp.ctime_ns) >= started_ns)
         changed = (path for path in written if path not in without and self._has_new_content(path, files))
         roles = {path: names.role_of(path) for path in changed if self._is_checkpoint(path, read)}
@@ -73,17 +73,18 @@ class NewWork:
         return Work(max((saved_ns - started_ns) // 1_000_000, 1), is_only_model=not is_for_resuming)
 
     def _has_new_content(self, path: bytes, files: Files) -> bool:
-        entry, restored = files.entries.get(path), self._restored.get(names.series_of(path), ())
+        entry, restored = files.entries.get(path), self._restored.get(_kind(path), ())
         return entry is not None and entry.is_file and entry.size > 0 and entry.content not in restored
 
     def _is_checkpoint(self, path: bytes, read: Collection[bytes]) -> bool:
-        role, growth = names.role_of(path), self._activity.growth
-        is_declared = self._activity.places.is_for_resuming(path)
-        if role >= (Role.UNKNOWN if self._job.spec.resume_with else Role.ARRAYS) or (is_declared and role > Role.LOG):
+        role, activity = names.role_of(path), self._activity
+        is_declared = activity.places.is_for_resuming(path)
+        if role >= (Role.UNKNOWN if is_declared or self._job.spec.resume_with else Role.ARRAYS):
             return True
-        if (series := names.series_of(path)) in self._restored:
-            return series in read
-        return (is_declared or growth.is_repeated(path)) and not growth.is_log(path)
+        if _kind(path) in self._restored:
+            return _kind(path) in read or (is_declared and None in self._watches.values())  # reads cannot be seen
+        is_saved = (activity.growth.is_repeated(path) or activity.is_adopted) and not activity.growth.is_log(path)
+        return is_declared or (is_saved and self._job.attempt <= MAX_UNPROVEN_ATTEMPTS)
 
     def _is_repeated(self, path: bytes, files: Files) -> bool:
         """Several shards may belong to one save."""
@@ -94,3 +95,8 @@ class NewWork:
     def close(self) -> None:
         for watch in self._watches.values():
             self._events.forget(watch)
+
+
+def _kind(path: bytes) -> bytes:
+    """Equal for the files of successive saves, even if each attempt has a folder of its own."""
+    return names.series_of(names.name_of(path))

@@ -79,7 +79,8 @@ class Period:
 
 
 class Activity:
-    """`borrowed` are the files that a gang member got from the others. They count as its own once it changes them."""
+    """`borrowed` are the files that a gang member got from the others. They count as its own once it changes them.
+    `is_adopted` means that the node has restarted since the attempt started, and has forgotten what it had seen."""
 
     def __init__(
         self,
@@ -88,12 +89,15 @@ class Activity:
         *,
         started: float,
         borrowed: Borrowed,
+        is_adopted: bool = False,
         clock: Callable[[], float] = time.monotonic,
         wall_clock: Callable[[], float] = time.time,
     ) -> None:
         self.places, self._writers, self._borrowed = places, writers, borrowed
         self._clock, self._wall_clock = clock, wall_clock
-        self.rhythm, self.growth, self._drafts = Rhythm(started), Growth(places), Drafts(self._is_unfinished)
+        self.rhythm, self.growth, self.is_adopted = Rhythm(started), Growth(places), is_adopted
+        self._drafts = Drafts(self.growth.is_rewritten, is_adopted=is_adopted)
+        self._steady: set[bytes] = set()  # the series whose files had the same size in two successive snapshots
         self.listing: Listing = {}
         self._base: Listing = {}  # of the last snapshot
         self.looked = started  # when the last scan started
@@ -128,7 +132,7 @@ class Activity:
             for path in temporary:
                 self.rhythm.forget(path)
             self.changed_at = now if changes else self.changed_at
-            self._drafts.note(self.listing.keys(), self._base, now)
+            self._drafts.note(self.listing.keys(), self._base, self._wall_clock())
         self.looked = began
         if any(not series.is_chatter for series in self.rhythm.changed.values()):
             self.period.is_open = False
@@ -139,10 +143,11 @@ class Activity:
         """The files that have vanished before any snapshot had them, without those that seem to be earlier saves."""
         gone = before.keys() - self.listing.keys()
         renamed = names.beside_finished(list(filter(names.is_temporary, gone)), self.listing)
+        renamed += filter(names.is_random, gone)
         inside, temporary = tuple(path + b"/" for path in renamed), set()
         for path in gone:
             self.growth.forget(path)
-            is_numbered = b"#" in names.series_of(names.name_of(path)) or names.parent_of(path) in gone
+            is_numbered = names.is_numbered(path) or names.parent_of(path) in gone
             is_saved = before[path].is_directory or is_weights(path) or is_numbered
             if path not in self._base and ((path + b"/").startswith(inside) or not is_saved):
                 temporary.add(path)
@@ -150,10 +155,8 @@ class Activity:
 
     def drafts(self, at: float) -> set[bytes]:
         """The paths of the listing that a snapshot leaves out."""
-        return self._drafts.among(self.listing, at)
-
-    def _is_unfinished(self, path: bytes) -> bool:
-        return path in self._left_open(unchanged=True) or self._is_whole(path) is False
+        left_open, now = set(self._left_open(unchanged=True)), at - self._clock() + self._wall_clock()
+        return self._drafts.among(self.listing, now, lambda path: path in left_open or self._is_whole(path) is False)
 
     def _is_whole(self, path: bytes) -> bool | None:
         return self.places.job.act(half_saves.is_whole, self.places.locate(path))
@@ -170,8 +173,6 @@ class Activity:
                 if old is not None:
                     self.rhythm.forget(path)
                 continue
-            if names.is_log(path) and self.growth.is_repeated(path):
-                self.rhythm.note_overlooked(path)
             at = min(max(max(stamp.ctime_ns, stamp.mtime_ns) / 1e9 + offset, self.looked), now)
             is_rewritten = old is not None and not has_grown and old.mtime_ns != stamp.mtime_ns
             yield Change(path, at, stamp.is_directory, is_rewritten and self.rhythm.has_changed(path))
@@ -198,9 +199,8 @@ class Activity:
             is_fast = stamp.size - known.size > SAVE_BYTES_PER_SECOND * max(now - known.since, 1.0)
             self.open[path] = _Open(now, stamp.size) if is_fast else known
         ignored = self.drafts(now) if ignore_drafts else ()
-        found = next(
-            (f"{user_path(path)} is open for writing" for path in self._left_open() if path not in ignored), ""
-        )
+        awaited = [path for path in self._left_open() if path not in ignored]
+        found = f"{user_path(awaited[0])} is open for writing" if awaited else ""
         # Closing a file is a step of its save, though it changes no timestamp.
         closed = [path for path in before.keys() - self.open.keys() if self._was_just_saved(path, before[path], now)]
         if closed and not ignore_drafts:
@@ -227,14 +227,22 @@ class Activity:
         return ""
 
     def _signs(self, drafts: Collection[bytes], *, after_crash: bool) -> Iterator[Sign]:
-        status = {path for pattern in self.rhythm.status_files() for path in self.rhythm.changed[pattern].paths}
-        logs = filter(self.growth.is_log, self.listing)
-        saves = self._without({*drafts, *logs})
-        signs = half_saves.signs(list(self.rhythm.paths()), status, saves, self._base, self.places.locate)
+        changed, saves = list(self.rhythm.paths()), self._without({*drafts, *filter(self.growth.is_log, self.listing)})
+        signs = half_saves.signs(changed, self._incidental(changed), saves, self._base, self.places.locate)
         yield from self.places.job.act(list[Sign], signs) if self.places.job.is_restricted else signs
         if (found := self.rhythm.missing_partner(after_crash=after_crash)) is not None:
             path = min(found[0].paths)
             yield Sign(path, f"{user_path(path)} was saved without {user_path(found[1])}")
+
+    def _incidental(self, changed: Collection[bytes]) -> set[bytes]:
+        """The changed files whose size says nothing about a save: status files, logs that were started again, and
+        those of varying size that accompany weights, such as samples."""
+        found = {path for pattern in self.rhythm.status_files() for path in self.rhythm.changed[pattern].paths}
+        found.update(path for path in changed if names.is_log(path) and not self.growth.is_repeated(path))
+        files = [path for path in changed if path in self.listing and self.listing[path].is_file]
+        if any(map(is_weights, files)):
+            found.update(path for path in files if not names.may_be_weights(path))
+        return {path for path in found if names.series_of(path) not in self._steady or names.is_log(path)}
 
     def _without(self, drafts: Collection[bytes]) -> Listing:
         return {path: stamp for path, stamp in self.listing.items() if path not in drafts} if drafts else self.listing
@@ -244,13 +252,17 @@ class Activity:
         next scan finds the drafts again, so one that stays gets into a later snapshot."""
         for path in drafts:
             self.rhythm.forget(path)
+        changed = {path: self.listing[path] for path in self.rhythm.paths() if path in self.listing}
+        sizes = {(names.series_of(path), stamp.size) for path, stamp in self._base.items()} if changed else set()
+        alike = sizes & {(names.series_of(path), stamp.size) for path, stamp in changed.items()}
+        self._steady |= {series for series, size in alike if size >= half_saves.FEW_BYTES} - self.rhythm.status_files()
         if not self.period.is_open:
             self.period = Period(self._settles_at(), self.looked)
         now = self._clock()
         self._doubts = {series: since for series, since in self._doubts.items() if now - since >= CUT_OFF_SECONDS}
         self.listing = self._base = self._without(drafts)
         self.logs_grew = False
-        self._drafts.note(set(drafts), self._base, now)
+        self._drafts.note(set(drafts), self._base, self._wall_clock())
         self.rhythm.taken()
         return self.period
 

@@ -251,16 +251,16 @@ class Capture:
             return error.errno in (errno.EACCES, errno.EIO, errno.ESTALE)
         return False
 
-    def store(self, files: Files, trees: Iterable[Tree]) -> None:
-        """Raises Changed, BadPart and OSError."""
+    def store(self, files: Files, trees: Iterable[Tree], without: Collection[bytes] = ()) -> None:
+        """`without` are the paths that the trees may lack. Raises Changed, BadPart and OSError."""
         try:
             for tree in trees:
                 self._store.add(tree, files.sources, link=True)
         except KeyError:
             self.known = {}
             raise Changed("an earlier snapshot is not on this node any more") from None
-        self.known = {path: (files.listing[path], entry) for path, entry in files.entries.items() if entry.is_file}
-        self.known |= files.earlier
+        stored = {path: entry for path, entry in files.entries.items() if entry.is_file and path not in without}
+        self.known = {path: (files.listing[path], entry) for path, entry in stored.items()} | files.earlier
 
 
 def merged(first: Collection[Entry], second: Collection[Entry], name: bytes) -> Tree:

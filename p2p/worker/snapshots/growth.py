@@ -22,6 +22,7 @@ _NEVER_IN_TEXT = frozenset([*range(7), *range(16, 27)])  # control characters th
 class _File:
     tail: bytes = b""  # its last bytes, which stay in place while it grows
     appends: int = 0
+    is_rewritten: bool = False
 
 
 class Growth:
@@ -37,6 +38,10 @@ class Growth:
         known = self._files.get(path)
         return self._seems_log(path) if known is None else known.appends >= APPENDS and not names.is_weights(path)
 
+    def is_rewritten(self, path: bytes) -> bool:
+        """Whether it was seen to get new content a second time."""
+        return path in self._files and self._files[path].is_rewritten
+
     def is_repeated(self, path: bytes) -> bool:
         """Whether a later scan than the first found a file of its series rewritten, or another such file."""
         return names.series_of(path) in self._repeated
@@ -45,9 +50,9 @@ class Growth:
         return list(self._first_seen)
 
     def _seems_log(self, path: bytes) -> bool:
-        if names.is_event_log(path) or not names.is_log(path):
-            return names.is_event_log(path)
-        return not (self._places.is_for_resuming(path) or self.is_repeated(path))
+        if names.is_event_log(path):
+            return True
+        return names.is_log(path) and not (self._places.is_for_resuming(path) or self.is_repeated(path))
 
     def tail(self, path: bytes) -> bytes:
         known = self._files.get(path)
@@ -71,6 +76,8 @@ class Growth:
         except OSError:
             is_kept, known.tail = False, b""
         has_grown = before is not None and is_kept and before.inode == now.inode and now.size > old_end
+        if before is not None and not (is_first or has_grown) and before.mtime_ns != now.mtime_ns:
+            known.is_rewritten = True
         series = names.series_of(path)
         if self._first_seen.setdefault(series, scanned_at) < scanned_at and not has_grown:
             self._repeated.add(series)
@@ -80,8 +87,8 @@ class Growth:
             known.appends = 0
         elif is_first and self._seems_log(path):
             known.appends = APPENDS
-        else:
-            known.appends += has_grown and (known.tail.endswith(b"\n") or names.is_log(path))
+        elif has_grown and (known.tail.endswith(b"\n") or names.is_log(path)):
+            known.appends += 1
         return has_grown or before is None
 
 

@@ -32,13 +32,13 @@ class Sign(NamedTuple):
 
 def signs(
     changed: Collection[bytes],
-    status: Collection[bytes],
+    incidental: Collection[bytes],
     listing: Listing,
     before: Listing,
     locate: Callable[[bytes], bytes],
 ) -> Iterator[Sign]:
-    """`changed` are the paths in which `listing` differs from `before`, that of the last snapshot. `status` are
-    those of them that are status files. `listing` has no logs."""
+    """`changed` are the paths in which `listing` differs from `before`, that of the last snapshot. `incidental` are
+    those of them whose size says nothing. `listing` has no logs."""
     present = [path for path in changed if path in listing]
     newest = sorted(present, key=lambda path: listing[path].ctime_ns)[-MOST_READ:]
     unknown = []
@@ -46,10 +46,10 @@ def signs(
         whole = is_whole(locate(path))
         if whole is False:
             yield Sign(path, f"{user_path(path)} is cut off", is_certain=True)
-        elif whole is None and path not in status and not was_moved(path, listing):
+        elif whole is None and path not in incidental and not was_moved(path, listing):
             unknown.append(path)
     gone = [path for path in changed if path not in listing and path in before and _holds_state(path, before)]
-    if gone and not _has_successor(gone, status, listing, before):
+    if gone and not _has_successor(gone, incidental, listing, before):
         yield Sign(min(gone), f"{user_path(min(gone))} was deleted, and no checkpoint is left")
     yield from _smaller(unknown, listing, before)
     yield from _sparser([path for path in newest if listing[path].is_directory], listing)
@@ -59,10 +59,10 @@ def _holds_state(path: bytes, listing: Listing) -> bool:
     return listing[path].is_file and (names.may_be_weights(path) or listing[path].size >= FEW_BYTES)
 
 
-def _has_successor(gone: Collection[bytes], status: Collection[bytes], listing: Listing, before: Listing) -> bool:
+def _has_successor(gone: Collection[bytes], incidental: Collection[bytes], listing: Listing, before: Listing) -> bool:
     """Whether a save remains after the deletion: another file of their series, or one that was written since."""
     deleted, written_ns = set(map(names.series_of, gone)), max(before[path].mtime_ns for path in gone)
-    left = [path for path in listing if path not in status and _holds_state(path, listing)]
+    left = [path for path in listing if path not in incidental and _holds_state(path, listing)]
     if any(map(names.is_weights, gone)):
         left = list(filter(names.may_be_weights, left))
     return any(listing[path].mtime_ns >= written_ns or names.series_of(path) in deleted for path in left)
@@ -125,7 +125,7 @@ def _smaller(paths: Collection[bytes], listing: Listing, before: Listing) -> Ite
 
 def _sparser(directories: Collection[bytes], listing: Listing) -> Iterator[Sign]:
     """Numbered directories, such as ``checkpoint-2``, that have only some of the files of their predecessors."""
-    numbered = {series: path for path in directories if b"#" in (series := names.series_of(path)).rpartition(b"/")[2]}
+    numbered = {names.series_of(path): path for path in directories if names.is_numbered(path)}
     siblings = defaultdict[bytes, list[bytes]](list)
     for path, stamp in listing.items() if numbered else ():
         if stamp.is_directory and (series := names.series_of(path)) in numbered and path != numbered[series]:
@@ -133,7 +133,8 @@ def _sparser(directories: Collection[bytes], listing: Listing) -> Iterator[Sign]
     for series, others in siblings.items():
         path, previous = numbered[series], max(others, key=lambda other: listing[other].mtime_ns)
         has, had = _contents(path, listing), _contents(previous, listing)
-        if has.keys() < had.keys() and (lacking := sorted(name for name in had.keys() - has.keys() if had[name])):
+        is_part = names.may_be_weights if any(map(is_weights, has)) else had.__getitem__
+        if has.keys() < had.keys() and (lacking := sorted(filter(is_part, had.keys() - has.keys()))):
             name = lacking[0].decode(errors="backslashreplace")
             yield Sign(path, f"{user_path(path)} lacks {name!r}, which the previous save has")
 

@@ -40,7 +40,8 @@ class Manifest(NamedTuple):
         try:
             version, times, links, *later = msgpack.unpackb(raw)
             if version == VERSION:
-                paths, left_out = [*later, (), ()][:2]
+                paths = later[0] if later else ()
+                left_out = later[1] if len(later) > 1 else ()
                 return cls(dict(times), dict(links), folder_paths.valid(paths), [*map(os.fsencode, left_out)])
         except (ValueError, TypeError, msgpack.UnpackException) as error:
             raise BadTree(f"the manifest of the snapshot is corrupt: {type(error).__name__}") from None

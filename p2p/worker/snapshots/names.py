@@ -33,6 +33,7 @@ _MODEL_FORMATS = _set(b"pt pth ckpt safetensors distcp keras h5 hdf5")
 _ARRAY_FORMATS = _set(b"pt pth ckpt safetensors distcp keras bin pkl pickle npy npz msgpack joblib onnx zip tar")
 _LOG_FORMATS = _set(b"log out err csv tsv jsonl ndjson")
 _SETTINGS_FORMATS = _set(b"yaml yml toml ini cfg conf gin env")
+_SETTINGS_NAMES = (b"args", b"config", b"params", b"command")
 _RECORD_FORMATS = _set(b"py pyc sh ipynb md html pdf png jpg jpeg gif svg mp4 patch diff cache keep gitkeep")
 _RECORD_FOLDERS = _set(b"wandb .git .hydra __pycache__")
 _RECORD_WORDS = _set(
@@ -48,10 +49,10 @@ _STATE_WORDS = _RESUMING_WORDS | _set(
     b"model weight best save saved snapshot backup count counter net network agent policy actor learner trainer study"
 )
 _TEMPORARY_SUFFIXES = (b".tmp", b".temp", b".part", b".partial", b".new")
-_TEMPORARY = re.compile(  # the part of a name that a rename removes: all of it, if the name is random
-    rb"\.(?:tmp|temp|part|partial|new)$|(?:\.orbax-checkpoint)?[_-]tmp(?:-\d+)?$"
-    rb"|^\.?tmp(?:[A-Za-z0-9_]{6,8}(?:\..*)?$|[._-])"
+_TEMPORARY = re.compile(
+    rb"\.(?:tmp|temp|part|new)$|[._-]partial$|(?:\.orbax-checkpoint)?[_-]tmp(?:-\d+)?$|^\.?tmp[._-]"
 )
+_RANDOM = re.compile(rb"tmp[a-z0-9_]{8}(?:\..*)?|\.tmp[A-Za-z0-9]{6}")  # of Python's tempfile, and of Rust's
 _WORD = re.compile(rb"[a-z]+")
 _NUMBERED = re.compile(rb"[A-Za-z0-9]*[0-9][A-Za-z0-9]*(?:\.[0-9]+)*")
 _COUNTED = re.compile(rb"([A-Za-z]+)[0-9]+")
@@ -86,6 +87,13 @@ def is_checkpoint(path: bytes) -> bool:
     return bool(words & _RESUMING_WORDS or words_in(path) & _CHECKPOINT_WORDS) and b"final" not in words
 
 
+def precedes_checkpoints(path: bytes) -> bool:
+    """Whether it is one of the logs, settings or pictures that programs write before their first checkpoint."""
+    is_settings = suffix(path) in (b"json", b"txt") and name_of(path).rpartition(b".")[0].endswith(_SETTINGS_NAMES)
+    has_format = suffix(path) in _SETTINGS_FORMATS | _RECORD_FORMATS or suffix(path) == b"lock"
+    return is_log(path) or is_settings or (has_format and role_of(path) is Role.RECORD)
+
+
 def is_log(path: bytes) -> bool:
     last_part = name_of(path).removesuffix(b".txt").replace(b"_", b".").replace(b"-", b".").rpartition(b".")[2]
     return suffix(path) in _LOG_FORMATS or last_part in (b"log", b"logs", b"stdout", b"stderr") or is_event_log(path)
@@ -112,7 +120,11 @@ def is_shard(path: bytes) -> bool:
 
 def is_temporary(path: bytes) -> bool:
     """Whether its own name looks temporary. That of a directory above it says nothing about it."""
-    return _TEMPORARY.search(name_of(path)) is not None
+    return _TEMPORARY.search(name_of(path)) is not None or is_random(path)
+
+
+def is_random(path: bytes) -> bool:
+    return _RANDOM.fullmatch(name_of(path)) is not None
 
 
 def has_temporary_suffix(path: bytes) -> bool:
@@ -121,11 +133,14 @@ def has_temporary_suffix(path: bytes) -> bool:
 
 def beside_finished(temporary: Collection[bytes], paths: Iterable[bytes]) -> list[bytes]:
     """Those of the `temporary` paths that have a finished version among the `paths`, as ``step-2.tmp`` has in
-    ``step-1``. For a random name, that is any other entry of its directory."""
+    ``step-1``."""
     finished = {series_of(path) for path in paths if not is_temporary(path)} if temporary else set()
-    finished |= {parent_of(series) + b"/" for series in finished}
     renamed = {path: parent_of(path) + b"/" + _TEMPORARY.sub(b"", name_of(path)) for path in temporary}
     return [path for path, target in renamed.items() if series_of(target) in finished]
+
+
+def is_numbered(path: bytes) -> bool:
+    return b"#" in _pattern(name_of(path))
 
 
 def series_of(path: bytes) -> bytes:

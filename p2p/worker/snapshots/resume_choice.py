@@ -56,10 +56,8 @@ def _with_match(path: PathWord, found: str) -> str:
 
 
 def _may_be_checkpoint(path: bytes) -> bool:
-    """Programs write logs and settings before their first checkpoint."""
-    if names.may_be_weights(path) or names.role_of(path) > names.Role.RECORD:
-        return True
-    return path.startswith(CHECKPOINTS + b"/") and not names.is_log(path)
+    is_declared = path.startswith(CHECKPOINTS + b"/") and not names.is_log(path)
+    return is_declared or not names.precedes_checkpoints(path)
 
 
 class SavedFiles:
@@ -70,8 +68,11 @@ class SavedFiles:
         self.files, self._links = files, links
         self._times = dict(files)  # a directory has the time of its newest file
         self._children: dict[bytes, set[bytes]] = {}
-        paths = {file[:end] for file in files for end, byte in enumerate(file + b"/") if byte == ord("/")}
-        self._drafts = set(names.beside_finished(list(filter(names.is_temporary, paths)), paths))
+        paths = set(files)
+        for path in files:
+            while (path := names.parent_of(path)) and path not in paths:
+                paths.add(path)
+        self._drafts = set(names.beside_finished(list(filter(names.has_temporary_suffix, paths)), paths))
         for file, time in files.items():
             path, counts = file, True
             while b"/" in path:
@@ -82,8 +83,14 @@ class SavedFiles:
                     self._times[path] = max(time, self._times.get(path, time))
 
     def newest(self, place: bytes, steps: Sequence[str]) -> tuple[str, ...] | None:
-        """The components of the newest match. Of equally new ones, the last in natural order."""
-        found = max(self._matches(place, steps, ()), key=lambda one: (one[0], _natural(one[1])), default=None)
+        """The components of the newest match. Of equally new ones, the last in natural order. One with a temporary
+        name is taken only if there is no other."""
+
+        def rank(match: tuple[int, tuple[str, ...]]) -> tuple[object, ...]:
+            time, components = match
+            return not names.is_temporary(os.fsencode("/".join(components))), time, _natural(components)
+
+        found = max(self._matches(place, steps, ()), key=rank, default=None)
         return None if found is None else found[1]
 
     def _matches(

@@ -107,12 +107,6 @@ class Rhythm:
         slowest = max((series.pause for series in saved), default=0.0)
         return {pattern for pattern, series in self.changed.items() if series.is_chatter and series.pause < slowest / 2}
 
-    def note_overlooked(self, path: bytes) -> None:
-        """A file that was taken for a log may have been part of the earlier saves."""
-        pattern = names.series_of(path)
-        for series in self._series.values() if pattern not in self._series else ():
-            series.partners |= {pattern}
-
     def has_changed(self, path: bytes) -> bool:
         series = self.changed.get(names.series_of(path))
         return series is not None and path in series.paths

@@ -259,7 +259,7 @@ class Watcher:
         else:
             outputs, checkpoints = complete
         trees = {tree.root: tree for tree in (whole, outputs, checkpoints, *(complete or ())) if tree.entries}
-        self.capture.store(files, trees.values())
+        self.capture.store(files, trees.values(), without)
         newest = max(
             (path for path in files.listing if parent_of(path) == CHECKPOINTS and path not in without),
             key=lambda path: (files.listing[path].mtime_ns, path),

@@ -44,14 +44,17 @@ class Attempt:
             path.mkdir(parents=True)
         self.folder, self.out, self.store = folder, self.job.cwd / "out", store or Store(folder / "store")
         self.now, self.opened, self.is_paused, self.pauses = START, set(), False, 0
-        self.places = Places(self.job)
-        clock = lambda: self.now  # noqa: E731
-        activity = Activity(self.places, self, started=self.now, borrowed={}, clock=clock, wall_clock=clock)
-        self.job.started_ms, self.new_work = 1, NewWork(self.job, activity, READS)
-        capture = Capture(self.places, self.store, lambda size: None)
-        self.watcher = Watcher(activity, capture, self, clock=clock, work=self.new_work.in_snapshot)
+        self.places, self.job.started_ms = Places(self.job), 1
+        self.watch()
         self.snapshots = []
         self._program, self._resumes_at, self._look_at, self._due_at = iter(()), self.now, self.now + 1, self.now
+
+    def watch(self, is_adopted=False):
+        """Start the node's side, or start it again as after a restart of the node."""
+        clocks = dict.fromkeys(("clock", "wall_clock"), lambda: self.now)
+        activity = Activity(self.places, self, started=START, borrowed={}, is_adopted=is_adopted, **clocks)
+        capture, self.new_work = Capture(self.places, self.store, lambda size: None), NewWork(self.job, activity, READS)
+        self.watcher = Watcher(activity, capture, self, clock=clocks["clock"], work=self.new_work.in_snapshot)
 
     # -- as `JobWriters` -----------------------------------------------------------------------------------------------
 

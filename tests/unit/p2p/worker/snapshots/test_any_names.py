@@ -12,6 +12,7 @@ from random import Random
 import pytest
 
 from coordination.queue.tables.snapshots import STOPPED
+from p2p.worker.snapshots.names import is_log
 from tests.unit.coordination.leader.test_rulings import RUN, leader  # noqa: F401 - a fixture
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 from tests.unit.p2p.worker.snapshots.test_guarantee import CHATTER, LOGS, PATTERNS, Program, most_lost, saved_in
@@ -20,7 +21,7 @@ pytestmark = pytest.mark.system
 
 SEEDS, DEFAULT_SEEDS = int(os.environ.get("P2P_SNAPSHOT_SEEDS", "140")), 14
 STEMS = (
-    "new", "tmp", "temp-4", "part-1", "config", "results", "resnet-new", "tmp-run", "log", "lock", "wandb",
+    "new", "tmp", "temp-4", "part-1", "config", "results", "resnet-new", "tmp_resnet", "log", "lock", "wandb",
     "vocab_head", "tokenizer", "status", "final", "rank", "модель", "模型", "a b",
 )  # fmt: skip
 SUFFIXES = ("", "", "", ".pt", ".json", ".txt", ".yaml", ".csv", ".out", ".db", ".png", ".tmp", ".new", ".part")
@@ -64,8 +65,10 @@ class Renamed(Attempt):
         return {b"declared/out/" + self._names(name).encode(): False for name in self.opened}
 
     def write(self, name, data, mode="wb"):
-        """Text that only grows is a log under any name, so the history of the pattern `append` is binary."""
-        super().write(self._names(name), data + b"\0" if name == "history.bin" else data, mode)
+        """Text counts as a log if it only grows, or is new and named like one. Those saves are therefore binary."""
+        path = self._names(name)
+        is_binary = name == "history.bin" or (name not in LOGS and is_log(path.encode()))
+        super().write(path, data + b"\0" if is_binary and data else data, mode)
 
     def rename(self, name, to):
         super().rename(self._names(name), self._names(to))

@@ -75,9 +75,39 @@ def test_draft_of_the_next_save_is_left_out_and_named(job, finished, draft, data
     assert after.contents.left_out == {b"declared/out/" + draft.split("/")[0].encode()}
 
 
+@pytest.mark.parametrize("earlier", [[], ["step-1/model.pt"]], ids=["first save", "later save"])
+def test_folder_that_is_written_slowly_stays_a_draft(job, earlier):
+    job.out.mkdir()
+    for name in earlier:
+        job.write(name, zipped())
+    for name in ("model.pt", "optimizer.pt", "scheduler.pt"):
+        job.run(15)
+        job.write(f"step-2.tmp/{name}", zipped())
+    job.end(was_killed=True)
+    assert list(read(job.next_attempt().out)) == earlier
+
+
+@pytest.mark.parametrize("name", ["tmp_resnet", "resnet.new"])
+def test_folder_in_use_is_kept_despite_an_unfinished_file(job, name):
+    job.write("resnet/last.pt", b"0")
+    job.write(f"{name}/trace.json", b'[{"at": 1},')
+    for step in range(4):
+        job.write(f"{name}/last.pt", b"%d" % step)
+        job.run(60)
+    assert read(job.next_attempt().out)[f"{name}/last.pt"] == b"3"
+
+
+def test_restart_of_the_node_makes_no_draft_of_a_saved_folder(job):
+    job.write("resnet/last.pt", b"1")
+    job.write("resnet.new/last.pt", b"2")
+    job.watch(is_adopted=True)
+    job.end()
+    assert len(read(job.next_attempt().out)) == 2
+
+
 def test_draft_is_not_restored_after_an_orderly_stop_but_hidden_files_are(job):
     for name in ("step-2.tmp", ".metadata", "step-1"):
-        (job.job.checkpoints_folder / name).write_text("x")
+        job.write(f"../../checkpoints/{name}", b"x")
     job.end(STOPPED, was_asked=True)
     assert sorted(read(job.next_attempt().job.checkpoints_folder)) == [".metadata", "step-1"]
 

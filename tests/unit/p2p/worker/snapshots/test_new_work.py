@@ -40,7 +40,7 @@ def test_logs_and_configuration_are_no_work(job, name):
     assert work_of(job) == NO_WORK
 
 
-@pytest.mark.parametrize("name", ["train.log", "history", f"{CHECKPOINTS}train.log"])
+@pytest.mark.parametrize("name", ["train.log", "history"])
 def test_file_that_only_grows_is_no_work(job, name):
     for line in range(5):
         job.write(name, b"%d\n" % line, "ab")
@@ -89,6 +89,21 @@ def test_file_of_any_name_is_work_if_it_is_saved_repeatedly_and_then_read(job, n
     save(after, name, b"3", b"4")
     assert after.new_work.has_resumed() == reads
     assert work_of(after) == (WORK if reads else NO_WORK)
+
+
+@pytest.mark.parametrize("path", [CHECKPOINTS + "config.json", CHECKPOINTS + "train.log", "{}/status.json", "{}.json"])
+def test_file_that_no_attempt_reads_earns_only_a_few_retries(job, path):
+    for name in ("ant", "bee", "cat", "dog", "eel", "fox"):
+        save(job, path.format(name), b"%s 1" % name.encode(), b"%s 2" % name.encode())
+        work, job = work_of(job), job.next_attempt()
+    assert work == NO_WORK
+
+
+def test_work_outlasts_a_restart_of_the_node(job):
+    save(job, "results.json", b"1", b"2")
+    job.watch(is_adopted=True)
+    job.run(30)
+    assert work_of(job) == WORK
 
 
 def test_restored_checkpoint_is_no_new_work_even_if_it_is_written_again(job):

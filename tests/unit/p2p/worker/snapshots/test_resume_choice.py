@@ -64,6 +64,18 @@ def test_missing_path_adds_nothing_and_is_named(path):
     assert lacks.startswith(f"no {path!r}, only 'out/")
 
 
+@pytest.mark.parametrize("name", ["ckpt.tmp", "step-2-partial", "tmp-step-2"])
+def test_temporary_name_is_chosen_only_if_there_is_no_other(name):
+    files = {f"declared/out/{name}/model.pt".encode(): 2}
+    assert chosen("out/*", files).arguments == [f"out/{name}"]
+    assert chosen("out/*", files | {b"declared/out/step-1/model.pt": 1}).arguments == ["out/step-1"]
+
+
+@pytest.mark.parametrize("name", ["config_state.json", "token_counts.json", "wandb/a/state.json", "checkpoint.yaml"])
+def test_option_without_a_path_is_added_for_any_other_file(name):
+    assert chosen("--resume", {b"declared/out/" + name.encode(): 1}).arguments == ["--resume"]
+
+
 def test_option_without_a_path_needs_more_than_logs_and_configuration():
     early = {b"declared/out/train.log": 2, b"declared/out/args.yaml": 1}
     assert chosen("--resume", early) == ([], "no checkpoint, only 'out/train.log', 'out/args.yaml'")

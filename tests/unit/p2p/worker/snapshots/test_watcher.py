@@ -163,6 +163,15 @@ def test_a_save_just_before_an_exit_with_an_error_is_kept(job):
     assert read(job.next_attempt().out) == {"model.pt": b"2", "optimizer.pt": b"2"}
 
 
+@pytest.mark.parametrize("name", ["sample.png", "samples.txt", "train.log", "metrics.csv"])
+def test_smaller_file_beside_a_whole_checkpoint_does_not_spoil_the_save(job, name):
+    for size in (500, 600, 200):
+        job.run(60)
+        job.write("last.pt", zipped() + bytes(size))
+        job.write(name, b"%d" % size * size)
+    assert job.end().interruption == ""
+
+
 def test_the_files_of_an_interrupted_save_are_still_outputs(job):
     saved(job, model=b"1", optimizer=b"1")
     job.write("model.pt", b"22")
