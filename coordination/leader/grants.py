@@ -61,10 +61,6 @@ class Grants:
             _remember(self._of(node).places, {AttemptId(job["id"], job["attempt"]): place})
         _remember(self._leader.files.given.setdefault(node, {}), dict.fromkeys(self._preferred_files(node)))
 
-    def holds(self, node: str, job: str, attempt: int) -> bool:
-        """Whether the attempt is in progress on this node."""
-        return (lease := self._leader.leases.of(node, job)) is not None and lease.attempt == attempt
-
     async def places(self, node: str, attempts: Iterable[tuple[str, int]]) -> dict[tuple[str, int], Place]:
         """Those of these attempts that were given to the node. They may be over."""
         known, wanted = self._of(node).places, {AttemptId(*attempt) for attempt in attempts}

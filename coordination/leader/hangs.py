@@ -72,8 +72,7 @@ class Hangs:
         leases, now = self._leader.leases, self._leader.clock.mono_ms()
         if (restart := self._restarts.get(AttemptId(report.job, report.attempt))) is not None:
             return HangAnswer(restart=restart.error)
-        lease = leases.of(worker, report.job)
-        if lease is None or lease.attempt != report.attempt:
+        if (lease := leases.of_attempt(worker, report.job, report.attempt)) is None:
             return HangAnswer(is_incomplete=True)
         lease.hang_report, lease.hang_reported_at = report, now
         if report.longest_seconds > self._longest.get(report.job, 0.0):

@@ -70,7 +70,7 @@ class Heartbeats:
         leader.note_contact(worker)
         stale, cancelled = leader.leases.renew(worker, [beat.activity for beat in beats], now)
         for warning in warnings:
-            if (lease := leader.leases.of(worker, warning.job)) is not None and lease.attempt == warning.attempt:
+            if lease := leader.leases.of_attempt(worker, warning.job, warning.attempt):
                 lease.warning = error_text.received([warning.text], warning.details)[0] if warning.text else None
         if first or whole:
             leader.leases.note_moving(worker, moving)
@@ -86,8 +86,7 @@ class Heartbeats:
         for part in entry_slices(began):
             await leader.propose(c.Begin(self._clock.now_ms(), worker, part))
             for item in part:  # only the first start in a gang produces an event
-                member = leader.leases.of(worker, item.id)
-                if member is not None and member.gang and member.attempt == item.attempt:
+                if (member := leader.leases.of_attempt(worker, item.id, item.attempt)) and member.gang:
                     member.started_ms = leader.steady_ms()
         if first:
             await self._maintenance.is_back(worker)
@@ -110,8 +109,8 @@ class Heartbeats:
         return stale, cancelled
 
     def _is_new_start(self, worker: str, beat: Beat) -> bool:
-        lease = self._leader.leases.of(worker, beat.activity.job)
-        return lease is not None and lease.attempt == beat.activity.attempt and lease.started_ms is None
+        lease = self._leader.leases.of_attempt(worker, beat.activity.job, beat.activity.attempt)
+        return lease is not None and lease.started_ms is None
 
     def end_unlisted(self, worker: str, beats: list[Beat]) -> None:
         """Stops waiting for the exit of any attempt that the worker's complete heartbeat does not list."""
@@ -161,7 +160,7 @@ class Heartbeats:
         check_trees(saved)
         await self._leader.propose(c.Begin(self._clock.now_ms(), worker, saved, dated=True))
         for item in saved:
-            if item.checkpoint and (lease := self._leader.leases.of(worker, item.id)) and lease.attempt == item.attempt:
+            if item.checkpoint and (lease := self._leader.leases.of_attempt(worker, item.id, item.attempt)):
                 lease.checkpointed_at = self._clock.mono_ms()
 
     async def keep_some_checkpoints(self, worker: str, saved: list[c.Began]) -> None:
@@ -169,8 +168,8 @@ class Heartbeats:
         minute per job. Skipped checkpoints arrive again with a later heartbeat."""
         now, new = self._clock.mono_ms(), []
         for item in saved:
-            lease = self._leader.leases.of(worker, item.id)
-            if lease is None or lease.attempt != item.attempt or lease.saved == item.checkpoint:
+            lease = self._leader.leases.of_attempt(worker, item.id, item.attempt)
+            if lease is None or lease.saved == item.checkpoint:
                 continue
             if lease.saved is None or now - lease.saved_at >= KEEP_EVERY_MS:
                 new.append((lease, item))

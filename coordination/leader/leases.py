@@ -169,8 +169,7 @@ class LeaseTable:
         known = self.by_job.get(lease.job)
         if known is not None and (known.attempt != lease.attempt or not lease.gang):
             self.drop(lease.job)
-        granted = self.of(lease.worker, lease.job) if lease.gang else None
-        if granted is not None and granted.attempt == lease.attempt:
+        if lease.gang and self.of_attempt(lease.worker, lease.job, lease.attempt):
             return  # a new leader reads it twice: in the queue's rows and in its events
         self.by_job.setdefault(lease.job, lease)
         self.by_worker[lease.worker][lease.job] = lease
@@ -209,18 +208,21 @@ class LeaseTable:
     def drop_member(self, job: str, attempt: int, worker: str) -> None:
         """Removes the lease of a gang member that succeeded. The others continue."""
         members = self.gangs.get(job, [])
-        for lease in members:
-            if lease.worker == worker and lease.attempt == attempt and len(members) > 1:
-                members.remove(lease)
-                self._drop(lease)
-                if self.by_job.get(job) is lease:
-                    self.by_job[job] = members[0]
-                return
+        if len(members) > 1 and (lease := self.of_attempt(worker, job, attempt)):
+            members.remove(lease)
+            self._drop(lease)
+            if self.by_job.get(job) is lease:
+                self.by_job[job] = members[0]
 
     def of(self, worker: str, job: str) -> Lease | None:
         """The lease that this worker has of a job."""
         leases = self.by_worker.get(worker)
         return leases.get(job) if leases else None
+
+    def of_attempt(self, worker: str, job: str, attempt: int) -> Lease | None:
+        """Like `of`, but None if the worker has another attempt of the job."""
+        lease = self.of(worker, job)
+        return lease if lease is not None and lease.attempt == attempt else None
 
     def take_unconfirmed(self, job: str) -> bool:
         """Whether this job's claim is released because its worker is silent, so that its process may keep running.
@@ -249,8 +251,7 @@ class LeaseTable:
         cancelled: list[AttemptId] = []
         notices = self.notices.get(worker, set())
         for report in reports:
-            lease = self.of(worker, report.job)
-            if lease is None or lease.attempt != report.attempt:
+            if (lease := self.of_attempt(worker, report.job, report.attempt)) is None:
                 attempt = AttemptId(report.job, report.attempt)
                 (cancelled if attempt in notices else stale).append(attempt)
                 continue

@@ -79,8 +79,7 @@ class Results:
     def _show_held(self, items: Iterable[c.AttemptDone]) -> None:
         progress = older_voters.held_progress(self._leader.voters_below(c.FILES))
         for item in items:
-            lease = self._leader.leases.of(item.worker, item.id)
-            if lease is not None and lease.attempt == item.attempt:
+            if lease := self._leader.leases.of_attempt(item.worker, item.id, item.attempt):
                 lease.progress, lease.moves_files, lease.alive_at = progress, True, self._clock.mono_ms()
 
     def _warn_of_no_outputs(self, item: c.AttemptDone) -> c.AttemptDone:

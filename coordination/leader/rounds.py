@@ -429,8 +429,7 @@ class PlacementRounds:
         now = self._mono_ms()
         for preemption in plan.preemptions:
             for victim in preemption.victims:
-                lease = self._leases.of(victim.node, victim.job)
-                if lease is not None and lease.attempt == victim.attempt:
+                if lease := self._leases.of_attempt(victim.node, victim.job, victim.attempt):
                     self._leases.request_preemption(lease, "preempted", now)
                     self.nudge(victim.node)
 
@@ -593,8 +592,7 @@ class PlacementRounds:
         if meeting is not None:
             names = [name for name, _ in decision.members]
             job["gang"] = {"rank": rank, "members": names, **meeting}
-        lease = self._leases.of(worker, claimed.id)
-        if lease is not None and lease.attempt == claimed.attempt:
+        if lease := self._leases.of_attempt(worker, claimed.id, claimed.attempt):
             lease.grace_ms = round(float(job["grace_seconds"]) * 1000)
             lease.seq = claimed.seq
             lease.apply_spec(_parsed(claimed.spec))

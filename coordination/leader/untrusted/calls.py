@@ -80,7 +80,7 @@ class UntrustedCalls(FileCalls):
         return await self.leader.grants.places(self.node, ((item[0], item[1]) for item in items))
 
     def _holds(self, item: Sequence[Any]) -> bool:
-        return self.leader.grants.holds(self.node, item[0], item[1])
+        return self.leader.leases.of_attempt(self.node, item[0], item[1]) is not None
 
     def _lacking(self, item: Sequence[Any], roots: Iterable[str]) -> dict[str, AttemptId]:
         """A root alone proves nothing. Without a deposit, the node could adopt the files of any job."""
