@@ -34,7 +34,7 @@ class FileQueries:
         leader = self._leader
         expected = [*leader.leases.by_worker, *leader.files.safe] if leader.led_for_seconds() < GATHER_SECONDS else []
         trusted = [node for node in expected if node not in leader.untrusted_nodes()]
-        return leader.files.cache_turn(request, leader.mono_ms(), trusted)
+        return leader.files.cached.turn(request, leader.files.away, leader.mono_ms(), trusted)
 
     async def holders(self, roots: Sequence[str]) -> dict[str, list[str]]:
         """The nodes that have each of these trees of files."""

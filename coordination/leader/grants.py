@@ -84,7 +84,8 @@ class Grants:
     def cache_offers(self, node: str, key: str, rejected: Collection[str]) -> tuple[CacheOffer, ...]:
         """The entries of this key that trusted nodes have used for jobs like those of the node."""
         tags, files = self._preferred_files(node), self._leader.files
-        matches = {offer: files.cached.tags_of(offer) & tags for offer in files.cache_offers(key, rejected)}
+        offers = files.cached.offers(key, rejected, files.away)
+        matches = {offer: files.cached.tags_of(offer) & tags for offer in offers}
         _remember(self._of(node).offered, {offer.root: matched for offer, matched in matches.items() if matched})
         return tuple(offer for offer, matched in matches.items() if matched)
 

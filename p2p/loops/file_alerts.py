@@ -128,7 +128,7 @@ class FileAlertsLoop(Loop):
 
     def _knows_holders(self) -> bool:
         """Whether every node has reported its trees to this leader. Nodes of older releases never do."""
-        known = self._alive() <= self._dispatcher.files.counts().keys()
+        known = self._alive() <= self._dispatcher.files.reported
         return known or self._dispatcher.led_for_seconds() >= GATHER_SECONDS
 
     async def _look_at_copies(self) -> bool:

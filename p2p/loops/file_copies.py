@@ -136,9 +136,9 @@ class FileCopiesLoop(Loop):
         """Also records in `FileHolders` which nodes are dead, forgotten or safe."""
         untrusted = self._dispatcher.untrusted_nodes()
         members = {str(m.node): m for m in self._cluster.members() if m.node not in untrusted and not is_marked(m)}
-        for node in self._holders.counts().keys() - members.keys():
+        for node in self._holders.reported - members.keys():
             self._holders.forget(node)
-        reported, patience = self._holders.counts().keys(), self._files.settings.replace_after_seconds
+        reported, patience = self._holders.reported, self._files.settings.replace_after_seconds
         away_for = {
             node: float("inf") if is_leaving(member) else self._cluster.last_seen_age(NodeId(node)) or 0.0
             for node, member in members.items()
@@ -158,8 +158,8 @@ class FileCopiesLoop(Loop):
             for node in (counted.keys() | (members.keys() - away_for.keys())) - reported
             if led_for < GATHER_SECONDS + (patience if node in away_for else 0)
         }
-        self._holders.note_away(away_for)
-        self._holders.note_safe({node: transience(counted[node]) for node in alive - draining})
+        self._holders.away = frozenset(away_for)
+        self._holders.safe = {node: transience(counted[node]) for node in alive - draining}
         given_up = {node for node, seconds in away_for.items() if seconds >= LOST_AFTER * patience}
         return Nodes(counted, (alive - draining) & reported, unheard, set(away_for), given_up)
 

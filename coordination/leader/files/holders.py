@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Set
 from hashlib import blake2b
 from typing import NamedTuple
 
-from coordination.leader.files.cached_trees import CachedTrees, CacheOffer, Request, Turn
+from coordination.leader.files.cached_trees import CachedTrees
 from coordination.leader.files.lost import Absence
 
 ARCHIVE = "(archive)"  # listed among the holders of a tree that is in the archive; not a valid node id
@@ -44,8 +44,9 @@ class FileHolders:
         self._by_root: defaultdict[str, set[str]] = defaultdict(set)  # node ids
         self._by_node: defaultdict[str, set[str]] = defaultdict(set)
         self._beginnings: dict[str, set[str]] = {}  # full lists that have only partly arrived
-        self._away: frozenset[str] = frozenset()
-        self._safe: Mapping[str, int] = {}
+        self.away: Set[str] = frozenset()  # the dead nodes
+        # The nodes that are alive and not leaving. The value is higher for a node that is less likely to stay.
+        self.safe: Mapping[str, int] = {}
         self.cached = CachedTrees()
         # Untrusted nodes hold nothing. Placement assumes that they have the trees and tags of the jobs that they got.
         self.given: dict[str, dict[str, None]] = {}
@@ -101,24 +102,6 @@ class FileHolders:
                 self._by_root.pop(root, None)
             self._by_node.get(node, set()).discard(root)
 
-    def cache_turn(self, request: Request, now_ms: int, expected: Iterable[str] = ()) -> Turn:
-        return self.cached.turn(request, self._away, now_ms, expected)
-
-    def cache_offers(self, key: str, rejected: Collection[str]) -> tuple[CacheOffer, ...]:
-        return self.cached.offers(key, rejected, self._away)
-
-    @property
-    def safe(self) -> Collection[str]:
-        return self._safe.keys()
-
-    def note_away(self, nodes: Collection[str]) -> None:
-        """Sets which nodes are dead."""
-        self._away = frozenset(nodes)
-
-    def note_safe(self, nodes: Mapping[str, int]) -> None:
-        """Sets which nodes are alive and not leaving. The value is higher for a node that is less likely to stay."""
-        self._safe = nodes
-
     def note_survey(self, missing: Mapping[str, Absence], short: Set[str], surplus: Mapping[str, int]) -> None:
         is_news = missing != self.missing or not self.is_surveyed
         self.missing, self.short, self.surplus, self.is_surveyed = missing, short, surplus, True
@@ -134,18 +117,18 @@ class FileHolders:
     def is_surplus(self, root: str, node: str) -> bool:
         """Whether enough other nodes keep this tree. The holders of a tree have a fixed order and the first ones keep
         it, so nodes that ask at the same time cannot each rely on the other."""
-        if root not in self.surplus or node not in self._safe:
+        if root not in self.surplus or node not in self.safe:
             return False
 
         def rank(holder: str) -> tuple[int, bytes]:
-            return self._safe[holder], blake2b(f"{root}{holder}".encode(), digest_size=8).digest()
+            return self.safe[holder], blake2b(f"{root}{holder}".encode(), digest_size=8).digest()
 
-        ahead = [holder for holder in self.holders(root) if holder in self._safe and rank(holder) < rank(node)]
+        ahead = [holder for holder in self.holders(root) if holder in self.safe and rank(holder) < rank(node)]
         return len(ahead) >= self.surplus[root]
 
     def holders(self, root: str) -> Set[str]:
         """The live nodes that have the tree, plus `ARCHIVE` if it is archived."""
-        nodes = self.ever_had(root) - self._away
+        nodes = self.ever_had(root) - self.away
         return nodes | {ARCHIVE} if root in self.archived else nodes
 
     def sources(self, root: str) -> Set[str]:

@@ -32,12 +32,8 @@ class Submitter:
         self._leader, self._clock, self._state = leader, leader.clock, leader.state
         self._max_unfinished = max_unfinished
         self._precedent: Precedent | None = None  # the job that was submitted last
-        self.disk_low = False
+        self.disk_low = False  # set by the health monitor; submissions then get 507
         self.validator = Validator()
-
-    def note_disk(self, *, is_low: bool) -> None:
-        """Submissions get 507 while the disk is low."""
-        self.disk_low = is_low
 
     async def submit(
         self,

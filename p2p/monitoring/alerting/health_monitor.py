@@ -69,7 +69,7 @@ class HealthMonitorLoop(Loop):
         self._dead_nodes.look(now_ms)
         await self._odd_nodes.look(now_ms, leads=self._dispatcher.leads)
         free_mb = (await asyncio.to_thread(shutil.disk_usage, self._data_dir)).free >> 20
-        self._dispatcher.submitter.note_disk(is_low=free_mb < self._min_free_disk_mb)
+        self._dispatcher.submitter.disk_low = free_mb < self._min_free_disk_mb
         low = (
             f"the disk of {self._node} is nearly full: {free_mb} MB are free under {self._data_dir}, and below "
             f"{self._min_free_disk_mb} MB jobs are rejected. p2pctl files usage shows the outputs that use the space, "

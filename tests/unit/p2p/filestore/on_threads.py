@@ -41,7 +41,7 @@ class CacheLeader:
         self.asked.put_nowait(request)
         if self.refusal is not None:
             raise self.refusal
-        return self.files.cache_turn(request, self.now_ms, self.expected)
+        return self.files.cached.turn(request, self.files.away, self.now_ms, self.expected)
 
 
 class FilesOnThreads:

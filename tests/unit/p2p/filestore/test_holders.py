@@ -106,9 +106,9 @@ def test_incremental_report_is_accepted_only_in_sequence(
 
 
 def test_dead_node_is_not_a_holder_until_it_returns(holders: FileHolders) -> None:
-    holders.note_away({"n2"})
+    holders.away = {"n2"}
     assert holders.holders(A) == {"n1"}
-    holders.note_away(())
+    holders.away = set()
     assert holders.holders(A) == {"n1", "n2"}
     holders.forget("n2")
     assert holders.holders(A) == holders.ever_had(A) == {"n1"}

@@ -148,7 +148,7 @@ async def test_maker_that_dies_frees_the_key(nodes, noticed):
     task, what = await nodes[0].waiting()
     assert "gone" in what
     if noticed:
-        leader.files.note_away({"gone"})
+        leader.files.away = {"gone"}
     else:
         leader.now_ms += TURN_MS
     assert (await task).note == b"n1"

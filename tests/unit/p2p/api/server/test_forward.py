@@ -349,7 +349,7 @@ async def test_unknown_outcome_is_504_and_never_503(led: Boxes, at: str) -> None
 @pytest.mark.parametrize("at", ["b", "c"], ids=["asked at a follower", "asked at the next leader"])
 async def test_rejected_retry_leaves_the_first_outcome_unknown(led: Boxes, at: str) -> None:
     led.inject(led.a, led.committed_and_deposed)
-    led.c.dispatcher.submitter.note_disk(is_low=True)
+    led.c.dispatcher.submitter.disk_low = True
     asking = asyncio.create_task(getattr(led, at).ask("POST", "/jobs", JOB))
     while led.leader is not None:
         await asyncio.sleep(0.001)
