@@ -8,13 +8,16 @@ subtree, so the mount's root (``/proc/self/mountinfo``) is removed from the path
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
-T = TypeVar("T")
 UNLIMITED_BYTES = 1 << 60  # cgroup v1 reports "no limit" as the largest page-aligned number
 CPU, MEMORY = "cpu", "memory"
+# By the version of cgroups.
+_LIMIT_FILE = {1: "memory.limit_in_bytes", 2: "memory.max"}
+_USAGE_FILE = {1: "memory.usage_in_bytes", 2: "memory.current"}
+_INACTIVE_KEY = {1: "total_inactive_file", 2: "inactive_file"}
 
 
 class Limits(NamedTuple):
@@ -38,27 +41,25 @@ class _Mount(NamedTuple):
 
 def limits(root: Path = Path("/")) -> Limits:
     """The limits of this process. Tests give a `root` with their own ``/proc`` and ``/sys``."""
-    cpus: list[float] = []
-    memory: list[int] = []
-    for version, folder in _folders(root):
-        cpus += _each(folder, _cpus_v2 if version == 2 else _cpus_v1)
-        memory += _each(folder, _memory_v2 if version == 2 else _memory_v1)
+    groups = list(_folders(root))
+    cpus = (limit for group in groups if (limit := _cpu_limit(*group)) is not None)
+    memory = (limit for group in groups if (limit := _memory_limit(*group)) is not None)
     return Limits(min(cpus, default=None), min(memory, default=None))
 
 
 def memory(root: Path = Path("/")) -> Memory | None:
     """The limit and use of the group with the lowest memory limit, or None if there is none or it is unreadable.
     Inactive file pages are not counted, as in kubelet's working set."""
-    limited = [
-        (limit, version, folder)
-        for version, folder in _folders(root)
-        for limit in _each(folder, _memory_v2 if version == 2 else _memory_v1)
-    ]
+    limited = [(limit, *group) for group in _folders(root) if (limit := _memory_limit(*group)) is not None]
     if not limited:
         return None
     limit, version, folder = min(limited)
-    used = _each(folder, _used_v2 if version == 2 else _used_v1)
-    return Memory(limit, used[0]) if used else None
+    try:
+        used = int((folder / _USAGE_FILE[version]).read_text())
+        stat = dict(line.split() for line in (folder / "memory.stat").read_text().splitlines())
+        return Memory(limit, max(used - int(stat.get(_INACTIVE_KEY[version], 0)), 0))
+    except (OSError, ValueError):
+        return None
 
 
 def _folders(root: Path) -> Iterator[tuple[int, Path]]:
@@ -104,43 +105,20 @@ def _upwards(mount: _Mount, group: str) -> Iterator[Path]:
             yield folder
 
 
-def _each(folder: Path, read: Callable[[Path], T | None]) -> list[T]:
+def _cpu_limit(version: int, folder: Path) -> float | None:
     try:
-        found = read(folder)
+        if version == 2:
+            quota, period = (folder / "cpu.max").read_text().split()
+        else:
+            quota, period = (folder / "cpu.cfs_quota_us").read_text(), (folder / "cpu.cfs_period_us").read_text()
+        return None if quota == "max" or int(quota) <= 0 else int(quota) / int(period)
     except (OSError, ValueError):
-        return []  # this controller is not enabled here, so it sets no limit
-    return [] if found is None else [found]
+        return None  # this controller is not enabled here, so it sets no limit
 
 
-def _cpus_v2(folder: Path) -> float | None:
-    quota, period = (folder / "cpu.max").read_text().split()
-    return None if quota == "max" else int(quota) / int(period)
-
-
-def _cpus_v1(folder: Path) -> float | None:
-    quota = int((folder / "cpu.cfs_quota_us").read_text())
-    return None if quota <= 0 else quota / int((folder / "cpu.cfs_period_us").read_text())
-
-
-def _memory_v2(folder: Path) -> int | None:
-    text = (folder / "memory.max").read_text().strip()
-    return None if text == "max" else int(text)
-
-
-def _memory_v1(folder: Path) -> int | None:
-    limit = int((folder / "memory.limit_in_bytes").read_text())
-    return None if limit >= UNLIMITED_BYTES else limit
-
-
-def _used_v2(folder: Path) -> int:
-    return _working_set(folder, "memory.current", "inactive_file")
-
-
-def _used_v1(folder: Path) -> int:
-    return _working_set(folder, "memory.usage_in_bytes", "total_inactive_file")
-
-
-def _working_set(folder: Path, usage: str, idle: str) -> int:
-    used = int((folder / usage).read_text())
-    stat = dict(line.split() for line in (folder / "memory.stat").read_text().splitlines())
-    return max(used - int(stat.get(idle, 0)), 0)
+def _memory_limit(version: int, folder: Path) -> int | None:
+    try:
+        text = (folder / _LIMIT_FILE[version]).read_text().strip()
+        return None if text == "max" or int(text) >= UNLIMITED_BYTES else int(text)
+    except (OSError, ValueError):
+        return None
