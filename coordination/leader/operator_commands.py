@@ -14,6 +14,7 @@ from coordination.jobs.states import IN_PROGRESS, NOT_STARTED
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.reports import lost_for_retry
 from coordination.leader.node_maintenance import NodeMaintenance
+from coordination.leader.proposals import entry_slices
 from coordination.leader.waiting_jobs import WaitingJobs
 from coordination.queue import commands as c
 from coordination.queue.keys import AGE_MS
@@ -93,7 +94,7 @@ class OperatorCommands:
             raise Refused(409, "one user's jobs can be cleared once every voter is upgraded", field="user")
 
         async def clear(numbers: list[int]) -> int:
-            slices = (tuple(numbers[at : at + CLEAR_SLICE]) for at in range(0, len(numbers), CLEAR_SLICE))
+            slices = entry_slices(tuple(numbers), CLEAR_SLICE)
             by = CALLER.get().signature
             commands = (c.Clear(leader.now_ms(), upto, include_running, CLEAR_SLICE, only, by) for only in slices)
             return sum([await leader.propose(command) for command in commands])

@@ -610,13 +610,10 @@ class QueueReader:
         KeyError."""
         if (row := self._one("span_of", (id,))) is not None:
             return cast("tuple[int, int, int]", row)
-        if self.member_to_come(id) is None:
+        if (member := self.member_to_come(id)) is None:
             raise KeyError(id)
-        array, _, index = id.rpartition(".")
-        first, _, created_ms = cast("tuple[int, int, int]", self._one("span_of", (array,)))
-        position = parse(str(cast(Any, self._one("array_record", (array,)))[3])).position(int(index))
-        assert position is not None, f"{id} is to come"
-        return first + position, first + position, created_ms
+        _, _, created_ms = self._span(member["array"]["id"])
+        return member["number"], member["number"], created_ms
 
     def schedules(self) -> list[ScheduleRecord]:
         """Every schedule by name; times are unix seconds."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
@@ -10,6 +9,7 @@ from coordination.jobs.records import PipelineFields
 from coordination.jobs.values import services
 from coordination.queue import gates, traits
 from coordination.queue.specs import StoredSpec, job_of_template, of_template, parsed
+from coordination.reads.dependents import listed
 from coordination.reads.numbers import JobNumbers
 
 
@@ -75,9 +75,7 @@ class SourceReads:
         found = [spec for (spec,) in self._run(query.format("spec", "jobs"), (id,))]
         found = found or [job_of_template(one).spec for (one,) in self._run(query.format("template", "arrays"), (id,))]
         carried = parsed(found[0] if found else b"{}")
-        for (ids,) in self._run("SELECT ids FROM lists WHERE list = ?", (carried.get("depends_on_list"),)).fetchall():
-            carried["depends_on"] = json.loads(ids)
-        return carried.get("publish", ""), carried.get("depends_on", [])
+        return carried.get("publish", ""), listed(self._run, carried.get("depends_on"), carried.get("depends_on_list"))
 
 
 def shown_pipeline(carried: StoredSpec, blockers: int) -> PipelineFields:

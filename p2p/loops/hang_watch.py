@@ -19,7 +19,7 @@ from coordination.leader.leases import HangReport
 from coordination.wording import span
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
-from p2p.system.tasks import cancel_all, in_thread
+from p2p.system.tasks import cancel_all, in_thread, spawn
 from p2p.worker.agent.dispatcher_client import NO_ANSWER
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.hangs import probes, samples
@@ -118,9 +118,7 @@ class HangWatchLoop(Loop):
     def _start_probe(self, attempt: _Attempt) -> None:
         is_free = len(self._probing) < MOST_PROBES and attempt.probing not in self._probing
         if is_free and (activity := attempt.inquiry.due_probe(time.monotonic())) is not None:
-            attempt.probing = asyncio.create_task(self._probe(attempt, activity), name=f"probe-of-{attempt.job.id}")
-            self._probing.add(attempt.probing)
-            attempt.probing.add_done_callback(self._probing.discard)
+            attempt.probing = spawn(self._probing, self._probe(attempt, activity), name=f"probe-of-{attempt.job.id}")
 
     async def _probe(self, attempt: _Attempt, activity: Activity) -> None:
         self.stats["probes"] += 1

@@ -26,6 +26,7 @@ from coordination.leader.leases import Notice
 from p2p.loops.base import Loop
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerBusy, RunnerClient, RunnerUnavailable
 from p2p.runner.protocol import RunnerError
+from p2p.system.tasks import cancel_all
 from p2p.worker import folder_paths, gang_interface, image_layout
 from p2p.worker.agent import resuming
 from p2p.worker.agent.attempt_notes import AttemptNotes
@@ -154,8 +155,7 @@ class WorkerPullLoop(Loop):
                 await self._outbox.delivered.wait()
             await self.flush_logs()
         finally:
-            stopping.cancel()
-            await asyncio.gather(stopping, return_exceptions=True)
+            await cancel_all([stopping])
 
     def seconds_until_stop(self, seconds: float) -> float:
         """How long jobs would keep running after `leave` with these `seconds`."""

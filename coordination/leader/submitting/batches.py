@@ -9,13 +9,12 @@ if one has changed. A dependency could be deleted, so the leader blocks deletion
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from itertools import islice
 from typing import Protocol, TypeVar
 
 from coordination.jobs.values import services
-from coordination.leader.proposals import MOST_ITEMS
+from coordination.leader.proposals import MOST_ITEMS, entry_slices
 from coordination.leader.submitting.validator import Validator
 from coordination.queue import commands as c
 from coordination.queue.dependencies import BROKEN, no_job, seen_as, split, stands_for
@@ -56,12 +55,12 @@ def parts_of(jobs: Sequence[c.NewJob], lists: Sequence[c.Needs]) -> list[int]:
 async def laid_out(command: c.Submit, ask: AskReader, validator: Validator) -> tuple[c.Lay, Made]:
     """Returns the entry for a batch, and the result for its caller."""
     holders: dict[str | None, str] = {}
-    keys = list(dict.fromkeys(job.unique_key for job in command.jobs if job.unique_key is not None))
-    for names in _slices(keys):
+    keys = tuple(dict.fromkeys(job.unique_key for job in command.jobs if job.unique_key is not None))
+    for names in entry_slices(keys, LOOKED_UP):
         holders.update(await ask(partial(QueueReader.holders, keys=names)))
     outside = await validator.run(partial(_outside, command))
     states: dict[str, str] = {}
-    for names in _slices(outside):
+    for names in entry_slices(tuple(outside), LOOKED_UP):
         states.update(await ask(partial(QueueReader.states, ids=names)))
     if share_keys(command.jobs):
         instead, broken = await validator.run(partial(_choose, command, holders, states))
@@ -129,8 +128,3 @@ def _first_of(command: c.Submit, wanted: set[str]) -> tuple[int, int, str]:
     places = [(at, job.depends_on) for at, job in enumerate(command.jobs)]
     places += [(min(needs.jobs), needs.ids) for needs in command.lists]
     return min((at, n, dep) for at, ids in places for n, dep in enumerate(ids) if split(dep)[0] in wanted)
-
-
-def _slices(names: Iterable[str]) -> Iterator[list[str]]:
-    rest = iter(names)
-    return iter(lambda: list(islice(rest, LOOKED_UP)), [])

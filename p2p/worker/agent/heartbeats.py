@@ -91,14 +91,9 @@ class Heartbeats:
                 if self._allocations.jobs and self._is_about_to_lapse and not self.leases_lapsed:
                     next_full = min(next_full, loop.time() + LAST_TRIES_SECONDS)
             await asyncio.sleep(BEAT_GAP_SECONDS)
-            try:
-                is_preparing = any(job.phase is Phase.PREPARING for job in self._allocations.jobs.values())
-                async with asyncio.timeout_at(
-                    min(next_full, loop.time() + LOOK_SECONDS) if is_preparing else next_full
-                ):
-                    await self._attempt_started.wait()
-            except TimeoutError:
-                pass  # time for the next full heartbeat
+            is_preparing = any(job.phase is Phase.PREPARING for job in self._allocations.jobs.values())
+            seconds = next_full - loop.time()
+            await wait_for_event(self._attempt_started, min(seconds, LOOK_SECONDS) if is_preparing else seconds)
 
     def _newly_preparing(self) -> list[LocalJob]:
         """The jobs whose preparation has reached another step since the last call."""

@@ -24,7 +24,7 @@ from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
 from p2p.filestore.node_files import NodeFiles
 from p2p.runner.client import AttemptReport
 from p2p.runner.linux.processes import Stat
-from p2p.system.tasks import cancel_all
+from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.download import Unavailable
 from p2p.transfer.durable import delete
 from p2p.worker.agent import resuming, same_path, snapshot_restore
@@ -122,13 +122,12 @@ class JobSnapshots:
 
     def _spawn(self, work: Coroutine[Any, Any, None], job: LocalJob) -> asyncio.Task[None]:
         def ended(task: asyncio.Task[None]) -> None:
-            self._tasks.discard(task)
             if not task.cancelled() and (error := task.exception()) is not None:
                 log.error("the snapshots of job %s: %r", job.id, error, exc_info=error)
                 if (attempt := self._attempts.get(job.key)) is not None:
                     attempt.copy_problem = f"{NOT_TAKEN}an internal error has occurred: {error!r}"
 
-        self._tasks.add(task := asyncio.create_task(work, name=f"snapshots-of-{job.id}"))
+        task = spawn(self._tasks, work, name=f"snapshots-of-{job.id}")
         task.add_done_callback(ended)
         return task
 
