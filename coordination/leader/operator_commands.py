@@ -107,14 +107,14 @@ class OperatorCommands:
                 total += await clear(numbers)
         return total
 
-    async def purge(self, states: tuple[str, ...], *, older_than_ms: int, keep: int = -1) -> int:
-        """Deletes jobs in these states that are older than `older_than_ms`, or beyond the newest `keep` (-1: all)."""
+    async def purge(self, states: tuple[str, ...], *, older_than_ms: int) -> int:
+        """Deletes jobs in these states that are older than `older_than_ms`."""
         before = self._leader.now_ms() - older_than_ms
         total = 0
         while True:
             now = self._leader.now_ms()
             async with self._leader.forgetting:
-                command = c.Prune(now, states, before, keep, CLEAR_SLICE, now - AGE_MS)
+                command = c.Prune(now, states, before, -1, CLEAR_SLICE, now - AGE_MS)
                 n: int = await self._leader.propose(command)
             total += n
             if n < CLEAR_SLICE:

@@ -37,9 +37,8 @@ class GpuRecorderLoop(Loop):
         gpus: Callable[[], Reading],
         *,
         now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
-        interval_seconds: float = INTERVAL_SECONDS,
     ) -> None:
-        super().__init__(interval_seconds)
+        super().__init__(INTERVAL_SECONDS)
         self._record, self._allocations, self._gpus, self._now_ms = record, allocations, gpus, now_ms
         self._until: dict[Held, int] = {}  # how far each running attempt has been recorded
         self._began_ms = self._turned_ms = now_ms()

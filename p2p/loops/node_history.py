@@ -30,9 +30,8 @@ class NodeHistoryLoop(Loop):
         *,
         running_jobs: Callable[[], int],
         gpus: Callable[[], Reading],
-        interval_seconds: float = INTERVAL_SECONDS,
     ) -> None:
-        super().__init__(interval_seconds)
+        super().__init__(INTERVAL_SECONDS)
         self._history, self._data_dir = history, data_dir
         self._running_jobs, self._gpus = running_jobs, gpus
         self._busy: tuple[float, float] | None = None  # (busy, total) CPU seconds at the last iteration

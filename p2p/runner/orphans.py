@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import signal
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from pathlib import Path
 
 from p2p.runner.attempts import MAIN_SHARE, RUNNING, Attempt
@@ -42,11 +42,10 @@ class _Orphan:
 class Orphans:
     """Call ``look()``, which blocks for one scan of /proc, until ``done``. Not thread-safe."""
 
-    def __init__(self, attempts: Iterable[Attempt], *, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock = clock
+    def __init__(self, attempts: Iterable[Attempt]) -> None:
         self._marks: dict[tuple[int, int], JobMark | None] = {}
         self._boot_id = processes.boot_id()
-        self._orphans = [_Orphan(attempt, clock()) for attempt in attempts]
+        self._orphans = [_Orphan(attempt, time.monotonic()) for attempt in attempts]
 
     @property
     def done(self) -> bool:
@@ -73,7 +72,7 @@ class Orphans:
             if processes.name_of(main.parent) == PROCESS_NAME:
                 continue  # a job of another node, whose runner is alive
             found[mark] = _from_mark(mark, self._boot_id)
-        self._orphans += [_Orphan(attempt, self._clock()) for attempt in found.values()]
+        self._orphans += [_Orphan(attempt, time.monotonic()) for attempt in found.values()]
         return list(found.values())
 
     def _read_marks(self, stats: dict[int, Stat]) -> dict[tuple[int, int], JobMark | None]:
@@ -104,7 +103,7 @@ class Orphans:
         return False
 
     def _signal(self, orphan: _Orphan, alive: list[tuple[int, int]]) -> None:
-        now = self._clock()
+        now = time.monotonic()
         number = signal.SIGKILL if now >= orphan.kill_at else signal.SIGTERM
         main = (orphan.attempt.pid or 0, orphan.attempt.pid_start or 0)
         for pid, start in [main] if main in alive and now < orphan.others_at else alive:

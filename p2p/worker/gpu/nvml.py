@@ -26,7 +26,6 @@ class _Fixed(NamedTuple):
     """The properties that do not change while a GPU is present."""
 
     model: str
-    compute_capability: str
     bus: str
     numa_node: int
     is_numa_node: bool  # as on a GH200: the kernel manages its memory, and keeps freed pages and caches there
@@ -148,10 +147,8 @@ class NvmlReader:
     def _read_fixed(self, handle: Any) -> _Fixed:
         pci = self._optional("nvmlDeviceGetPciInfo", handle)  # a Jetson Orin has no PCI address
         bus = str(pci["busId"]).lower() if pci is not None else ""
-        major_minor = self._optional("nvmlDeviceGetCudaComputeCapability", handle) or (0, 0)
         return _Fixed(
             model=str(self._nvml.call("nvmlDeviceGetName", handle)),
-            compute_capability="{}.{}".format(*major_minor),
             bus=bus,
             # nvmlDeviceGetNumaNodeId "only applies to platforms where the GPUs are NUMA nodes", each its own.
             numa_node=self._nvml.numa_node(bus) if bus else -1,
