@@ -168,10 +168,7 @@ class Kinds:
         """
         kind = self.by_name[name]
         if spec.command is not None:
-            if not spec.params:
-                return spec.command
-            own = {key: param_text(value) for key, value in spec.params.items()}
-            return [_PLACEHOLDER.sub(lambda m: own.get(m[1], m[0]), part) for part in spec.command]
+            return self.filled(spec.command, spec, name) if spec.params else spec.command
         if kind.command is None and follows_docker(spec.image_mode):
             return []  # the image's CMD
         if kind.command is None:

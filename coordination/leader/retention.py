@@ -15,6 +15,7 @@ from itertools import islice
 from config.settings import QueueSettings
 from coordination.errors import Refused
 from coordination.leader.core import LeaderCore
+from coordination.leader.proposals import entry_slices
 from coordination.queue import commands as c
 from coordination.queue.keys import AGE_MS
 from coordination.queue.tables.kept_jobs import FETCHED, FinishedJob
@@ -52,9 +53,8 @@ class Retention:
         if self._leader.level() < c.KEEPING:
             raise Refused(409, "pins and fetches can be recorded after an upgrade of every voter", field="ids")
         found: list[str] = []
-        for at in range(0, len(ids), PAGE):
-            command = c.MarkJobs(self._leader.now_ms(), tuple(ids[at : at + PAGE]), mark)
-            found += await self._leader.propose(command)
+        for some in entry_slices(tuple(ids), PAGE):
+            found += await self._leader.propose(c.MarkJobs(self._leader.now_ms(), some, mark))
         return found
 
     async def record_part(self, ids: Sequence[str], part: str) -> list[str]:

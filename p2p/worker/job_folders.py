@@ -74,18 +74,16 @@ class JobFolders:
         found = self._ended(busy)
         cutoff = time.time() - hours * 3600
         recent = sorted((ended for ended in found if ended.at >= cutoff), key=lambda ended: not ended.has_results)
-        kept = self._within(recent[:keep], disk_share)
-        expired = [ended.name for ended in found if ended not in kept]
-        for name in expired:
-            _delete(self._root / name)
-        return len(expired)
+        return self._keep_only(found, self._within(recent[:keep], disk_share))
 
     def make_room(self, busy: Collection[str], free_bytes: int) -> int:
         """Deletes folders not named in `busy` until `free_bytes` are free, and returns how many. Even the newest are
         deleted, because they may be what fills the disk."""
         disk = os.statvfs(self._root)
         found = self._ended(busy, youngest_seconds=0.0)
-        kept = self._without(found, free_bytes - disk.f_bavail * disk.f_frsize)
+        return self._keep_only(found, self._without(found, free_bytes - disk.f_bavail * disk.f_frsize))
+
+    def _keep_only(self, found: list[Ended], kept: Collection[Ended]) -> int:
         doomed = [ended.name for ended in found if ended not in kept]
         for name in doomed:
             _delete(self._root / name)

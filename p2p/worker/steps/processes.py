@@ -13,7 +13,6 @@ import os
 import signal
 import subprocess
 import termios
-import threading
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -21,6 +20,7 @@ from functools import partial
 import psutil
 
 from p2p.runner.linux import processes as runner
+from p2p.system.tasks import in_thread
 
 MARK = "P2P_TASK_GROUP"  # identifies a group's processes after they have left their session and lost their parent
 POLL_SECONDS = 0.1
@@ -94,18 +94,9 @@ def start(
 
 async def exit_code(pid: int) -> int:
     """Waits for a child to exit. The code is negative for a signal. Until `reap`, its pid identifies its session."""
-    loop = asyncio.get_running_loop()
-    ended: asyncio.Future[int] = loop.create_future()
-
-    def wait() -> None:
-        status = os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
-        assert status is not None
-        code = status.si_status if status.si_code == os.CLD_EXITED else -status.si_status
-        with suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(ended.set_result, code)
-
-    threading.Thread(target=wait, daemon=True).start()
-    return await asyncio.shield(ended)
+    status = await in_thread(os.waitid, os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+    assert status is not None
+    return status.si_status if status.si_code == os.CLD_EXITED else -status.si_status
 
 
 def reap(pid: int) -> None:
