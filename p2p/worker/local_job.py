@@ -93,6 +93,7 @@ class Heartbeat:
 
     checkpoint_problem: str = ""  # why the current file is rejected
     snapshot_problem: str = ""  # why its newest files are in no snapshot
+    snapshots_fail: bool = False  # the problem is an error, and not a long save
     unprotected_warning: str = ""  # about large files in its working directory that no snapshot covers
     held_progress: bytes | None = None  # JSON: why its files cannot be stored yet, shown as its progress
     start_reported: bool = False

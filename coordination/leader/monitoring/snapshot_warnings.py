@@ -11,8 +11,8 @@ import json
 from coordination.job_warnings import MAY_HANG, MORE_MEMBERS, MOST_NAMED, WORK_AT_RISK, JobWarning, about
 from coordination.leader.leases import Lease, LeaseTable
 
-# How a worker introduces a snapshot that it cannot store, and one of which it gets no second copy.
-NOT_TAKEN, NOT_KEPT = "no snapshot can be taken: ", "the newest snapshot is not kept: "
+FAILING = "snapshots_failing"  # a flag beside the error: a snapshot cannot be stored, or gets no second copy
+_FAILING_BEFORE = ("no snapshot can be taken: ", "the newest snapshot is not kept: ")  # older workers set no flag
 
 
 def of_job(leases: LeaseTable, job: str) -> list[JobWarning]:
@@ -44,12 +44,11 @@ def unprotected(leases: LeaseTable) -> dict[str, str]:
     """The running jobs whose newest files cannot be stored or copied, each with its node and the cause. A job that is
     only in the middle of a long save is not among them."""
     return {
-        job: f"on {lease.worker}, {error[error.index(start) :]}"
+        job: f"on {lease.worker}, {error}"
         for job in leases.by_job
         for lease in leases.members(job)
         if (error := _checkpoint_error(lease))
-        for start in (NOT_TAKEN, NOT_KEPT)
-        if start in error
+        if json.loads(lease.progress or "").get(FAILING) or any(words in error for words in _FAILING_BEFORE)
     }
 
 

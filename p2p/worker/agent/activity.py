@@ -6,6 +6,7 @@ import json
 import time
 
 from coordination.leader.leases import ActivityReport
+from coordination.leader.monitoring.snapshot_warnings import FAILING
 from coordination.reads.progress import PREPARING
 from p2p.runner.client import ActivitySample
 from p2p.worker.allocations import Allocations
@@ -90,13 +91,15 @@ def changed_progress(jobs: list[LocalJob], samples: dict[Key, ActivitySample]) -
             progress_log.add(job.folder, sample.progress_mtime_ms, body)
         if body is not None or problem_changed:
             beat.progress_mtime_ms, beat.reported_warning = sample.progress_mtime_ms, warning
-            changed[job.key] = _with_problem(body or b"null", warning)
+            changed[job.key] = _with_problem(body or b"null", warning, snapshots_fail=beat.snapshots_fail)
     return changed
 
 
-def _with_problem(progress: bytes, problem: str) -> bytes:
+def _with_problem(progress: bytes, problem: str, *, snapshots_fail: bool) -> bytes:
     if not problem:
         return progress
     value = json.loads(progress)
     fields = value if isinstance(value, dict) else {} if value is None else {"progress": value}
+    if snapshots_fail:
+        fields[FAILING] = True
     return json.dumps({**fields, "checkpoint_error": problem}, separators=(",", ":")).encode()

@@ -18,7 +18,6 @@ from typing import Any
 
 from coordination.causes import IDLE, STOPPED_EARLY
 from coordination.errors import Refused
-from coordination.leader.monitoring.snapshot_warnings import NOT_KEPT, NOT_TAKEN
 from coordination.queue.commands import UNSPENT, Began
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
 from p2p.filestore.node_files import NodeFiles
@@ -125,7 +124,7 @@ class JobSnapshots:
             if not task.cancelled() and (error := task.exception()) is not None:
                 log.error("the snapshots of job %s: %r", job.id, error, exc_info=error)
                 if (attempt := self._attempts.get(job.key)) is not None:
-                    attempt.copy_problem = f"{NOT_TAKEN}an internal error has occurred: {error!r}"
+                    attempt.copy_problem = f"no snapshot can be taken: an internal error has occurred: {error!r}"
 
         task = spawn(self._tasks, work, name=f"snapshots-of-{job.id}")
         task.add_done_callback(ended)
@@ -199,6 +198,7 @@ class JobSnapshots:
         problem = attempt.copy_problem or attempt.watcher.problem
         if not problem and attempt.job.nodes > 1 and now - attempt.copies.waits_since >= GANG_OVERDUE_SECONDS:
             problem = "the newest files are in no snapshot yet, because the members are not all between two saves"
+        attempt.job.heartbeat.snapshots_fail = bool(attempt.copy_problem or attempt.watcher.error)
         if problem != attempt.job.heartbeat.snapshot_problem:
             attempt.job.heartbeat.snapshot_problem = problem
             if problem:
@@ -225,7 +225,7 @@ class JobSnapshots:
             await attempt.copies.add(taken)
             attempt.copy_problem = ""
         except Unavailable as error:
-            attempt.copy_problem, attempt.watcher.is_wanted = f"{NOT_KEPT}{error}", True
+            attempt.copy_problem, attempt.watcher.is_wanted = f"the newest snapshot is not kept: {error}", True
         if attempt.copy_problem or attempt.job.nodes > 1:  # it may be long until a snapshot is recorded
             self._spawn(attempt.copies.discard_old(), attempt.job)
 

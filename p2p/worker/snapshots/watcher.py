@@ -10,7 +10,6 @@ from time import monotonic
 from typing import NamedTuple
 
 from coordination.job_warnings import first_of
-from coordination.leader.monitoring.snapshot_warnings import NOT_TAKEN
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import COMPLETED, RUNNING, Snapshot
 from p2p.filestore.store import BadPart
@@ -98,7 +97,7 @@ class Watcher:
         self._in_gang = self.is_wanted = in_gang  # `is_wanted`: take a snapshot even if nothing has changed
         self._given: Listing | None = None  # what the working directory had in the places, if that is known
         self._is_as_restored = False  # and no snapshot has been taken since
-        self._obstacle = self._unreadable = ""
+        self.error = self._obstacle = self._unreadable = ""  # `error`: why the last try could not store a snapshot
         self._costs = (0.0, 0.0)  # CPU seconds of the last two scans
         self._failures = 0
         self.saved_at = -math.inf  # the last change that may be part of a save
@@ -108,7 +107,7 @@ class Watcher:
     @property
     def problem(self) -> str:
         """Why there are files that no snapshot has, or ""."""
-        return self._obstacle or self._unreadable
+        return self.error or self._obstacle or self._unreadable
 
     @property
     def _cost(self) -> float:
@@ -152,7 +151,7 @@ class Watcher:
                 self.saved_at = max((series.last for series in activity.rhythm.saves()), default=-math.inf)
             self._costs, now = (self._costs[1], thread_time() - cpu), activity.looked
             if not (activity.rhythm.changed or self.is_wanted or (activity.logs_grew and now >= self._logs_at)):
-                self._waits_since, self._obstacle = math.inf, ""
+                self._waits_since, self._obstacle, self.error = math.inf, "", ""
                 return Step(self._idle_delay())
             if due_in > 0:
                 return Step(self._delay() if due_in <= LEAD_SECONDS else self._idle_delay(due_in - LEAD_SECONDS))
@@ -160,11 +159,11 @@ class Watcher:
             try:
                 outcome = self._try()
             except (BadTree, BadPart, OSError) as error:
-                self._obstacle = f"{NOT_TAKEN}{error}"
+                self.error = f"no snapshot can be taken: {error}"
                 return Step(max(ERROR_SECONDS, (self._clock() - now) / BUSY_SHARE))
             if isinstance(outcome, Taken):
                 self._logs_at = now + max(LOGS_SECONDS, (self._clock() - now) / LOGS_SHARE)
-                self._waits_since, self._failures, self._obstacle = math.inf, 0, ""
+                self._waits_since, self._failures, self._obstacle, self.error = math.inf, 0, "", ""
                 self.is_wanted = self._is_as_restored = False
                 return Step(self._idle_delay(), outcome)
             if now - self._waits_since >= OVERDUE_SECONDS and not self._obstacle:

@@ -13,7 +13,6 @@ from config.settings import FileSettings
 from coordination.alerts import AlertBook
 from coordination.events import EventBus
 from coordination.leader.files.holders import FilesReport
-from coordination.leader.monitoring.snapshot_warnings import NOT_TAKEN
 from coordination.queue import commands as c
 from p2p.filestore.store import Store
 from p2p.loops.file_alerts import GATHER_SECONDS, PATIENCE_SECONDS, UNPROTECTED_SECONDS, FileAlertsLoop
@@ -125,20 +124,26 @@ async def test_files_that_stay_over_their_disk_share_raise_an_alert(watch: Watch
     assert await watch.look() == {}
 
 
-async def test_snapshots_that_keep_failing_raise_an_alert_until_one_succeeds(watch: Watch) -> None:
-    def report(job: str, problem: str) -> None:
-        watch.leader.dispatcher.leases.by_job[job].progress = json.dumps({"checkpoint_error": problem}).encode()
+@pytest.mark.parametrize(
+    ("cause", "flags"),
+    [("any words", {"snapshots_failing": True}), ("no snapshot can be taken: there is no room", {})],
+    ids=["flag", "older worker"],
+)
+async def test_snapshots_that_keep_failing_raise_an_alert_until_one_succeeds(watch: Watch, cause, flags) -> None:
+    def report(job: str, problem: str, **more: bool) -> None:
+        progress = json.dumps({"checkpoint_error": problem, **more})
+        watch.leader.dispatcher.leases.by_job[job].progress = progress.encode()
 
     for node in ("n1", "n2", "n3"):
         watch.has(node)
     for job in ("full", "saving"):
         watch.leader.give(job, "n2")
     await watch.leader.turn()
-    report("full", f"{NOT_TAKEN}there is no room")
+    report("full", cause, **flags)
     report("saving", "the newest files are in no snapshot yet, because 'model.pt' keeps changing")
     assert await watch.look() == {}
     _, message = (await watch.look(after=UNPROTECTED_SECONDS))["snapshots_failing"]
-    assert "work of full: on n2, no snapshot can be taken: there is no room" in message
+    assert f"work of full: on n2, {cause}" in message
     watch.loop = watch.another()
     assert "snapshots_failing" in await watch.look()
     report("full", "")

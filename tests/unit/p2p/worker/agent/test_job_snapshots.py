@@ -145,6 +145,7 @@ async def test_a_snapshot_is_offered_only_once_another_node_has_it(node):
     await node.turn()
     problem = "the newest snapshot is not kept: no other node accepts a copy (n2: its disk is full)"
     assert (node.entries, job.heartbeat.snapshot_problem) == ([], problem)
+    assert job.heartbeat.snapshots_fail
     node.takes = ["n3"]
     await node.save(job, name="step-1")
     await node.turn()
