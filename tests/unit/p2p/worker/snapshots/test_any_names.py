@@ -22,7 +22,7 @@ pytestmark = pytest.mark.system
 SEEDS, DEFAULT_SEEDS = int(os.environ.get("P2P_SNAPSHOT_SEEDS", "140")), 14
 STEMS = (
     "new", "tmp", "temp-4", "part-1", "config", "results", "resnet-new", "tmp_resnet", "log", "lock", "wandb",
-    "vocab_head", "tokenizer", "status", "final", "rank", "модель", "模型", "a b",
+    "vocab_head", "tokenizer", "stats", "final", "rank", "модель", "模型", "a b",
 )  # fmt: skip
 SUFFIXES = ("", "", "", ".pt", ".json", ".txt", ".yaml", ".csv", ".out", ".db", ".png", ".tmp", ".new", ".part")
 ENDINGS = ("power cut", "error", "kill", "stop")
