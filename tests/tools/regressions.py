@@ -109,7 +109,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/hangs/verdict.py",
         "if self._may_wait_outside(id, is_gang):",
         "if False:",
-        "tests/unit/p2p/worker/hangs/test_programs.py::test_only_hung_programs_are_restarted[waits]",
+        "tests/unit/p2p/worker/hangs/test_programs.py::test_only_hung_programs_are_restarted",
     ),
     "all hangs of a program that prints only its loss have one point": Fault(
         "dd953aed",

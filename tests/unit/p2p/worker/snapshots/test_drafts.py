@@ -5,10 +5,12 @@ from __future__ import annotations
 import itertools
 import os
 
+import msgpack
 import pytest
 
 from coordination.queue.tables.snapshots import STOPPED
 from p2p.worker.snapshots import capture
+from p2p.worker.snapshots.manifest import Manifest
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 from tests.unit.p2p.worker.snapshots.test_watcher import zipped
 
@@ -155,3 +157,9 @@ def test_checkpoint_that_becomes_unreadable_stays_in_the_snapshots(job, monkeypa
     job.end() if has_ended else job.run(30)
     after = job.next_attempt()
     assert (read(after.out), after.contents.left_out) == ({"last.pt": b"1"}, {b"declared/out/secret"})
+
+
+@pytest.mark.parametrize("paths", [[], [[]]], ids=["75a3d704", "2fa1dd11"])
+def test_manifest_of_an_earlier_release_leaves_out_nothing(paths):
+    manifest = Manifest.unpacked(msgpack.packb([1, [[b"outputs/a", 5]], [], *paths]))
+    assert (manifest.times, manifest.left_out) == ({b"outputs/a": 5}, [])
