@@ -15,6 +15,7 @@ from collections import Counter, defaultdict
 from collections.abc import Hashable
 from typing import NamedTuple
 
+from coordination.backoff import doubled
 from coordination.jobs.records import DeliveryState
 from coordination.jobs.values import notify
 from coordination.leader.dispatcher import Dispatcher
@@ -37,7 +38,7 @@ Deliveries = dict[str, tuple[DeliveryState, str]]
 
 class _Pause(NamedTuple):
     until_ms: int = 0
-    length_ms: int = 0
+    failures: int = 0  # in a row
     error: str = ""
 
 
@@ -126,9 +127,10 @@ class Sender:
         return state, why
 
     def _pause(self, key: Hashable, bounds_ms: tuple[int, int], error: DeliveryFailed) -> None:
-        length = min(2 * self._pauses.get(key, _Pause()).length_ms or bounds_ms[0], bounds_ms[1])
-        until = self._dispatcher.mono_ms() + max(length, int(error.retry_after * 1000))
-        self._pauses[key] = _Pause(until, length, str(error))
+        failures = self._pauses.get(key, _Pause()).failures + 1
+        length = max(doubled(bounds_ms[0], failures, bounds_ms[1]), int(error.retry_after * 1000))
+        until = self._dispatcher.mono_ms() + length
+        self._pauses[key] = _Pause(until, failures, str(error))
         self._retry_at(until)
 
     def _retry_at(self, at_ms: int) -> None:

@@ -6,13 +6,13 @@ import difflib
 import shutil
 import sys
 from collections.abc import Sequence
-from typing import Annotated, Any
+from typing import Annotated
 from urllib.parse import urlencode
 
 import typer
 
 from coordination.wording import count, figure, span
-from p2p.cli.call import Answer, Call, command, option
+from p2p.cli.call import Answer, Call, JsonObject, command, option
 from p2p.cli.ids import full_ids
 from p2p.cli.jobs.command import Ids
 from p2p.cli.output import terminal
@@ -21,7 +21,6 @@ from p2p.features.experiments.chart import COLOURS, LETTERS, Style, draw
 from p2p.system.errors import Failed
 
 app = typer.Typer()
-Json = dict[str, Any]
 
 MOST_CHARTS = 4  # unless --metric is given
 MOST_WARNINGS = 5
@@ -74,9 +73,9 @@ def plot(
     return None
 
 
-def _named(charts: Sequence[Json], wanted: Sequence[str]) -> list[Json]:
+def _named(charts: Sequence[JsonObject], wanted: Sequence[str]) -> list[JsonObject]:
     """Select charts by their full name or its last components. Raises Failed."""
-    found: list[Json] = []
+    found: list[JsonObject] = []
     names = list(dict.fromkeys(chart["name"] for chart in charts))
     for name in wanted:
         low = name.lower()
@@ -89,7 +88,7 @@ def _named(charts: Sequence[Json], wanted: Sequence[str]) -> list[Json]:
     return found
 
 
-def _show(answer: Json, *, all_of_them: bool) -> None:
+def _show(answer: JsonObject, *, all_of_them: bool) -> None:
     charts = answer["charts"]
     below = {chart["over"] for chart in charts}  # the metrics that serve as x axes
     moving = [
@@ -115,7 +114,7 @@ def _show(answer: Json, *, all_of_them: bool) -> None:
         say(f"also available with --metric: {', '.join(dict.fromkeys(more))}")
 
 
-def _changes(line: Json) -> bool:
+def _changes(line: JsonObject) -> bool:
     return len({y for _, y in line["points"]}) > 1
 
 
@@ -128,7 +127,7 @@ def _writes(text: str) -> bool:
     return True
 
 
-def _chart(chart: Json, names: dict[str, str], style: Style, height: int) -> list[str]:
+def _chart(chart: JsonObject, names: dict[str, str], style: Style, height: int) -> list[str]:
     """Render one chart: its title, the plot with axes, and the legend."""
     lines = chart["lines"][:MOST_LINES]
     x, over = chart["over"], WORDS.get(chart["over"], chart["over"])
@@ -154,14 +153,14 @@ def _chart(chart: Json, names: dict[str, str], style: Style, height: int) -> lis
     return rows
 
 
-def _legend(number: int, line: Json, names: dict[str, str], style: Style) -> str:
+def _legend(number: int, line: JsonObject, names: dict[str, str], style: Style) -> str:
     (job,) = line["jobs"]
     text = terminal.plain(f"{job}  {figure(line['points'][-1][1]):>8}  {names.get(job, '')}").rstrip()
     mark = f"\x1b[{COLOURS[number]}m━━\x1b[0m" if style.coloured and style.braille else LETTERS[number]
     return f"{mark} {text}"
 
 
-def _ends(line: Json, names: dict[str, str]) -> list[str]:
+def _ends(line: JsonObject, names: dict[str, str]) -> list[str]:
     """For a line that joins several jobs, name the jobs with the lowest and the highest value."""
     by_value = sorted(zip((y for _, y in line["points"]), line["jobs"], strict=True), key=lambda pair: pair[0])
     return [

@@ -8,6 +8,7 @@ from collections.abc import Collection
 from coordination.job_warnings import NOT_COMPARED, JobWarning
 from coordination.jobs.experiments import halving
 from coordination.jobs.experiments.metric_patterns import similar
+from coordination.wording import few
 from p2p.features.experiments.metrics.collector import Collector
 from p2p.worker.local_job import LocalJob
 
@@ -44,5 +45,4 @@ def _missing(negation: str, metric: str, names: Collection[str]) -> JobWarning:
     if not names:
         return NOT_COMPARED(f"{start} or any other metric", metric=metric)
     ordered = list(dict.fromkeys([*similar(metric, names), *sorted(names)]))
-    more = f" and {len(ordered) - MOST_NAMED:,} more" if len(ordered) > MOST_NAMED else ""
-    return NOT_COMPARED(f"{start}, only {', '.join(ordered[:MOST_NAMED])}{more}", metric=metric)
+    return NOT_COMPARED(f"{start}, only {few(ordered, MOST_NAMED)}", metric=metric)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import sys
-import threading
 from contextlib import suppress
+from functools import partial
 
 from p2p.cli.client import Client
 from p2p.cli.output.terminal import write_bytes
 from p2p.features.interactive import protocol
+from p2p.features.interactive.client import keyboard
 from p2p.features.interactive.client.connection import Connection, connect
 from p2p.system import portable
 from p2p.system.tasks import cancel_all
@@ -33,23 +33,15 @@ async def relay(client: Client, job: str, rank: int | None) -> None:
 
 
 async def _send(connection: Connection) -> None:
-    reader, loop = asyncio.StreamReader(CHUNK_BYTES), asyncio.get_running_loop()
-    if portable.WINDOWS:
-        threading.Thread(target=_read_blocking, args=(loop, reader), daemon=True).start()
+    if portable.WINDOWS:  # its event loop cannot wait for an inherited pipe
+        read = keyboard.Input().read
     else:
-        await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
+        reader = asyncio.StreamReader(CHUNK_BYTES)
+        await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
+        read = partial(reader.read, CHUNK_BYTES)
     with suppress(OSError):
-        while data := await reader.read(CHUNK_BYTES):
+        while data := await read():
             await connection.write(data)
-
-
-def _read_blocking(loop: asyncio.AbstractEventLoop, reader: asyncio.StreamReader) -> None:
-    """The event loop of Windows cannot wait for an inherited pipe. The windows of ssh limit what is buffered."""
-    with suppress(RuntimeError):  # the loop is closed
-        with suppress(OSError):
-            while data := os.read(INPUT, CHUNK_BYTES):
-                loop.call_soon_threadsafe(reader.feed_data, data)
-        loop.call_soon_threadsafe(reader.feed_eof)
 
 
 async def _receive(connection: Connection) -> None:
