@@ -42,10 +42,6 @@ class PoolStore:
             records,
         )
 
-    async def past_machines(self) -> list[Machine]:
-        """The released machines that are still on record."""
-        return list(map(machine_from, (await self._access.stored(PAST_MACHINE)).values()))
-
     async def write(
         self,
         before: Stored,
@@ -81,7 +77,8 @@ class PoolStore:
 
     async def prune(self, now_ms: int) -> None:
         """Forgets the oldest released machines. Their cost stays in `Pool.spent`."""
-        past = sorted(((one.released_ms or 0, one.name) for one in await self.past_machines()), reverse=True)
+        released = map(machine_from, (await self._access.stored(PAST_MACHINE)).values())
+        past = sorted(((machine.released_ms or 0, machine.name) for machine in released), reverse=True)
         old = [name for place, (at_ms, name) in enumerate(past) if place >= MOST_PAST or now_ms - at_ms > KEPT_MS]
         changes = [Change(PAST_MACHINE, name, None) for name in old]
         for name, record in (await self._access.stored(untrusted.KIND)).items():

@@ -17,13 +17,7 @@ _OWN_CERTIFICATE = "or pass a key and its certificate in one PEM file: --node-op
 
 
 def node_options(
-    call: Call,
-    pool_name: str,
-    pairs: Sequence[str],
-    inventory: Path | None,
-    *,
-    is_new: bool = True,
-    trusted: bool | None = None,
+    call: Call, pool_name: str, pairs: Sequence[str], inventory: Path | None, *, is_new: bool, trusted: bool | None
 ) -> dict[str, Any]:
     """The pool's `node`, which the leader validates. Raises CliError.
 

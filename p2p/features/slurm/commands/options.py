@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import TypeVar
 
-from config.units import InvalidValue
 from p2p.features.slurm.commands.script import Line
 from p2p.features.slurm.in_job import getopt
 from p2p.features.slurm.in_job.getopt import Option, Value, exact_table_of, table_of
@@ -199,7 +198,7 @@ class Options:
         text = self.text(name)
         try:
             return None if text is None else parse(text)
-        except (InvalidValue, ValueError) as error:
+        except ValueError as error:
             raise self.wrong(name, str(error)) from None
 
     def read_or_ignore(self, name: str, parse: Callable[[str], Parsed]) -> Parsed | None:
@@ -207,7 +206,7 @@ class Options:
         text = self.text(name)
         try:
             return None if text is None else parse(text)
-        except (InvalidValue, ValueError) as error:
+        except ValueError as error:
             self.ignore(name, str(error))
             return None
 
