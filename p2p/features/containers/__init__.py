@@ -9,8 +9,8 @@
 3. `launch` decides what the container gets, and builds the command that the runner starts. `node_python` makes the
    node's Python, and with it ``p2pctl`` and ``p2p-engine``, work in any image.
 4. `directories` is a second hook, for what ``docker run`` does besides. It reads the image's `config`, and decides
-   what is `applied`. `exports` caches the image's directories, and `job_copies` and `seeding` copy them into the job's
-   folder. `in_image` has the programs that this runs in a container.
+   what is `applied`. `exports` caches the image's directories, and `job_copies` copies them into the job's folder.
+   `in_image` has the programs that this runs in a container.
 
 Parts elsewhere:
 

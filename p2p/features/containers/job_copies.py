@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import posixpath
-from collections.abc import Mapping, Sequence
+import stat
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 
 from coordination.jobs.values import image_paths
@@ -14,16 +15,18 @@ from coordination.queue.commands import SETUP_FAILED
 from coordination.wording import size_of
 from p2p.features.containers.applied import Applied
 from p2p.features.containers.engines import Mount
-from p2p.features.containers.seeding import PACKAGES_AND_CACHES, Seeder
 from p2p.runner.containers.unkept import SYSTEM
 from p2p.system.job_user import acting
+from p2p.system.syscalls import copy_range
+from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.durable import delete
 from p2p.worker import image_layout
-from p2p.worker.folder_scan import Stamp
+from p2p.worker.folder_scan import ENVIRONMENT_MARKS, Stamp
 from p2p.worker.hooks import CannotStart
 from p2p.worker.local_job import LocalJob
 
 LARGE_BYTES = 1 << 30  # copying this much for a job causes a warning
+PACKAGES_AND_CACHES = (b"site-packages", b".cache")
 
 
 class Unfit(CannotStart):
@@ -69,7 +72,7 @@ def clear(job: LocalJob) -> None:
 
 
 def copy_home(job: LocalJob, source: Path, target: Path) -> None:
-    job.act(_seeder(job).seed, source, target, PACKAGES_AND_CACHES, reads=source)
+    job.act(_Seeder(job).seed, source, target, PACKAGES_AND_CACHES, reads=source)
 
 
 def make(job: LocalJob, sources: Mapping[str, Path | None], applied: Applied, shared: Sequence[str]) -> list[Mount]:
@@ -79,7 +82,7 @@ def make(job: LocalJob, sources: Mapping[str, Path | None], applied: Applied, sh
 
 
 def _make(job: LocalJob, sources: Mapping[str, Path | None], applied: Applied, shared: Sequence[str]) -> list[Mount]:
-    start, seeder, manifest = job.spec.image_start, _seeder(job), dict[bytes, tuple[int, int]]()
+    start, seeder, manifest = job.spec.image_start, _Seeder(job), dict[bytes, tuple[int, int]]()
     mounts = {mount.target: mount.source for mount in applied.mounts}
     job.work.mkdir(exist_ok=True)
     inputs = {
@@ -112,10 +115,6 @@ def _as_directories(points: Sequence[Path], work: Path) -> dict[bytes, tuple[int
     """The manifest for mount points and their parents, which are not results of the job."""
     inside = (one for point in points for one in (point, *point.parents) if work in one.parents)
     return {os.fsencode(folder.relative_to(work)): image_layout.DIRECTORY for folder in inside}
-
-
-def _seeder(job: LocalJob) -> Seeder:
-    return Seeder(keeps_owners=not job.is_restricted and os.geteuid() == 0, links=not job.spec.confined)
 
 
 def _inside(job: LocalJob, place: Path, path: str) -> Path:
@@ -154,3 +153,75 @@ def _volumes(job: LocalJob, mounts: Mapping[str, str], volumes: Sequence[str]) -
             source.mkdir(parents=True, exist_ok=True)
             found[volume] = str(source)
     return found
+
+
+class _Seeder:
+    """Copies a directory of an image from the node's cache into a job's folder.
+
+    What the job has already stays, and directories are merged. Environments are large and not edited in place, so
+    they get hard links, unless the job must not be able to change the cache.
+    """
+
+    def __init__(self, job: LocalJob) -> None:
+        self._keeps_owners = not job.is_restricted and os.geteuid() == 0  # root's job may change to a user of the image
+        self._links = not job.spec.confined
+        self.copied_bytes = 0
+
+    def seed(self, source: Path, target: Path, linked: Collection[bytes] = ()) -> dict[bytes, tuple[int, int]]:
+        """Returns the manifest of what was added, without environments. Directories with a name in `linked` count as
+        environments. Raises OSError."""
+        added: dict[bytes, tuple[int, int]] = {}
+        top, into = os.fsencode(source) + b"/", os.fsencode(target) + b"/"
+        target.mkdir(parents=True, exist_ok=True)
+        self._copy_status(source.stat(), into)
+        waiting = [(b"", False)]
+        while waiting:
+            folder, links = waiting.pop()
+            with os.scandir(top + folder) as listed:
+                entries = list(listed)
+            links = links or (bool(folder) and any(entry.name in ENVIRONMENT_MARKS for entry in entries))
+            for entry in entries:
+                path, is_folder = folder + entry.name, entry.is_dir(follow_symlinks=False)
+                is_new = not os.path.lexists(into + path)
+                if is_new:
+                    self._add(entry, into + path, links=links)
+                if is_new and not links:
+                    added[path] = image_layout.DIRECTORY if is_folder else Stamp.of(os.lstat(into + path)).last_change
+                if is_folder and stat.S_ISDIR(os.lstat(into + path).st_mode):
+                    waiting.append((path + b"/", links or entry.name in linked))
+        return added
+
+    def _add(self, entry: os.DirEntry[bytes], target: bytes, *, links: bool) -> None:
+        status = entry.stat(follow_symlinks=False)
+        if entry.is_symlink():
+            os.symlink(os.readlink(entry.path), target)  # noqa: PTH115, PTH211 - bytes
+            return
+        if entry.is_dir():
+            os.mkdir(target)  # noqa: PTH102 - bytes
+        elif links and self._links and _link(entry.path, target):
+            return
+        else:
+            _copy(entry.path, target)
+            self.copied_bytes += status.st_size
+        self._copy_status(status, target)
+
+    def _copy_status(self, status: os.stat_result, target: bytes) -> None:
+        if self._keeps_owners:
+            os.chown(target, status.st_uid, status.st_gid)
+        os.chmod(target, stat.S_IMODE(status.st_mode))  # noqa: PTH101 - bytes
+        os.utime(target, ns=(status.st_mtime_ns, status.st_mtime_ns))  # bytecode is valid for this time
+
+
+def _link(source: bytes, target: bytes) -> bool:
+    try:
+        os.link(source, target)
+    except OSError:  # another file system, or too many links
+        return False
+    return True
+
+
+def _copy(source: bytes, target: bytes) -> None:
+    with open(source, "rb") as old, open(target, "xb") as new:  # noqa: PTH123 - bytes
+        offset = 0
+        while length := copy_range(old.fileno(), new.fileno(), offset, CHUNK_BYTES):
+            offset += length

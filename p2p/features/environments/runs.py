@@ -8,7 +8,9 @@ the next jobs fail immediately with the same message.
 from __future__ import annotations
 
 import asyncio
+import os
 import secrets
+import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -23,7 +25,6 @@ from coordination.queue.commands import SETUP_FAILED
 from p2p.features.environments.build import Build, BuildFailed, Site
 from p2p.features.environments.failure import Output
 from p2p.features.environments.late_bytecode import DELAY_SECONDS
-from p2p.features.environments.live_log import LiveLog
 from p2p.features.environments.project import Project
 from p2p.features.environments.recipes import Recipe, Tool
 from p2p.features.environments.reuse import Reuse
@@ -32,6 +33,9 @@ from p2p.filestore.job_storage import BUILD_CACHES
 from p2p.filestore.shared_work import SharedWork
 from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
 from p2p.runner import logs
+from p2p.runner.linux.posix_spawn import LOG_FLAGS
+from p2p.runner.stream import Stream, gap_notice
+from p2p.system.job_user import acting
 from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.durable import delete
 from p2p.worker.hooks import CannotStart
@@ -94,7 +98,7 @@ class Runs:
 
     async def result(self, order: Order) -> Cached:
         """Its tree is among the `roots` until `release`. Raises SetupFailed."""
-        identity, log = order.reuse.identity, LiveLog(order.job, self._settings.log_cap_mb << 20)
+        identity, log = order.reuse.identity, _LiveLog(order.job, self._settings.log_cap_mb << 20)
         self._failures = {
             key: run for key, run in self._failures.items() if time.monotonic() - run.failed_at < REMEMBERED_SECONDS
         }
@@ -120,7 +124,7 @@ class Runs:
         """Thread-safe."""
         return {run.root for runs in list(self._runs.values()) for run in list(runs.values()) if run.root}
 
-    async def _follow(self, run: _Run, job: LocalJob, log: LiveLog) -> None:
+    async def _follow(self, run: _Run, job: LocalJob, log: _LiveLog) -> None:
         while True:
             await asyncio.sleep(FOLLOW_SECONDS)
             phase = await self._files.run(run.build.phase) if run.build is not None else ""
@@ -201,6 +205,31 @@ class Runs:
                     is_old = time.time() - folder.stat().st_mtime > KEPT_SECONDS
                     for path in [folder] if is_old else folder.glob("_*"):
                         delete(path)
+
+
+class _LiveLog:
+    """Shows a running build in the stderr of a job that waits for it. Blocks."""
+
+    def __init__(self, job: LocalJob, cap_bytes: int) -> None:
+        self._job, self._stderr = job, str(job.folder / "stderr")
+        self._cap, self._offset, self._lock = logs.StreamCap(self._stderr, cap_bytes), 0, threading.Lock()
+
+    def copy_from(self, log: Path) -> None:
+        """Appends what is new in `log`. A full disk is left for the build to report."""
+        with self._lock, suppress(OSError):
+            source = Stream(str(log))
+            kept = source.look()
+            for offset, chunk in source.chunks(max(self._offset, kept.start), kept.size):
+                gap = offset - self._offset
+                self._append(gap_notice(gap) + chunk if gap else chunk)
+                self._offset = offset + len(chunk)
+
+    def _append(self, data: bytes) -> None:
+        self._job.make_folder()
+        with acting(self._job.user):
+            with os.fdopen(os.open(self._stderr, LOG_FLAGS | os.O_NONBLOCK, 0o666), "ab") as file:
+                file.write(data)
+            self._cap.enforce()
 
 
 def _append(log: Path, line: bytes) -> None:

@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from typing import Annotated, Any
-from urllib.parse import quote
 
 import typer
 
+from coordination.wording import count, span
 from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, listing, option, with_options
-from p2p.features.pools.commands import flags, output
+from p2p.cli.output.shapes import plain
+from p2p.cli.output.terminal import Table
+from p2p.features.pools.commands import flags
 from p2p.features.pools.commands.flags import Given
 from p2p.system.errors import Usage
 
 app = typer.Typer(help="Add nodes from Slurm, Kubernetes or a cloud while jobs wait, and release them when idle.")
 
 CHECK_SECONDS, POLL_SECONDS = 15.0, 0.2
+MOST_CHARS = 2_000  # of a note below the tables
 _ENDED = ["the credentials of its untrusted nodes have ended, so they stop, and their jobs run again elsewhere"]
 
 Name = Annotated[str, argument("NAME", "Name of the pool.")]
@@ -98,7 +102,7 @@ def remove(
 
 def _path(name: str) -> str:
     flags.check_name(name)
-    return f"/pools/{quote(name, safe='')}"
+    return f"/pools/{name}"
 
 
 def _once_listed(call: Call, name: str) -> Answer:
@@ -113,4 +117,57 @@ def _once_listed(call: Call, name: str) -> Answer:
 
 
 def _shown(response: JsonObject) -> Answer:
-    return Answer(response, output.lines(response["pools"]))
+    return Answer(response, _lines(response["pools"]))
+
+
+def _lines(pools: Sequence[JsonObject]) -> list[str | Table]:
+    if not pools:
+        return ["there are no pools; to add one: p2pctl nodes pools add --help"]
+    header = ("POOL", "PROVIDER", "STATUS", "NODES", "EACH", "IDLE", "PRICE/H", "SPENT", "TRUSTED")
+    shown: list[str | Table] = [Table(header, list(map(_pool_row, pools)))]
+    if machines := [_machine_row(machine) for pool in pools for machine in pool["machines"]]:
+        shown += ["", Table(("MACHINE", "STATE", "AGE", "COST", "NOTE"), machines)]
+    if notes := [plain(note, MOST_CHARS) for pool in pools for note in (_note(pool), *_of_trust(pool)) if note]:
+        shown += ["", *notes]
+    return shown
+
+
+def _pool_row(pool: JsonObject) -> list[str]:
+    each = pool["resources"]
+    gpus = f", {each['gpus']} x {each['gpu_model'] or 'GPU'}" if each["gpus"] else ""
+    return [
+        pool["name"],
+        pool["provider"],
+        pool["status"],
+        f"{len(pool['machines'])} of {pool['max_nodes']}",
+        plain(f"{each['cpus']:g} CPU{'' if each['cpus'] == 1 else 's'}{gpus}"),
+        span(pool["idle_seconds"]),
+        f"{pool['price_per_hour']:,.2f}",
+        f"{pool['spent']:,.2f}" + ("" if pool["budget"] is None else f" of {pool['budget']:,.2f}"),
+        "yes" if pool.get("trusted", True) else "no",
+    ]
+
+
+def _machine_row(machine: JsonObject) -> list[str]:
+    age = span(max(time.time() - machine["requested_at"], 0))
+    return [machine["name"], machine["state"], age, f"{machine['cost']:,.2f}", plain(machine["message"])]
+
+
+def _of_trust(pool: JsonObject) -> list[str]:
+    if pool.get("trusted", True):
+        return []
+    name, notes = pool["name"], []
+    if pool["unused"]:
+        notes.append(f"{name}: untrusted nodes accept no connections, so they ignore {', '.join(pool['unused'])}")
+    if earlier := [machine["name"] for machine in pool["machines"] if machine["trusted"]]:
+        notes.append(f"{name}: these earlier machines have the cluster token: {' '.join(earlier)}")
+    return notes
+
+
+def _note(pool: JsonObject) -> str:
+    """Says what the table does not."""
+    name, limit, error = pool["name"], pool["limit"], pool["error"]
+    is_in_table = pool["status"] != "active" or limit == f"is limited to {count(pool['max_nodes'], 'node')}"
+    if limit and not is_in_table:
+        return f"{name} {limit}"
+    return f"{name}: {error}" if error else ""
