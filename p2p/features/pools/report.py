@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from typing import Annotated, Any, Literal, NotRequired, cast
 
 from typing_extensions import TypedDict
@@ -102,7 +103,7 @@ def _pool(pool: Pool, machines: list[Machine], calls: ProviderCalls, observer: O
     return {
         "name": pool.name,
         "provider": pool.provider,
-        "resources": _resources(pool),
+        "resources": cast(MachineResources, asdict(pool.resources)),
         "max_nodes": pool.max_nodes,
         "idle_seconds": pool.idle_seconds,
         "join_seconds": pool.join_seconds,
@@ -134,20 +135,6 @@ def _pool(pool: Pool, machines: list[Machine], calls: ProviderCalls, observer: O
 def _unused(pool: Pool) -> list[str]:
     given = pool.node.get("settings", {})
     return [f"settings.{key}" for key in ("advertise", "host") if given.get(key, UNTRUSTED[key]) != UNTRUSTED[key]]
-
-
-def _resources(pool: Pool) -> MachineResources:
-    size = pool.resources
-    return {
-        "cpus": size.cpus,
-        "memory_mb": size.memory_mb,
-        "disk_mb": size.disk_mb,
-        "gpus": size.gpus,
-        "gpu_model": size.gpu_model,
-        "gpu_memory_mb": size.gpu_memory_mb,
-        "compute_capability": size.compute_capability,
-        "labels": dict(size.labels),
-    }
 
 
 def release_obstacle(machine: Machine, calls: ProviderCalls) -> str:

@@ -40,28 +40,16 @@ class Command:
             raise DeliveryFailed(f"it cannot be run: {why}", retry=False) from None
         try:
             async with asyncio.timeout(self._timeout_seconds):
-                code = await self._communicate(process, json.dumps(fields).encode() + b"\n")
+                await process.communicate(json.dumps(fields).encode() + b"\n")  # the command need not read its input
         except TimeoutError:
             raise DeliveryFailed(
                 f"still running after {self._timeout_seconds:g} s: killed", retry=True, maybe_delivered=True
             ) from None
         finally:
             await kill_group(process)
-        if code:
+        if code := process.returncode:
             reason = f"exit code {code}" if code > 0 else f"killed by signal {-code}"
             raise DeliveryFailed(reason, retry=code == RETRY_EXIT_CODE, only_this=True)
-
-    @staticmethod
-    async def _communicate(process: asyncio.subprocess.Process, stdin: bytes) -> int:
-        assert process.stdin is not None
-        try:
-            process.stdin.write(stdin)
-            await process.stdin.drain()
-            process.stdin.close()
-            await process.stdin.wait_closed()
-        except (BrokenPipeError, ConnectionResetError):
-            pass  # the command need not read its input
-        return await process.wait()
 
     async def close(self) -> None:
         """There is nothing to close."""
