@@ -43,11 +43,3 @@ def warning(check: str, says: str, fix: str, node: str | None = None) -> Finding
 def see(page: str, section: str) -> str:
     """A reference to a runbook: the file and the heading."""
     return f"docs/runbooks/{page}, {section!r}"
-
-
-def ago(seconds: float) -> str:
-    """Format a duration in a suitable unit."""
-    for unit, size in (("days", 86_400), ("h", 3_600), ("min", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds / size:.0f} {unit}"
-    return f"{seconds:.1f} s" if seconds < 10 else f"{seconds:.0f} s"

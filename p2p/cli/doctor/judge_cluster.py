@@ -10,14 +10,13 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 
 from coordination.alert_catalogue import NODE_REFUSED
-from coordination.wording import few
+from coordination.wording import few, span
 from p2p.cli.doctor.facts import Clock, ClusterFacts, Member, Outcome, SelfReport
 from p2p.cli.doctor.findings import (
     DAEMONS,
     FAILOVER,
     OPERATIONS,
     Finding,
-    ago,
     problem,
     see,
     warning,
@@ -35,7 +34,7 @@ _BEHIND_NAT = see(OPERATIONS, "Nodes behind NAT")
 _WAITS_FOR = {"token": "The token", "clock": "Clocks", "cluster": "A node in the wrong cluster"}
 
 
-def _reports_by_member(c: ClusterFacts) -> list[tuple[Member, SelfReport]]:
+def reports_by_member(c: ClusterFacts) -> list[tuple[Member, SelfReport]]:
     return [(m, m.visit.report) for m in c.members if m.visit is not None and m.visit.report is not None]
 
 
@@ -69,7 +68,7 @@ def alive(c: ClusterFacts) -> list[Finding]:
             says, _, fix = refused[m.node].partition(". ")
             found.append(problem("alive", f"it is running, but the cluster rejects it: {says}", fix, m.node))
         elif m.state == "dead" and not _expected_to_vanish(m):
-            since = f" for {ago(m.last_seen_age)}" if m.last_seen_age is not None else ""
+            since = f" for {span(m.last_seen_age)}" if m.last_seen_age is not None else ""
             says = f"the node is down: no other node has heard from it{since}"
             if m.visit is not None and m.visit.report is not None:
                 says += ", although it responds to this machine"
@@ -102,7 +101,7 @@ def address(c: ClusterFacts) -> list[Finding]:
         return [warning("address", says, fix)]
     finding = problem if c.on_member else warning
     found = [finding("address", _why_unreachable(m), _address_fix(m), m.node) for m in unreachable]
-    for m, report in _reports_by_member(c):
+    for m, report in reports_by_member(c):
         if report.node != m.node and report.node != "?":
             says = f"{report.node} responds at the address it advertises ({m.address})"
             found.append(problem("address", says, f"give each node its own `advertise`: {_BEHIND_NAT}", m.node))
@@ -143,7 +142,7 @@ def _address_fix(m: Member) -> str:
 
 def clock(c: ClusterFacts) -> list[Finding] | None:
     """Compares each clock with the median of all clocks, this machine's included."""
-    clocks = {m.node: report.clock for m, report in _reports_by_member(c) if report.clock is not None}
+    clocks = {m.node: report.clock for m, report in reports_by_member(c) if report.clock is not None}
     if c.asked.clock is not None:
         clocks.setdefault(c.asked.node, c.asked.clock)
     if not clocks:
@@ -170,7 +169,7 @@ def clock(c: ClusterFacts) -> list[Finding] | None:
 
 def version(c: ClusterFacts) -> list[Finding]:
     versions = {m.node: m.version for m in c.members if m.version and m.state == "alive"}
-    versions |= {m.node: report.version for m, report in _reports_by_member(c) if report.version}
+    versions |= {m.node: report.version for m, report in reports_by_member(c) if report.version}
     fix = f"finish the upgrade: {see(OPERATIONS, 'Rolling restart and upgrade')}"
     if found := _odd_ones(versions):
         return [warning("version", f"not all nodes have the same version: {found}", fix)]
@@ -227,7 +226,7 @@ def tls(c: ClusterFacts) -> list[Finding] | None:
 
 def cluster_id(c: ClusterFacts) -> list[Finding]:
     found = []
-    for m, report in _reports_by_member(c):
+    for m, report in reports_by_member(c):
         if report.cluster and c.asked.cluster and report.cluster != c.asked.cluster:
             says = f"it belongs to another cluster ({report.cluster}, and {c.asked.node} to {c.asked.cluster})"
             found.append(problem("cluster", says, see(OPERATIONS, "A node in the wrong cluster"), m.node))
@@ -332,7 +331,7 @@ def leader(c: ClusterFacts) -> list[Finding] | None:
         says = f"no leader is known (term {c.asked.term}): nothing can be submitted, but running jobs continue"
         return [problem("leader", says, see(FAILOVER, "No leader"))]
     views: dict[tuple[int, str | None], list[str]] = {(c.asked.term, c.asked.leader): [c.asked.node]}
-    for m, report in _reports_by_member(c):
+    for m, report in reports_by_member(c):
         if m.node != c.asked.node and report.cluster == c.asked.cluster:
             views.setdefault((report.term, report.leader), []).append(m.node)
     if len({who for _, who in views}) < 2:

@@ -7,7 +7,7 @@ import re
 from collections import Counter
 
 from coordination.alert_catalogue import DISK_LOW, GPU_ERROR
-from coordination.wording import few
+from coordination.wording import few, span
 from p2p.cli.doctor.facts import ClusterFacts, LoopFacts, Member, SelfReport
 from p2p.cli.doctor.findings import (
     DAEMONS,
@@ -17,12 +17,11 @@ from p2p.cli.doctor.findings import (
     STALLS,
     Finding,
     Level,
-    ago,
     problem,
     see,
     warning,
 )
-from p2p.cli.doctor.judge_cluster import Judge, has_leader
+from p2p.cli.doctor.judge_cluster import Judge, has_leader, reports_by_member
 
 STUCK_TURNS, STUCK_SECONDS = 10.0, 120.0  # stuck after this many intervals without an iteration, and this long
 STARTING_SECONDS = 10.0
@@ -35,9 +34,7 @@ SETTLED_SECONDS = 60.0  # loops often fail briefly after a leader change
 
 def _reports(c: ClusterFacts) -> list[SelfReport]:
     """The report of each node that responded."""
-    by_node = {
-        m.visit.report.node: m.visit.report for m in c.members if m.visit is not None and m.visit.report is not None
-    }
+    by_node = {report.node: report for _, report in reports_by_member(c)}
     return list(({c.asked.node: c.asked} | by_node).values())
 
 
@@ -81,7 +78,7 @@ def _loop(name: str, loop: LoopFacts, report: SelfReport, *, known_dead: bool, s
         return [problem("daemons", f"its loop {name} does not run", see(DAEMONS, "A daemon has failed"), report.node)]
     patience = max(STUCK_SECONDS, STUCK_TURNS * (loop.interval or 0.0))
     if loop.since_turn is not None and loop.since_turn > patience:
-        says = f"its loop {name} is stuck: its last iteration started {ago(loop.since_turn)} ago"
+        says = f"its loop {name} is stuck: its last iteration started {span(loop.since_turn)} ago"
         return [problem("daemons", says, fix, report.node)]
     fails = loop.errors >= FAILING and loop.since_error is not None and loop.since_error < FAILED_SECONDS
     if fails and settled:
@@ -195,7 +192,7 @@ def queue(c: ClusterFacts) -> list[Finding]:
         fix = f"p2pctl jobs stuck, then p2pctl jobs release --stuck: {see(STALLS, 'Pattern 2: jobs stuck in progress')}"
         found.append(warning("queue", f"{jobs} no activity", fix))
     if old:
-        says = f"the available copy of the queue is {ago(c.queue.age or 0.0)} old"
+        says = f"the available copy of the queue is {span(c.queue.age or 0.0)} old"
         found.append(warning("queue", says, see(FAILOVER, "No leader")))
     return found
 
@@ -209,7 +206,7 @@ def alerts(c: ClusterFacts) -> list[Finding] | None:
     for alert in c.alerts:
         if alert.name in reported_elsewhere or alert.name in (DISK_LOW.name, GPU_ERROR.name):
             continue
-        since = f", for {ago(alert.age)}" if alert.age is not None else ""
+        since = f", for {span(alert.age)}" if alert.age is not None else ""
         says = f"alert {alert.name} is active{since}: {alert.message}"
         fix = f"fix the cause, or clear a manual alert: p2pctl cluster alerts clear NAME; {see(STALLS, 'Monitoring')}"
         finding = problem if alert.severity == "critical" else warning

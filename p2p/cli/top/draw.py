@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from rich.cells import cell_len
 from rich.text import Text
 
-from coordination.wording import span
+from coordination.wording import count, few, span
 from p2p.cli.output.arrays import CELLS, MARKS, Members
 from p2p.cli.output.terminal import is_terminal
 from p2p.cli.output.widths import shorten_distinctly
@@ -393,12 +393,12 @@ def _activity(found: Picture, width: int, style: Style) -> Text:
     done = found.ends[-2] if len(found.ends) > 1 else 0  # the last minute is still running
     line.append(f" {done}/min  ")
     gpu_nodes = [row for row in found.nodes if row.state == "alive" and row.gpus]
-    count = sum(len(row.gpus) for row in gpu_nodes)
-    if count:
+    gpus = sum(len(row.gpus) for row in gpu_nodes)
+    if gpus:
         known = [(row.gpu_utilization(), len(row.gpus)) for row in gpu_nodes]
         measured = [(use, n) for use, n in known if use is not None]
         use = sum(use * n for use, n in measured) / sum(n for _, n in measured) / 100 if measured else None
-        line.append(f"{count} GPUs ", HEAD)
+        line.append(f"{gpus} GPUs ", HEAD)
         line.append_text(bar(use, 14, style, harmless=True))
         used, memory = sum(row.gpu_used_mb() or 0 for row in gpu_nodes), sum(row.gpu_memory_mb for row in gpu_nodes)
         line.append(f"  {_gb(used)} of {_gb(memory)}", QUIET)
@@ -441,8 +441,7 @@ def _named(nodes: Sequence[str], words: str, style: str) -> list[tuple[str, str]
     """``2 nodes gone: a, b``."""
     if not nodes:
         return []
-    more = f" and {len(nodes) - SAID_NODES} more" if len(nodes) > SAID_NODES else ""
-    return [(f"{len(nodes)} node{'s' * (len(nodes) > 1)} {words}: {', '.join(nodes[:SAID_NODES])}{more}", style)]
+    return [(f"{count(len(nodes), 'node')} {words}: {few(nodes, SAID_NODES)}", style)]
 
 
 def _alerts(found: Picture) -> list[tuple[str, str]]:
@@ -480,9 +479,9 @@ def _has_gpus(found: Picture) -> bool:
 def _of_all(found: Picture) -> str:
     """`` of 1,204``, if there are more jobs than were fetched."""
     states = WHICH[found.jobs_state]
-    count = sum(found.by_state.get(state, 0) for state in states)
+    total = sum(found.by_state.get(state, 0) for state in states)
     here = sum(1 if row.members is None else sum(row.members.counts.get(s, 0) for s in states) for row in found.jobs)
-    return f" of {count:,}" if count > here else "+" if found.more_jobs else ""
+    return f" of {total:,}" if total > here else "+" if found.more_jobs else ""
 
 
 def _shares(nodes: int, jobs: int, room: int, focus: str) -> tuple[int, int]:
