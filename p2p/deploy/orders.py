@@ -315,7 +315,6 @@ async def _fault_tolerance(hosts: Iterable[Host]) -> JsonObject | None:
 
 def _row(pool: HostPool, host: Host, look: JsonObject) -> JsonObject:
     node, ready = look["node"] or {}, look["ready"] or {}
-    running = [job for job in look["jobs"] if job["state"] != "exited"]
     member = _member(host, look)
     return {
         "host": host.name,
@@ -331,7 +330,7 @@ def _row(pool: HostPool, host: Host, look: JsonObject) -> JsonObject:
         "version": node.get("version"),
         "release": look["runs"] or look["release"],
         "lag": (node.get("journal") or {}).get("lag"),
-        "jobs": len(running),
+        "jobs": _running(look),
         "runner": look["runner_pid"],
         "free_mb": look["free_mb"],
         "restart_needed": bool(look["settings_newer"] or look["runs"] not in (None, look["release"])),
@@ -469,8 +468,7 @@ def _other_scheme(inventory: Inventory, host: Host, look: JsonObject) -> bool:
 async def _prepare_restart(host: Host, look: JsonObject, secrets: Secrets) -> None:
     """Writes outdated files and reloads the systemd unit if needed."""
     await _write_live_files(host, look, secrets)
-    if look["differing"]:
-        await host.put_files(secrets, look["differing"])
+    await host.put_files(secrets, look["differing"])
     if look["service"]["kind"] == "systemd" and (look["differing"] or not look["service"]["installed"]):
         await host.order("install_service")
 

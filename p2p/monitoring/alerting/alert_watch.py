@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -27,8 +26,6 @@ from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.loops.base import Loop
 from p2p.monitoring.alerting.detectors.no_leader import LOOK
 from p2p.system.disk import write_atomically
-
-log = logging.getLogger(__name__)
 
 INTERVAL_SECONDS = 2.0
 ASK_SECONDS = 3.0  # the leader holds the request for 2 s if there is nothing new
