@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from p2p.cli.output.status_rows import AlertRow, GpuRow
+
 
 class Outcome(StrEnum):
     """The outcome of a request to a node."""
@@ -71,14 +73,6 @@ class Visit:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class GpuFacts:
-    uuid: str
-    model: str
-    healthy: bool
-    why: str | None = None
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
     """A node as the queried node sees it, and the result of contacting it directly."""
 
@@ -90,7 +84,7 @@ class Member:
     version: str | None = None
     code: str | None = None  # digest of the installed code
     works: bool = False
-    gpus: tuple[GpuFacts, ...] = ()
+    gpus: tuple[GpuRow, ...] = ()
     gpu_error: str | None = None
     gpus_left_out: str | None = None
     cannot_confine: str = ""  # why
@@ -144,15 +138,6 @@ class PendingJob:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Alert:
-    name: str
-    severity: str
-    message: str
-    node: str | None = None
-    age: float | None = None
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ArchiveFacts:
     description: str
     behind_seconds: float | None
@@ -181,7 +166,7 @@ class ClusterFacts:
     voters: VotersFacts | None = None
     queue: QueueFacts | None = None
     pending: tuple[PendingJob, ...] | None = None
-    alerts: tuple[Alert, ...] = ()
+    alerts: tuple[AlertRow, ...] = ()
     archive: ArchiveFacts | None = None
     confinement: ConfinementFacts | None = None
     slow_nodes: dict[str, str] = field(default_factory=dict)  # the evidence, by node

@@ -7,12 +7,10 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from p2p.cli.doctor.facts import (
-    Alert,
     ArchiveFacts,
     ClusterFacts,
     ConfinementFacts,
     DaemonFacts,
-    GpuFacts,
     LoopFacts,
     Member,
     PendingJob,
@@ -21,7 +19,7 @@ from p2p.cli.doctor.facts import (
     VoterFacts,
     VotersFacts,
 )
-from p2p.cli.output import archive_status, shapes
+from p2p.cli.output import archive_status, status_rows
 from p2p.cli.output.shapes import MAX_ITEMS, name, names, number, plain, rows, table, whole, whole_or_none
 
 ELECTIONS_SECONDS = 600.0
@@ -75,7 +73,7 @@ def cluster(asked: SelfReport, status: dict[str, Any], pages: Pages) -> ClusterF
         voters=_voters(pages["/admin/voters"]) if "/admin/voters" in pages else None,
         queue=_queue(queue) if queue else None,
         pending=_pending(pages["/jobs"]) if "/jobs" in pages else None,
-        alerts=_alerts(pages.get("/alerts"), queue),
+        alerts=status_rows.alerts(pages.get("/alerts", queue)),  # the queue's status has only the leader's alerts
         archive=_archive(pages.get("/admin/archive", {})),
         confinement=_confinement(pages["/confinement"]) if "/confinement" in pages else None,
         slow_nodes={
@@ -127,15 +125,7 @@ def _member(node: str, row: dict[str, Any], mark: dict[str, Any]) -> Member:
         version=name(row.get("version")),
         code=name(row.get("code")),
         works=bool(resources),
-        gpus=tuple(
-            GpuFacts(
-                uuid=plain(gpu.get("uuid"), 60),
-                model=plain(gpu.get("model"), 60),
-                healthy=gpu.get("healthy") is not False,
-                why=plain(gpu.get("why")) or None,
-            )
-            for gpu in rows(resources.get("gpus"))
-        ),
+        gpus=status_rows.gpus(resources),
         gpu_error=plain(resources.get("gpu_error")) or None,
         gpus_left_out=plain(resources.get("gpus_left_out"), 500) or None,
         cannot_confine=plain(confines.get("obstacle"), 500),
@@ -188,22 +178,6 @@ def _queue(page: dict[str, Any]) -> QueueFacts:
         breaches=tuple(plain(key, 60) for key in list(breaches)[:20]),
         consistency=plain(as_of.get("consistency"), 20),
         age=number(as_of.get("age_seconds")),
-    )
-
-
-def _alerts(page: dict[str, Any] | None, queue: dict[str, Any]) -> tuple[Alert, ...]:
-    """The alerts of all nodes from ``/alerts``, or else the leader's alerts from the queue status."""
-    found = shapes.alerts(page if page is not None else queue)
-    now = time.time()
-    return tuple(
-        Alert(
-            name=plain(row.get("alert"), 100),
-            severity=plain(row.get("severity"), 20),
-            message=plain(row.get("message"), 300),
-            node=name(row.get("node")),
-            age=None if (since := number(row.get("since"))) is None else max(now - since, 0.0),
-        )
-        for row in found
     )
 
 

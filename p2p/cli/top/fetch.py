@@ -22,7 +22,7 @@ from coordination.jobs.received import AnyRecord, as_record, get_record
 from p2p.cli.call import JsonObject, usage_errors
 from p2p.cli.client import OTHER_CONTEXT, Client
 from p2p.cli.output import jobs as show_jobs
-from p2p.cli.output import terminal
+from p2p.cli.output import status_rows, terminal
 from p2p.cli.output.shapes import plain, plain_lines, rows, table
 from p2p.cli.output.terminal import Table
 from p2p.cli.parallel import at_once
@@ -199,7 +199,7 @@ class Fetcher:
             jobs_state=jobs_state,
             more_jobs=page.get("cursor") is not None,
             jobs_trouble=trouble,
-            alerts=picture.alerts(self._cached(client, "/alerts", ALERTS_SECONDS)),
+            alerts=status_rows.alerts(self._cached(client, "/alerts", ALERTS_SECONDS))[:100],
         )
         self._remember_addresses(address, found)
         detail = self._detail(client, found)

@@ -12,24 +12,14 @@ from typing import Any
 from coordination.http.endpoint import JsonObject
 from coordination.jobs.received import AnyRecord, as_record
 from p2p.cli.job_numbers import short_id
-from p2p.cli.output import shapes
+from p2p.cli.output import status_rows
 from p2p.cli.output.arrays import Members, members, name_of, time_left
 from p2p.cli.output.jobs import short_why
 from p2p.cli.output.shapes import MAX_ITEMS, name, names, number, plain, rows, table, whole, whole_or_none
+from p2p.cli.output.status_rows import AlertRow, GpuRow
 
 MINUTES = 60
 UNHEARD = "unheard"  # a voter that the queried node has not heard from since it started
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class GpuRow:
-    uuid: str
-    model: str
-    memory_mb: int
-    healthy: bool = True
-    why: str = ""
-    utilization: float | None = None
-    used_mb: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,14 +87,6 @@ class JobRow:
     members: Members | None = None  # set for an array
     user: str = ""
     short_id: str = ""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AlertRow:
-    node: str
-    name: str
-    severity: str
-    message: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -186,25 +168,13 @@ def _node(node: str, row: JsonObject, mark: JsonObject, sample: Sample | None) -
         last_seen=number(row.get("last_seen_age")),
         cpus=number(resources.get("cpus")),
         memory_mb=whole(resources.get("memory_mb")) or None,
-        gpus=tuple(_gpu(gpu) for gpu in rows(resources.get("gpus"))[:64]),
+        gpus=status_rows.gpus(resources)[:64],
         gpu_error=plain(resources.get("gpu_error")),
         gpu_free_mb=None if free is None else int(free * 1024),
         gpu_use=number(row.get("gpu_use")),
         mark="draining" if draining else "cordoned" if mark.get("cordoned") is True else "",
         alerts=whole(row.get("alerts")) or whole(mark.get("alerts")),
         sample=sample,
-    )
-
-
-def _gpu(row: JsonObject) -> GpuRow:
-    return GpuRow(
-        uuid=plain(row.get("uuid"), 60),
-        model=plain(row.get("model"), 40),
-        memory_mb=whole(row.get("memory_mb")),
-        healthy=row.get("healthy") is not False,
-        why=plain(row.get("why")),
-        utilization=number(row.get("utilization")),
-        used_mb=whole_or_none(row.get("used_mb")),
     )
 
 
@@ -285,15 +255,3 @@ def progress(row: AnyRecord) -> tuple[float | None, str]:
         return share, plain(far.get("says"), 60) + (f", {time_left(left)}" if left else "")
     reported = row.get("progress")
     return None, "" if reported is None else plain(json.dumps(reported, ensure_ascii=False), 60)
-
-
-def alerts(page: JsonObject) -> tuple[AlertRow, ...]:
-    return tuple(
-        AlertRow(
-            node=plain(row.get("node"), 63),
-            name=plain(row.get("alert"), 60),
-            severity=plain(row.get("severity"), 12),
-            message=plain(row.get("message"), 300),
-        )
-        for row in shapes.alerts(page)[:100]
-    )

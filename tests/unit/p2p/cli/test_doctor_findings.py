@@ -13,12 +13,10 @@ import pytest
 from config.settings import ROOT
 from p2p.cli.doctor import judge_cluster, judge_gpus, judge_machine, judge_work, judged
 from p2p.cli.doctor.facts import (
-    Alert,
     Clock,
     ClusterFacts,
     ConfinementFacts,
     DaemonFacts,
-    GpuFacts,
     LoopFacts,
     Member,
     Outcome,
@@ -31,6 +29,7 @@ from p2p.cli.doctor.facts import (
 )
 from p2p.cli.doctor.findings import Finding, Level
 from p2p.cli.doctor.machine import DataDir, Driver, Listener, MachineFacts, NodeProcess, TokenFile, Volume
+from p2p.cli.output.status_rows import AlertRow, GpuRow
 
 OK, WARNING, PROBLEM = Level.OK, Level.WARNING, Level.PROBLEM
 NODES = ("n1", "n2", "n3")
@@ -63,7 +62,7 @@ def member(node: str, *, visit: Visit | None = None, says: dict[str, Any] | None
         "last_seen_age": 0.1,
         "version": "1.0",
         "works": True,
-        "gpus": (GpuFacts(uuid="GPU-1", model="A100", healthy=True),),
+        "gpus": (GpuRow(uuid="GPU-1", model="A100", healthy=True),),
         "visit": visit or Visit(outcome=Outcome.ANSWERED, report=report(**{"node": node} | (says or {})), token=True),
     }
     return Member(**usual | more)
@@ -128,7 +127,7 @@ def test_healthy_cluster_gets_an_ok_finding_for_every_check() -> None:
     assert all(finding.says for finding in findings)
 
 
-SICK = (GpuFacts(uuid="GPU-9", model="H100", healthy=False, why="Xid 79: it has fallen off the bus"),)
+SICK = (GpuRow(uuid="GPU-9", model="H100", healthy=False, why="Xid 79: it has fallen off the bus"),)
 CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
     "confinement is off": (
         cluster(confinement=ConfinementFacts(is_on=False, members=1)),
@@ -384,7 +383,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "fails repeatedly (40 iterations); last error: Refused: no",
     ),
     "disk by its alert": (
-        cluster(alerts=(Alert(name="disk_low", severity="warning", message="90 MB free", node="n2"),)),
+        cluster(alerts=(AlertRow(name="disk_low", severity="warning", message="90 MB free", node="n2"),)),
         "disk",
         PROBLEM,
         "n2",
@@ -453,7 +452,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
             queue=QueueFacts(
                 active_workers=3, healthy=False, message="9 of 10 jobs failed", breaches=("failure_rate",)
             ),
-            alerts=(Alert(name="failure_rate", severity="warning", message="9 of 10"),),
+            alerts=(AlertRow(name="failure_rate", severity="warning", message="9 of 10"),),
         ),
         "queue",
         PROBLEM,
@@ -476,14 +475,14 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
     ),
     "no queue": (cluster(queue=None), "queue", PROBLEM, None, "cannot read the queue"),
     "an alert": (
-        cluster(alerts=(Alert(name="night", severity="warning", message="look", node="n3", age=7_300.0),)),
+        cluster(alerts=(AlertRow(name="night", severity="warning", message="look", node="n3", age=7_300.0),)),
         "alerts",
         WARNING,
         "n3",
         "alert night is active, for 2 h: look",
     ),
     "a critical alert": (
-        cluster(alerts=(Alert(name="diverged", severity="critical", message="copies differ"),)),
+        cluster(alerts=(AlertRow(name="diverged", severity="critical", message="copies differ"),)),
         "alerts",
         PROBLEM,
         None,
@@ -531,7 +530,7 @@ def test_lost_voter_is_a_warning_with_three_voters_but_not_with_five() -> None:
 
 def test_rejected_node_is_reported_with_the_reason_and_not_as_stopped() -> None:
     why = "node n3 cannot join: its clock is 300 s behind that of n1. Set it there: sudo timedatectl set-ntp true"
-    refused = Alert(name="node_refused:n3", severity="warning", message=why, node="n1")
+    refused = AlertRow(name="node_refused:n3", severity="warning", message=why, node="n1")
     (finding,) = (
         judge_cluster.alive(replace(cluster(member("n3", state="left", role="follower")), alerts=(refused,))) or []
     )

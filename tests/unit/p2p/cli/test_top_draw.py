@@ -9,9 +9,11 @@ from typing import Any
 import pytest
 from rich.text import Text
 
+from p2p.cli.output import status_rows
+from p2p.cli.output.status_rows import AlertRow, GpuRow
 from p2p.cli.top import draw, picture
 from p2p.cli.top.fetch import Detail, State
-from p2p.cli.top.picture import AlertRow, GpuRow, JobRow, NodeRow, Picture, Sample
+from p2p.cli.top.picture import JobRow, NodeRow, Picture, Sample
 from p2p.cli.top.screen import keys
 from p2p.cli.top.view import JOBS, NODES, Action, View
 
@@ -189,7 +191,7 @@ def test_text_from_the_network_is_escaped_and_not_parsed_as_markup() -> None:
     found = replace(
         picture.of_status(status, NOW, {}, {}),
         jobs=picture.jobs(page, NOW),
-        alerts=picture.alerts({"alerts": [{"node": HOSTILE, "alert": HOSTILE, "message": HOSTILE}]}),
+        alerts=status_rows.alerts({"alerts": [{"node": HOSTILE, "alert": HOSTILE, "message": HOSTILE, "since": 0}]}),
     )
     for focus in (NODES, JOBS):
         for line in shown(found, View(focus=focus), width=200):
@@ -210,7 +212,7 @@ def test_malformed_responses_are_treated_as_missing(wrong: Any) -> None:
     assert picture.jobs({"jobs": wrong}, NOW) == ()
     assert picture.ends({"total": wrong}) == ()
     assert picture.sample({"at": wrong}) is None
-    assert picture.alerts({"alerts": wrong}) == ()
+    assert status_rows.alerts({"alerts": wrong}) == ()
     shown(found)
 
 
