@@ -76,5 +76,5 @@ class StateDurations:
 
 
 def is_leaving(member: Member | None) -> bool:
-    """Whether the member has announced that it leaves the cluster permanently."""
+    """Whether the member has announced that it leaves the cluster permanently. Its copies of files do not count."""
     return member is not None and member.meta.get("leaving") is True

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import datetime
 import ipaddress
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -23,8 +24,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from coordination.http import authority
 from p2p.deploy.inventory import HostPlan, Inventory, make_once
-from p2p.system.errors import Usage
+from p2p.system.errors import Failed, Usage
 
 DAY = datetime.timedelta(days=1)
 CA_VALID = 3650 * DAY
@@ -136,6 +138,17 @@ def authority_of(inventory: Inventory) -> Authority | None:
             "the issuing CA must come first; see docs/operating/tls.md for rotation",
         )
     return Authority(folder=folder, ca=ca, certificate=first, key=key)
+
+
+def trusted_authority(inventory: Inventory, trusted: Collection[str]) -> Authority | None:
+    """The inventory's CA, or None if it has none yet. Raises CliError unless its fingerprint is one of `trusted`."""
+    found = authority_of(inventory) if (inventory.tls_dir / "ca.pem").exists() else None
+    if found is not None and next(iter(authority.certificates(found.ca))) not in trusted:
+        raise Failed(
+            f"the cluster that you are logged in to does not trust {inventory.tls_dir}/ca.pem",
+            "choose the inventory's cluster with --context, or the cluster's inventory with --inventory",
+        )
+    return found
 
 
 def _read_key(path: Path) -> Key:

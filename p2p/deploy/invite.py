@@ -12,7 +12,7 @@ import yaml
 
 from config.settings import UNTRUSTED
 from coordination.http import authority
-from p2p.deploy.certificates import Authority, authority_of, names_of
+from p2p.deploy.certificates import Authority, names_of, trusted_authority
 from p2p.deploy.inventory import NAMED_OF_MANY, HostPlan, Inventory
 from p2p.deploy.join import HOME
 from p2p.deploy.layout import Layout, Secrets
@@ -34,16 +34,11 @@ def issuer(inventory: Inventory, trusted: Collection[str]) -> Authority:
             "the cluster does not use TLS, so a new machine could not verify it or receive its token safely",
             "turn TLS on (docs/operating/tls.md), or add the machine over ssh with p2pctl fleet up",
         )
-    found = authority_of(inventory) if (inventory.tls_dir / "ca.pem").exists() else None
+    found = trusted_authority(inventory, trusted)
     if found is None:
         raise Usage(
             f"an invite needs the CA that `fleet up` created, and {inventory.path} has none",
             f"copy ca.pem and ca.key to {inventory.tls_dir} from the machine that created the cluster",
-        )
-    if next(iter(authority.certificates(found.ca))) not in trusted:
-        raise Failed(
-            f"the cluster that you are logged in to does not trust {inventory.tls_dir}/ca.pem",
-            "choose the inventory's cluster with --context, or the cluster's inventory with --inventory",
         )
     found.check()
     return found

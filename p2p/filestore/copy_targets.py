@@ -30,11 +30,6 @@ class Copies(NamedTuple):
     refusals: list[str]
 
 
-def is_leaving(member: Member) -> bool:
-    """Whether the node is leaving permanently. It takes no copies, and the ones that it has do not count."""
-    return bool(member.meta.get("leaving"))
-
-
 def risk_of(member: Member, now: float) -> int:
     if member.meta.get("spot"):
         return POOL if member.meta.get("pool") else SPOT

@@ -15,7 +15,8 @@ from p2p.cluster.membership.member import Member, State
 from p2p.cluster.membership.untrusted import is_marked
 from p2p.cluster.refused_nodes import ASKER
 from p2p.cluster.releases import level_of, voters_below
-from p2p.filestore.copy_targets import is_leaving, risk_of
+from p2p.cluster.state_durations import is_leaving
+from p2p.filestore.copy_targets import risk_of
 
 
 class PeerAddresses:

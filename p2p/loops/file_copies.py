@@ -23,8 +23,9 @@ from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import State
 from p2p.cluster.membership.untrusted import is_marked
+from p2p.cluster.state_durations import is_leaving
 from p2p.filestore.bulk_copies import BulkCopies
-from p2p.filestore.copy_targets import SPOT, CopyTarget, is_leaving, preference, risk_of, transience
+from p2p.filestore.copy_targets import SPOT, CopyTarget, preference, risk_of, transience
 from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 from p2p.system.ids import NodeId

@@ -7,11 +7,10 @@ import posixpath
 import re
 import shlex
 import signal
-import subprocess
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from p2p.features.containers.engines import APPTAINER, PROBE_SECONDS, Engine
+from p2p.features.containers.engines import APPTAINER, Engine, Unusable, ask
 from p2p.runner.containers.entry_points import SHELLS
 
 MOST_SHOWN = 120  # characters of a value in a message
@@ -72,18 +71,12 @@ def read(engine: Engine, source: str) -> Config:
         numbers = re.findall(r"(?m)^\s*(\d+)\s*\|.*\|JSON", _output(engine, "sif", "list", source))
         objects = (json.loads(_output(engine, "sif", "dump", number, source)) for number in numbers)
         return Config.of(next((one for one in objects if "data" not in one), {}))
-    except (OSError, ValueError, subprocess.TimeoutExpired) as error:
+    except (Unusable, ValueError) as error:
         raise Unreadable(str(error)) from None
 
 
 def _output(engine: Engine, *words: str) -> str:
-    command, nothing = [engine.program, *words], subprocess.DEVNULL
-    done = subprocess.run(
-        command, env=engine.env, cwd="/", stdin=nothing, capture_output=True, check=False, timeout=PROBE_SECONDS
-    )
-    if done.returncode:
-        raise ValueError(done.stderr.decode(errors="replace").strip().rpartition("\n")[2])
-    return done.stdout.decode(errors="replace")
+    return ask([engine.program, *words], engine.env)
 
 
 def plain_hint(config: Config, cwd: str | None, uid: int) -> str:

@@ -207,10 +207,10 @@ def find(choice: str, user: JobUser | None) -> tuple[Engine | None, list[str]]:
 
 
 def _docker(program: str, env: dict[str, str], user: JobUser | None) -> Engine:
-    if "podman" in _ask([program, "--version"], env).lower():
+    if "podman" in ask([program, "--version"], env).lower():
         raise Unusable("it is another name for Podman")
     # The daemon is named explicitly, because a pull with credentials uses a configuration without contexts.
-    host = env.get("DOCKER_HOST") or _ask([program, "context", "inspect", "--format={{.Endpoints.docker.Host}}"], env)
+    host = env.get("DOCKER_HOST") or ask([program, "context", "inspect", "--format={{.Endpoints.docker.Host}}"], env)
     if not host.startswith("unix://"):
         raise Unusable("its daemon is not on a local socket, so it cannot mount the folders of jobs")
     env = {name: value for name, value in env.items() if name != "DOCKER_CONTEXT"} | {"DOCKER_HOST": host}
@@ -234,7 +234,7 @@ def _podman(program: str, env: dict[str, str], user: JobUser | None) -> Engine:
 def _apptainer(program: str, env: dict[str, str], user: JobUser | None) -> Engine:
     if user is not None:
         raise Unusable("it cannot run jobs as another user (work.job_user)")
-    _ask([program, "--version"], env)
+    ask([program, "--version"], env)
     return Engine(APPTAINER, program, env, GpuAccess(option="--nv"))
 
 
@@ -243,12 +243,13 @@ _PROBES = {DOCKER: _docker, PODMAN: _podman, APPTAINER: _apptainer}
 
 def _json(command: list[str], env: Mapping[str, str]) -> dict[str, Any]:
     try:
-        return dict(json.loads(_ask(command, env)))
+        return dict(json.loads(ask(command, env)))
     except (ValueError, TypeError):
         raise Unusable(f"the output of `{command[1]}` is not a JSON object") from None
 
 
-def _ask(command: list[str], env: Mapping[str, str]) -> str:
+def ask(command: list[str], env: Mapping[str, str]) -> str:
+    """The output of an engine's command. Raises Unusable."""
     try:
         done = subprocess.run(
             command, env=env, cwd="/", stdin=subprocess.DEVNULL, capture_output=True, check=False, timeout=PROBE_SECONDS

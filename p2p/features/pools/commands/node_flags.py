@@ -10,7 +10,7 @@ from typing import Any
 import yaml
 
 from p2p.cli.call import Call
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import Usage
 
 _TYPED = ("settings", "resources")  # their values are YAML, and those of the other options are text
 _OWN_CERTIFICATE = "or pass a key and its certificate in one PEM file: --node-option certificate=FILE"
@@ -73,9 +73,8 @@ def _read(path: Path) -> str:
 
 
 def _issue(pool_name: str, file: Path | None, trusted: list[str]) -> str:
-    from coordination.http import authority  # these are slow to load
-    from p2p.deploy import inventory as inventories
-    from p2p.deploy.certificates import authority_of
+    from p2p.deploy import inventory as inventories  # these are slow to load
+    from p2p.deploy.certificates import trusted_authority
     from p2p.system.tls import POOL_SUBJECT
 
     path = inventories.find(file)
@@ -83,14 +82,9 @@ def _issue(pool_name: str, file: Path | None, trusted: list[str]) -> str:
     if not path.exists():
         raise Usage(f"{needs}, and there is no inventory {path}", f"pass the fleet's --inventory, {_OWN_CERTIFICATE}")
     inventory = inventories.load(path)
-    ca = authority_of(inventory) if (inventory.tls_dir / "ca.pem").exists() else None
+    ca = trusted_authority(inventory, trusted)
     if ca is None:
         raise Usage(
             f"{needs}, and {path} has no CA", f"copy ca.pem and ca.key to {inventory.tls_dir}, {_OWN_CERTIFICATE}"
-        )
-    if next(iter(authority.certificates(ca.ca))) not in trusted:
-        raise Failed(
-            f"the cluster that you are logged in to does not trust {inventory.tls_dir}/ca.pem",
-            "choose the inventory's cluster with --context, or the cluster's inventory with --inventory",
         )
     return ca.issue(POOL_SUBJECT + pool_name, frozenset({"localhost", "127.0.0.1"})).decode()
