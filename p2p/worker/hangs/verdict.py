@@ -97,7 +97,7 @@ class _Case:
         stacks = [stack for process in self._probe.processes.values() for stack in process.stacks]
         if any(_has(stack, _FOR_SERVER) and not _has(stack, _TELEMETRY) for stack in stacks):
             yield "it may be waiting for a server"
-        if self._probe.listening and any(map(self._may_await_client, self.drivers)):
+        if self._probe.listening and any(map(self._awaits_input, self.drivers)):
             yield "it may be waiting for a client"
         if not self.drivers:
             yield "its processes behave as they did before"
@@ -146,12 +146,14 @@ class _Case:
         is_new = thread.started_at > self._silent_since
         if wait.kind == "pause" and (not activity.is_steady(id) or any(map(self._awaits_producer, self.drivers))):
             return "one of its threads waits for a timer"
+        if wait.has_timeout and (not activity.is_steady(id) or any(map(self._awaits_input, self.drivers))):
+            return "one of its threads waits for a timer"
         if is_new and id != thread.pid and (wait.has_timeout or wait.kind == "input"):
             return "a thread that started during the silence waits for a timer or for input"
         return ""
 
-    def _may_await_client(self, pid: int) -> bool:
-        """An idle listener alone is no doubt, because every distributed program has some."""
+    def _awaits_input(self, pid: int) -> bool:
+        """Only then are idle listeners and regular timeouts a doubt, because most programs have some."""
         return self._awaits_producer(pid) and not (self.is_in_collective(pid) or self._is_in(pid, _DATA_LOADER))
 
     def _awaits_producer(self, pid: int) -> bool:

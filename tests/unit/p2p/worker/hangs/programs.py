@@ -219,6 +219,11 @@ def library_waits_for_a_server():
 
 
 @healthy
+def thread_waits_before_it_retries():
+    batches_from(lambda: threading.Event().wait(LONG))
+
+
+@healthy
 def thread_waits_for_a_client():
     batches_from(socket.create_server(("127.0.0.1", 0)).accept)
 
