@@ -8,7 +8,7 @@ Programs do not announce their saves, so the judgement has limits:
 - A save that lacks a file of the previous one is awaited for `DOUBT_SECONDS` more, and is then taken as it is.
 - In a very first save, a truncated ZIP, safetensors, pickle or JSON file is recognized, but a missing file is not.
 - After a kill, a save in any other format is kept if it had settled, was seen closed, or seems to have been renamed.
-- A file that is named like a best model is not expected in every save, and so is never awaited.
+- A best model is not expected in every save. Beside one, no file with "best" in its name is awaited.
 - A first save that is text, and is named like a log, is copied as far as it has been written.
 - A file that stays open delays the first snapshot by `OPEN_SECONDS` or `WEIGHTS_OPEN_SECONDS`, and is then copied.
 - The open files of another user or of a container daemon are not seen, so only the quiet time applies to them.
@@ -96,7 +96,7 @@ class Activity:
         self.places, self._writers, self._borrowed = places, writers, borrowed
         self._clock, self._wall_clock = clock, wall_clock
         self.rhythm, self.growth, self.is_adopted = Rhythm(started), Growth(places), is_adopted
-        self._drafts = Drafts(self.growth.is_rewritten, is_adopted=is_adopted)
+        self._drafts = Drafts(places, self.growth.is_rewritten, is_adopted=is_adopted)
         self._steady: set[bytes] = set()  # the series whose files had the same size in two successive snapshots
         self.listing: Listing = {}
         self._base: Listing = {}  # of the last snapshot

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Set
 
 from p2p.worker.snapshots import names
-from p2p.worker.snapshots.places import Listing
+from p2p.worker.snapshots.places import Listing, Places
 
 # A closed file that rests for this long is not waiting to be renamed. The first applies if it has no finished version.
 FIRST_RENAME_SECONDS, RENAME_SECONDS = 20.0, 120.0
@@ -21,15 +21,16 @@ class Drafts:
     """Belongs to one attempt. Times are those of the wall clock, in seconds. With `is_adopted`, the node has restarted,
     and does not know which of the first files that it finds are in a snapshot."""
 
-    def __init__(self, is_rewritten: Callable[[bytes], bool], *, is_adopted: bool) -> None:
-        self._is_rewritten = is_rewritten
+    def __init__(self, places: Places, is_rewritten: Callable[[bytes], bool], *, is_adopted: bool) -> None:
+        self._places, self._is_rewritten = places, is_rewritten
         self._since: dict[bytes, float] = {}  # the paths that may be drafts, and since when every scan has found them
         self._only: dict[bytes, bytes | None] = {}  # by series: its path, or None if it has had several
         self._adopted: Set[bytes] | None = None if is_adopted else frozenset()
 
     def note(self, paths: Set[bytes], saved: Listing, now: float) -> None:
-        """`saved` is the listing of the last snapshot. None of its paths is ever a draft."""
-        temporary = set(filter(names.is_temporary, paths - saved.keys()))
+        """`saved` is the listing of the last snapshot. Its paths are no drafts, nor are those that the user named."""
+        new = filter(names.is_temporary, paths - saved.keys())
+        temporary = {path for path in new if not self._places.is_spelled_out(path)}
         self._adopted = temporary if self._adopted is None else self._adopted & paths
         self._since = {path: self._since.get(path, now) for path in temporary - self._adopted}
         for path in [*self._since, *filter(names.is_temporary, saved)] if self._since else ():

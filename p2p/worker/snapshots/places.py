@@ -66,6 +66,13 @@ class Places:
             resume_arguments.covers(steps, map(os.fsdecode, below)) for steps in patterns
         )
 
+    def is_spelled_out(self, path: bytes) -> bool:
+        """Whether a path of `resume_with` leads through this one, and has its name without a wildcard."""
+        prefix, *below = path.split(b"/")
+        names = list(map(os.fsdecode, below))
+        starts = (steps[: len(names)] for place, steps in self._resume_paths if place == prefix)
+        return any(steps[-1:] == tuple(names[-1:]) and resume_arguments.covers(steps, names) for steps in starts)
+
     def of(self, path: bytes) -> Place | None:
         return next((place for place in self.all if place.holds(path)), None)
 

@@ -99,6 +99,14 @@ def test_folder_in_use_is_kept_despite_an_unfinished_file(job, name):
     assert read(job.next_attempt().out)[f"{name}/last.pt"] == b"3"
 
 
+def test_path_of_resume_with_is_no_draft(tmp_path):
+    job = Attempt(tmp_path, resume_with=["--resume", "out/resnet.new/last.pt"])
+    job.write("resnet/last.pt", b"1")
+    job.write("resnet.new/last.pt", b"2")
+    job.end()
+    assert len(read(job.next_attempt().out)) == 2
+
+
 def test_restart_of_the_node_makes_no_draft_of_a_saved_folder(job):
     job.write("resnet/last.pt", b"1")
     job.write("resnet.new/last.pt", b"2")

@@ -351,6 +351,14 @@ def test_a_host_log_may_grow_during_the_final_copy(tmp_path, monkeypatch):
     assert job.store.object_path(entry.object).read_bytes() == b"one\ntwo\n"
 
 
+def test_file_named_best_is_awaited_unless_there_is_a_best_model(job):
+    for step in (b"1", b"2"):
+        job.write("best_step.txt", step)
+        saved(job, model=step)
+    job.write("model.pt", b"3")
+    assert job.end().interruption == "'out/model.pt' was saved without 'out/best_step.txt'"
+
+
 def test_best_model_is_a_whole_save_without_the_checkpoint():
     rhythm = Rhythm(0.0)
     for at, paths in ((10, [b"out/best.pt", b"out/epoch-2.pt"]), (20, [b"out/best.pt"])):
