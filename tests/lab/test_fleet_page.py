@@ -8,12 +8,15 @@ import subprocess
 import time
 from collections.abc import Iterator
 
+import numpy as np
 import pytest
 
 from config.access import WORKER_PREFIX
+from tests.lab import packages, programs, training
 from tests.lab.lab import Lab, eventually
 from tests.lab.spec import Spec
 from tests.support.nodes import ROOT
+from tests.support.patience import HUNG
 from tests.support.platforms.fake_driver import H100
 from tests.support.repository import GIT
 from tests.support.sources.documents import Page
@@ -45,6 +48,51 @@ def test_training_page():
         blocks = "\n".join(Page("examples/README.md").take("bash"))
         trained = lab.laptop.run(f"{SHELL}\np2pctl fleet up --inventory ~/config/hosts.yaml\n{blocks}")
     assert "network.npz" in trained and "newest_against_first" in trained
+
+
+@pytest.mark.campaign("power-cuts")
+def test_runs_survive_a_power_cut_and_their_models_come_home():
+    """After the README's commands, its training and two public trainers share the machine that fails."""
+    trainers, python = (programs.LIGHTNING, programs.TRANSFORMERS), f"{packages.frameworks()}/bin/python"
+    variables = ("SAVES=50", *training.VARIABLES)
+    with Lab(RENTED[:3]) as lab:
+        clone(lab)
+        lab.laptop.write({".profile": "PATH=~/.local/bin:$PATH\n"})
+        (block,) = [block for block in Page("README.md").take("bash") if "fleet up" in block]
+        lab.laptop.run(
+            f"cd checkout\n{block}\nmv examples/spirals/out ~/undisturbed\np2pctl cordon box-2; p2pctl cordon box-3"
+        )
+        runs = {lab.laptop: (f"cd checkout; {block.splitlines()[-1]} --pause 20", "epoch 2:")}
+        for program in trainers:
+            options, _, arguments = program.submit.partition(" --output out ")[2].partition(" -- python ")
+            options += "".join(f" --env {variable}" for variable in variables)
+            project = training.new_project(lab.laptop, program.name, program.files)
+            runs[project] = f"p2pctl run --cpus 0.4 {options} -- {python} {arguments}", "steps done: 30"
+        processes = [
+            folder.start(f"{command} > ~/{n}.log 2>&1") for n, (folder, (command, _)) in enumerate(runs.items())
+        ]
+        logs = [lab.laptop.path(f"{n}.log") for n in range(len(runs))]
+        for log, (_, saved) in zip(logs, runs.values(), strict=True):
+            eventually(lambda log=log, saved=saved: log.exists() and saved in log.read_text())
+        lab.laptop.run("p2pctl uncordon box-2; p2pctl uncordon box-3")
+        lab["box-1"].cut_power()
+        for name in ("box-2", "box-3"):
+            lab[name].run("touch hurry")
+        assert [process.wait(12 * HUNG) for process in processes] == [0, 0, 0], [log.read_text() for log in logs]
+
+        assert all("moved from box-1" in log.read_text() and "warning: job" not in log.read_text() for log in logs)
+        assert "resuming after epoch" in logs[0].read_text()
+        with np.load(lab.laptop.path("checkout/examples/spirals/out/model.npz")) as model:
+            undisturbed = np.load(lab.laptop.path("undisturbed/model.npz"))
+            assert all(np.array_equal(model[name], undisturbed[name]) for name in undisturbed)
+        for program, project, log in zip(trainers, list(runs)[1:], logs[1:], strict=True):
+            assert log.read_text().count("steps done: 0\n") == 1
+            command = f"{' '.join(variables)} {python} {program.submit.partition(' -- python ')[2]}"
+            undisturbed, file = (
+                training.undisturbed(lab, program.name, program.files, command),
+                program.weights.format(steps=500),
+            )
+            assert project.path(file).read_bytes() == undisturbed.path(file).read_bytes()
 
 
 @pytest.fixture(scope="module")
