@@ -79,7 +79,7 @@ FEW_LOG_COPIES = _kind("few_log_copies", "its logs lacked copies when it finishe
 CHECKPOINT_DROPPED = _kind("checkpoint_dropped", "its checkpoint was not taken: ", "The last checkpoint is unusable.")
 CHECKPOINT_LOST = _kind("checkpoint_lost", "it began anew, ", "`attempt` got no checkpoint.", Trait.URGENT)
 SAVE_INTERRUPTED = _kind("save_interrupted", "its last save is not used for a retry, because it may be incomplete: ",
-    "The attempt stopped during a save.", _FILES)
+    "The attempt stopped during a save.", _FILES | Trait.URGENT)
 STOPPED_IN_SAVE = _kind("stopped_in_save", "it was stopped early during a save, which may be incomplete: ",
     "Early stopping interrupted a save.", _PARTIAL)
 NOT_RESTORED = _kind("not_restored", "the next attempt does not get the last files of the one that was stopped: ",
@@ -110,7 +110,7 @@ SPLIT_AT = tuple(CATALOGUE.values())
 # A new kind goes here. If workers report it, it borrows a prefix, by which earlier releases find it in an error.
 FILES_LEFT_OUT = _kind("files_left_out", SNAPSHOT_RESTORED.prefix, "`attempt` did not get `paths`.", Trait.URGENT)
 OLDER_SNAPSHOT = _kind("older_snapshot", SNAPSHOT_RESTORED.prefix, "`attempt` got an older snapshot.", Trait.URGENT)
-BEST_REPLACED = _kind("best_replaced", METRICS.prefix, "A worse model may have replaced `path` of `attempt`.")
+BEST_REPLACED = _kind("best_replaced", METRICS.prefix, "`path` may be worse than in `earlier_attempt`.", Trait.URGENT)
 NOT_FINITE = _kind("not_finite", "", "A number in `result.json` or `checkpoint.json` was replaced with null.")
 OVER_MEMORY = _kind("over_memory", "", "The job used `used_mb`, which is more than its limit.")
 OLDER_NODE = _kind("older_node", "", "The release of `node` keeps no outputs.")

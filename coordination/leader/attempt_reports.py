@@ -24,6 +24,7 @@ from coordination.leader.submitting import image_tags
 from coordination.queue import commands as c
 from coordination.queue.tables.logs import EMPTY
 from coordination.queue.tables.resume_checks import merged
+from coordination.reads.masking import masked_text
 from coordination.reads.reader import QueueReader
 from coordination.reads.resume_warnings import MOST_CHARS
 
@@ -93,8 +94,9 @@ class AttemptReports:
         if sum(map(len, (*arguments, warnings))) > MAX_JOB_BYTES:
             raise Refused(422, "are longer than a job may be", field="arguments")
         if self._leader.level() >= c.RESUMING:
-            details = details if job_warnings.are_valid(details) else None
-            note = c.NoteResume(self._leader.now_ms(), job, attempt, tuple(arguments), warnings, details)
+            valid = details if job_warnings.are_valid(details) else None
+            details = valid and [job_warnings.masked(warning, masked_text) for warning in valid]
+            note = c.NoteResume(self._leader.now_ms(), job, attempt, tuple(arguments), masked_text(warnings), details)
             await self._leader.propose(note)
 
     async def note_attempts(self, worker: str, clock_ms: int, items: Sequence[attempt_notes.WorkerNote]) -> None:

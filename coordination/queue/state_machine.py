@@ -1073,16 +1073,18 @@ class QueueState:
         self._count_attempt(item.worker, 0 if item.ok or item.cause == SERVICE_EXITED else 1)
         self._files.publish(row.seq, item, rank, self.now_ms)
         result, error = item.result, item.error
-        if item.ok and rank >= 0 and command.gang_warnings:
-            error = warning_table.add_of_member(self._run, row.seq, item, rank)
-        elif item.ok and item.details is not None:
-            warning_table.put(self._run, row.seq, error, item.details["warnings"])
+        is_last = True
         if item.ok and rank >= 0:
             # Only rank 0's result is the job's; a thousand members with a megabyte each would be a gigabyte of rows.
             self._run(self._q["end_member"], (result if rank == 0 else None, row.seq, rank))
-            if _single(self._run(self._q["members_left"], (row.seq, row.attempt))):
-                return None  # the job completes with its last member
-            result = _single(self._run(self._q["first_result"], (row.seq,)))
+            is_last = not _single(self._run(self._q["members_left"], (row.seq, row.attempt)))
+            result = _single(self._run(self._q["first_result"], (row.seq,))) if is_last else None
+        if item.ok and rank >= 0 and command.gang_warnings:
+            error = warning_table.add_of_member(self._run, row.seq, item, rank, is_last=is_last)
+        elif item.ok and item.details is not None:
+            warning_table.put(self._run, row.seq, error, item.details["warnings"])
+        if not is_last:
+            return None  # the job completes with its last member
         if item.ok:
             ran = self._ran(row)  # empty if the start was never reported
             if row.state == S.CLAIMED:

@@ -384,6 +384,10 @@ class QueueReader:
         attempt, snapshot = record["attempt"], record["snapshot"]
         if record["state"] == "running" and snapshot and snapshot["attempt"] == attempt:
             warnings = [warning for warning in warnings if not _is_about_earlier_save(warning, attempt)]
+        dropped = {snapshot["attempt"]: snapshot["reason"] for snapshot in record.get("dropped_snapshots", ())}
+        for warning in filter(job_warnings.BEST_REPLACED.matches, warnings):
+            if isinstance(earlier := warning["fields"].get("earlier_attempt"), int) and earlier in dropped:
+                warning["message"] += f" (that snapshot has since been dropped, because {dropped[earlier]})"
         add_warnings(record, warnings)
 
     def _add_list(self, record: JobRecord, number: int) -> None:

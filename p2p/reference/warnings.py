@@ -14,7 +14,8 @@ the code and the fields, because messages may be reworded. Ignore codes that you
 [the retry rules](../concepts/failures.md).
 
 The table names the fields of each code. A member's warning also has `rank` and `attempt` in a gang, or `node` while the
-member runs, and `job` in an array. Lists have at most 20 items. Warnings from earlier releases may lack any field.
+member runs, and `job` in an array. Lists have at most 20 items. Any field may be absent, as it is in the warnings
+of earlier releases.
 """
 
 

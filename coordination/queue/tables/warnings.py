@@ -41,7 +41,7 @@ def put(run: Run, seq: int, error: str | None, warnings: list[JobWarning]) -> No
         run("INSERT OR REPLACE INTO warnings VALUES (?, ?, ?)", (seq, crc32(error.encode()), json.dumps(warnings)))
 
 
-def add_of_member(run: Run, seq: int, item: AttemptDone, rank: int) -> str | None:
+def add_of_member(run: Run, seq: int, item: AttemptDone, rank: int, *, is_last: bool) -> str | None:
     """Adds the warnings of a gang's member that has completed to those of its attempt. Returns the job's error."""
     warnings = of_job(run, seq, _error(run, seq), completed=True)
     if not warnings or not _is_of_gang(warnings[0], item.attempt):
@@ -53,6 +53,9 @@ def add_of_member(run: Run, seq: int, item: AttemptDone, rank: int) -> str | Non
     error = error_text.joined(job_warnings.messages(warnings))
     if item.error:
         _set_error(run, seq, item, error, warnings)
+    elif error and is_last:  # the job completes with this error, which may name another rank than the stored one
+        row = (crc32(error.encode()), json.dumps(warnings), seq)
+        run("UPDATE warnings SET checksum = ?, body = ? WHERE seq = ?", row)
     return error
 
 

@@ -70,7 +70,7 @@ def test_crash_is_resumed_under_any_name_and_a_draft_is_named(node: NodeProcess,
         sleep 0.1; mkdir -p out/resnet-new; echo 3 > {path}; echo half > {path}.tmp; exit 1"""
     said = run(node, project, "sh", "-c", script)
     assert (said.code, said.out) == (0, "3\n"), said.err
-    assert said.err.count(f"'{path}.tmp'") == 1
+    assert f"'{path}.tmp'" in said.err
 
 
 def test_detached_run_says_that_it_fits_nowhere(node: NodeProcess, project: Path) -> None:

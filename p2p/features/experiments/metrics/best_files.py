@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import re
+from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import NamedTuple
@@ -62,6 +63,8 @@ class BestFiles:
         self.suspect = inherited
         self._is_early: dict[bytes, bool] = {}  # for each changed file: whether the first saves changed it
         self._early_until_ns = math.inf
+        self._times_ns = defaultdict[bytes, set[int]](set)  # of each changed file's versions
+        self._saves_ns: set[int] = set()
 
     def look(self, listing: Listing | None = None) -> None:
         """Call it between saves. Blocks."""
@@ -74,10 +77,15 @@ class BestFiles:
         others = (listing[path] for path in listing.keys() - self._versions.keys() if names.is_weights(path))
         saved_ns = max((stamp.mtime_ns for stamp in others if stamp.size >= least_size), default=0)
         suspects = []
+        if saved_ns > started_ns:
+            self._saves_ns.add(saved_ns)
         for path, (mtime_ns, size, _) in self._versions.items():
             if (stamp := listing.get(path)) is None or not (path in self._is_early or self._differs(path, stamp)):
                 continue
             is_early = self._is_early.setdefault(path, stamp.mtime_ns <= self._early_until_ns)
+            self._times_ns[path].add(stamp.mtime_ns)
+            if not _BEST.search(path) and len(self._times_ns[path]) >= len(self._saves_ns):
+                continue  # it may be a part of every save
             was_improving = not _lags(mtime_ns, size, job.resumption.newest_checkpoint_at * 1e9 or math.inf)
             if is_early and (not was_improving or _lags(stamp.mtime_ns, size, saved_ns or math.inf)):
                 suspects.append(path)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import math
-import os
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -30,7 +29,7 @@ from p2p.features.experiments.metrics.series import Point, Series
 from p2p.features.experiments.metrics.source import Source, Unreadable
 from p2p.system.job_user import acting, as_node
 from p2p.worker.local_job import LocalJob
-from p2p.worker.snapshots.places import CHECKPOINTS, user_path
+from p2p.worker.snapshots.places import CHECKPOINTS, plain_path, user_path
 
 log = logging.getLogger(__name__)
 
@@ -248,7 +247,7 @@ class Collector:
         option = " --checkpoints" if lost.path.startswith(CHECKPOINTS + b"/") else ""
         fetch = f"p2pctl fetch{option} --attempt {lost.attempt} {self._job.id}"
         text = f"{user_path(lost.path)} was replaced after an interruption, {why}; to get the earlier file: {fetch}"
-        return [job_warnings.BEST_REPLACED(text, path=os.fsdecode(lost.path.partition(b"/")[2]), attempt=lost.attempt)]
+        return [job_warnings.BEST_REPLACED(text, path=plain_path(lost.path), earlier_attempt=lost.attempt)]
 
 
 def _patterns_of(job: LocalJob, matcher: Matcher) -> Patterns:

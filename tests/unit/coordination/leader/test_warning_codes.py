@@ -18,6 +18,7 @@ from coordination.leader.failure_signs import details_of
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from coordination.queue.tables.files import Outputs
+from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.reader import QueueReader
 from p2p.cli.follow import WarningNotice
 from tests.unit.coordination.drive import T0, Queue, dump, new_job
@@ -179,3 +180,24 @@ async def test_follower_prints_what_a_restore_left_out_once_for_each_attempt(lea
         assert running["warning_details"] == [warning]
         notice.update(await report(leader, result("a", "n1", "exit code 1", warning)._replace(attempt=attempt)))
         assert printed == [f"warning: a: {warning['message']}"] * attempt
+
+
+async def test_large_gang_keeps_its_codes_when_its_last_member_has_no_warning(leader) -> None:
+    workers = [f"n{rank}" for rank in range(23)]
+    leader.submit("g", requires='{"cpus":1.0,"nodes":23}')
+    leader.give("g", *workers)
+    for worker in workers[:-1]:
+        await report(leader, result("g", worker, None, job_warnings.FILES_LEFT_OUT("without it", paths=["it"])))
+    record = await report(leader, result("g", workers[-1], None))
+    assert {warning["code"] for warning in record["warning_details"]} == {"files_left_out", "more_members"}
+
+
+async def test_advice_to_fetch_a_best_model_says_that_its_snapshot_was_dropped(leader) -> None:
+    for attempt in range(1, 7):
+        leader.give("a", "n1")
+        snapshot = Snapshot(Outputs(f"{attempt:064}", 1, 1), resumes=True).packed()
+        leader.apply(c.KeepSnapshots(T0, (c.JobSnapshot("a", attempt, T0, (snapshot,)),), by_attempt=True))
+        if attempt < 6:
+            leader.apply(c.Release(T0, ("a",), "again"))
+    done = result("a", "n1", None, job_warnings.BEST_REPLACED("fetch it", earlier_attempt=1))._replace(attempt=6)
+    assert "has since been dropped" in (await report(leader, done))["warnings"][0]

@@ -182,7 +182,8 @@ def test_summary_says_that_the_last_values_were_not_read(node, monkeypatch):  # 
         ("best.pt last.pt", "last.pt+best.pt last.pt+best.pt", True),
         ("best/model.bin last.pt", "last.pt+best/model.bin", True),
         ("modelBest.h5 state.json", "state.json+modelBest.h5", True),
-        ("model.pt last.pt", "last.pt+model.pt", True),
+        ("model.pt last.pt", "last.pt+model.pt last.pt", True),
+        ("model.pt last.pt", "last.pt+model.pt last.pt+model.pt", False),  # it evaluates between the two files
         ("last.pt+best.pt", "last.pt+best.pt last.pt", True),  # it was interrupted at its peak
         ("last.pt+best.pt", "last.pt+best.pt last.pt+best.pt", False),
         ("best.pt last.pt", "last.pt last.pt last.pt+best.pt last.pt", False),
