@@ -132,7 +132,7 @@ def test_a_later_field_is_written_once_every_voter_reads_it(monkeypatch: pytest.
         c,
         "LATER",
         {
-            "AttemptDone": {"checkpoint": 2, "outputs": 2, "saved": 2, "metrics": 2},
+            "AttemptDone": {"checkpoint": 2, "outputs": 2, "saved": 2, "metrics": 2, "details": 2},
             "Cancel": {"key": 3, "ask": 3, "asked_ms": 3},
         },
     )

@@ -41,13 +41,15 @@ def test_a_jobs_file_is_read_as_json(tmp_path: Path, text: str, value: object) -
 
 
 def test_non_finite_numbers_are_replaced_with_a_note(tmp_path: Path) -> None:
-    path, notes = tmp_path / "result.json", list[str]()
+    path, notes = tmp_path / "result.json", []
     path.write_text('{"said": "NaN"}')
     read_json(path, LIMIT, notes)
     assert notes == []
     path.write_text('{"loss": NaN}')
     assert read_json(path, LIMIT, notes) == b'{"loss":null}'
-    assert notes == ["result.json has NaN, which is not finite and was replaced with null"]
+    assert [note["message"] for note in notes] == [
+        "result.json has NaN, which is not finite and was replaced with null"
+    ]
 
 
 def test_missing_file_gives_no_result(tmp_path: Path) -> None:
