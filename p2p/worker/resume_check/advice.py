@@ -27,11 +27,12 @@ _TRAINERS = {
     "resume=": r"\byolo .*/weights/last\.pt",
 }
 _TOPS = {"outputs": "$P2P_OUTPUT_DIR/", "checkpoints": "$P2P_CHECKPOINT_DIR/"}
-_LAST = {"last", "latest"}
-_SAVE = _LAST | {"checkpoint", "ckpt", "chkpt", "snapshot", "epoch", "step", "iter", "iteration"}
+_LAST = ("last", "latest")
+_SAVE = {*_LAST, "checkpoint", "ckpt", "chkpt", "snapshot", "epoch", "step", "iter", "iteration"}
 _MODEL = {"model", "state", "save"}
 _USUAL = _SAVE | _MODEL | {"weight", "best", "out", "output", "result", "run", "log", "lightning", "h5", "hdf5", "bz2"}
-_PARTS = {"optim", "optimizer", "sched", "scheduler", "ema", "rng", "replay", "vecnormalize"}  # saved beside a model
+_PARTS = ("optim", "sched", "ema", "rng", "replay", "vecnormalize")  # saved beside a model
+_NUMBERED_SAVE = re.compile(rf"(?i)(?<![a-z])(?:{'|'.join(sorted(_SAVE))})[-_=]?\d")
 _WORD, _LETTERS = re.compile(r"[^\W_]+"), re.compile(r"[^\W\d_]+")
 _NUMBERS = ("*", "[0-9]*", "*[0-9]")  # the later ones tell model_5.pt from model_best.pt and model_5_best.pt
 
@@ -60,6 +61,11 @@ def _words(text: Path | str) -> set[str]:
     return set(_LETTERS.findall(str(text).lower()))
 
 
+def _count(stems: tuple[str, ...], text: Path | str) -> int:
+    """The number of words that start with one of the stems."""
+    return sum(word.startswith(stems) for word in _words(text))
+
+
 def _is_usual(word: str) -> bool:
     """Whether it is the same in every run of most programs that use it."""
     return word.lower().removesuffix("s") in _USUAL
@@ -71,7 +77,7 @@ def _names_in(folder: Path, paths: Sequence[Path]) -> list[str]:
 
 def _preference(path: Path) -> tuple[int, ...]:
     """Lowest for the checkpoint to resume from."""
-    return str(path).lower().count("best"), len(_words(path) & _PARTS), not _words(path) & _LAST
+    return str(path).lower().count("best"), _count(_PARTS, path), not _count(_LAST, path)
 
 
 def _kind(path: Path) -> tuple[object, ...]:
@@ -85,10 +91,10 @@ def _checkpoint(file: Path, beside: Sequence[str]) -> Path:
         return file
     for folder in reversed(file.parents[:-2]):
         words, digits = _words(folder.name), sum(map(str.isdigit, folder.name))
-        has_parts = folder == file.parent and _words(" ".join(beside)) & _PARTS and not re.search(r"\d", file.stem)
+        has_parts = folder == file.parent and _count(_PARTS, " ".join(beside)) and not re.search(r"\d", file.stem)
         is_bare_step = folder.name.isdigit() and not file.suffix  # above a usual file, it may be a time or a pid
         is_counted = 0 < digits < 8 and (words <= _MODEL if words else is_bare_step)
-        if has_parts or is_counted or (digits and words & _SAVE):
+        if has_parts or is_counted or _NUMBERED_SAVE.search(folder.name):
             return folder
     return file
 
