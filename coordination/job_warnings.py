@@ -125,7 +125,7 @@ NOT_DEPOSITED = _kind("not_deposited", "", "The newest files are only on an untr
 GPU_FAILED = _kind("gpu_failed", "", "The GPU of an interactive job has failed.")
 MORE_MEMBERS = _kind("more_members", "", "More members of the gang or array have warnings than are listed.")
 OTHER = _kind("other", "", "An earlier release reported a text that has no code.")
-LISTED_EXIT_CODE = _kind("listed_exit_code", "", "The exit code is one of `no_retry_exit_codes`.", Trait.ENDS_RETRIES)
+LISTED_EXIT_CODE = _kind("listed_exit_code", "", "The exit code is final, by `rule`.", Trait.ENDS_RETRIES)
 NOT_RETRIED = _kind("not_retried", "not tried again: ", "The retry `rule` has failed the job.", Trait.ENDS_RETRIES)
 
 

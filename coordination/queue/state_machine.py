@@ -1183,17 +1183,17 @@ class QueueState:
         """Counts a failed attempt. The job is retried after its backoff if it has attempts left, and fails otherwise.
         `worker` is where the attempt failed, which may be any member of a gang. A service ignores `retryable`, and is
         restarted unless the failure `is_final`."""
-        endings = []
+        endings, decided = [], {"rule": details["rule"]} if details is not None and "rule" in details else {}
         hints = _Hints(*cast(Any, self._run(self._q["job_hints"], (row.seq,)).fetchone()))
         if cause == "exit" and not ruling.renews and is_exit_code_of(hints.no_retry, exit_code):
             retryable, is_final, cause = False, True, causes.marked_final(f"exit: code {exit_code}")
-            endings.append(job_warnings.LISTED_EXIT_CODE(f"exit code {exit_code} is one of no_retry_exit_codes"))
+            listed = f"exit code {exit_code} is one of no_retry_exit_codes"
+            endings.append(job_warnings.LISTED_EXIT_CODE(listed, **decided))
             error = f"{error[: MAX_ERROR_CHARS - 200]} ({endings[-1]['message']})"
         failures = 0 if ruling.renews else row.failures + 1
         may_retry = retryable and not ruling.is_last and failures < row.max_attempts
         if ruling.ending and not may_retry:
-            rule = details.get("rule", "") if details is not None else ""
-            endings.append(job_warnings.NOT_RETRIED(ruling.ending, rule=rule))
+            endings.append(job_warnings.NOT_RETRIED(ruling.ending, **decided))
             error = f"{error[: MAX_ERROR_CHARS - 150]} ({endings[-1]['message']})"
         error = error[:MAX_ERROR_CHARS]
         if details is not None:
