@@ -84,7 +84,7 @@ class NewWork:
         if _kind(path) in self._restored:
             return _kind(path) in read or (is_declared and None in self._watches.values())  # reads cannot be seen
         is_saved = (activity.growth.is_repeated(path) or activity.is_adopted) and not activity.growth.is_log(path)
-        return is_declared or (is_saved and self._job.attempt <= MAX_UNPROVEN_ATTEMPTS)
+        return (is_declared or is_saved) and self._job.attempt <= MAX_UNPROVEN_ATTEMPTS
 
     def _is_repeated(self, path: bytes, files: Files) -> bool:
         """Several shards may belong to one save."""

@@ -8,7 +8,7 @@ Programs do not announce their saves, so the judgement has limits:
 - A save that lacks a file of the previous one is awaited for `DOUBT_SECONDS` more, and is then taken as it is.
 - In a very first save, a truncated ZIP, safetensors, pickle or JSON file is recognized, but a missing file is not.
 - After a kill, a save in any other format is kept if it had settled, was seen closed, or seems to have been renamed.
-- A best model is not expected in every save. Beside one, no file with "best" in its name is awaited.
+- A file that is named like a best model is not expected in every save, and so is never awaited.
 - A first save that is text, and is named like a log, is copied as far as it has been written.
 - A file that stays open delays the first snapshot by `OPEN_SECONDS` or `WEIGHTS_OPEN_SECONDS`, and is then copied.
 - The open files of another user or of a container daemon are not seen, so only the quiet time applies to them.
@@ -26,7 +26,7 @@ from p2p.worker.snapshots import half_saves, names
 from p2p.worker.snapshots.drafts import Drafts
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.half_saves import Sign
-from p2p.worker.snapshots.names import is_weights
+from p2p.worker.snapshots.names import Role, is_weights
 from p2p.worker.snapshots.places import Listing, Places, user_path
 from p2p.worker.snapshots.rhythm import Change, Rhythm
 from p2p.worker.snapshots.writers import JobWriters
@@ -142,14 +142,15 @@ class Activity:
     def _temporary(self, before: Listing) -> set[bytes]:
         """The files that have vanished before any snapshot had them, without those that seem to be earlier saves."""
         gone = before.keys() - self.listing.keys()
-        renamed = names.beside_finished(list(filter(names.is_temporary, gone)), self.listing)
-        renamed += filter(names.is_random, gone)
-        inside, temporary = tuple(path + b"/" for path in renamed), set()
-        for path in gone:
+        renamed = set(names.beside_finished(list(filter(names.is_temporary, gone)), self.listing))
+        temporary = set()
+        for path in sorted(gone):  # a directory precedes its contents
             self.growth.forget(path)
+            if names.is_random(path) or names.parent_of(path) in renamed:
+                renamed.add(path)
             is_numbered = names.is_numbered(path) or names.parent_of(path) in gone
             is_saved = before[path].is_directory or is_weights(path) or is_numbered
-            if path not in self._base and ((path + b"/").startswith(inside) or not is_saved):
+            if path not in self._base and (path in renamed or not is_saved):
                 temporary.add(path)
         return temporary
 
@@ -236,12 +237,13 @@ class Activity:
 
     def _incidental(self, changed: Collection[bytes]) -> set[bytes]:
         """The changed files whose size says nothing about a save: status files, logs that were started again, and
-        those of varying size that accompany weights, such as samples."""
+        pictures, texts and results of varying size that accompany weights."""
         found = {path for pattern in self.rhythm.status_files() for path in self.rhythm.changed[pattern].paths}
         found.update(path for path in changed if names.is_log(path) and not self.growth.is_repeated(path))
         files = [path for path in changed if path in self.listing and self.listing[path].is_file]
         if any(map(is_weights, files)):
-            found.update(path for path in files if not names.may_be_weights(path))
+            others = (path for path in files if not names.may_be_weights(path))
+            found.update(path for path in others if names.role_of(path) <= Role.RESULT or names.suffix(path) == b"txt")
         return {path for path in found if names.series_of(path) not in self._steady or names.is_log(path)}
 
     def _without(self, drafts: Collection[bytes]) -> Listing:

@@ -19,7 +19,7 @@ LONGEST_SECONDS = 600.0  # nor is a folder that has been written for this long
 
 class Drafts:
     """Belongs to one attempt. Times are those of the wall clock, in seconds. With `is_adopted`, the node has restarted,
-    and does not know which of the first files that it finds are in a snapshot."""
+    and does not know which of the first folders that it finds are in a snapshot."""
 
     def __init__(self, places: Places, is_rewritten: Callable[[bytes], bool], *, is_adopted: bool) -> None:
         self._places, self._is_rewritten = places, is_rewritten
@@ -31,7 +31,9 @@ class Drafts:
         """`saved` is the listing of the last snapshot. Its paths are no drafts, nor are those that the user named."""
         new = filter(names.is_temporary, paths - saved.keys())
         temporary = {path for path in new if not self._places.is_spelled_out(path)}
-        self._adopted = temporary if self._adopted is None else self._adopted & paths
+        if self._adopted is None:
+            self._adopted = temporary.intersection(map(names.parent_of, paths))
+        self._adopted &= paths
         self._since = {path: self._since.get(path, now) for path in temporary - self._adopted}
         for path in [*self._since, *filter(names.is_temporary, saved)] if self._since else ():
             if self._only.setdefault(series := names.series_of(path), path) != path:
@@ -46,7 +48,9 @@ class Drafts:
         for path, inside in contents.items():
             files = [other for other in inside if listing[other].is_file]
             is_in_use = now - self._since[path] >= LONGEST_SECONDS or any(map(self._is_rewritten, files))
-            if is_in_use and listing[path].is_directory:
+            saves = [names.series_of(file) for file in files if not names.is_shard(file)]
+            has_several_saves = len(set(saves)) < len(saves) and path not in beside_finished
+            if (is_in_use or has_several_saves) and listing[path].is_directory:
                 continue
             has_target = path in beside_finished or (listing[path].is_file and names.is_random(path))
             rest = now - max(listing[other].mtime_ns for other in inside) / 1e9

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from p2p.worker.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import names
-from p2p.worker.snapshots.names import is_weights, parent_of
+from p2p.worker.snapshots.names import Role, is_weights, parent_of
 from p2p.worker.snapshots.places import Listing, user_path
 
 MOST_READ = 200  # of the changed files, the newest
@@ -133,8 +133,10 @@ def _sparser(directories: Collection[bytes], listing: Listing) -> Iterator[Sign]
     for series, others in siblings.items():
         path, previous = numbered[series], max(others, key=lambda other: listing[other].mtime_ns)
         has, had = _contents(path, listing), _contents(previous, listing)
-        is_part = names.may_be_weights if any(map(is_weights, has)) else had.__getitem__
-        if has.keys() < had.keys() and (lacking := sorted(filter(is_part, had.keys() - has.keys()))):
+        lacking = sorted(name for name in had.keys() - has.keys() if had[name])
+        if any(map(is_weights, has)):  # an evaluation may add its results later
+            lacking = [name for name in lacking if names.may_be_weights(name) or names.role_of(name) >= Role.STATE]
+        if has.keys() < had.keys() and lacking:
             name = lacking[0].decode(errors="backslashreplace")
             yield Sign(path, f"{user_path(path)} lacks {name!r}, which the previous save has")
 

@@ -88,7 +88,6 @@ class Rhythm:
         self._started = started
         self._series: dict[bytes, Series] = {}
         self._newcomers: dict[tuple[bytes, bytes], float] = {}  # by directory and suffix: when a series last appeared
-        self._has_best_model = False
         self.changed: dict[bytes, Series] = {}
 
     def paths(self) -> Iterator[bytes]:
@@ -140,7 +139,6 @@ class Rhythm:
         if before is not None and change.at - self._oldest_change(change.at) >= pause:
             pause = min(pause, change.at - before)
         self._newcomers[kind] = change.at
-        self._has_best_model |= b"best" in pattern and names.may_be_weights(pattern) and not change.is_directory
         series = self._series[pattern] = Series(pattern, change.is_directory, change.at, pause, since=change.at)
         series.paths.add(change.path)
         return series
@@ -196,7 +194,7 @@ class Rhythm:
 
     def _belong_together(self, series: Series, partner: bytes, *, after_crash: bool) -> bool:
         """A best model has a rhythm of its own. A partner from only one snapshot must have followed closely."""
-        if self._has_best_model and partner.count(b"best") != series.pattern.count(b"best"):
+        if partner.count(b"best") != series.pattern.count(b"best"):
             return False
         is_alike = after_crash and names.suffix(partner) == names.suffix(series.pattern)
         delay = self._series[partner].saved_at - series.saved_at if partner in self._series else 0.0

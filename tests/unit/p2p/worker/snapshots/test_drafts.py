@@ -99,6 +99,22 @@ def test_folder_in_use_is_kept_despite_an_unfinished_file(job, name):
     assert read(job.next_attempt().out)[f"{name}/last.pt"] == b"3"
 
 
+def test_numbered_folder_with_several_saves_is_no_draft(job):
+    for step in (1, 2, 3):
+        job.write(f"resnet50.new/step-{step}.pt", b"%d" % step)
+        job.run(10)
+    job.end()
+    assert len(read(job.next_attempt().out)) == 3
+
+
+def test_draft_is_recognized_after_a_restart_of_the_node(job):
+    job.write("last.pt", zipped())
+    job.write("last.pt.tmp", zipped()[:50])
+    job.watch(is_adopted=True)
+    job.end(was_killed=True)
+    assert list(read(job.next_attempt().out)) == ["last.pt"]
+
+
 def test_path_of_resume_with_is_no_draft(tmp_path):
     job = Attempt(tmp_path, resume_with=["--resume", "out/resnet.new/last.pt"])
     job.write("resnet/last.pt", b"1")

@@ -91,7 +91,10 @@ def test_file_of_any_name_is_work_if_it_is_saved_repeatedly_and_then_read(job, n
     assert work_of(after) == (WORK if reads else NO_WORK)
 
 
-@pytest.mark.parametrize("path", [CHECKPOINTS + "config.json", CHECKPOINTS + "train.log", "{}/status.json", "{}.json"])
+@pytest.mark.parametrize(
+    "path",
+    [CHECKPOINTS + "config.json", CHECKPOINTS + "train.log", CHECKPOINTS + "{}.log", "{}/status.json", "{}.json"],
+)
 def test_file_that_no_attempt_reads_earns_only_a_few_retries(job, path):
     for name in ("ant", "bee", "cat", "dog", "eel", "fox"):
         save(job, path.format(name), b"%s 1" % name.encode(), b"%s 2" % name.encode())

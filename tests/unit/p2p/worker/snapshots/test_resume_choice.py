@@ -71,6 +71,20 @@ def test_temporary_name_is_chosen_only_if_there_is_no_other(name):
     assert chosen("out/*", files | {b"declared/out/step-1/model.pt": 1}).arguments == ["out/step-1"]
 
 
+@pytest.mark.parametrize(
+    ("pattern", "older", "newer", "is_newer"),
+    [
+        ("*/model.pt", "step-1/model.pt", "tmp-step-2/model.pt", False),
+        ("*/model.pt", "1/model.pt", "2.orbax-checkpoint-tmp-1/model.pt", False),
+        ("*/model.pt", "resnet/model.pt", "tmp_resnet/model.pt", True),
+        ("*.pt", "best.pt", "tmp_last.pt", True),
+    ],
+)
+def test_only_the_draft_of_a_numbered_save_is_skipped(pattern, older, newer, is_newer):
+    files = {f"declared/out/{older}".encode(): 1, f"declared/out/{newer}".encode(): 2}
+    assert chosen(f"out/{pattern}", files).arguments == [f"out/{newer if is_newer else older}"]
+
+
 @pytest.mark.parametrize("name", ["config_state.json", "token_counts.json", "wandb/a/state.json", "checkpoint.yaml"])
 def test_option_without_a_path_is_added_for_any_other_file(name):
     assert chosen("--resume", {b"declared/out/" + name.encode(): 1}).arguments == ["--resume"]

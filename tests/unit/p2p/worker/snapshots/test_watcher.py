@@ -351,12 +351,32 @@ def test_a_host_log_may_grow_during_the_final_copy(tmp_path, monkeypatch):
     assert job.store.object_path(entry.object).read_bytes() == b"one\ntwo\n"
 
 
-def test_file_named_best_is_awaited_unless_there_is_a_best_model(job):
+@pytest.mark.parametrize("name", ["best.pt", "best.h5", "best_score.json"])
+def test_last_save_is_kept_although_the_best_model_did_not_improve(job, name):
     for step in (b"1", b"2"):
-        job.write("best_step.txt", step)
-        saved(job, model=step)
-    job.write("model.pt", b"3")
-    assert job.end().interruption == "'out/model.pt' was saved without 'out/best_step.txt'"
+        job.write(name, step)
+        saved(job, last=step)
+    job.write("last.pt", b"3")
+    assert job.end().interruption == ""
+
+
+@pytest.mark.parametrize("name", ["model.h5", "model.pdparams", "replay.gz"])
+def test_truncated_part_of_an_unknown_format_spoils_the_first_save_after_a_resume(job, name):
+    job.write(name, b"1" * 900)
+    saved(job, optimizer=b"1")
+    after = job.next_attempt()
+    after.write("optimizer.pt", b"2")
+    after.write(name, b"2" * 200)
+    assert after.end().interruption == f"'out/{name}' is smaller than in the previous save"
+
+
+def test_folder_that_lacks_its_state_is_no_complete_save(job):
+    job.write("checkpoint-1/model.pt", b"1")
+    job.write("checkpoint-1/trainer_state.json", b'{"log": "%s"}' % (b"1" * 200))
+    job.run(30)
+    after = job.next_attempt()
+    after.write("checkpoint-2/model.pt", b"2")
+    assert "lacks 'trainer_state.json'" in after.end().interruption
 
 
 def test_best_model_is_a_whole_save_without_the_checkpoint():
