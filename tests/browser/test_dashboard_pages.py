@@ -282,6 +282,7 @@ def test_a_running_job_shows_its_outputs_snapshot_and_warnings(
         "id": "fit", "state": "running", "attempt": 2, "output_paths": ["out", IMAGE], "outputs": [failed],
         "snapshot": {**taken, "attempt": 1, "size": 7, "files": 1, "members": members},
         "error": "exit code 3; it began anew, empty", "warnings": ["it began anew, empty", "the disk is full"],
+        "failure": "exit code 3", "not_retried": [],
     }  # fmt: skip
 
     def listing(route: Route) -> None:

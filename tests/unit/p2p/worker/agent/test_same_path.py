@@ -179,7 +179,8 @@ async def test_member_of_a_gang_has_its_own_path_and_reaches_its_files_by_that_o
         ("start.ckpt", lambda path: bytes(path) + bytes(100_000), True),
         ("end.ckpt", lambda path: bytes(100_000) + bytes(path), True),
         ("train.log", bytes, False),
-        ("summary.json", bytes, False),
+        ("../outputs/summary.json", bytes, False),
+        ("summary.json", bytes, True),  # $P2P_CHECKPOINT_DIR outranks the name
         ("model.pt", lambda path: b"weights", False),
     ],
 )

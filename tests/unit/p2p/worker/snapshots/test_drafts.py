@@ -1,4 +1,4 @@
-"""What a snapshot may leave out, and that the next attempt is told."""
+"""What a snapshot may leave out, and that the restore names it."""
 
 from __future__ import annotations
 
