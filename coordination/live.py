@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+import threading
 import urllib.parse
 from collections.abc import Callable, Coroutine
-from concurrent.futures import ThreadPoolExecutor
 from functools import lru_cache
 from typing import Any, Protocol
 
@@ -81,8 +81,20 @@ class LiveBackend:
         if remote is not None:
             return remote.call(operation, **arguments)
         method: Callable[..., Coroutine[Any, Any, dict[str, Any]]] = getattr(self._operations, operation)
-        with ThreadPoolExecutor(1, f"operators-{operation}") as thread:
-            return Answer(thread.submit(asyncio.run, method(**arguments)).result())
+        outcome: list[Any] = []
+
+        def run() -> None:
+            try:
+                outcome.append(asyncio.run(method(**arguments)))
+            except BaseException as error:
+                outcome.append(error)
+
+        thread = threading.Thread(target=run, name=f"operators-{operation}")
+        thread.start()
+        thread.join()
+        if isinstance(outcome[0], BaseException):
+            raise outcome[0]
+        return Answer(outcome[0])
 
 
 class HttpBackend:
