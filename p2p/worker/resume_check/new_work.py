@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Collection
 
+from p2p.worker.folder_scan import Stamp
 from p2p.worker.local_job import LocalJob
 from p2p.worker.resume_check.first_access import Access, FirstAccess
 from p2p.worker.snapshots import names
@@ -19,6 +20,7 @@ from p2p.worker.snapshots.names import Role
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.watcher import Work
 
+START_LAG_NS = 10**10  # an older file was copied with its times
 MOST_WATCHED = 500  # restored files of an attempt, the newest first
 MAX_UNPROVEN_ATTEMPTS = 5  # in which a file that was never restored may count, although its name suggests no checkpoint
 
@@ -59,7 +61,7 @@ class NewWork:
         if self._job.started_ms is None:
             return Work()
         started_ns, read = self._job.started_ms * 1_000_000, self._read_kinds()
-        written = (path for path, stamp in files.listing.items() if min(stamp.mtime_ns, stamp.ctime_ns) >= started_ns)
+        written = (path for path, stamp in files.listing.items() if self._is_written(path, stamp, started_ns))
         changed = (path for path in written if path not in without and self._has_new_content(path, files))
         roles = {path: names.role_of(path) for path in changed if self._is_checkpoint(path, read)}
         if not roles:
@@ -71,6 +73,14 @@ class NewWork:
         is_declared = bool(self._job.spec.resume_with) or any(map(self._activity.places.is_for_resuming, roles))
         is_for_resuming = is_declared or bool(repeated) or any(map(names.is_checkpoint, judged))
         return Work(max((saved_ns - started_ns) // 1_000_000, 1), is_only_model=not is_for_resuming)
+
+    def _is_written(self, path: bytes, stamp: Stamp, started_ns: int) -> bool:
+        """A program may save before the runner has noted its start."""
+        written_ns, at_start = min(stamp.mtime_ns, stamp.ctime_ns), self._activity.at_start
+        if self._activity.is_adopted:
+            return written_ns >= started_ns
+        is_unchanged = path in at_start and at_start[path].last_write == stamp.last_write
+        return not is_unchanged and written_ns >= started_ns - START_LAG_NS
 
     def _has_new_content(self, path: bytes, files: Files) -> bool:
         entry, restored = files.entries.get(path), self._restored.get(_kind(path), ())

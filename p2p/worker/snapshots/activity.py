@@ -99,6 +99,7 @@ class Activity:
         self._drafts = Drafts(places, self.growth.is_rewritten, is_adopted=is_adopted)
         self._steady: set[bytes] = set()  # the series whose files had the same size in two successive snapshots
         self.listing: Listing = {}
+        self.at_start: Listing = {}  # before the job started; unknown if it `is_adopted`
         self._base: Listing = {}  # of the last snapshot
         self.looked = started  # when the last scan started
         self.changed_at = -math.inf  # when a scan last found changes other than in logs

@@ -118,7 +118,7 @@ class Watcher:
         """The job is about to start, with these contents restored."""
         self._activity.accept_present()
         self._is_as_restored = bool(contents.entries) and not self._in_gang
-        listing = self._activity.listing
+        listing = self._activity.at_start = self._activity.listing
         self._given = None if contents.entries else listing
         restored = (entry for path, entry in contents.entries.items() if entry.is_file and path in listing)
         self.capture.known = {

@@ -35,7 +35,7 @@ def read(folder):
 class Attempt:
     """A job with ``--output out``. Its program is a generator that writes through this object and yields pauses."""
 
-    def __init__(self, folder, number=1, store=None, **description):
+    def __init__(self, folder, number=1, store=None, start=START, **description):
         description = {"output_paths": ["out"], **description}
         self.job = LocalJob(
             id="a", attempt=number, spec=ClaimedSpec(description), directory=str(folder / f"a.{number}")
@@ -43,8 +43,8 @@ class Attempt:
         for path in (self.job.work, self.job.outputs_folder, self.job.checkpoints_folder):
             path.mkdir(parents=True)
         self.folder, self.out, self.store = folder, self.job.cwd / "out", store or Store(folder / "store")
-        self.now, self.opened, self.is_paused, self.pauses = START, set(), False, 0
-        self.places, self.job.started_ms = Places(self.job), 1
+        self.now, self.opened, self.is_paused, self.pauses = start, set(), False, 0
+        self.places, self.job.started_ms, self._start = Places(self.job), 1, start
         self.watch()
         self.snapshots = []
         self._program, self._resumes_at, self._look_at, self._due_at = iter(()), self.now, self.now + 1, self.now
@@ -52,7 +52,7 @@ class Attempt:
     def watch(self, is_adopted=False):
         """Start the node's side, or start it again as after a restart of the node."""
         clocks = dict.fromkeys(("clock", "wall_clock"), lambda: self.now)
-        activity = Activity(self.places, self, started=START, borrowed={}, is_adopted=is_adopted, **clocks)
+        activity = Activity(self.places, self, started=self._start, borrowed={}, is_adopted=is_adopted, **clocks)
         capture, self.new_work = Capture(self.places, self.store, lambda size: None), NewWork(self.job, activity, READS)
         self.watcher = Watcher(activity, capture, self, clock=clocks["clock"], work=self.new_work.in_snapshot)
 
@@ -136,7 +136,8 @@ class Attempt:
 
     def next_attempt(self, taken=None):
         """Return a new attempt restored from a snapshot, by default the newest."""
-        attempt = Attempt(self.folder, len(list(self.folder.glob("a.*"))) + 1, self.store, **vars(self.job.spec))
+        number = len(list(self.folder.glob("a.*"))) + 1
+        attempt = Attempt(self.folder, number, self.store, self.now + 1, **vars(self.job.spec))
         attempt.restore(taken or self.snapshots[-1])
         return attempt
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import time
 
 import pytest
 
+from p2p.worker.snapshots.restore import Contents
 from tests.unit.p2p.worker.snapshots.attempt import START, Attempt
 
 pytestmark = pytest.mark.system
@@ -114,5 +116,16 @@ def test_restored_checkpoint_is_no_new_work_even_if_it_is_written_again(job):
     after = job.next_attempt()
     after.write("base.pt", b"uploaded")
     os.utime(after.out / "base.pt", (0, 0))
+    after.job.started_ms = 60_000
     save(after, "last.pt", b"x")
     assert work_of(after) == NO_WORK
+
+
+@pytest.mark.parametrize("is_uploaded", [False, True])
+def test_save_before_the_recorded_start_is_work_unless_it_was_there_already(job, is_uploaded):
+    """The runner notes the time after the process has started, and the file system's clock lags by a tick."""
+    job.write("last.pt" if is_uploaded else "train.py", b"1")
+    job.watcher.start_from(Contents())
+    job.write("train.log" if is_uploaded else "last.pt", b"2")
+    job.job.started_ms = time.time_ns() // 1_000_000 + 50
+    assert work_of(job) == (NO_WORK if is_uploaded else WORK)
