@@ -32,7 +32,7 @@ _SAVE = {*_LAST, "checkpoint", "ckpt", "chkpt", "snapshot", "epoch", "step", "it
 _MODEL = {"model", "state", "save"}
 _USUAL = _SAVE | _MODEL | {"weight", "best", "out", "output", "result", "run", "log", "lightning", "h5", "hdf5", "bz2"}
 _PARTS = ("optim", "sched", "ema", "rng", "replay", "vecnormalize")  # saved beside a model
-_NUMBERED_SAVE = re.compile(rf"(?i)(?<![a-z])(?:{'|'.join(sorted(_SAVE))})[-_=]?\d")
+_NUMBERED_SAVE = re.compile(rf"(?i)(?<![a-z])(?:{'|'.join(sorted(_SAVE))})[-_=.]?[a-z]?\d")
 _WORD, _LETTERS = re.compile(r"[^\W_]+"), re.compile(r"[^\W\d_]+")
 _NUMBERS = ("*", "[0-9]*", "*[0-9]")  # the later ones tell model_5.pt from model_best.pt and model_5_best.pt
 

@@ -96,7 +96,7 @@ class Activity:
         self.places, self._writers, self._borrowed = places, writers, borrowed
         self._clock, self._wall_clock = clock, wall_clock
         self.rhythm, self.growth, self.is_adopted = Rhythm(started), Growth(places), is_adopted
-        self._drafts = Drafts(places, self.growth.is_rewritten, is_adopted=is_adopted)
+        self._drafts = Drafts(places, self.growth, is_adopted=is_adopted)
         self._steady: set[bytes] = set()  # the series whose files had the same size in two successive snapshots
         self.listing: Listing = {}
         self.at_start: Listing = {}  # before the job started; unknown if it `is_adopted`
@@ -244,7 +244,8 @@ class Activity:
         files = [path for path in changed if path in self.listing and self.listing[path].is_file]
         if any(map(is_weights, files)):
             others = (path for path in files if not names.may_be_weights(path))
-            found.update(path for path in others if names.role_of(path) <= Role.RESULT or names.suffix(path) == b"txt")
+            texts = {path for path in files if names.suffix(path) in (b"txt", b"json")}
+            found.update(texts, (path for path in others if names.role_of(path) <= Role.RESULT))
         return {path for path in found if names.series_of(path) not in self._steady or names.is_log(path)}
 
     def _without(self, drafts: Collection[bytes]) -> Listing:

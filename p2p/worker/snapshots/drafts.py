@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Set
 
 from p2p.worker.snapshots import names
+from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.places import Listing, Places
 
 # A closed file that rests for this long is not waiting to be renamed. The first applies if it has no finished version.
@@ -19,10 +20,10 @@ LONGEST_SECONDS = 600.0  # nor is a folder that has been written for this long
 
 class Drafts:
     """Belongs to one attempt. Times are those of the wall clock, in seconds. With `is_adopted`, the node has restarted,
-    and does not know which of the first folders that it finds are in a snapshot."""
+    and does not know which of the first files that it finds are in a snapshot."""
 
-    def __init__(self, places: Places, is_rewritten: Callable[[bytes], bool], *, is_adopted: bool) -> None:
-        self._places, self._is_rewritten = places, is_rewritten
+    def __init__(self, places: Places, growth: Growth, *, is_adopted: bool) -> None:
+        self._places, self._growth = places, growth
         self._since: dict[bytes, float] = {}  # the paths that may be drafts, and since when every scan has found them
         self._only: dict[bytes, bytes | None] = {}  # by series: its path, or None if it has had several
         self._adopted: Set[bytes] | None = None if is_adopted else frozenset()
@@ -31,10 +32,8 @@ class Drafts:
         """`saved` is the listing of the last snapshot. Its paths are no drafts, nor are those that the user named."""
         new = filter(names.is_temporary, paths - saved.keys())
         temporary = {path for path in new if not self._places.is_spelled_out(path)}
-        if self._adopted is None:
-            self._adopted = temporary.intersection(map(names.parent_of, paths))
-        self._adopted &= paths
-        self._since = {path: self._since.get(path, now) for path in temporary - self._adopted}
+        self._adopted = temporary if self._adopted is None else self._adopted & paths
+        self._since = {path: self._since.get(path, now) for path in temporary}
         for path in [*self._since, *filter(names.is_temporary, saved)] if self._since else ():
             if self._only.setdefault(series := names.series_of(path), path) != path:
                 self._only[series] = None
@@ -47,8 +46,9 @@ class Drafts:
         beside_finished = set(names.beside_finished(contents, listing))
         for path, inside in contents.items():
             files = [other for other in inside if listing[other].is_file]
-            is_in_use = now - self._since[path] >= LONGEST_SECONDS or any(map(self._is_rewritten, files))
-            saves = [names.series_of(file) for file in files if not names.is_shard(file)]
+            is_old = now - self._since[path] >= LONGEST_SECONDS or path in (self._adopted or ())
+            is_in_use = is_old or any(map(self._growth.is_rewritten, files))
+            saves = [names.series_of(file) for file in files if self._may_be_save(file)]
             has_several_saves = len(set(saves)) < len(saves) and path not in beside_finished
             if (is_in_use or has_several_saves) and listing[path].is_directory:
                 continue
@@ -59,6 +59,10 @@ class Drafts:
             if is_awaited or (has_target and any(map(is_unfinished, files))):
                 found.update(inside)
         return found
+
+    def _may_be_save(self, path: bytes) -> bool:
+        """Whether a file may be a whole save, and not one of its numbered parts."""
+        return not names.is_shard(path) and (self._growth.is_repeated(path) or names.is_checkpoint(names.name_of(path)))
 
     def _is_first(self, path: bytes) -> bool:
         """Whether it may be the draft of a first save, like a lone ``step-1.tmp``."""

@@ -34,7 +34,9 @@ _ARRAY_FORMATS = _set(b"pt pth ckpt safetensors distcp keras bin pkl pickle npy 
 _LOG_FORMATS = _set(b"log out err csv tsv jsonl ndjson")
 _SETTINGS_FORMATS = _set(b"yaml yml toml ini cfg conf gin env")
 _SETTINGS_NAMES = (b"args", b"config", b"params", b"command")
-_RECORD_FORMATS = _set(b"py pyc sh ipynb md html pdf png jpg jpeg gif svg mp4 patch diff cache keep gitkeep")
+_RECORD_FORMATS = _set(
+    b"py pyc sh ipynb md html pdf png jpg jpeg gif svg webp tif tiff wav flac mp3 mp4 patch diff cache keep gitkeep"
+)
 _RECORD_FOLDERS = _set(b"wandb .git .hydra __pycache__")
 _RECORD_WORDS = _set(
     b"config cfg arg argument hparam hyperparam hyperparameter option setting command requirement lock pid host "

@@ -72,8 +72,8 @@ class SavedFiles:
         for path in files:
             while (path := names.parent_of(path)) and path not in paths:
                 paths.add(path)
-        temporary = filter(names.is_temporary, paths)
-        suspects = [path for path in temporary if names.has_temporary_suffix(path) or names.is_numbered(path)]
+        temporary = filter(names.is_temporary, paths)  # a run may well be called tmp_resnet
+        suspects = [path for path in temporary if names.is_numbered(path) or not names.name_of(path).startswith(b"tmp")]
         self._drafts = set(names.beside_finished(suspects, paths))
         for file, time in files.items():
             path, counts = file, True
@@ -86,11 +86,12 @@ class SavedFiles:
 
     def newest(self, place: bytes, steps: Sequence[str]) -> tuple[str, ...] | None:
         """The components of the newest match. Of equally new ones, the last in natural order. One with a temporary
-        suffix is taken only if there is no other."""
+        suffix or a random name is taken only if there is no other."""
 
         def rank(match: tuple[int, tuple[str, ...]]) -> tuple[object, ...]:
             time, components = match
-            return not names.has_temporary_suffix(os.fsencode("/".join(components))), time, _natural(components)
+            path = os.fsencode("/".join(components))
+            return not (names.has_temporary_suffix(path) or names.is_random(path)), time, _natural(components)
 
         found = max(self._matches(place, steps, ()), key=rank, default=None)
         return None if found is None else found[1]

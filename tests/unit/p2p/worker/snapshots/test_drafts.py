@@ -107,6 +107,13 @@ def test_numbered_folder_with_several_saves_is_no_draft(job):
     assert len(read(job.next_attempt().out)) == 3
 
 
+def test_numbered_parts_of_a_first_draft_are_not_several_saves(job):
+    for layer in (0, 1):
+        job.write(f"step-1.tmp/layer_{layer}.pt", zipped())
+    job.end()
+    assert read(job.next_attempt().out) == {}
+
+
 def test_draft_is_recognized_after_a_restart_of_the_node(job):
     job.write("last.pt", zipped())
     job.write("last.pt.tmp", zipped()[:50])
@@ -123,9 +130,10 @@ def test_path_of_resume_with_is_no_draft(tmp_path):
     assert len(read(job.next_attempt().out)) == 2
 
 
-def test_restart_of_the_node_makes_no_draft_of_a_saved_folder(job):
-    job.write("resnet/last.pt", b"1")
-    job.write("resnet.new/last.pt", b"2")
+@pytest.mark.parametrize("below", ["/last.pt", ""], ids=["folder", "file"])
+def test_restart_of_the_node_makes_no_draft_of_a_save(job, below):
+    job.write(f"resnet{below}", b"1")
+    job.write(f"resnet.new{below}", b"2")
     job.watch(is_adopted=True)
     job.end()
     assert len(read(job.next_attempt().out)) == 2

@@ -77,10 +77,12 @@ def test_temporary_name_is_chosen_only_if_there_is_no_other(name):
         ("*/model.pt", "step-1/model.pt", "tmp-step-2/model.pt", False),
         ("*/model.pt", "1/model.pt", "2.orbax-checkpoint-tmp-1/model.pt", False),
         ("*/model.pt", "resnet/model.pt", "tmp_resnet/model.pt", True),
+        ("*/model.pt", "ckpt/model.pt", "ckpt_tmp/model.pt", False),
+        ("*.h5", "last.h5", "tmpab_cdefg.h5", False),
         ("*.pt", "best.pt", "tmp_last.pt", True),
     ],
 )
-def test_only_the_draft_of_a_numbered_save_is_skipped(pattern, older, newer, is_newer):
+def test_only_a_likely_draft_is_skipped(pattern, older, newer, is_newer):
     files = {f"declared/out/{older}".encode(): 1, f"declared/out/{newer}".encode(): 2}
     assert chosen(f"out/{pattern}", files).arguments == [f"out/{newer if is_newer else older}"]
 

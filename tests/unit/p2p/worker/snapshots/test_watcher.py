@@ -163,7 +163,9 @@ def test_a_save_just_before_an_exit_with_an_error_is_kept(job):
     assert read(job.next_attempt().out) == {"model.pt": b"2", "optimizer.pt": b"2"}
 
 
-@pytest.mark.parametrize("name", ["sample.png", "samples.txt", "train.log", "metrics.csv"])
+@pytest.mark.parametrize(
+    "name", ["sample.png", "sample.wav", "samples.json", "samples.txt", "train.log", "metrics.csv"]
+)
 def test_smaller_file_beside_a_whole_checkpoint_does_not_spoil_the_save(job, name):
     for size in (500, 600, 200):
         job.run(60)
