@@ -52,10 +52,11 @@ class Drafts:
             has_several_saves = len(set(saves)) < len(saves) and path not in beside_finished
             if (is_in_use or has_several_saves) and listing[path].is_directory:
                 continue
-            has_target = path in beside_finished or (listing[path].is_file and names.is_random(path))
+            is_random = listing[path].is_file and names.is_random(path)
+            has_target = is_random or path in beside_finished
             rest = now - max(listing[other].mtime_ns for other in inside) / 1e9
             is_recent = rest < RENAME_SECONDS if has_target else rest < FIRST_RENAME_SECONDS and self._is_first(path)
-            is_awaited = names.has_temporary_suffix(path) and is_recent and not is_in_use
+            is_awaited = (is_random or names.has_temporary_suffix(path)) and is_recent and not is_in_use
             if is_awaited or (has_target and any(map(is_unfinished, files))):
                 found.update(inside)
         return found

@@ -7,6 +7,7 @@ times a second neither prevents snapshots nor makes a short pause between two ch
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
@@ -100,12 +101,14 @@ class Rhythm:
         return [one for one in files if not one.is_chatter] or files
 
     def status_files(self) -> set[bytes]:
-        """The changed series that chatter beside a much slower one, which is saved repeatedly or holds weights.
+        """The changed series that chatter beside a slower or rarer one, which is saved repeatedly or holds weights.
         Otherwise a file that changes rapidly is part of a rapid save."""
         files = (series for series in self._series.values() if not series.is_directory)
-        saved = (series for series in files if series.snapshots > 1 or names.may_be_weights(series.pattern))
+        saved = [series for series in files if series.snapshots > 1 or names.may_be_weights(series.pattern)]
         slowest = max((series.pause for series in saved), default=0.0)
-        return {pattern for pattern, series in self.changed.items() if series.is_chatter and series.pause < slowest / 2}
+        most_saves = max((series.snapshots for series in saved if not series.is_chatter), default=math.inf)
+        rapid = (series for series in self.changed.values() if series.is_chatter)
+        return {series.pattern for series in rapid if series.pause < slowest / 2 or series.snapshots > most_saves}
 
     def has_changed(self, path: bytes) -> bool:
         series = self.changed.get(names.series_of(path))

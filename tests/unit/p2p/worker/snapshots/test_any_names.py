@@ -12,7 +12,7 @@ from random import Random
 import pytest
 
 from coordination.queue.tables.snapshots import STOPPED
-from p2p.worker.snapshots.names import is_log
+from p2p.worker.snapshots.names import has_temporary_suffix, is_log
 from tests.unit.coordination.leader.test_rulings import RUN, leader  # noqa: F401 - a fixture
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 from tests.unit.p2p.worker.snapshots.test_guarantee import CHATTER, LOGS, PATTERNS, Program, most_lost, saved_in
@@ -141,10 +141,12 @@ async def test_job_that_makes_progress_survives_five_lost_machines(tmp_path, lea
     dice, attempt, steps = Random(seed), Attempt(tmp_path), [0]
     paths, period = Paths(seed, dice), dice.choice((10, 60))
     leader.add(**dice.choice(({}, RUN)))
+    # A lone `save-1.tmp` counts as the draft of a first save, until a second one follows.
+    least_saves = 2 if has_temporary_suffix(paths(1).encode()) else 1
     for _ in range(5):
         await leader.start("n1")
         attempt.start(train(attempt, dice, paths, period))
-        attempt.run(period * (dice.randint(1, 3) + dice.uniform(0.7, 0.95)))
+        attempt.run(period * (dice.randint(least_saves, 3) + dice.uniform(0.7, 0.95)))
         leader.save(attempt.snapshots[-1].snapshot.saved_after_ms)
         assert (await leader.fail("machine_restarted", None))["state"] != "failed"
         assert attempt.step > steps[-1]
