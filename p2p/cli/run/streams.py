@@ -1,0 +1,68 @@
+"""Follows the job of ``run``: prints its output and its steps, and reports how the output differs from a shell's."""
+
+from __future__ import annotations
+
+import time
+from typing import NamedTuple
+
+from coordination.jobs import outcome
+from coordination.jobs.received import AnyRecord
+from p2p.cli import follow
+from p2p.cli.client import Client
+from p2p.cli.jobs.logs import sinks_of
+
+PREPARING_SECONDS = 1.5  # most jobs start sooner
+
+
+class Followed(NamedTuple):
+    record: AnyRecord
+    closing_lines: list[str]  # to print last, where people look
+    exit_code: int
+
+
+def follow_job(
+    client: Client, record: AnyRecord, say: follow.Say, until: float | None, *, quiet: bool, p2pctl: str
+) -> Followed:
+    """Returns when the job has finished, or at `until`. With `quiet`, its output is not printed. `p2pctl` is how
+    suggested commands start."""
+    output = follow.Output(client, record["id"], {} if quiet else sinks_of(record), say, follow.Part())
+    record = output.follow(strict=False, until=until, record=record, notice=_Steps(say))
+    if not outcome.is_over(record):
+        return Followed(record, [], outcome.TOO_LATE)
+    sentence = outcome.sentence(outcome.without_listed_exit_code(record))
+    for line in (sentence, *outcome.choices(record), *outcome.warning_lines(record)):
+        say(line)
+    return Followed(record, [], outcome.exit_code(record))
+
+
+class _Steps(follow.WaitNotice):
+    """Also prints what the job's node is preparing, and where each attempt runs."""
+
+    def __init__(self, say: follow.Say) -> None:
+        super().__init__(say)
+        self._seen: set[tuple[int, str]] = set()
+        self._worker, self._queued_at = "", time.monotonic()
+
+    def update(self, record: AnyRecord) -> None:
+        super().update(record)
+        attempt, worker = record["attempt"], record.get("worker") or ""
+        if record["state"] == "claimed" and record.get("progress"):
+            return
+        if record["state"] == "claimed" and time.monotonic() - self._queued_at > PREPARING_SECONDS:
+            self._once(attempt, f"{worker} is preparing the job's files and packages")
+        elif record["state"] in ("waiting", "pending"):
+            self._queued_at = time.monotonic()
+        elif record["state"] == "running" and (attempt, "") not in self._seen:
+            self._seen.add((attempt, ""))
+            has_moved = self._worker not in ("", worker)
+            self._say(f"moved from {self._worker} to {worker}" if has_moved else f"running on {worker}")
+            self._worker = worker
+
+    def _prepares(self, record: AnyRecord, seconds: float) -> None:
+        if phase := self._new_phase(record):
+            self._say(phase)
+
+    def _once(self, attempt: int, text: str) -> None:
+        if (step := (attempt, text)) not in self._seen:
+            self._seen.add(step)
+            self._say(text)
