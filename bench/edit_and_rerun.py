@@ -1,10 +1,10 @@
-"""How long does a job take from submit to exit, at first and after one line of its program was edited?
+"""How long does ``p2pctl run`` take, at first and after one line of its program was edited?
 
 The program imports pandas and scikit-learn. The reference is ``uv run`` in the shell. Each first run has a new node or
-a new folder, and an empty cache of uv, which the node's later cases find filled.
-The cases take turns, and each figure is a median.
+a new folder, and an empty cache of uv, which the node's later cases find filled. Three more runs follow it without a pause,
+while the node still works on the environment. In the later runs, the cases take turns. Each figure is a median.
 
-Usage: python -m bench.edit_and_rerun [--rounds N] [--first-runs N] [--only-uv] [--copies]
+Usage: python -m bench.edit_and_rerun [--rounds N] [--first-runs N] [--only-uv] [--copies] [--submit]
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from pathlib import Path
 
 import uv
 
-from bench.harness import BenchNode, new_folder, node, report
+from bench.harness import BenchNode, client_environment, new_folder, node, report
 from coordination.jobs.limits import INPUT_MODE
 from p2p.features.environments.late_bytecode import DELAY_SECONDS
 
@@ -31,6 +31,7 @@ JOBS = {
     "--setup": ["--setup", SETUP, "--", ".venv/bin/python", "train.py"],
 }
 SHELL = "shell"
+EARLY_RUNS = ("first run", "second run", "third run", "fourth run")
 
 
 def write_project(folder: Path) -> None:
@@ -41,11 +42,11 @@ def write_project(folder: Path) -> None:
     subprocess.run(["git", "init", "--quiet", folder], check=True)  # or p2pctl would ask git about this whole checkout
 
 
-def seconds_after_edit(command: list[str], folder: Path) -> float:
+def seconds_after_edit(command: list[str], folder: Path, env: dict[str, str]) -> float:
     with (folder / "train.py").open("a") as program:
         program.write(f"# {time.time()}\n")
     began = time.perf_counter()
-    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+    done = subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return time.perf_counter() - began
 
@@ -58,45 +59,53 @@ def wait_for_bytecode(one: BenchNode) -> None:
     os.sync()
 
 
-def measure(jobs: dict[str, list[str]], flags: list[str], rounds: int) -> list[dict[str, float]]:
-    """The seconds of each case: in its first run, and then in each round."""
+def measure(jobs: dict[str, list[str]], start: list[str], rounds: int) -> dict[str, list[dict[str, float]]]:
+    """The seconds of each case: in each of its `EARLY_RUNS`, and then in each round. `start` is p2pctl's command."""
     write_project(own := new_folder())
     write_project(sent := new_folder())
     shell = [uv.find_uv_bin(), "run", "--cache-dir", str(new_folder()), "train.py"]
     with node() as one:
-        submit = [str(Path(sys.executable).with_name("p2pctl")), "--url", one.url, "submit", "--wait"]
-        subprocess.run([*submit, "true"], capture_output=True, check=True)  # the node has started its runner
-        cases = {SHELL: (shell, own)} | {name: ([*submit, *flags, *job], sent) for name, job in jobs.items()}
-        first = {}
+        p2pctl = [str(Path(sys.executable).with_name("p2pctl")), "--url", one.url]
+        subprocess.run([*p2pctl, "submit", "--wait", "true"], capture_output=True, check=True)  # starts the runner
+        env = client_environment()
+        cases = {SHELL: (shell, own, env)} | {name: ([*p2pctl, *start, *job], sent, env) for name, job in jobs.items()}
+        early: dict[str, dict[str, float]] = {run: {} for run in EARLY_RUNS}
         for name, case in cases.items():
-            first[name] = seconds_after_edit(*case)
+            for run in EARLY_RUNS:
+                early[run][name] = seconds_after_edit(*case)
             wait_for_bytecode(one)
-        return [first, *({name: seconds_after_edit(*case) for name, case in cases.items()} for _ in range(rounds))]
+        later = [{name: seconds_after_edit(*case) for name, case in cases.items()} for _ in range(rounds)]
+        return {run: [seconds] for run, seconds in early.items()} | {"later runs": later}
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=9, help="edits per case")
+    parser.add_argument("--rounds", type=int, default=9, help="later runs per case")
     parser.add_argument("--first-runs", type=int, default=3, help="first runs per case")
     parser.add_argument("--only-uv", action="store_true", help="measure only uv run")
     parser.add_argument("--copies", action="store_true", help="as on a host that allows no overlay mounts")
+    parser.add_argument("--submit", action="store_true", help="use p2pctl submit --wait, which brings no files back")
     options = parser.parse_args()
     for name in ("PYTHONDONTWRITEBYTECODE", "UV_CACHE_DIR"):
         os.environ.pop(name, None)
     jobs = {name: job for name, job in JOBS.items() if name == "uv run" or not options.only_uv}
-    flags = ["--working-dir=.", *(["--env", f"{INPUT_MODE}=copy"] if options.copies else [])]
-    first, *edits = measure(jobs, flags, options.rounds)
-    firsts = [first, *(measure(jobs, flags, 0)[0] for _ in range(options.first_runs - 1))]
+    start = ["submit", "--wait", "--working-dir=."] if options.submit else ["run"]
+    start += ["--env", f"{INPUT_MODE}=copy"] if options.copies else []
+    samples = measure(jobs, start, options.rounds)
+    for _ in range(options.first_runs - 1):
+        for run, more in measure(jobs, start, 0).items():
+            samples[run] += more
     medians = {
-        what: {name: statistics.median(one[name] for one in runs) for name in first}
-        for what, runs in (("first run", firsts), ("after an edit", edits))
+        run: {name: statistics.median(sample[name] for sample in taken) for name in taken[0]}
+        for run, taken in samples.items()
+        if taken
     }
     rows = [
-        (f"{what}, {name}", f"{seconds:.2f} s, {seconds / cases[SHELL]:.2f} of the shell")
-        for what, cases in medians.items()
+        (f"{run}, {name}", f"{seconds:.2f} s, {seconds / cases[SHELL]:.2f} of the shell")
+        for run, cases in medians.items()
         for name, seconds in cases.items()
     ]
-    report("Submit to exit", rows, medians)
+    report(f"p2pctl {start[0]}, from its start to its exit", rows, medians)
 
 
 if __name__ == "__main__":

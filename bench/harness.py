@@ -108,6 +108,12 @@ def bearer(token: str | None) -> dict[str, str]:
     return {} if token is None else {"Authorization": f"Bearer {token}"}
 
 
+def client_environment() -> dict[str, str]:
+    """The variables for a p2pctl that keeps its records of projects outside the user's home."""
+    env = {name: value for name, value in os.environ.items() if not name.startswith(("P2P_", "RINGRIFT_"))}
+    return env | {"XDG_STATE_HOME": str(new_folder()), "XDG_CACHE_HOME": str(new_folder())}
+
+
 def new_folder() -> Path:
     """A folder for what one run writes."""
     # Not under /tmp: ext4 allocates inodes near the parent directory and skips recently freed ones, which is ten times
