@@ -24,11 +24,13 @@ NOT_FOUND, RANGE_NOT_SATISFIABLE = 404, 416
 class LogStream:
     """`query` has the parameters of ``GET /jobs/ID/logs``; None values are omitted. `warn` receives a message if part
     of the log is missing. `started` becomes true when a node first responds with the log. `cut_off` is true if
-    the end of the log may have been lost with its node."""
+    the end of the log may have been lost with its node, and `was_truncated` if the log became shorter while it was
+    read. `skipped_bytes` counts what the log's cap dropped between the requested offset and the last byte read."""
 
     def __init__(self, connection: Connection, job: str, warn: Callable[[str], None], **query: Any) -> None:
         self._connection, self._job, self._warn, self._query = connection, job, warn, query
-        self.started = self.cut_off = self._rewound = False
+        self.started = self.cut_off = self.was_truncated = self.is_at_end = self._rewound = False
+        self.read_bytes = self.skipped_bytes = self.size_bytes = 0  # the size is that in the newest response
 
     @property
     def attempt(self) -> int:
@@ -41,10 +43,11 @@ class LogStream:
         while True:
             try:
                 yield from self._read_once()
+                self.is_at_end = True
                 return
             except CoordinationError as error:
                 if isinstance(error, Refused) and error.status == RANGE_NOT_SATISFIABLE and self.started:
-                    self._query["offset"], self._rewound = 0, True  # the log was truncated
+                    self._query["offset"], self._rewound, self.was_truncated = 0, True, True
                     time.sleep(PAUSE_SECONDS)
                 elif self._query.get("follow") and self.attempt and self._is_gone(error):
                     self.cut_off = True
@@ -88,10 +91,15 @@ class LogStream:
             self._rewound = False
             if self.started and start > query["offset"]:
                 self._warn(f"{start - query['offset']} bytes of the {query['stream']} of {self._job} were discarded")
+            if query.get("offset") is not None:
+                self.skipped_bytes += max(start - query["offset"], 0)
+            if "X-P2P-Log-Size" in response.headers:
+                self.size_bytes = _number(response, "X-P2P-Log-Size")
             query.update(attempt=attempt or None, offset=start, tail=None)
             self.started = True
             while chunk := response.read1(CHUNK_BYTES):
                 query["offset"] += len(chunk)
+                self.read_bytes += len(chunk)
                 if query.get("limit") is not None:
                     query["limit"] -= len(chunk)
                 yield chunk

@@ -12,7 +12,7 @@ import re
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -21,7 +21,7 @@ from coordination.causes import GPU_FAILED, RETRY, in_words, not_counted
 from coordination.errors import CoordinationError, NodeUnreachable, Refused
 from coordination.http.connection import TRANSIENT, concerns_another_node
 from coordination.http.endpoint import JsonObject
-from coordination.http.logs import LogStream
+from coordination.http.logs import SILENCE_SECONDS, LogStream
 from coordination.job_warnings import MAY_HANG, Trait, has
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record, get_record, job_path, records_in
@@ -48,6 +48,10 @@ Say = Callable[[str], None]
 
 class Closed(Exception):
     """The program that reads our output has closed it."""
+
+
+class Unwanted(Exception):
+    """A sink takes no more of its stream. The job and its other streams are still followed."""
 
 
 class WaitNotice:
@@ -240,11 +244,22 @@ class Part:
 
 class Output:
     """The output of one job. `copy` writes the current output, and `follow` continues until the job finishes. A sink
-    receives each chunk, and ``b""`` at the end of an attempt's log."""
+    receives each chunk, and ``b""`` at the end of an attempt's log. The sinks of the sources in `exact` get only the
+    job's own bytes, without a notice at a gap. `logs` shows what was read of each source, by attempt."""
 
-    def __init__(self, client: Client, job_id: str, sinks: Mapping[Source, Sink], say: Say, part: Part) -> None:
+    def __init__(
+        self,
+        client: Client,
+        job_id: str,
+        sinks: Mapping[Source, Sink],
+        say: Say,
+        part: Part,
+        *,
+        exact: Collection[Source] = (),
+    ) -> None:
         self._client, self._id, self._sinks, self._say, self._part = client, job_id, sinks, say, part
-        self._contact = Contact(say)
+        self._contact, self._exact = Contact(say), exact
+        self.logs: dict[Source, dict[int, LogStream]] = {source: {} for source in sinks}
         self._changed = threading.Condition()
         self._record: AnyRecord = {}
         self._ended: dict[Source, int] = {}  # the last attempt whose log has been copied to its end
@@ -299,7 +314,8 @@ class Output:
             return self._record
         # A cancelled job keeps running during its grace period, and may print nothing while it saves.
         grace = self._record.get("grace_seconds", 0) if strict and self._record["state"] == "cancelled" else 0
-        self._finish_streams(threads, LAST_WORDS_SECONDS + grace)
+        # Exact output is worth waiting for a node's restart, or for the timeout of a connection to a lost node.
+        self._finish_streams(threads, LAST_WORDS_SECONDS + grace + (SILENCE_SECONDS if self._exact else 0))
         if self._error is not None and (strict or not isinstance(self._error, CliError)):
             raise self._error
         if self._error is not None or any(thread.is_alive() for thread in threads):
@@ -362,7 +378,8 @@ class Output:
                     return
         except Exception as error:
             with self._changed:
-                self._error = self._error or error
+                if not isinstance(error, Unwanted):
+                    self._error = self._error or error
                 self._ended[source] = 1 << 60
                 self._changed.notify_all()
 
@@ -375,7 +392,9 @@ class Output:
         part = self._part
         # An offset into one attempt's log is meaningless in the next one's.
         offset = None if follow and (attempt or 0) > self._first and part.attempt is None else part.offset
-        log = LogStream(
+        if source in self._exact:
+            offset = offset or 0  # a node inserts no notices for a client that names an offset
+        log = self.logs[source][attempt or 0] = LogStream(
             self._client.connection, self._id, self._warn_once, stream=source.stream, follow=1 if follow else None,
             attempt=attempt or None, offset=offset, limit=part.limit, tail=part.tail if offset is None else None,
             node=part.node, rank=part.rank if source.rank is None else source.rank,
@@ -394,6 +413,7 @@ class Output:
             for chunk in filter(None, log.read(on_failure)):
                 self._contact.answered()
                 self._write(source, chunk)
+                self._contact.answered()  # the time that a slow reader took is not the node's
         except CoordinationError as error:
             if not (isinstance(error, Refused) and error.status == NOT_FOUND and follow and log.attempt):
                 raise cli_error(error, "/jobs") from None

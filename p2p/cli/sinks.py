@@ -24,7 +24,7 @@ _SEQUENCE = r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b[]PX^_][^\x07\x1b\x9c]*(?:\x07|\x1b\\|
 _OTHER = "[\x00-\x07\x0b\x0c\x0e-\x1a\x1c-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]"
 _STEERING = re.compile(f"({_COLOUR})|{_SEQUENCE}|{_OTHER}|\x1b(?=.)", re.DOTALL)
 _UNFINISHED = re.compile(r"\x1b(?:\[[0-?]*[ -/]*|[]PX^_][^\x07\x1b\x9c]*\x1b?|[ -/]*)?$")
-LONGEST_LINE = 1 << 16
+LONGEST_LINE, LONGEST_WHOLE_LINE = 1 << 16, 1 << 22
 MOST_HELD = 256  # characters of an unfinished sequence; a longer one is not a colour
 
 
@@ -62,6 +62,23 @@ class Lines:
             shaped = b"".join(line + b"\n" for line in map(self._shape, lines) if line is not None)
             if shaped:
                 self._write(shaped)
+
+
+class WholeLines:
+    """Like `Lines`, but it changes and adds no byte."""
+
+    def __init__(self, write: Sink) -> None:
+        self._write, self._pending = write, bytearray()
+
+    def __call__(self, data: bytes) -> None:
+        searched = len(self._pending)
+        self._pending += data
+        cut = self._pending.rfind(b"\n", searched) + 1
+        if not data or len(self._pending) - cut > LONGEST_WHOLE_LINE:
+            cut = len(self._pending)
+        if cut:
+            self._write(bytes(self._pending[:cut]))
+            del self._pending[:cut]
 
 
 def members(stream: TextIO, ranks: Sequence[int], *, raw: bool, ignore_closed: bool = False) -> dict[int, Sink]:

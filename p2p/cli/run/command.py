@@ -17,7 +17,7 @@ import typer
 
 from coordination.http.connection import new_key
 from coordination.jobs import outcome
-from coordination.jobs.received import AnyRecord, as_record
+from coordination.jobs.received import as_record
 from coordination.jobs.values.image_paths import DOCKER, follows_docker
 from p2p.cli import follow, local_node, short_help
 from p2p.cli.call import Answer, Call, JsonObject, command, flag, option, with_options
@@ -25,11 +25,11 @@ from p2p.cli.client import Client, add_other_nodes
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
-from p2p.cli.jobs.logs import Interrupted, sinks_of
+from p2p.cli.jobs.logs import Interrupted
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import timeline as show_timeline
 from p2p.cli.output.terminal import say
-from p2p.cli.run import defaults, earlier_runs, grid, ledger, project
+from p2p.cli.run import defaults, earlier_runs, grid, ledger, project, streams
 from p2p.cli.run.bring_back import Destination
 from p2p.cli.submit import command as submitting
 from p2p.cli.submit import project_file, submission, working_folder
@@ -79,7 +79,6 @@ Attach = Annotated[
 Continue = Annotated[
     bool, flag("--continue", "Upload the files of this program's earlier runs, so that it can resume.")
 ]
-PREPARING_SECONDS = 1.5  # most jobs start sooner
 
 
 def _with_own_help(parameter: inspect.Parameter) -> inspect.Parameter:
@@ -241,9 +240,14 @@ def _attach(call: Call, client: Client, id: str, top: Path, within: float | None
         into, is_array = Destination(client, top, record, tell), "counts" in record
         if is_array:
             record = grid.follow_grid(client, id, into, tell, until)
-        elif outcome.is_over(record := _follow_job(client, record, tell, until, quiet=call.as_json)):
-            into.bring(record)
-            _say_all(show_timeline.losses(record.get("timeline")))
+            code = outcome.exit_code(record)
+        else:
+            record, closing_lines, code = streams.follow_job(
+                client, record, tell, until, quiet=call.as_json, p2pctl=_p2pctl(call)
+            )
+            if outcome.is_over(record):
+                into.bring(record)
+                _say_all([*show_timeline.losses(record.get("timeline")), *closing_lines])
         shown = grid.table(client, id) if is_array else ()
     except KeyboardInterrupt:
         raise Interrupted(f"detached from job {short}", _how_to_attach(call, short)) from None
@@ -254,11 +258,15 @@ def _attach(call: Call, client: Client, id: str, top: Path, within: float | None
         say(f"job {short} is still {record['state']}; {_how_to_attach(call, short)}")
         return Answer({"jobs": [record], "exit_code": outcome.TOO_LATE}, shown, outcome.TOO_LATE)
     ledger.forget_start(id)
-    return Answer({"jobs": [record], "exit_code": outcome.exit_code(record)}, shown, outcome.exit_code(record))
+    return Answer({"jobs": [record], "exit_code": code}, shown, code)
+
+
+def _p2pctl(call: Call) -> str:
+    return "p2pctl" + (f" --context {call.context}" if call.context else f" --url {call.url}" if call.url else "")
 
 
 def _how_to_attach(call: Call, job: int | str) -> str:
-    p2pctl = "p2pctl" + (f" --context {call.context}" if call.context else f" --url {call.url}" if call.url else "")
+    p2pctl = _p2pctl(call)
     return f"to follow it and get its files: {p2pctl} run --attach {job}; to cancel it: {p2pctl} cancel {job}"
 
 
@@ -270,47 +278,3 @@ def _with_number(id: str, number: int) -> Callable[[str], None]:
         say(as_argument.sub(str(number), as_subject.sub(rf"\1job {number}", text)))
 
     return tell
-
-
-class _Steps(follow.WaitNotice):
-    """Also prints what the job's node is preparing, and where each attempt runs."""
-
-    def __init__(self, say: follow.Say) -> None:
-        super().__init__(say)
-        self._seen: set[tuple[int, str]] = set()
-        self._worker, self._queued_at = "", time.monotonic()
-
-    def update(self, record: AnyRecord) -> None:
-        super().update(record)
-        attempt, worker = record["attempt"], record.get("worker") or ""
-        if record["state"] == "claimed" and record.get("progress"):
-            return
-        if record["state"] == "claimed" and time.monotonic() - self._queued_at > PREPARING_SECONDS:
-            self._once(attempt, f"{worker} is preparing the job's files and packages")
-        elif record["state"] in ("waiting", "pending"):
-            self._queued_at = time.monotonic()
-        elif record["state"] == "running" and (attempt, "") not in self._seen:
-            self._seen.add((attempt, ""))
-            has_moved = self._worker not in ("", worker)
-            self._say(f"moved from {self._worker} to {worker}" if has_moved else f"running on {worker}")
-            self._worker = worker
-
-    def _prepares(self, record: AnyRecord, seconds: float) -> None:
-        if phase := self._new_phase(record):
-            self._say(phase)
-
-    def _once(self, attempt: int, text: str) -> None:
-        if (step := (attempt, text)) not in self._seen:
-            self._seen.add(step)
-            self._say(text)
-
-
-def _follow_job(client: Client, record: AnyRecord, say: follow.Say, until: float | None, *, quiet: bool) -> AnyRecord:
-    """Returns the job's record when it has finished, or at `until`. With `quiet`, its output is not printed."""
-    output = follow.Output(client, record["id"], {} if quiet else sinks_of(record), say, follow.Part())
-    record = output.follow(strict=False, until=until, record=record, notice=_Steps(say))
-    if outcome.is_over(record):
-        sentence = outcome.sentence(outcome.without_listed_exit_code(record))
-        for line in (sentence, *outcome.choices(record), *outcome.warning_lines(record)):
-            say(line)
-    return record

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from typing import NamedTuple
 
@@ -9,9 +10,14 @@ from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord
 from p2p.cli import follow
 from p2p.cli.client import Client
+from p2p.cli.job_numbers import short_id
 from p2p.cli.jobs.logs import sinks_of
+from p2p.cli.run.redirected import RedirectedOutput, is_redirected
+from p2p.system.errors import Failed
 
 PREPARING_SECONDS = 1.5  # most jobs start sooner
+PHASES_SECONDS = 5.0  # a shorter preparation gets one line
+_WANTED_INPUT = re.compile(r"\bBdbQuit\b|EOFError: EOF when reading a line")
 
 
 class Followed(NamedTuple):
@@ -25,14 +31,29 @@ def follow_job(
 ) -> Followed:
     """Returns when the job has finished, or at `until`. With `quiet`, its output is not printed. `p2pctl` is how
     suggested commands start."""
-    output = follow.Output(client, record["id"], {} if quiet else sinks_of(record), say, follow.Part())
+    sinks = {} if quiet else sinks_of(record)
+    redirected = RedirectedOutput(client, record, sinks, say, p2pctl) if sinks and is_redirected() else None
+    exact = redirected.sinks if redirected else {}
+    output = follow.Output(client, record["id"], sinks | exact, say, follow.Part(), exact=exact)
     record = output.follow(strict=False, until=until, record=record, notice=_Steps(say))
     if not outcome.is_over(record):
         return Followed(record, [], outcome.TOO_LATE)
     sentence = outcome.sentence(outcome.without_listed_exit_code(record))
     for line in (sentence, *outcome.choices(record), *outcome.warning_lines(record)):
         say(line)
-    return Followed(record, [], outcome.exit_code(record))
+    lines, code = _input_hint(record, p2pctl), outcome.exit_code(record)
+    if redirected:
+        warnings, errors = redirected.review(record, output.logs)
+        lines += warnings + errors
+        code = code or (Failed.code if errors else 0)
+    return Followed(record, lines, code)
+
+
+def _input_hint(record: AnyRecord, p2pctl: str) -> list[str]:
+    if record["state"] != "failed" or not _WANTED_INPUT.search(outcome.cause(record)):
+        return []
+    shell = f"{p2pctl} jobs shell {short_id(record)}"
+    return [f"the program seems to need a terminal; to open one with the job's files and packages: {shell}"]
 
 
 class _Steps(follow.WaitNotice):
@@ -46,8 +67,6 @@ class _Steps(follow.WaitNotice):
     def update(self, record: AnyRecord) -> None:
         super().update(record)
         attempt, worker = record["attempt"], record.get("worker") or ""
-        if record["state"] == "claimed" and record.get("progress"):
-            return
         if record["state"] == "claimed" and time.monotonic() - self._queued_at > PREPARING_SECONDS:
             self._once(attempt, f"{worker} is preparing the job's files and packages")
         elif record["state"] in ("waiting", "pending"):
@@ -59,7 +78,7 @@ class _Steps(follow.WaitNotice):
             self._worker = worker
 
     def _prepares(self, record: AnyRecord, seconds: float) -> None:
-        if phase := self._new_phase(record):
+        if seconds > PHASES_SECONDS and (phase := self._new_phase(record)):
             self._say(phase)
 
     def _once(self, attempt: int, text: str) -> None:

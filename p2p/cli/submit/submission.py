@@ -151,6 +151,10 @@ def standard_input(command: Sequence[str], *, wanted: bool | str, source: IO[byt
     if isinstance(wanted, str):
         return wanted
     if wanted:
+        if source.isatty():
+            end = "Ctrl-Z and Enter" if portable.WINDOWS else "Ctrl-D"
+            say(f"--stdin: type the job's whole input, and end it with {end}; the job is submitted after that")
+            say("to type into a running program, such as a debugger, start it in `p2pctl jobs shell`")
         raw = source.read(MAX_STDIN_BYTES + 1)
         if len(raw) > MAX_STDIN_BYTES:
             raise Usage(f"--stdin: takes at most {MAX_STDIN_BYTES >> 10} KiB", "put it into a file that the job reads")

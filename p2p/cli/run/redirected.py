@@ -1,0 +1,170 @@
+"""The standard output of ``run`` when it is a file or a pipe, and therefore data.
+
+It gets the job's bytes and nothing else. Offsets show whether those were all of them. The program's output is never
+searched, because it may contain anything.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from collections import defaultdict
+from collections.abc import Collection, Mapping
+
+from coordination.errors import CoordinationError
+from coordination.http.logs import LogStream
+from coordination.jobs.received import AnyRecord
+from p2p.cli.client import Client
+from p2p.cli.follow import Say, Sink, Source, Unwanted
+from p2p.cli.job_numbers import short_id
+from p2p.cli.output import terminal
+from p2p.cli.sinks import WholeLines
+from p2p.system.portable import is_broken_pipe
+
+COMPARED_BYTES = 1 << 16  # of the start of a log, to notice that the program has overwritten it
+Logs = Mapping[Source, Mapping[int, LogStream]]
+_OVERWRITTEN = "the program overwrote it, as `> /dev/stdout` does (`>> /dev/stdout` appends)"
+
+
+def is_redirected() -> bool:
+    """Whether standard output is neither a terminal nor the null device."""
+    if terminal.is_terminal(sys.stdout):
+        return False
+    return sys.platform == "win32" or not os.path.samestat(os.fstat(sys.stdout.fileno()), os.stat(os.devnull))  # noqa: PTH116
+
+
+class RedirectedOutput:
+    """Provides the `sinks` for the stdout among `sources`. The lines of a gang's members are interleaved."""
+
+    def __init__(self, client: Client, record: AnyRecord, sources: Collection[Source], say: Say, p2pctl: str) -> None:
+        self._client, self._say, self._p2pctl, self._job = client, say, p2pctl, short_id(record)
+        self._lock = threading.Lock()
+        self._failure: OSError | None = None
+        self._starts: dict[Source, bytes] = {}  # of the newest attempt that has written something
+        self.sinks = {source: self._sink(source) for source in sources if source.stream == "stdout"}
+        sys.stdout.flush()
+
+    def _sink(self, source: Source) -> Sink:
+        write = self._write if source.rank is None else WholeLines(self._write)
+        start = b""
+
+        def take(data: bytes) -> None:
+            nonlocal start
+            if not data:
+                self._starts[source], start = start, b""
+            elif len(start) < COMPARED_BYTES:
+                start += data[: COMPARED_BYTES - len(start)]
+            write(data)
+
+        return take
+
+    def _write(self, data: bytes) -> None:
+        with self._lock:
+            if self._failure is None:
+                try:
+                    terminal.write_bytes(sys.stdout.fileno(), data)
+                    return
+                except OSError as error:
+                    self._failure = error
+                why = "was closed by its reader" if is_broken_pipe(self._failure) else "cannot be written"
+                self._say(f"standard output {why}; the job continues (to cancel it: {self._p2pctl} cancel {self._job})")
+        raise Unwanted
+
+    def review(self, record: AnyRecord, logs: Logs) -> tuple[list[str], list[str]]:
+        """Returns the warnings and the errors about the output of a finished job."""
+        if self._failure is not None:
+            return [], [] if is_broken_pipe(self._failure) else [
+                _incomplete(self._failure.strerror or "a write failed")
+            ]
+        if not record.get("folder", True):
+            return ["warning: standard output is empty, because a job without a folder has no logs (--no-folder)"], []
+        if not record.get("started_at") and record["attempt"] <= 1:
+            return [], []
+        logs = {source: dict(logs[source]) for source in self.sinks}  # a thread may still wait for its node
+        return self._about_retries(record, logs), [_incomplete(why) for why in self._faults(record, logs)]
+
+    def _faults(self, record: AnyRecord, logs: Logs) -> list[str]:
+        faults = []
+        every_log = [log for by_attempt in logs.values() for log in by_attempt.values()]
+        if skipped := sum(log.skipped_bytes for log in every_log):
+            faults.append(
+                f"{skipped:,} bytes were dropped by the limit on logs (work.log_cap_mb) before they were read; "
+                "let the program write to a file, which is brought back whole"
+            )
+        if any(log.was_truncated for log in every_log):
+            faults.append(_OVERWRITTEN)
+        if 1 < len(self.sinks) < record.get("nodes", 1):
+            faults.append(f"it has only the first {len(self.sinks)} members of the gang")
+        for source, by_attempt in logs.items():
+            last = by_attempt.get(record["attempt"])
+            if last is None or not _is_whole(last):
+                return [*faults, f"the end of the job's log is unavailable; {self._how_to_retry()}"]
+            if not faults and (difference := self._compare(record, source, last)):
+                return [difference]
+        return faults
+
+    def _compare(self, record: AnyRecord, source: Source, copied: LogStream) -> str:
+        """How the finished log differs from what was copied. A log that cannot be read again is assumed to be equal."""
+        final = LogStream(
+            self._client.connection, record["id"], lambda notice: None, stream=source.stream, rank=source.rank,
+            attempt=record["attempt"], offset=0, limit=COMPARED_BYTES,
+        )  # fmt: skip
+        try:
+            start = b"".join(final.read(_give_up))
+        except (CoordinationError, TimeoutError):
+            return ""
+        if final.cut_off:
+            return ""
+        if final.size_bytes < copied.read_bytes:
+            return _OVERWRITTEN
+        if not final.skipped_bytes and not start.startswith(self._starts.get(source, b"")):
+            return _OVERWRITTEN
+        if final.size_bytes > copied.read_bytes:
+            return f"its last {final.size_bytes - copied.read_bytes:,} bytes were not read; {self._how_to_retry()}"
+        return ""
+
+    def _how_to_retry(self) -> str:
+        return f"to try again: {self._p2pctl} run --attach {self._job}"
+
+    def _about_retries(self, record: AnyRecord, logs: Logs) -> list[str]:
+        """These are not errors, because a training that resumes is expected to continue its log."""
+        last, earlier = record["attempt"], defaultdict[int, list[LogStream]](list)
+        for by_attempt in logs.values():
+            for attempt in by_attempt.keys() - {last}:
+                earlier[attempt].append(by_attempt[attempt])
+        lines, first = [], min(earlier, default=last)
+        if first > 1:
+            lines.append(
+                f"warning: standard output starts with attempt {first}, and lacks what earlier attempts printed; "
+                f"to print one of those: {self._logs_command(record, first - 1)}"
+            )
+        if cut := sorted(attempt for attempt, found in earlier.items() if not all(map(_is_whole, found))):
+            lines.append(f"warning: standard output may lack the end of what {_attempts(cut)} printed")
+        if printed := sorted(attempt for attempt, found in earlier.items() if any(log.read_bytes for log in found)):
+            lines.append(
+                f"warning: standard output has the output of {_attempts([*printed, last])}, so lines may be repeated; "
+                f"to print only the last attempt's: {self._logs_command(record, last)}"
+            )
+        return lines
+
+    def _logs_command(self, record: AnyRecord, attempt: int) -> str:
+        member = " --member 0" if record.get("nodes", 1) > 1 else ""
+        return f"{self._p2pctl} logs {self._job} --attempt {attempt}{member} --stream stdout --offset 0"
+
+
+def _is_whole(log: LogStream) -> bool:
+    return log.is_at_end and not log.cut_off
+
+
+def _give_up(error: CoordinationError) -> None:
+    raise error
+
+
+def _incomplete(why: str) -> str:
+    return f"error: standard output is incomplete: {why}"
+
+
+def _attempts(numbers: list[int]) -> str:
+    *others, last = numbers
+    return f"attempts {', '.join(map(str, others))} and {last}" if others else f"attempt {last}"

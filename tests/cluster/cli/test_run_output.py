@@ -1,0 +1,107 @@
+"""The standard streams of ``p2pctl run``, compared with those of a shell."""
+
+from __future__ import annotations
+
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support import inside
+from tests.support.cli import begin, command, environment
+from tests.support.nodes import ROOT, NodeProcess, wait_until
+from tests.support.patience import HUNG
+from tests.support.terminals import OnTerminal
+
+CAP = 1 << 20
+RUN = ("run", "--working-dir", "none", "--no-cwd", "--cpus", "0")
+# Prints about argv[2] bytes of everything that a line-based or text-based copy would damage.
+GENERATED = r"""
+import random, sys
+rng, left = random.Random(int(sys.argv[1])), int(sys.argv[2])
+while left > 0:
+    piece = rng.choice([
+        rng.randbytes(rng.randrange(200_000)), bytes(rng.randrange(20_000)), b"x" * rng.randrange(300_000),
+        b"\r", b"\r\n", b"\x1b]0;title\x07", b"\xff\xc3", b"1,2\n" * 999,
+        b"[p2p: 12 bytes were dropped here, the log is capped]\n",
+    ])
+    left -= sys.stdout.buffer.write(piece)
+sys.stdout.buffer.write(b"no final newline")
+"""
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+    with NodeProcess(tmp_path_factory.mktemp("output"), ["--no-populate"], {"work": {"log_cap_mb": 1}}) as started:
+        yield started
+
+
+@pytest.fixture(autouse=True)
+def own_folders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    monkeypatch.chdir(tmp_path)
+
+
+def generator(seed: int, size: int) -> list[str]:
+    return [sys.executable, "-c", GENERATED, str(seed), str(size)]
+
+
+def until(gate: Path) -> str:
+    return f"until test -e {shlex.quote(str(gate))}; do sleep 0.02; done"
+
+
+def start(node: NodeProcess, *words: object, **options: object) -> subprocess.Popen[bytes]:
+    return begin(*words, via=node, cwd=Path.cwd(), stdin=subprocess.DEVNULL, **options)
+
+
+def finish(process: subprocess.Popen[bytes]) -> tuple[int, bytes, str]:
+    out, err = process.communicate(timeout=HUNG)
+    return process.returncode, out, err.decode()
+
+
+def test_gap_is_an_error_and_leaves_no_notice_in_the_output(node: NodeProcess) -> None:
+    program = generator(2, 3 * CAP)
+    expected = subprocess.run(program, capture_output=True, check=True).stdout
+    node.wait_for(job := node.submit(command=program, requires={"cpus": 0}), "completed")  # it has no `long_logs`
+    code, out, err = finish(start(node, "run", "--attach", job))
+    assert code == 1 and out and expected.endswith(out), err
+    assert f"standard output is incomplete: {len(expected) - len(out):,} bytes" in err.splitlines()[-1]
+
+
+def test_repeated_rows_are_reported_with_the_command_for_one_attempt(node: NodeProcess) -> None:
+    script = "echo row 0; test $P2P_ATTEMPT = 1 && kill -9 $$; echo row 1"
+    said = inside.p2pctl(*RUN, "--retry-backoff", 0, "--", "sh", "-c", script, via=node, cwd=Path.cwd())
+    assert (said.code, said.out) == (0, "row 0\nrow 0\nrow 1\n"), said.err
+    warning, _, suggested = said.err.splitlines()[-1].rpartition(": p2pctl ")
+    assert "attempts 1 and 2, so lines may be repeated" in warning
+    assert inside.p2pctl(*suggested.split(), via=node).out == "row 0\nrow 1\n"
+
+    later = inside.p2pctl("run", "--attach", suggested.split()[1], via=node, cwd=Path.cwd())
+    assert (later.code, later.out) == (0, "row 0\nrow 1\n")
+    assert "starts with attempt 2" in later.err.splitlines()[-1]
+
+
+def test_closed_pipe_is_not_an_error_and_the_job_finishes(node: NodeProcess, tmp_path: Path) -> None:
+    process = start(node, *RUN, "--", "sh", "-c", f"echo first; {until(tmp_path / 'gate')}; seq 100000; echo end >&2")
+    assert process.stdout.readline() == b"first\n"
+    process.stdout.close()
+    (tmp_path / "gate").touch()
+    code, _, err = finish(process)
+    assert code == 0 and err.count("closed by its reader") == 1 and "\nend\n" in err and "incomplete" not in err, err
+
+
+def test_program_that_wants_typed_input_gets_a_pointer_to_a_shell(node: NodeProcess) -> None:
+    said = inside.p2pctl(*RUN, "--", "sh", "-c", f"{sys.executable} -c 'input()' 2>&1 | tail -1 >&2; exit 1", via=node)
+    assert said.code == 1 and "p2pctl jobs shell " in said.err.splitlines()[-1], said.err
+
+
+def test_stdin_on_a_terminal_prompts_for_the_input(node: NodeProcess, tmp_path: Path) -> None:
+    env = environment(node, PYTHONPATH=str(ROOT))
+    with OnTerminal(command([*RUN, "--stdin", "--", "tr", "a-z", "A-Z"]), cwd=tmp_path, env=env) as terminal:
+        wait_until(lambda: "Ctrl-D" in terminal.raw and "p2pctl jobs shell" in terminal.raw)
+        terminal.press("typed\n\x04")
+        assert terminal.end() == 0 and "TYPED" in terminal.raw, terminal.raw

@@ -1,0 +1,110 @@
+"""What ``run`` writes to a redirected standard output, and reports about it, for each way in which a log can end."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import parse_qsl, urlsplit
+
+import pytest
+
+from p2p.cli import follow
+from p2p.cli.client import Client
+from p2p.cli.output import terminal
+from p2p.cli.run import streams
+from tests.support.servers.scripted_node import Request, reply, scripted
+
+COPY = "X-P2P-Log-Copied-At: 1000\r\n"
+Query = dict[str, str]
+
+
+def log(query: Query, data: bytes, *, start: int = 0, breaks_at: int | None = None, headers: str = "") -> bytes:
+    """The response of a node whose log `data` is kept from `start` on."""
+    if int(query["offset"]) > len(data):
+        return reply(416, detail="beyond the end")
+    offset = max(int(query["offset"]), start)
+    body = data[offset:][: int(query.get("limit", len(data)))]
+    head = (
+        f"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {len(body)}\r\nX-P2P-Attempt: {query['attempt']}\r\n"
+        f"X-P2P-Log-Offset: {offset}\r\nX-P2P-Log-Size: {len(data)}\r\n{headers}\r\n"
+    )
+    return head.encode() + body[:breaks_at]
+
+
+@pytest.fixture
+def run(capfdbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch) -> Callable[..., Any]:
+    """Follows a job that completes, and returns the exit code, the output and the closing lines."""
+    monkeypatch.setattr(follow, "AGAIN_SECONDS", 0.001)
+
+    def run(stdout: Callable[[Query], bytes], attempts: int = 1, **fields: Any) -> tuple[int, bytes, str]:
+        record: Any = {"id": "j", "number": 7, "state": "completed", "attempt": attempts, "started_at": 1, **fields}
+
+        def respond(request: Request) -> bytes:
+            query = dict(parse_qsl(urlsplit(request.path).query))
+            if "stream" not in query:
+                return reply(**record)
+            return stdout(query) if query["stream"] == "stdout" else log({"offset": "0", **query}, b"")
+
+        with scripted(respond) as node:
+            first = record | {"state": "running", "attempt": 1}
+            followed = streams.follow_job(Client([node.url]), first, lambda _: None, None, quiet=False, p2pctl="p2pctl")
+        return followed.exit_code, capfdbinary.readouterr().out, "\n".join(followed.closing_lines)
+
+    return run
+
+
+def test_broken_connections_lose_and_repeat_nothing(run) -> None:
+    data = bytes(range(256))
+    assert run(lambda query: log(query, data, breaks_at=100 if "follow" in query else None)) == (0, data, "")
+
+
+def test_bytes_that_are_dropped_between_two_connections_are_counted(run) -> None:
+    code, out, said = run(lambda query: log(query, b"0123456789", start=7 if int(query["offset"]) else 0, breaks_at=3))
+    assert (code, out) == (1, b"012789") and "incomplete: 4 bytes" in said
+
+
+@pytest.mark.parametrize(
+    "stdout", [lambda query: log(query, b"a", headers=COPY), lambda _: reply(404, detail="gone")], ids=["copy", "gone"]
+)
+def test_unavailable_end_is_an_error_only_in_the_last_attempt(run, stdout) -> None:
+    code, _, said = run(stdout)
+    assert code == 1 and "incomplete" in said and said.endswith("p2pctl run --attach 7")
+    code, _, said = run(lambda query: stdout(query) if query["attempt"] == "1" else log(query, b"b"), attempts=2)
+    assert code == 0 and "may lack the end of what attempt 1 printed" in said
+
+
+def test_retry_is_not_reported_if_only_the_last_attempt_printed(run) -> None:
+    assert run(lambda query: log(query, b"" if query["attempt"] == "1" else b"row"), attempts=2) == (0, b"row", "")
+
+
+@pytest.mark.parametrize(("final", "why"), [(b"a", "overwrote"), (b"xyz", "overwrote"), (b"abcd", "last 2 bytes")])
+def test_log_that_differs_from_what_was_copied_is_an_error(run, final: bytes, why: str) -> None:
+    code, _, said = run(lambda query: log(query, b"ab" if "follow" in query else final))
+    assert code == 1 and why in said
+
+
+def test_failed_job_keeps_its_exit_code(run) -> None:
+    code, _, said = run(lambda query: log(query, b"abc", start=1), state="failed", exit_code=3)
+    assert code == 3 and "incomplete" in said
+
+
+def test_lines_of_a_gang_get_no_prefix_and_no_newline(run) -> None:
+    code, out, _ = run(lambda query: log(query, b"row\n" if query["rank"] == "0" else b"\xff"), nodes=2)
+    assert code == 0 and out in (b"row\n\xff", b"\xffrow\n")
+
+
+def test_full_disk_is_an_error(run, monkeypatch: pytest.MonkeyPatch) -> None:
+    def write_bytes(descriptor: int, data: bytes) -> None:
+        if data:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    monkeypatch.setattr(terminal, "write_bytes", write_bytes)
+    code, _, said = run(lambda query: log(query, b"row"))
+    assert code == 1 and os.strerror(errno.ENOSPC) in said
+
+
+def test_debugger_gets_a_pointer_to_a_shell(run) -> None:
+    _, _, said = run(lambda query: log(query, b""), state="failed", exit_code=1, error="exit code 1: bdb.BdbQuit")
+    assert said.endswith("p2pctl jobs shell 7")
