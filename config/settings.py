@@ -141,7 +141,12 @@ class WorkerSettings(Section):
         ("/data", "/datasets"), description="folders that confined jobs may read; with `PATH:rw` they may also write"
     )
     claim_wait_seconds: float = Field(20, gt=0, le=60, description="how long a request for work waits for a job")
-    log_cap_mb: int = Field(16, ge=1, description="size limit of each job log; beyond it, the newest half is kept")
+    log_cap_mb: int = Field(
+        16,
+        ge=1,
+        description="size limit of each job log; beyond it, the newest half is kept; "
+        "a job of `p2pctl run` gets 64 times as much, up to 1 GiB",
+    )
     drain_on_sigterm: bool = Field(
         False, description="treat SIGTERM as a machine shutdown: finish or requeue jobs before the node stops"
     )

@@ -82,6 +82,7 @@ class AnyRecord(_Sources, total=False):
     history: list[Transition]
     as_of: AsOf
     restart_crashes: bool
+    long_logs: bool
     cache: bool
     nodes: int
     env: dict[str, str]

@@ -142,6 +142,12 @@ class DeclaredFields(StrictModel, defer_build=True):
         affects=Affects.RUN,
         is_keyword=False,
     )
+    long_logs: bool = job_field(
+        "whether the node keeps 64 times `work.log_cap_mb` of each log, up to 1 GiB; `p2pctl run` sets it",
+        False,
+        affects=Affects.NOTHING,
+        is_keyword=False,
+    )
     retry_backoff_seconds: Annotated[Seconds, Field(ge=0, le=600)] | None = job_field(
         "delay before the second attempt; it doubles with each retry, up to 600; unless it is set, there is none "
         "after new work was saved, or a machine or GPU was lost",

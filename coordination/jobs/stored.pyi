@@ -12,6 +12,7 @@ TYPES: dict[str, Any]
 
 class SentFields:
     params: Mapping[str, str | bool | int | float]
+    long_logs: bool
     env: Mapping[str, str]
     secrets: Mapping[str, str]
     trusted_only: bool
@@ -46,6 +47,7 @@ class SentFields:
 class SpecFields(TypedDict, total=False):
     params: dict[str, str | bool | int | float]
     restart_crashes: bool
+    long_logs: bool
     cache: bool
     nodes: int
     env: dict[str, str]
@@ -88,6 +90,7 @@ class SpecFields(TypedDict, total=False):
 
 class RecordFields(TypedDict):
     restart_crashes: bool
+    long_logs: bool
     cache: bool
     nodes: int
     env: dict[str, str]
@@ -147,6 +150,7 @@ class ArrayFields(TypedDict):
     stop_early: str | None
 
 class ClaimedFields(TypedDict):
+    long_logs: NotRequired[bool]
     env: dict[str, str]
     secrets: NotRequired[dict[str, str]]
     trusted_only: NotRequired[bool]

@@ -24,7 +24,7 @@ from p2p.loops.process_watch import ProcessWatchLoop
 from p2p.loops.tls_watch import TlsWatchLoop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.node.parts import NodeParts, log
-from p2p.worker import gang_interface, job_site, user_processes
+from p2p.worker import gang_interface, job_site, log_limits, user_processes
 from p2p.worker.agent.capacity import Site
 from p2p.worker.agent.confinement_watch import ConfinementWatch
 from p2p.worker.agent.inputs.remote import RemoteInputs
@@ -117,7 +117,13 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
         lease_seconds=settings.queue.lease_seconds,
         pause=node.leadership.change,
         files=files,
-        logs=JobLogs(node.files, allocations, leader.keep_logs, lambda: not voters_below(node.cluster, KEEPING)),
+        logs=JobLogs(
+            node.files,
+            allocations,
+            leader.keep_logs,
+            lambda: not voters_below(node.cluster, KEEPING),
+            log_limits.recent_bytes(settings.work.log_cap_mb),
+        ),
         site=site,
     )
     if node.job_site.confinement is not None:

@@ -72,10 +72,11 @@ def written_in(folder: str) -> list[Written]:
 
 
 class TreeWriter:
-    """Collects the files of attempts, and adds them to the store as one tree. A context manager."""
+    """Collects the files of attempts, and adds them to the store as one tree. A context manager. With
+    `stream_bytes`, it takes only about that much of the end of stdout and stderr."""
 
-    def __init__(self, store: Store) -> None:
-        self._store = store
+    def __init__(self, store: Store, stream_bytes: int | None = None) -> None:
+        self._store, self._stream_bytes = store, stream_bytes
         self._attempts: dict[str, dict[str, object]] = {}
         self._segments: list[Entry] = []
         self._spool: IO[bytes] | None = None  # the segments that the store lacks: the log may drop them meanwhile
@@ -94,7 +95,7 @@ class TreeWriter:
         key, total = f"{job}.{attempt}", 0
         stored = self._attempts[key] = {}
         for file in files:
-            found = _pieces(f"{folder}/{file.name}", file)
+            found = _pieces(f"{folder}/{file.name}", file, _MOST_BYTES.get(file.name, self._stream_bytes))
             try:
                 found = _masked(found, mask) if mask and file.name in CURVES else found
                 pieces = [self._piece(f"{key}/{file.name}", *piece) for piece in found]
@@ -139,8 +140,8 @@ class TreeWriter:
         return tree.root
 
 
-def _pieces(path: str, file: Written) -> Iterator[tuple[int, bytes]]:
-    """All that is kept of a file, cut at the multiples of `SEGMENT_BYTES`."""
+def _pieces(path: str, file: Written, most_bytes: int | None) -> Iterator[tuple[int, bytes]]:
+    """What is kept of a file, or about its last `most_bytes`, cut at the multiples of `SEGMENT_BYTES`."""
     if file.size <= SMALL_BYTES and not file.is_cut:
         with opened(path) as handle:
             if handle is not None and (data := read_fully(handle, file.size, 0)):
@@ -148,8 +149,8 @@ def _pieces(path: str, file: Written) -> Iterator[tuple[int, bytes]]:
         return
     stream = Stream(path)
     offset, end = stream.look()
-    if file.name in _MOST_BYTES:
-        offset = max(offset, (end - _MOST_BYTES[file.name]) // SEGMENT_BYTES * SEGMENT_BYTES)
+    if most_bytes is not None:
+        offset = max(offset, (end - most_bytes) // SEGMENT_BYTES * SEGMENT_BYTES)
     while offset < end:
         at, data = stream.read(offset, min(SEGMENT_BYTES - offset % SEGMENT_BYTES, end - offset))
         data = data[: max(min(SEGMENT_BYTES - at % SEGMENT_BYTES, end - at), 0)]  # the cap may have moved the start

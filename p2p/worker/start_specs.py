@@ -21,7 +21,7 @@ from p2p.runner.client import StartSpec
 from p2p.runner.confinement.policy import Policy
 from p2p.runner.environment import Environment
 from p2p.system.job_user import acting
-from p2p.worker import confined_launches, job_environment, overlays, user_processes
+from p2p.worker import confined_launches, job_environment, log_limits, overlays, user_processes
 from p2p.worker.allocations import Allocations
 from p2p.worker.confinement import variables
 from p2p.worker.folder_layout import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, STDIN_FILE
@@ -96,7 +96,7 @@ class StartSpecs:
             cwd=cwd,
             timeout_seconds=spec.timeout_seconds,
             grace_seconds=spec.grace_seconds,
-            log_cap_bytes=settings.log_cap_mb << 20,
+            log_cap_bytes=log_limits.kept_bytes(settings.log_cap_mb, long_logs=spec.long_logs),
             memory_limit_mb=limit_mb,
             memory_kill=settings.memory_policy == "kill",
             memory_group=settings.memory_cgroup,

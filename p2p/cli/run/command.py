@@ -188,6 +188,7 @@ def _submit(call: Call, options: dict[str, Any], *, continues: bool) -> tuple[Cl
         _say_all(decisions)
     if not options["stdin"] and portable.has_input(sys.stdin):
         say("the program does not get this command's standard input (--stdin passes it)")
+    streams.request_long_logs(body)
     _, response = submitting.submit_one(client, body, flags, options["idempotency_key"] or new_key())
     name = f", named {body['name']}" + " (--name)" * (options["name"] is None) if "name" in body else ""
     say(f"this is job {array_number_of(as_record(response))}{name}")

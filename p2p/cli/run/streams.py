@@ -9,6 +9,7 @@ from typing import NamedTuple
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord
 from p2p.cli import follow
+from p2p.cli.call import JsonObject
 from p2p.cli.client import Client
 from p2p.cli.job_numbers import short_id
 from p2p.cli.jobs.logs import sinks_of
@@ -24,6 +25,12 @@ class Followed(NamedTuple):
     record: AnyRecord
     closing_lines: list[str]  # to print last, where people look
     exit_code: int
+
+
+def request_long_logs(body: JsonObject) -> None:
+    """Any later ``--attach`` may be redirected, and then needs the whole output. That of a grid is not printed."""
+    if not (body.get("grid") or body.get("array")):
+        body["long_logs"] = True
 
 
 def follow_job(

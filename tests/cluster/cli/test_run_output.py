@@ -63,6 +63,19 @@ def finish(process: subprocess.Popen[bytes]) -> tuple[int, bytes, str]:
     return process.returncode, out, err.decode()
 
 
+def test_output_beyond_the_cap_on_logs_equals_a_shells_even_if_it_is_read_afterwards(node: NodeProcess) -> None:
+    program = generator(1, 12 * CAP)
+    expected = subprocess.run(program, capture_output=True, check=True).stdout
+    job = inside.p2pctl(*RUN, "-d", "--", *program, via=node, cwd=Path.cwd()).id
+    node.wait_for(job, "completed")
+    code, out, err = finish(start(node, "run", "--attach", job))
+    assert (code, len(out), out == expected) == (0, len(expected), True), err
+
+    _, out, _ = finish(start(node, "logs", job))
+    notice, _, newest = out.partition(b"\n")
+    assert b"bytes were dropped here" in notice and newest == expected[-4 * CAP :]
+
+
 def test_gap_is_an_error_and_leaves_no_notice_in_the_output(node: NodeProcess) -> None:
     program = generator(2, 3 * CAP)
     expected = subprocess.run(program, capture_output=True, check=True).stdout

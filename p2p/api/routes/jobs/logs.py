@@ -35,6 +35,7 @@ from p2p.api.server.relay import DIRECT, LIVE, listens, relay
 from p2p.cluster.peer_client import PeerRefused
 from p2p.runner.stream import KeptRange, Stream, gap_notice
 from p2p.transfer.download import Unavailable
+from p2p.worker import log_limits
 
 routes = Routes()
 
@@ -260,7 +261,8 @@ async def _send_local(request: web.Request, wanted: LogRequest, log: _Log) -> we
                 raise Refused(404, detail, field="attempt")
         elif not live and (copy := await stored_logs.longer_copy(node_context, job, attempt, (wanted.stream,))):
             return await _send_copy(request, wanted, log, copy)
-    part = await asyncio.to_thread(_part_of, wanted, stream)
+    recent_bytes = log_limits.recent_bytes(node_context.settings.work.log_cap_mb)
+    part = await asyncio.to_thread(_part_of, wanted, stream, recent_bytes)
     response, sending = await _begin(request, wanted, log, stream, part)
     if request.method == "HEAD":
         return response
@@ -331,10 +333,11 @@ async def _begin(
     return response, sending
 
 
-def _part_of(wanted: LogRequest, stream: Stream) -> Part:
-    """Finds the requested bytes. Blocks. Raises Problem (416) if they do not exist, or are not kept any more."""
+def _part_of(wanted: LogRequest, stream: Stream, recent_bytes: int = MAX_OFFSET) -> Part:
+    """Finds the requested bytes. Only an offset or a range reaches further back than `recent_bytes`. Blocks. Raises
+    Problem (416) if they do not exist, or are not kept any more."""
     kept = stream.look()
-    begin, end = kept.start, kept.size
+    begin, end = max(kept.start, kept.size - recent_bytes), kept.size
     if wanted.range is not None:
         first, last = wanted.range
         if first is None:
@@ -348,7 +351,7 @@ def _part_of(wanted: LogRequest, stream: Stream) -> Part:
             raise _out_of_range(kept, "offset")
         begin = max(kept.start, wanted.offset)
     elif wanted.tail is not None:
-        begin = stream.last_lines(wanted.tail, kept)
+        begin = stream.last_lines(wanted.tail, KeptRange(begin, end))
     if wanted.limit is not None:
         end = min(end, begin + wanted.limit)
     return Part(begin, end, kept)

@@ -85,9 +85,16 @@ class JobLogs:
     """Use on the event loop, except for methods that block. Logs are stored only while `run` is running."""
 
     def __init__(
-        self, files: NodeFiles, allocations: Allocations, record: Record, is_possible: Callable[[], bool]
+        self,
+        files: NodeFiles,
+        allocations: Allocations,
+        record: Record,
+        is_possible: Callable[[], bool],
+        stream_bytes: int | None = None,
     ) -> None:
-        """`record` records a tree at the leader. `is_possible` returns whether all voters support that."""
+        """`record` records a tree at the leader. `is_possible` returns whether all voters support that.
+        `stream_bytes` limits what is stored of each log."""
+        self._stream_bytes = stream_bytes
         self._files, self._allocations, self._record, self.is_possible = files, allocations, record, is_possible
         self._pending = PendingLogs(files.store.folder / "pending-logs")
         self.empty = EmptyLogs(partial(self._record_patiently, EMPTY))
@@ -275,7 +282,7 @@ class JobLogs:
 
     def _write(self, batch: list[_Found]) -> tuple[str, list[AttemptLog]]:
         now_ns, items = time.time_ns(), []
-        with TreeWriter(self._files.store) as writer:
+        with TreeWriter(self._files.store, self._stream_bytes) as writer:
             for task, folder, files in batch:
                 job, attempt, rank, final = task.source
                 # After a power cut, the files may be older than their last periodic copy, which must then stay.

@@ -88,3 +88,9 @@ def test_a_corrupt_copy_is_not_read(store, tmp_path):
     segment.write_bytes(b"y" * SEGMENT)
     with pytest.raises(Unavailable, match="damaged"):
         copy.read(0, 1)
+
+
+def test_only_the_end_of_a_long_log_is_stored(store, tmp_path):
+    append(tmp_path / "stdout", 10 * SEGMENT + 5, Random(1))
+    with TreeWriter(store, 2 * SEGMENT) as writer:
+        assert writer.add("j", 1, str(tmp_path), written_in(str(tmp_path))) == 2 * SEGMENT + 5
