@@ -111,6 +111,7 @@ SPLIT_AT = tuple(CATALOGUE.values())
 FILES_LEFT_OUT = _kind("files_left_out", SNAPSHOT_RESTORED.prefix, "`attempt` did not get `paths`.", Trait.URGENT)
 OLDER_SNAPSHOT = _kind("older_snapshot", SNAPSHOT_RESTORED.prefix, "`attempt` got an older snapshot.", Trait.URGENT)
 BEST_REPLACED = _kind("best_replaced", METRICS.prefix, "`path` may be worse than in `earlier_attempt`.", Trait.URGENT)
+FILES_OUTSIDE = _kind("files_outside", FILES_NOT_KEPT.prefix, "`paths` outside the project stay on `node`.", _FILES)
 NOT_FINITE = _kind("not_finite", "", "A number in `result.json` or `checkpoint.json` was replaced with null.")
 OVER_MEMORY = _kind("over_memory", "", "The job used `used_mb`, which is more than its limit.")
 OLDER_NODE = _kind("older_node", "", "The release of `node` keeps no outputs.")
@@ -121,6 +122,9 @@ EARLY_STOPPING = _kind("early_stopping", "", "The direction of an array's `stop_
 FILES_MISSING = _kind("files_missing", "", "No live node has some of the job's files; see `missing_files`.")
 MAY_HANG = _kind("may_hang", "it may be hung: ", "The running attempt makes no progress.", Trait.URGENT)
 WORK_AT_RISK = _kind("work_at_risk", "a retry may lose recent work: ", "The newest files are in no snapshot.")
+WRITES_OUTSIDE = _kind(
+    "writes_outside", "", "The running attempt writes large files outside its project.", Trait.URGENT
+)
 NOT_DEPOSITED = _kind("not_deposited", "", "The newest files are only on an untrusted node.")
 GPU_FAILED = _kind("gpu_failed", "", "The GPU of an interactive job has failed.")
 MORE_MEMBERS = _kind("more_members", "", "More members of the gang or array have warnings than are listed.")

@@ -116,6 +116,7 @@ class WorkerPullLoop(Loop):
             files.fetch_secrets = self._secrets.fetch
             files.record_resume = lambda job: self.until_answered(lambda: resuming.record(dispatcher, job))
             files.snapshots.runner_pid = lambda: self.runner.runner_pid
+            files.outside.attempts = self.allocations.jobs
         self._folders = asyncio.Lock()  # one thread at a time deletes job folders
         resume_checks = files.snapshots.resume_checks if files is not None else ResumeChecks()
         self._resumes = ResumeReports(resume_checks, allocations, dispatcher)
@@ -233,6 +234,7 @@ class WorkerPullLoop(Loop):
             ("save", self._save_checkpoints),
             ("snapshot", self._take_snapshots),
             *([("warn", lambda: watch_unprotected(files.undeclared, self.allocations))] if files is not None else []),
+            *([("outside", files.outside.watch)] if files is not None else []),
             ("resumes", self._resumes.run),
             ("notes", self._notes.run),
             ("faults", lambda: self.gpu_faults.run(self._on_report)),

@@ -116,6 +116,11 @@ class ClaimedSpec(SentFields):
         return bool(self.working_dir or self.inputs or self.sources or self.image_start)
 
     @property
+    def keeps_project(self) -> bool:
+        """Whether the job has an uploaded project that is kept as a whole, as with ``p2pctl run``."""
+        return bool(self.working_dir) and "." in self.output_paths
+
+    @property
     def may_be_restored(self) -> bool:
         """Whether the job has declared outputs, or files of an earlier attempt."""
         return bool(self.output_paths or self.snapshots or self.checkpoints)

@@ -95,6 +95,7 @@ class Heartbeat:
     snapshot_problem: str = ""  # why its newest files are in no snapshot
     snapshots_fail: bool = False  # the problem is an error, and not a long save
     unprotected_warning: str = ""  # about large files in its working directory that no snapshot covers
+    outside_warning: str = ""  # likewise, outside its project
     held_progress: bytes | None = None  # JSON: why its files cannot be stored yet, shown as its progress
     start_reported: bool = False
     shows_preparation: bool = False  # a step of its preparation was reported as its progress
@@ -123,6 +124,16 @@ class Resumption:
     newest_checkpoint_at: float = 0.0  # likewise, of the newest one that was restored
     replaced_unread: bool = False  # it has replaced restored checkpoints without having read any
     steps_restarted: str = ""  # such as "its epoch went back from 7 to 1"
+
+
+@dataclass(slots=True)
+class Outside:
+    """What the node has seen of the attempt's writes outside its project (`outside_files`)."""
+
+    opened: dict[str, None] = field(default_factory=dict)  # paths that it had open for writing, the newest last
+    is_alone: bool = True  # no other confined job of its user was seen on this node
+    search_at_age: float = 0.0  # seconds
+    has_hung: bool = False  # a search did not finish
 
 
 @dataclass(slots=True)
@@ -168,6 +179,7 @@ class LocalJob:
     heartbeat: Heartbeat = field(default_factory=Heartbeat)
     progress: Progress = field(default_factory=Progress)
     resumption: Resumption = field(default_factory=Resumption)
+    outside: Outside = field(default_factory=Outside)
     pace: Pace | None = None  # once its metrics have been read
     outcome: Outcome = field(default_factory=Outcome)
     # Cached, because they are read whenever any job starts or finishes.

@@ -8,10 +8,19 @@ from __future__ import annotations
 
 import json
 
-from coordination.job_warnings import MAY_HANG, MORE_MEMBERS, MOST_NAMED, WORK_AT_RISK, JobWarning, about
+from coordination.job_warnings import (
+    MAY_HANG,
+    MORE_MEMBERS,
+    MOST_NAMED,
+    WORK_AT_RISK,
+    WRITES_OUTSIDE,
+    JobWarning,
+    about,
+)
 from coordination.leader.leases import Lease, LeaseTable
 
 FAILING = "snapshots_failing"  # a flag beside the error: a snapshot cannot be stored, or gets no second copy
+OUTSIDE = "writes_outside"  # likewise: the job writes files outside its project, which will not come back
 _FAILING_BEFORE = ("no snapshot can be taken: ", "the newest snapshot is not kept: ")  # older workers set no flag
 
 
@@ -53,8 +62,9 @@ def unprotected(leases: LeaseTable) -> dict[str, str]:
 
 
 def _snapshot_warning(lease: Lease) -> JobWarning | None:
-    error = _checkpoint_error(lease)
-    return WORK_AT_RISK(error) if error else None
+    if not (error := _checkpoint_error(lease)):
+        return None
+    return WRITES_OUTSIDE(error) if json.loads(lease.progress or "").get(OUTSIDE) else WORK_AT_RISK(error)
 
 
 def _checkpoint_error(lease: Lease) -> str:

@@ -16,6 +16,7 @@ from p2p.features.containers.engines import Mount
 from p2p.features.containers.in_image import activate
 from p2p.features.containers.in_image.activate import Activation
 from p2p.features.containers.node_python import COMMANDS, NodePython
+from p2p.worker.confinement.site import TMP
 from p2p.worker.job_environment import CALLS, ENGINE, INTERACTIVE
 
 
@@ -52,10 +53,11 @@ class Applied(NamedTuple):
         others = env.get("PYTHONPATH", self.config.env.get("PYTHONPATH"))
         return {**env, "PYTHONPATH": ":".join(filter(None, [self.packages, others]))}
 
-    def searched(self, work: str, shared: Sequence[str], *, is_writable: bool) -> list[str]:
+    def searched(self, work: str, shared: Sequence[str], *, is_writable: bool, with_tmp: bool = False) -> list[str]:
         """The directories whose new files would be lost. `is_writable` is about the image itself."""
         kept = [*shared, *(mount.target for mount in self.mounts if below(mount.source, work))]
         tops = [*("/", "/usr/src") * is_writable, *self.config.volumes, *(mount.target for mount in self.mounts)]
+        tops += [TMP] if with_tmp and is_writable else []
         return [path for path in dict.fromkeys(tops) if not any(below(path, folder) for folder in kept)]
 
     def main_command(self, command: Sequence[str], python: NodePython, cwd: str) -> list[str]:

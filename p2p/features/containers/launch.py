@@ -95,6 +95,7 @@ class Image(NamedTuple):
         folder, applied, start = job.directory, self.applied, job.spec.image_start
         if start not in ("", "/"):
             cwd = program_folder(job.spec) or start
+        is_writable = self.runtime.engine.name != APPTAINER
         more = {
             "own": (folder, f"{folder}/{OUTPUTS}", f"{folder}/{CHECKPOINTS}"),  # the runner creates them
             "stdin": "" if job.spec.stdin is None else f"{folder}/{STDIN_FILE}",
@@ -102,7 +103,9 @@ class Image(NamedTuple):
             "leftover_seconds": min(job.spec.grace_seconds, LEFTOVER_SECONDS),
             "stop_signal": applied.stop_signal,
             "has_entrypoint": bool(applied.entrypoint),
-            "searched": applied.searched(str(job.work), self.shared, is_writable=self.runtime.engine.name != APPTAINER),
+            "searched": applied.searched(
+                str(job.work), self.shared, is_writable=is_writable, with_tmp=job.spec.keeps_project
+            ),
             "kept": [path for path in job.spec.output_paths if path.startswith("/")],
             "rescue": str(job.work) if start == "/" else "",
         }

@@ -6,13 +6,13 @@ import json
 import time
 
 from coordination.leader.leases import ActivityReport
-from coordination.leader.monitoring.snapshot_warnings import FAILING
+from coordination.leader.monitoring.snapshot_warnings import FAILING, OUTSIDE
 from coordination.reads.progress import PREPARING
 from p2p.runner.client import ActivitySample
 from p2p.worker.allocations import Allocations
 from p2p.worker.gpu.accounting import CpuWork, ownership, utilization
 from p2p.worker.gpu.devices import IDLE_BELOW
-from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.local_job import Heartbeat, Key, LocalJob
 from p2p.worker.phases import Phase
 from p2p.worker.reports import progress_log
 from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES, read_json
@@ -75,7 +75,8 @@ def changed_progress(jobs: list[LocalJob], samples: dict[Key, ActivitySample]) -
         if sample is None:
             continue
         beat = job.heartbeat
-        warning = "; ".join(filter(None, [beat.checkpoint_problem, beat.snapshot_problem, beat.unprotected_warning]))
+        problems = [beat.checkpoint_problem, beat.snapshot_problem, beat.unprotected_warning, beat.outside_warning]
+        warning = "; ".join(filter(None, problems))
         problem_changed = warning != beat.reported_warning
         if sample.progress_mtime_ms <= beat.progress_mtime_ms and not problem_changed:
             continue
@@ -91,15 +92,17 @@ def changed_progress(jobs: list[LocalJob], samples: dict[Key, ActivitySample]) -
             progress_log.add(job.folder, sample.progress_mtime_ms, body)
         if body is not None or problem_changed:
             beat.progress_mtime_ms, beat.reported_warning = sample.progress_mtime_ms, warning
-            changed[job.key] = _with_problem(body or b"null", warning, snapshots_fail=beat.snapshots_fail)
+            changed[job.key] = _with_problem(body or b"null", warning, beat)
     return changed
 
 
-def _with_problem(progress: bytes, problem: str, *, snapshots_fail: bool) -> bytes:
+def _with_problem(progress: bytes, problem: str, beat: Heartbeat) -> bytes:
     if not problem:
         return progress
     value = json.loads(progress)
     fields = value if isinstance(value, dict) else {} if value is None else {"progress": value}
-    if snapshots_fail:
+    if beat.snapshots_fail:
         fields[FAILING] = True
+    if beat.outside_warning:
+        fields[OUTSIDE] = True
     return json.dumps({**fields, "checkpoint_error": problem}, separators=(",", ":")).encode()

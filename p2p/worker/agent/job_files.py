@@ -30,6 +30,7 @@ from p2p.worker.agent import reach_checks
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
 from p2p.worker.agent.job_snapshots import STOPPED_FOR, JobSnapshots
 from p2p.worker.agent.outputs.job_outputs import outputs_of
+from p2p.worker.agent.outputs.outside_files import OutsideFiles
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, output_flag
 from p2p.worker.hooks import CannotStart, Hooks
 from p2p.worker.local_job import Key, LocalJob
@@ -59,6 +60,7 @@ class JobFiles:
     ) -> None:
         self.undeclared = snapshots.undeclared = undeclared or UndeclaredFiles()
         self._files, self.snapshots, self.work, self._hooks = files, snapshots, work, hooks
+        self.outside = OutsideFiles(self.undeclared, lambda: snapshots.runner_pid())  # noqa: PLW0108 - it is set later
         self._tasks: dict[Key, asyncio.Task[None]] = {}
         self.fetch_secrets: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `JobSecrets.fetch`
         self.record_resume: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `resuming.record`
@@ -142,13 +144,19 @@ class JobFiles:
         except Exception as error:  # the job must not stay running
             log.exception("the outputs of job %s", job.id)
             outputs, warnings = None, self._give_up(job, report, f"{type(error).__name__}: {error}")
-        if outputs is not None:
-            self._files.on_change()
-            if (copies := await self._files.replicate(outputs.root, of=[job.key])).refusals:
-                warnings.append(_too_few_copies(copies))
-        job.outcome.warn(*warnings)
+        few_copies, outside = await asyncio.gather(
+            self._replicate(job, outputs), self.outside.warnings(job, report.ended_ms)
+        )
+        job.outcome.warn(*warnings, *few_copies, *outside)
         job.outcome.outputs = outputs.packed() if outputs is not None else b""
         saved()
+
+    async def _replicate(self, job: LocalJob, outputs: Outputs | None) -> list[JobWarning]:
+        if outputs is None:
+            return []
+        self._files.on_change()
+        copies = await self._files.replicate(outputs.root, of=[job.key])
+        return [_too_few_copies(copies)] if copies.refusals else []
 
     async def _await_upgrade(self, job: LocalJob) -> None:
         """Waits until every voter can record files. Until then a leader would store the result without them. The files

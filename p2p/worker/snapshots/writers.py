@@ -38,7 +38,7 @@ class JobWriters:
         folder = os.fsencode(os.path.realpath(places.folder))
         found: dict[bytes, bool] = {}
         for process in self._members():
-            for descriptor, shown in _written(process.pid):
+            for descriptor, shown in open_for_writing(process.pid):
                 location = _on_host(shown, f"/proc/{process.pid}/fd/{descriptor}", folder, places.is_in_image)
                 for top, prefix in tops:
                     if location == top or location.startswith(top + b"/"):
@@ -67,7 +67,7 @@ def _runs(process: Stat) -> bool:
     return now is not None and now.start == process.start and now.state in "RS"
 
 
-def _written(pid: int) -> Iterator[tuple[str, bytes]]:
+def open_for_writing(pid: int) -> Iterator[tuple[str, bytes]]:
     """The descriptors of a process that are open for writing, according to the link's mode, with their targets."""
     with suppress(OSError), os.scandir(f"/proc/{pid}/fd") as entries:
         for entry in entries:

@@ -60,6 +60,8 @@ def record_start(job: LocalJob) -> None:
     manifest.write_bytes(msgpack.packb(found))
     # A write in the same clock tick as the copy would leave a file's ctime unchanged, so wait for the next tick.
     newest = max((ctime_ns for _, ctime_ns in found.values()), default=0)
+    if job.spec.inputs:  # their files are not listed
+        newest = manifest.stat().st_ctime_ns
     for waits in range(MAX_TICK_WAITS):
         if manifest.stat().st_ctime_ns > newest:
             return
@@ -86,18 +88,19 @@ def changed(job: LocalJob) -> Iterator[tuple[bytes, Stamp]]:
             yield path, stamp
 
 
-def strays(job: LocalJob) -> Iterator[Change]:
+def strays(job: LocalJob, since_ns: int | None = None) -> Iterator[Change]:
     """The files that a job wrote into its inputs or into directories beside its working directory, relative to the
     attempt's folder. Writes to a mounted input are in the overlay's scratch directory."""
     if not job.spec.has_work_folder or job.started_ms is None:
         return
+    since_ns = since_ns or job.started_ms * 1_000_000 + 1
     own = (job.work, job.outputs_folder, job.checkpoints_folder, job.folder / JUPYTER, job.folder / image_layout.MIRROR)
     beside = [path for path in job.folder.glob("*") if path not in own]
     for top in [*beside, *(job.work / path for path in job.spec.inputs)]:
         if not os.path.islink(top):  # noqa: PTH114 - Path raises EACCES
             start = os.fsencode(os.path.relpath(top, job.folder)) + b"/"
             for path, stamp, _ in walk(top, skips=lambda path, name: False, is_foreign=lambda path, names: False):
-                if stamp.is_file and stamp.mtime_ns > job.started_ms * 1_000_000:
+                if stamp.is_file and stamp.mtime_ns >= since_ns:
                     yield Change(start + path, stamp.size, is_link=False)
 
 

@@ -13,11 +13,13 @@ from coordination.job_warnings import JobWarning
 from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.output_paths import normalize
 from p2p.runner.containers import unkept
+from p2p.worker.agent.outputs.outside_search import is_scratch, is_temporary
+from p2p.worker.confinement.site import TMP
 from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import read_end
 from p2p.worker.snapshots.names import is_weights
 
-LARGE_BYTES = 5_000_000  # in the plain mode, only weights and files of this size cause a warning
+LARGE_BYTES = 5_000_000  # in the plain mode of `submit`, only weights and files of this size cause a warning
 MOST_BYTES = 1 << 20
 
 
@@ -33,12 +35,19 @@ def warnings(job: LocalJob, *, has_failed: bool) -> list[JobWarning]:
 
 def _lost(job: LocalJob, sizes: dict[str, int]) -> str:
     is_docker = follows_docker(job.spec.image_mode)
-    paths = [path for path, size in sizes.items() if is_docker or size >= LARGE_BYTES or is_weights(os.fsencode(path))]
+    paths = [path for path, size in sizes.items() if _matters(job, path, size)]
     if not paths:
         return ""
     flag = _flag(paths[0])
     advice = f"submit with {'--image-mode docker ' * (not is_docker)}{flag}" if flag else "write to another directory"
     return f"files outside its outputs were deleted with the container: {_named(paths)} (to keep such files, {advice})"
+
+
+def _matters(job: LocalJob, path: str, size: int) -> bool:
+    is_docker = follows_docker(job.spec.image_mode)
+    if job.spec.keeps_project and (not is_docker or path.startswith(f"{TMP}/")):
+        return size > 0 and not is_scratch(path) and not is_temporary(path)
+    return is_docker or size >= LARGE_BYTES or is_weights(os.fsencode(path))
 
 
 def _rescued(sizes: dict[str, int]) -> str:

@@ -106,7 +106,7 @@ class UndeclaredFiles:
         return [warning, *self._strays(job)]
 
     def _strays(self, job: LocalJob) -> list[JobWarning]:
-        found = list(strays(job))
+        found = [] if job.spec.keeps_project else list(strays(job))  # see `outside_files`
         if not _matters(found):
             return []
         text = (
@@ -136,8 +136,12 @@ class UndeclaredFiles:
         except OSError as error:
             by_node(log.warning, "job %s, attempt %d: cannot write %s: %s", *job.key, KEEP_SCRIPT, error)
             return text
+        return f"{text}. To fetch them now, run: {self.fetch_command(script)}"
+
+    def fetch_command(self, script: Path) -> str:
+        """Runs a script on this node, and downloads its outputs."""
         submit = shlex.join(["p2pctl", "submit", "--node", self.node, "--no-cwd", "--", "sh", str(script)])
-        return f"{text}. To fetch them now, run: p2pctl fetch --watch $({submit})"
+        return f"p2pctl fetch --watch $({submit})"
 
 
 def may_fall_back(job: LocalJob) -> bool:
