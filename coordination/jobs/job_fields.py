@@ -369,6 +369,17 @@ class DeclaredFields(StrictModel, defer_build=True):
         about_job="paths that were left out of its working directory, by rule",
         about_claim="paths that were left out of `working_dir`, by rule",
     )
+    # This needs no feature either. An older worker ignores it, and its result shows that.
+    project: Root | None = job_field(
+        "the root of an uploaded manifest with the modification times of `working_dir`; the output `.` then covers "
+        "all of that directory, and results report times and deletions; `p2pctl run` sets it",
+        checked="there is a `working_dir`",
+        needs=("working_dir", "describes a working_dir, and there is none"),
+        affects=Affects.NOTHING,
+        is_keyword=False,
+        about_job="root of the manifest that `p2pctl run` uploaded with its working directory",
+        about_claim="root of the manifest that `p2pctl run` uploaded with `working_dir`",
+    )
     # This and `rerun_of` need no feature, because clients omit them if the leader does not know them.
     git: GitState | None = job_field(
         "the checkout that the job was submitted from, which it gets as `P2P_GIT_COMMIT`, `P2P_GIT_BRANCH` and "

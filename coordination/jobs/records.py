@@ -134,6 +134,17 @@ PipelineFields = TypedDict(
 )
 
 
+class FileTree(TypedDict):
+    """A tree of files."""
+
+    root: Annotated[str, says("digest of the file listing")]
+    size: Annotated[int, says("bytes")]
+    files: int
+
+
+_PROJECT = "for `p2pctl run`: modification times, deletions, and the files above the directory where the job started"
+
+
 class LeftFiles(TypedDict):
     """The outputs of an attempt."""
 
@@ -143,14 +154,7 @@ class LeftFiles(TypedDict):
     size: Annotated[int, says("bytes")]
     files: int
     ok: Annotated[bool, says("whether the attempt completed")]
-
-
-class FileTree(TypedDict):
-    """A tree of files."""
-
-    root: Annotated[str, says("digest of the file listing")]
-    size: Annotated[int, says("bytes")]
-    files: int
+    project: NotRequired[Annotated[FileTree, says(_PROJECT)]]
 
 
 class SavedTree(FileTree):
@@ -181,6 +185,7 @@ class SnapshotMember(TypedDict):
     rank: Annotated[int, says("0 unless the job is a gang")]
     outputs: Annotated[FileTree | None, says("$P2P_OUTPUT_DIR and the declared outputs")]
     checkpoints: Annotated[FileTree | None, says("$P2P_CHECKPOINT_DIR")]
+    project: NotRequired[Annotated[FileTree, says(_PROJECT)]]
 
 
 class JobSnapshot(TypedDict):

@@ -29,6 +29,7 @@ class SentFields:
     setup_depends: Sequence[str]
     links: Mapping[str, str]
     not_sent: Mapping[str, Sequence[str]]
+    project: str | None
     git: GitState | None
     output_paths: Sequence[str]
     resume_with: Sequence[str]
@@ -68,6 +69,7 @@ class SpecFields(TypedDict, total=False):
     setup_depends: list[str]
     links: dict[str, str]
     not_sent: dict[str, list[str]]
+    project: str
     git: GitState
     rerun_of: str
     publish: str
@@ -111,6 +113,7 @@ class RecordFields(TypedDict):
     setup_depends: list[str]
     links: dict[str, str]
     not_sent: dict[str, list[str]]
+    project: str | None
     git: GitState | None
     rerun_of: str | None
     publish: str | None
@@ -167,6 +170,7 @@ class ClaimedFields(TypedDict):
     setup_depends: NotRequired[list[str]]
     links: NotRequired[dict[str, str]]
     not_sent: NotRequired[dict[str, list[str]]]
+    project: NotRequired[str]
     git: NotRequired[GitState]
     output_paths: NotRequired[list[str]]
     resume_with: NotRequired[list[str]]

@@ -229,9 +229,16 @@ def _in_snapshot(record: JobRecord) -> list[LeftFiles]:
     if (snapshot := record["snapshot"]) is None:
         return []
     return [
-        {**one["outputs"], "attempt": snapshot["attempt"], "rank": one["rank"], "ok": False}
-        for one in snapshot["members"]
-        if one["outputs"]
+        LeftFiles(
+            attempt=snapshot["attempt"],
+            rank=member["rank"],
+            root=tree["root"],
+            size=tree["size"],
+            files=tree["files"],
+            ok=False,
+        )
+        for member in snapshot["members"]
+        if (tree := member["outputs"])
     ]
 
 

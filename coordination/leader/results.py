@@ -68,7 +68,7 @@ class Results:
         refusals: list[Refused | None] = []
         for some in entry_slices(tuple(map(self._hangs.with_details, items)), TOGETHER * MOST_ENDS):
             now = self._clock.now_ms()
-            finish = partial(c.Finish, now, inherits=True, gang_warnings=True, late_outputs=True)
+            finish = partial(c.Finish, now, inherits=True, gang_warnings=True, late_outputs=True, projects=True)
             parts = [finish(part, rulings=rulings_of(part, rulings)) for part in entry_slices(some, MOST_ENDS)]
             for part, sent in zip(parts, await self._leader.send_together(parts), strict=True):
                 results: list[Refused | None] = await self._leader.proposals.answer(sent)
@@ -120,5 +120,6 @@ def check_trees(items: Iterable[c.Began | c.AttemptDone]) -> None:
                 Saved.unpacked(item.saved)
             if isinstance(item, c.AttemptDone) and item.outputs is not None:
                 Outputs.unpacked(item.outputs)
+                Outputs.project_in(item.outputs)
         except ValueError as error:
             raise Refused(422, f"the files of job {item.id}: {error}", field="items") from None

@@ -48,8 +48,9 @@ IMAGE_PINS = 19  # `PinImage`
 UNTRUSTED = 19  # no new entry, but a node of a lower level rejects a worker's credential
 CONFINEMENT = 19  # no new entry, but a leader of a lower level would ignore `coordination.scheduling.trust`
 WARNINGS = 20  # `AttemptDone.details` and `NoteResume.details`
+PROJECTS = 21  # `Finish.projects`
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(WARNINGS, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(PROJECTS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},
@@ -61,7 +62,7 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "Expire": {"rulings": RULINGS},
     "Lapse": {"may_return": 2, "may_have_started": UNCONFIRMED},
     "Began": {"checkpoint": 2, "saved": FILES},
-    "Finish": {"inherits": 2, "gang_warnings": 7, "late_outputs": SNAPSHOTS, "rulings": RULINGS},
+    "Finish": {"inherits": 2, "gang_warnings": 7, "late_outputs": SNAPSHOTS, "rulings": RULINGS, "projects": PROJECTS},
     "PutFiles": {"user": TEAMS, "only_own": TEAMS},
     "DropFiles": {"user": TEAMS, "only_own": TEAMS},
     "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
@@ -351,6 +352,8 @@ class Finish:
 
     `late_outputs` publishes the outputs of a cancelled attempt and of all members of a failed gang, although their
     results are rejected. It also publishes those of a preempted attempt.
+
+    `projects` publishes the project trees that `AttemptDone.outputs` names.
     """
 
     at_ms: int
@@ -359,6 +362,7 @@ class Finish:
     gang_warnings: bool = False
     late_outputs: bool = False
     rulings: tuple[Ruling, ...] = ()
+    projects: bool = False
 
 
 @dataclass(frozen=True, slots=True)

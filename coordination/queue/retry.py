@@ -110,7 +110,7 @@ def as_failure(item: c.AttemptDone) -> c.AttemptDone:
 def forget_old_attempts(run: Callable[..., Any], seq: int, attempt: int) -> None:
     """Deletes what the attempts of a service have left, except for the newest `KEPT_ATTEMPTS`."""
     for table in ("outputs", "stored_logs", "metrics"):
-        run(f"DELETE FROM {table} WHERE seq = ? AND attempt <= ?", (seq, attempt - KEPT_ATTEMPTS))  # noqa: S608
+        run(f"DELETE FROM {table} WHERE seq = ? AND abs(attempt) <= ?", (seq, attempt - KEPT_ATTEMPTS))  # noqa: S608
 
 
 def reopen_array(

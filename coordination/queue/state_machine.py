@@ -61,7 +61,7 @@ from coordination.queue.tables import metrics as metric_table
 from coordination.queue.tables import resume_checks as resume_check_table
 from coordination.queue.tables import rungs as rung_table
 from coordination.queue.tables import warnings as warning_table
-from coordination.queue.tables.files import FileTable, Saved
+from coordination.queue.tables.files import FileTable, Saved, without_project
 from coordination.queue.tables.notifications import NotificationTable
 from coordination.queue.tables.schedules import ScheduleTable
 from coordination.queue.tables.snapshots import Recorded, SnapshotTable
@@ -1004,7 +1004,7 @@ class QueueState:
         metric_table.add(self._run, command.items)
         results: list[Refused | None] = []
         plain: dict[str, tuple[_Row, c.AttemptDone]] = {}  # consecutive completions that are written together
-        for item in command.items:
+        for item in command.items if command.projects else map(without_project, command.items):
             row = self._row(item.id) if item.id not in plain else None
             if row is not None and self._ends_plainly(row, item):
                 plain[item.id] = (row, item)

@@ -12,6 +12,7 @@ from typing import Any, Protocol, TypeVar, cast
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from coordination.leader.job_secrets import SecretValues
+from coordination.queue.tables.files import Outputs
 from coordination.scheduling.fit import with_defaults
 from p2p.access.job_credentials import Claim
 from p2p.runner.confinement import behalf
@@ -143,6 +144,7 @@ class Outcome:
     stop_reason: str | None = None  # a message, if this node stops the attempt itself
     has_folder: bool = True  # False if it was given none (`spec.folder`) and its process created none
     outputs: bytes | None = None  # set once its outputs are stored; empty if there are none
+    project: Outputs | None = None  # the tree that is published beside them (docs/internals/files.md)
     saved: bytes | None = None  # its last $P2P_CHECKPOINT_DIR, while some voter predates snapshots
     storage_failure: str = ""  # why it fails although its process succeeded
     known_failure: tuple[str, str] | None = None  # a last line of stderr, and the cause to report in place of it

@@ -287,7 +287,7 @@ class Submission:
             spec=encoded,
             no_retry=exit_codes(values["no_retry_exit_codes"]),
             array=spec.array or "",
-            files=(spec.working_dir,) if spec.working_dir is not None else (),
+            files=tuple(filter(None, (spec.working_dir, spec.project))),
         )
 
     def _service_key(self, values: Mapping[str, Any]) -> str:

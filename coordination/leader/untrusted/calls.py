@@ -171,7 +171,7 @@ class UntrustedCalls(FileCalls):
                 refusals[n] = Refused(409, f"this attempt was not given to {self.node}", field="attempt")
             elif isinstance(item, Refused):
                 refusals[n] = item
-            elif some := self._lacking(item, [Outputs.unpacked(item.outputs).root] if item.outputs else ()):
+            elif some := self._lacking(item, _roots_of(item.outputs) if item.outputs else ()):
                 self._show_wait(item, waits=True)
                 lacking |= some
             else:
@@ -247,6 +247,10 @@ def _checked_beat(beat: Beat) -> Beat:
     except ValueError:
         return beat._replace(activity=beat.activity._replace(progress=None))
     return beat
+
+
+def _roots_of(outputs: bytes) -> list[str]:
+    return [tree.root for tree in (Outputs.unpacked(outputs), Outputs.project_in(outputs)) if tree is not None]
 
 
 def _checked_result(item: c.AttemptDone) -> c.AttemptDone | Refused:

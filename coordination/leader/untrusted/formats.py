@@ -124,5 +124,6 @@ def checked_result(item: c.AttemptDone) -> c.AttemptDone:
     parsed(item.checkpoint)
     if item.outputs is not None:
         check_type(Outputs.of(parsed(item.outputs)), Outputs, "outputs")
+        Outputs.project_in(item.outputs)
     error, metrics = item.error and item.error[:MOST_CHARS], valid_metrics(item.metrics)
     return item._replace(error=error, metrics=metrics, saved=None, is_final=False)

@@ -39,13 +39,21 @@ class Outputs(NamedTuple):
     size: int
     files: int
 
-    def packed(self) -> bytes:
-        return json.dumps(self._asdict(), separators=(",", ":")).encode()
+    def packed(self, project: Outputs | None = None) -> bytes:
+        """`project` is the second tree of a job with that field (docs/internals/files.md)."""
+        fields = self._asdict() | ({} if project is None else {"project": project._asdict()})
+        return json.dumps(fields, separators=(",", ":")).encode()
 
     @classmethod
     def unpacked(cls, raw: bytes) -> Self:
         """Raises ValueError for invalid input. Unknown fields are from a later version and are ignored."""
         return cls.of(json.loads(raw))
+
+    @classmethod
+    def project_in(cls, raw: bytes) -> Self | None:
+        """The `project` of `packed`. Raises ValueError."""
+        project = json.loads(raw).get("project")
+        return None if project is None else cls.of(project)
 
     @classmethod
     def of(cls, value: Any) -> Self:
@@ -85,6 +93,11 @@ def _tree(value: Any) -> tuple[str, int, int]:
     if type(size) is not int or type(files) is not int or not (0 <= size < 1 << 63 and 0 <= files < 1 << 63):
         raise ValueError("size, files: integers >= 0")
     return root, size, files
+
+
+def without_project(item: c.AttemptDone) -> c.AttemptDone:
+    """The result as a voter below `commands.PROJECTS` reads it."""
+    return item if item.outputs is None else item._replace(outputs=Outputs.unpacked(item.outputs).packed())
 
 
 def owner_of(run: Callable[..., Any], name: str) -> str:
@@ -160,13 +173,13 @@ class FileTable:
             self._run("INSERT OR IGNORE INTO needed_files VALUES (?, ?)", (seq, root))
 
     def publish(self, seq: int, item: c.AttemptDone, rank: int, now_ms: int) -> None:
-        """Records an attempt's outputs."""
+        """Records an attempt's outputs. Its project tree is a second row, with the negated attempt and without `ok`.
+        It is thus kept, copied and deleted like the outputs, but no other job receives it."""
         if item.outputs is not None:
-            left = Outputs.unpacked(item.outputs)
-            self._run(
-                "INSERT OR REPLACE INTO outputs VALUES (?,?,?,?,?,?,?,?)",
-                (seq, item.attempt, max(rank, 0), *left, int(item.ok), now_ms),
-            )
+            insert = "INSERT OR REPLACE INTO outputs VALUES (?,?,?,?,?,?,?,?)"
+            self._run(insert, (seq, item.attempt, max(rank, 0), *Outputs.unpacked(item.outputs), int(item.ok), now_ms))
+            if (project := Outputs.project_in(item.outputs)) is not None:
+                self._run(insert, (seq, -item.attempt, max(rank, 0), *project, 0, now_ms))
 
     def forget_lost(self, seq: int, roots: Iterable[str]) -> None:
         """Drops the references of job number `seq` to these trees. A snapshot is dropped as a whole."""

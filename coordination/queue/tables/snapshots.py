@@ -30,7 +30,8 @@ class Snapshot(NamedTuple):
     moment (`metric_summary.packed`).
 
     `saved_after_ms` is how long the attempt had run when it wrote its newest checkpoint, or 0 if it has saved no new
-    work. `is_only_model` means that this work is a model that was saved once, and is not named like a checkpoint."""
+    work. `is_only_model` means that this work is a model that was saved once, and is not named like a checkpoint.
+    `has_project` means that `whole` also serves as the project tree (docs/internals/files.md)."""
 
     whole: Outputs
     outputs: Outputs | None = None
@@ -41,6 +42,7 @@ class Snapshot(NamedTuple):
     metrics: str = ""
     saved_after_ms: int = 0
     is_only_model: bool = False
+    has_project: bool = False
 
     @property
     def trees(self) -> dict[str, Outputs]:
@@ -66,8 +68,8 @@ class Snapshot(NamedTuple):
         metrics = value["metrics"] if isinstance(value.get("metrics"), str) else ""
         after_ms = value.get("saved_after_ms")
         work = max(after_ms, 0) if type(after_ms) is int else 0, bool(value.get("is_only_model"))
-        resumes = bool(value.get("resumes"))
-        return cls(whole, outputs or None, checkpoints or None, name, resumes, ending, metrics, *work)
+        resumes, has_project = bool(value.get("resumes")), bool(value.get("has_project"))
+        return cls(whole, outputs or None, checkpoints or None, name, resumes, ending, metrics, *work, has_project)
 
 
 class Recorded(NamedTuple):
@@ -108,6 +110,14 @@ class Recorded(NamedTuple):
             ],
         }
 
+    def with_projects(self) -> JobSnapshot:
+        """For a job's record. The queue stores `as_json`, which must therefore stay as it is."""
+        shown = self.as_json()
+        for member, snapshot in zip(shown["members"], self.members.values(), strict=True):
+            if snapshot.has_project and (project := _shown(snapshot.whole)) is not None:
+                member["project"] = project
+        return shown
+
 
 def _shown(tree: Outputs | None) -> FileTree | None:
     return None if tree is None else {"root": tree.root, "size": tree.size, "files": tree.files}
@@ -115,7 +125,10 @@ def _shown(tree: Outputs | None) -> FileTree | None:
 
 def _compared(members: dict[int, Snapshot]) -> dict[int, Snapshot]:
     """Without the fields that voters of earlier releases ignore, so that all find the same duplicates."""
-    return {rank: member._replace(saved_after_ms=0, is_only_model=False) for rank, member in members.items()}
+    return {
+        rank: member._replace(saved_after_ms=0, is_only_model=False, has_project=False)
+        for rank, member in members.items()
+    }
 
 
 class _Row(NamedTuple):

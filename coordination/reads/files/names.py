@@ -12,6 +12,7 @@ from typing_extensions import TypedDict
 from coordination.job_warnings import INPUTS, JobWarning
 from coordination.jobs.records import (
     ArrayRow,
+    FileTree,
     JobRecord,
     LeftByMembers,
     LeftFiles,
@@ -84,10 +85,14 @@ class Left(NamedTuple):
     size: int
     files: int
     ok: int
+    project: FileTree | None = None
 
     def as_json(self) -> LeftFiles:
-        attempt, rank, root, size, files, ok = self
-        return {"attempt": attempt, "rank": rank, "root": root, "size": size, "files": files, "ok": bool(ok)}
+        attempt, rank, root, size, files, ok, project = self
+        left: LeftFiles = {"attempt": attempt, "rank": rank, "root": root, "size": size, "files": files, "ok": bool(ok)}
+        if project is not None:
+            left["project"] = project
+        return left
 
 
 class SavedBy(NamedTuple):
@@ -216,7 +221,11 @@ class FileReads:
         rows = self._run(
             "SELECT attempt, rank, root, size, files, ok FROM outputs WHERE seq = ? ORDER BY attempt DESC, rank", (seq,)
         )
-        return [Left(*row) for row in rows]
+        found = [Left(*row) for row in rows]
+        projects: dict[tuple[int, int], FileTree] = {  # see `FileTable.publish`
+            (-row.attempt, row.rank): {"root": row.root, "size": row.size, "files": row.files} for row in found
+        }
+        return [row._replace(project=projects.get((row.attempt, row.rank))) for row in found if row.attempt > 0]
 
     def left_between(self, first: int, last: int) -> LeftByMembers:
         """The totals of the outputs of completed attempts, for the jobs between these numbers."""
@@ -234,7 +243,7 @@ class FileReads:
         query = "SELECT name, root, size, files, attempt, at_ms FROM saved_files WHERE seq = ? ORDER BY n DESC"
         saved = _checkpoints(snapshots) if snapshots else [SavedBy(*row) for row in self._run(query, (seq,))]
         fields: SavedFields = {
-            "snapshot": snapshots[0].as_json() if snapshots else None,
+            "snapshot": snapshots[0].with_projects() if snapshots else None,
             "checkpoints": [one.as_json() for one in saved],
         }
         kept, dropped = attempt_snapshots.earlier(self._run, seq, attempt)

@@ -156,7 +156,7 @@ def put(
     name = new_name(name)
     client = call.client()
     with transfers.sending(client) as sender:
-        tree, sent, _ = sender.send(path, copies=max(copies, 0))
+        tree, sent, *_ = sender.send(path, copies=max(copies, 0))
     body = {"name": name, "root": tree.root, "size": tree.size, "files": tree.files, "kind": kind, "tags": tag or []}
     response = client.post_once("/files", {**body, "copies": copies, "keep": keep})
     what = f"{files_of(tree.files)}, {size_of(tree.size)}"

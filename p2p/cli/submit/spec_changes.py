@@ -20,7 +20,7 @@ from p2p.system.errors import Usage
 
 Body = dict[str, Any]
 ADDED_TO = ("outputs", "not_nodes")
-OF_UPLOAD = ("working_dir", "cwd", "links", "not_sent", "git")
+OF_UPLOAD = ("working_dir", "cwd", "links", "not_sent", "project", "git")
 OF_GRID = ("grid", "samples", "seed", "at_once")
 _RIVALS = (("env", "secrets"), ("secrets", "env"), ("inputs", "from"), ("from", "inputs"), ("grid", "params"))
 

@@ -45,11 +45,13 @@ class Places(Mapping[str, Path]):
 
 @dataclass(frozen=True)
 class Scanned:
-    """`files` has each object's path. `skipped` describes omitted paths, such as sockets, pipes and devices."""
+    """`files` has each object's path. `skipped` describes omitted paths, such as sockets, pipes and devices.
+    `times` has the modification times of the paths, in nanoseconds."""
 
     tree: Tree
     files: Mapping[str, Path]
     skipped: list[str] = field(default_factory=list)
+    times: Mapping[bytes, int] = field(default_factory=dict)
 
 
 def all_files(folder: Path) -> Iterator[bytes]:
@@ -97,6 +99,7 @@ def scan(
     skipped: list[str] = []
     problems: list[str] = []
     files: dict[str, bytes] = {}
+    times: dict[bytes, int] = {}
 
     def add(found: Entry | BadTree | None) -> None:
         if isinstance(found, BadTree):
@@ -122,7 +125,7 @@ def scan(
         except OSError as error:
             add(_unreadable(name, error))
             continue
-        mode = status.st_mode
+        mode, times[name] = status.st_mode, status.st_mtime_ns
         if stat.S_ISREG(mode):
             known = remembered.chunks_of(name, status) if remembered is not None else None
             if known is not None:
@@ -147,14 +150,14 @@ def scan(
         raise _all_of(problems)
     if remembered is not None:
         remembered.save()
-    return Scanned(tree_of(entries), Places(folder, files), skipped + problems)
+    return Scanned(tree_of(entries), Places(folder, files), skipped + problems, times)
 
 
 def merged(first: Scanned, second: Scanned) -> Scanned:
     """Both folders as one. An entry of `second` replaces that of `first` with the same path."""
     entries = {entry.path: entry for entry in (*first.tree.entries, *second.tree.entries)}
     files = ChainMap(dict(second.files), cast("dict[str, Path]", first.files))
-    return Scanned(tree_of(entries.values()), files, first.skipped + second.skipped)
+    return Scanned(tree_of(entries.values()), files, first.skipped + second.skipped, {**first.times, **second.times})
 
 
 def _single(path: Path, done: Callable[[int], None]) -> Scanned:

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, Protocol
 
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from coordination.wording import files_of, size_of
+from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending import scm_version
 from p2p.transfer.sending.choose import Chosen
 from p2p.transfer.sending.remembered import RememberedFolder, usual_place
@@ -47,6 +48,7 @@ class Sent(NamedTuple):
     tree: Tree
     uploaded: int
     kept: Mapping[str, Any]
+    times: Mapping[bytes, int] = {}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -76,9 +78,17 @@ class Sender:
             sent = self.send(directory.top, paths, added=added)
         self._warn_all(directory.dangling_links(sent.tree))
         fields = directory.job_fields(sent.tree.root, sent.kept)
+        if directory.project is not None and "project" in sent.kept.get("job_fields", ()):
+            fields["project"] = self._send_manifest(directory.project._replace(times=_times_of(directory.top, sent)))
         if sent.uploaded < sent.tree.size:
             self.info(f"{size_of(sent.uploaded)} sent; the cluster had the rest")
         return fields
+
+    def _send_manifest(self, manifest: ProjectManifest) -> str:
+        quiet = Sender(address=self.address, info=self.info, warn=lambda text: None)
+        with tempfile.TemporaryDirectory(prefix="p2p-") as place, closing(Link(self.address())) as link:
+            (file := Path(place, "manifest")).write_bytes(manifest.packed())
+            return quiet._upload(link, scan(file), 0).tree.root
 
     def send(
         self, folder: Path, paths: Sequence[bytes] | None = None, *, copies: int = 0, added: Scanned | None = None
@@ -120,13 +130,25 @@ class Sender:
                         raise
         if not kept["done"]:
             self.warn(f"only {', '.join(kept['nodes'])} has it now; other nodes get a copy when they can take one")
-        return Sent(scanned.tree, uploaded, kept)
+        return Sent(scanned.tree, uploaded, kept, scanned.times)
 
     def _warn_all(self, warnings: Sequence[str]) -> None:
         for warning in warnings[:MAX_WARNINGS]:
             self.warn(warning)
         if len(warnings) > MAX_WARNINGS:
             self.warn(f"and {len(warnings) - MAX_WARNINGS} more of that kind")
+
+
+def _times_of(top: Path, sent: Sent) -> dict[bytes, int]:
+    """The modification times of all that is in the tree, including its directories."""
+    times, prefix = {}, os.fsencode(top) + b"/"
+    for path in sent.tree.by_path():
+        if path in sent.times:
+            times[path] = sent.times[path]
+        elif path:
+            with suppress(OSError):
+                times[path] = os.lstat(prefix + path).st_mtime_ns
+    return times
 
 
 @contextmanager

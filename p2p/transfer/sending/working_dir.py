@@ -14,6 +14,7 @@ from typing import Any
 
 from coordination.job_warnings import MOST_NAMED, first_of
 from coordination.jobs.values.output_paths import contains, outermost
+from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending import credentials, git, git_state, outside_links
 from p2p.transfer.sending.choose import OWN, Chosen, choose, folders_above
 from p2p.transfer.sending.not_sent import NotSent
@@ -33,6 +34,7 @@ class WorkingDir:
         self._not_sent = NotSent(top, self.chosen)
         self._withheld: list[bytes] = []
         self._outputs: list[str] = []  # that are left out, and are more than an empty directory
+        self.project: ProjectManifest | None = None  # if it is set, it is uploaded too, with the times of the files
 
     def withhold_credentials(self, token: str | None) -> None:
         """Removes the credentials that ``.p2pignore`` does not include. `token` is the one that the client uses."""

@@ -148,15 +148,16 @@ class JobFiles:
             self._replicate(job, outputs), self.outside.warnings(job, report.ended_ms)
         )
         job.outcome.warn(*warnings, *few_copies, *outside)
-        job.outcome.outputs = outputs.packed() if outputs is not None else b""
+        job.outcome.outputs = outputs.packed(job.outcome.project) if outputs is not None else b""
         saved()
 
     async def _replicate(self, job: LocalJob, outputs: Outputs | None) -> list[JobWarning]:
         if outputs is None:
             return []
         self._files.on_change()
-        copies = await self._files.replicate(outputs.root, of=[job.key])
-        return [_too_few_copies(copies)] if copies.refusals else []
+        trees = filter(None, (outputs, job.outcome.project))
+        copied = await asyncio.gather(*(self._files.replicate(tree.root, of=[job.key]) for tree in trees))
+        return [_too_few_copies(copies) for copies in copied if copies.refusals][:1]
 
     async def _await_upgrade(self, job: LocalJob) -> None:
         """Waits until every voter can record files. Until then a leader would store the result without them. The files

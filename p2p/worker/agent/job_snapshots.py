@@ -288,7 +288,7 @@ class JobSnapshots:
         ending = COMPLETED if completed else STOPPED if report.reason in STOPPED_FOR else FAILED
         try:
             final = await self._files.run(attempt.watcher.finish, end, ending)
-            attempt.results = {final.outputs.root, final.checkpoints.root}
+            attempt.results = {final.outputs.root, final.checkpoints.root, (final.project or final.outputs).root}
             await self._record_last(attempt, final.taken)
         except Exception:
             await self._record_last(attempt, None)

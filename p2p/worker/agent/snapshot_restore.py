@@ -19,6 +19,7 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing
 from p2p.system.job_user import acting
 from p2p.transfer.download import Unavailable
+from p2p.transfer.project_manifest import ABOVE
 from p2p.transfer.tree import BadTree
 from p2p.worker.folder_scan import read_manifest
 from p2p.worker.local_job import LocalJob
@@ -113,6 +114,8 @@ def _lay_out(
             else contents_of(trees, job.rank, files.store)
         )
         for place in places.all:
+            if place.prefix == ABOVE and not contents.has_project:
+                continue
             is_shared = any(_overlap(place, other) for other in in_use)
             job.act(partial(writer.place, only_missing=is_shared), place, contents)
             if is_shared:

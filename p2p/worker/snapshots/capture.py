@@ -14,11 +14,13 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from p2p.filestore.store import Store
+from p2p.filestore.store import Missing, Store
 from p2p.system.job_user import as_node
 from p2p.system.syscalls import copy_range
+from p2p.transfer import project_manifest
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.durable import delete, write_behind
+from p2p.transfer.project_manifest import ABOVE, ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
 from p2p.worker.folder_scan import Stamp, open_quietly
@@ -27,6 +29,7 @@ from p2p.worker.snapshots.growth import ends_with
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, HISTORY, OUTPUTS, Listing, Places, user_path
+from p2p.worker.snapshots.project_manifest import describe
 
 STAGING = "staging"  # in the store's folder
 PINNED = 100  # this many of the newest files are opened first, so the job can replace them during the copy
@@ -50,6 +53,7 @@ class Files:
     earlier: dict[bytes, tuple[Stamp, Entry]] = field(default_factory=dict)
     staged: list[bytes] = field(default_factory=list)  # each is in `staging` under its index
     sources: dict[str, Path] = field(default_factory=dict)  # by object id
+    project: ProjectManifest | None = None
 
     def below(self, prefix: bytes, without: Collection[bytes] = ()) -> list[Entry]:
         """The entries of a tree for everything below a prefix, with relative paths."""
@@ -81,12 +85,21 @@ class Files:
         lacking = {*without, *self.skipped} - links.keys() - self.earlier.keys()
         left_out = [path for path in lacking if parent_of(path) not in lacking]
         added = {manifest.PATH: Manifest(times, links, self.paths, left_out).packed(), HISTORY: history}
+        added[project_manifest.PATH] = b"" if self.project is None else self.project.packed()
         entries = [entry for _, entry in self.earlier.values()]
         entries += self.below(b"", {*without, *map(parent_of, self.earlier)})
         return tree_of([*entries, *(self._entry(path, data) for path, data in added.items() if data)])
 
+    def project_tree(self, uploaded: Collection[Entry], *, is_complete: bool) -> Tree:
+        """The project's manifest, and its files above the job's start that are not as they were `uploaded`."""
+        assert self.project is not None
+        described = self._entry(project_manifest.PATH, self.project._replace(is_complete=is_complete).packed())
+        changed = (entry for entry in self.below(ABOVE) if entry not in uploaded)
+        return tree_of([described, *(entry._replace(path=ABOVE + b"/" + entry.path) for entry in changed)])
+
     def _entry(self, path: bytes, data: bytes) -> Entry:
         written = self.staging / os.fsdecode(path)
+        written.unlink(missing_ok=True)  # the store may have linked an earlier version
         written.write_bytes(data)
         scanned = scan(written)
         self.sources |= scanned.files
@@ -240,6 +253,16 @@ class Capture:
                 list[bytes], (path for path in absent if self._is_unreadable(files, path))
             )
             files.earlier = {path: self.known[path] for path in unreadable}
+        if self._places.job.spec.project:
+            files.project = self._places.job.act(describe, self._places, files.listing, files.outside_links)
+
+    def uploaded(self) -> set[Entry]:
+        """The entries of the job's working directory, if this node still has its tree."""
+        with suppress(Missing):
+            if root := self._places.job.spec.working_dir:
+                with self._store.using(root) as tree:
+                    return set(tree.entries)
+        return set()
 
     def _is_unreadable(self, files: Files, path: bytes) -> bool:
         """Whether a file that was not read may still exist."""

@@ -1,6 +1,7 @@
 """Lists the files in a job's *places*: its output and checkpoint directories, and its declared outputs.
 
-A path in a listing starts with the prefix of its place: ``outputs/…``, ``checkpoints/…`` or ``declared/PATH/…``.
+A path in a listing starts with the prefix of its place: ``outputs/…``, ``checkpoints/…`` or ``declared/PATH/…``. If the
+outputs of a job with a `project` are its whole directory, the rest of the project is the place ``above/…``.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from typing import NamedTuple
 
 from coordination.jobs.values import resume_arguments
 from coordination.jobs.values.image_paths import follows_docker
-from coordination.jobs.values.output_paths import outermost
+from coordination.jobs.values.output_paths import WHOLE_DIRECTORY, outermost
+from p2p.transfer.project_manifest import ABOVE
 from p2p.transfer.sending.choose import NEVER_SENT
 from p2p.worker import image_layout
 from p2p.worker.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, Stamp, walk
@@ -53,6 +55,8 @@ class Places:
         others += [job.work / image_layout.USER_BASE] if job.spec.setup and follows_docker(job.spec.image_mode) else []
         paths = outermost(job.spec.output_paths)  # a placeholder may have nested them
         self.declared = [_declared(job, path, others) for path in paths]
+        if keeps_project(job) and job.cwd != job.work:
+            self.declared.append(_place(job, ABOVE, job.work, [*others, job.cwd], is_project=True))
         self.all = [Place(OUTPUTS, job.outputs_folder), Place(CHECKPOINTS, job.checkpoints_folder), *self.declared]
         cwd = image_layout.program_folder(job.spec)
         named = filter(None, (resume_arguments.path_in(word, paths, cwd) for word in job.spec.resume_with))
@@ -108,19 +112,28 @@ class Places:
         return "" if self.job.reach is None else self.job.reach.denial(place.path)
 
 
+def keeps_project(job: LocalJob) -> bool:
+    """Whether all of the job's working directory is kept, wherever in it the job starts."""
+    return bool(job.spec.project) and WHOLE_DIRECTORY in job.spec.output_paths
+
+
 def _declared(job: LocalJob, path: str, others: Iterable[Path]) -> Place:
-    place, is_project = image_layout.output_on_host(job, path), path == "."
+    is_project = path == WHOLE_DIRECTORY
     prefix = DECLARED if is_project else DECLARED + b"/" + os.fsencode(path.lstrip("/"))
+    return _place(job, prefix, image_layout.output_on_host(job, path), others, is_project=is_project)
+
+
+def _place(job: LocalJob, prefix: bytes, place: Path, others: Iterable[Path], *, is_project: bool) -> Place:
     inside = (other.relative_to(place) for other in others if other.is_relative_to(place))
     skipped = {prefix + b"/" + os.fsencode(other) for other in inside}
-    of_image = cache(partial(_of_image, job)) if is_project and job.spec.image_start else dict
+    of_image = cache(partial(_of_image, job, prefix, place)) if is_project and job.spec.image_start else dict
     return Place(prefix, place, skipped, is_project, of_image)
 
 
-def _of_image(job: LocalJob) -> image_layout.Manifest:
-    start = b"" if job.cwd == job.work else os.fsencode(job.cwd.relative_to(job.work)) + b"/"
+def _of_image(job: LocalJob, prefix: bytes, place: Path) -> image_layout.Manifest:
+    start = b"" if place == job.work else os.fsencode(place.relative_to(job.work)) + b"/"
     files = image_layout.image_files(job).items()
-    return {DECLARED + b"/" + path[len(start) :]: change for path, change in files if path.startswith(start)}
+    return {prefix + b"/" + path[len(start) :]: change for path, change in files if path.startswith(start)}
 
 
 def list_place(place: Place) -> Listing:
@@ -138,7 +151,7 @@ def list_place(place: Place) -> Listing:
 
     def is_foreign(path: bytes, names: Set[bytes]) -> bool:
         is_environment = place.is_project and not ENVIRONMENT_MARKS.isdisjoint(names)
-        return place.prefix.startswith(DECLARED) and (is_environment or names >= NODE_MARKS)
+        return place.prefix.startswith((DECLARED, ABOVE)) and (is_environment or names >= NODE_MARKS)
 
     # An unreadable directory is reported when it is stored.
     listing |= {start + one.path: one.stamp for one in walk(place.path, skips=skips, is_foreign=is_foreign)}

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from p2p.filestore.store import Store
+from p2p.transfer import project_manifest
 from p2p.transfer.content import hash_file
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Entry, Tree, check_entry
@@ -46,6 +47,7 @@ class Contents:
     left_out: set[bytes] = field(default_factory=set)
     own_paths: list[str] = field(default_factory=list)  # at which this member has seen its folder
     other_paths: list[str] = field(default_factory=list)  # of the other members
+    has_project: bool = False  # a node of an older release leaves out the place above the job's start
 
     def add(self, entry: Entry, mtime_ns: int | None) -> None:
         """Adds an entry unless it conflicts with an earlier one, so no path is ever below a link."""
@@ -76,10 +78,11 @@ def contents_of(trees: Mapping[int, Tree], rank: int, store: Store) -> Contents:
     for member in sorted(trees, key=lambda member: (member != rank, member)):
         entries = {entry.path: entry for entry in trees[member].entries}
         listed = entries.pop(manifest.PATH, None)
-        times, links, paths, left_out = Manifest.unpacked(_read(listed, store)) if listed else Manifest({}, {})
+        contents.has_project |= entries.pop(project_manifest.PATH, None) is not None
+        times, links, paths, left_out = Manifest.unpacked(read_object(listed, store)) if listed else Manifest({}, {})
         (contents.own_paths if member == rank else contents.other_paths).extend(paths)
         if (history := entries.pop(HISTORY, None)) is not None and member == rank:
-            contents.history = _read(history, store)
+            contents.history = read_object(history, store)
         for path, target in links.items():
             check_entry(Entry(path, stat.S_IFDIR, 0, b""))  # the path, as that of any entry
             entries.setdefault(path, Entry(path, stat.S_IFLNK | 0o777, 0, target))
@@ -101,7 +104,7 @@ def checkpoint_contents(tree: Tree, rank: int) -> Contents:
     return contents
 
 
-def _read(entry: Entry, store: Store) -> bytes:
+def read_object(entry: Entry, store: Store) -> bytes:
     with tempfile.TemporaryDirectory(dir=store.folder) as folder:
         store.copy_object(entry._replace(mode=0o600), Path(folder, "file"))
         return Path(folder, "file").read_bytes()
@@ -152,7 +155,8 @@ class Restore:
             return False
         if entry.is_link:
             return os.fsencode(self._path(path).readlink()) == entry.content
-        if (entry.size, contents.times.get(path)) != (stamp.size, stamp.mtime_ns):
+        has_other_mode = (entry.mode ^ stamp.mode) & ~stat.S_IWUSR & 0o777
+        if has_other_mode or (entry.size, contents.times.get(path)) != (stamp.size, stamp.mtime_ns):
             return False
         with suppress(OSError), self._path(path).open("rb") as file:  # a power cut can leave size and time, and no data
             return hash_file(file.fileno()) == (entry.size, entry.content)

@@ -14,11 +14,13 @@ from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import COMPLETED, RUNNING, Snapshot
 from p2p.filestore.store import BadPart
 from p2p.runner.confinement.behalf import thread_time
+from p2p.transfer.project_manifest import ABOVE
 from p2p.transfer.tree import BadTree, Tree
 from p2p.worker.snapshots.activity import Activity, End, Period
 from p2p.worker.snapshots.capture import Capture, Changed, Files
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, Listing, user_path
+from p2p.worker.snapshots.project_manifest import in_project, note_linking
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.writers import JobWriters
 
@@ -74,6 +76,7 @@ class Final(NamedTuple):
     outside_links: list[str]
     resumes: bool  # see `Snapshot`
     written: list[bytes]  # the paths of the listing, without those that came unchanged with the working directory
+    project: Tree | None = None  # in the store; only of a job with that field
 
 
 class Watcher:
@@ -272,6 +275,7 @@ class Watcher:
             resumes=_resumes(files),
             ending=ending,
             metrics=metrics.summary,
+            has_project=files.project is not None,
             **self._work(files, without)._asdict(),
         )
 
@@ -292,6 +296,8 @@ class Watcher:
             with self.capture.of(activity.listing) as files:
                 self.capture.link(files, lambda path: activity.log_tail(path) is not None)
                 self.capture.read(files)
+                if files.project is not None:
+                    activity.places.job.act(note_linking, activity.places.job)
                 outputs, checkpoints = files.outputs(), files.checkpoints()
                 taken = None
                 if self._needs_last_snapshot(files, ending) and (ending == COMPLETED or not interruption):
@@ -301,11 +307,17 @@ class Watcher:
                     taken = Taken(snapshot, end.at, Period(period.since, math.inf if is_last_word else end.at))
                 elif outputs.entries:
                     self.capture.store(files, [outputs])
-            skipped = {path: text for path, text in sorted(files.skipped.items()) if not path.startswith(CHECKPOINTS)}
-            links = [skipped.pop(path) for path in sorted(files.outside_links) if path.startswith(DECLARED)]
+                problems, links = _not_kept(files)
+                project = self._store_project(files, is_complete=not (interruption or _is_unreadable(files)))
             written = [path for path, stamp in files.listing.items() if (self._given or {}).get(path) != stamp]
-            problems = list(skipped.values())
-            return Final(taken, outputs, checkpoints, interruption, problems, links, _resumes(files), written)
+            return Final(taken, outputs, checkpoints, interruption, problems, links, _resumes(files), written, project)
+
+    def _store_project(self, files: Files, *, is_complete: bool) -> Tree | None:
+        if files.project is None:
+            return None
+        tree = files.project_tree(self.capture.uploaded() if files.project.start else (), is_complete=is_complete)
+        self.capture.store(files, [tree])
+        return tree
 
     def _needs_last_snapshot(self, files: Files, ending: str) -> bool:
         """A completed job has its outputs instead. A directory that is found empty may have been wiped, so it replaces
@@ -318,8 +330,22 @@ class Watcher:
         return has_changed or (bool(files.listing) and not (self._is_as_restored and _resumes(files)))
 
 
+def _not_kept(files: Files) -> tuple[list[str], list[str]]:
+    """`Final.skipped` and `Final.outside_links`. A project's manifest keeps the links that stay inside it."""
+    skipped = {path: text for path, text in sorted(files.skipped.items()) if not path.startswith(CHECKPOINTS)}
+    links = {path: skipped.pop(path) for path in sorted(files.outside_links) if path.startswith((DECLARED, ABOVE))}
+    if (project := files.project) is not None:
+        links = {path: text for path, text in links.items() if in_project(path, project.start) not in project.links}
+    return list(skipped.values()), list(links.values())
+
+
+def _is_unreadable(files: Files) -> bool:
+    """Whether a file or directory was skipped. The job may have moved a deleted file there."""
+    return any(files.listing[path].is_file or files.listing[path].is_directory for path in files.skipped)
+
+
 def _resumes(files: Files) -> bool:
-    return any(path.startswith((CHECKPOINTS, DECLARED)) for path in files.listing)
+    return any(path.startswith((CHECKPOINTS, DECLARED, ABOVE)) for path in files.listing)
 
 
 def summary(tree: Tree) -> Outputs | None:

@@ -16,7 +16,7 @@ from aiohttp import web
 from coordination.errors import Refused
 from coordination.http.link import BYTES
 from coordination.jobs import provenance
-from coordination.queue.commands import SNAPSHOTS
+from coordination.queue.commands import PROJECTS, SNAPSHOTS
 from p2p.api.routes.files import archived
 from p2p.api.routes.files.tree_requests import checked_size, disk_errors, parts_errors, read_parts, read_tree, root_of
 from p2p.api.routes.files.untrusted import check_deposited, check_reads
@@ -133,6 +133,7 @@ async def keep(request: web.Request) -> web.Response:
         pass  # replication continues
     fields = [] if voters_below(node_context.cluster, SNAPSHOTS) else ["links", "not_sent"]
     fields += [] if voters_below(node_context.cluster, provenance.LEVEL) else ["git"]
+    fields += [] if voters_below(node_context.cluster, PROJECTS) else ["project"]
     return answer(request, {"nodes": nodes, "wanted": copies, "done": done, "refused": refused, "job_fields": fields})
 
 

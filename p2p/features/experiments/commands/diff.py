@@ -22,7 +22,7 @@ from p2p.features.experiments.commands import code_diff
 from p2p.system.errors import CliError
 
 app = typer.Typer()
-NOT_COMPARED = ("rerun_of", "not_sent", "working_dir")
+NOT_COMPARED = ("rerun_of", "not_sent", "project", "working_dir")
 AS_TEXT = ("slurm.script", "stdin")  # compared line by line
 MAX_VALUE_CHARS = 300
 _HELP = "Job, array or array member (ARRAY.INDEX)."

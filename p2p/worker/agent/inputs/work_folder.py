@@ -31,7 +31,7 @@ from p2p.filestore.unpack import unpack
 from p2p.system.job_user import acting
 from p2p.transfer.durable import delete
 from p2p.transfer.sending.omitted import STEP_OUTPUT
-from p2p.transfer.tree import Tree
+from p2p.transfer.tree import MAX_BYTES, BadTree, Tree
 from p2p.worker import input_notes, overlays
 from p2p.worker.agent import mount_rules
 from p2p.worker.agent.inputs import copies, source_trees
@@ -43,6 +43,8 @@ from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import Hooks
 from p2p.worker.input_notes import InputNotes
 from p2p.worker.local_job import LocalJob
+from p2p.worker.snapshots import project_manifest
+from p2p.worker.snapshots.restore import read_object
 
 log = logging.getLogger(__name__)
 
@@ -100,7 +102,7 @@ class WorkFolders:
         if root is None and not inputs and not in_place:
             return
         for more_tries in (True, True, False):
-            for needed in filter(None, [root, *inputs.values(), *in_place.values()]):
+            for needed in filter(None, [root, job.spec.project, *inputs.values(), *in_place.values()]):
                 await self._files.ensure(needed)
             stop = threading.Event()
             try:
@@ -139,6 +141,11 @@ class WorkFolders:
             return
         with store.using(root) as tree:
             job.act(unpack, tree, work, store.copy_object)
+        if job.spec.project:
+            with placing(job, "", BadTree), store.using(job.spec.project) as manifest:
+                if not manifest.is_single_file or manifest.size > MAX_BYTES:
+                    raise BadTree("its project is not a manifest")
+                job.act(project_manifest.apply, job, tree, read_object(manifest.entries[0], store))
 
     def _merge_sources(self, job: LocalJob, roots: Mapping[str, str], stop: threading.Event) -> None:
         """Copies the outputs of the sources at ``.`` over the working directory. `roots` are by job. Later jobs do not

@@ -25,6 +25,7 @@ from p2p.worker.folder_layout import JUPYTER
 from p2p.worker.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, UNKNOWN, Stamp, read_manifest, walk
 from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import opened
+from p2p.worker.snapshots.places import keeps_project
 
 MANIFEST = "work.manifest"
 TICK_SECONDS, MAX_TICK_WAITS = 0.001, 20  # the kernel's clock for file times advances at least every 10 ms
@@ -124,6 +125,8 @@ def _results(job: LocalJob) -> Iterator[tuple[bytes, Stamp]]:
 
 def _excluded(job: LocalJob) -> set[bytes]:
     """The paths of inputs and of declared outputs."""
+    if keeps_project(job):
+        return {b""}
     inputs, declared = job.spec.inputs, job.spec.output_paths
     start = start_folder(job) or b"."
     declared = [

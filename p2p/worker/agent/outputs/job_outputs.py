@@ -25,6 +25,18 @@ def outputs_of(
 ) -> tuple[Outputs | None, list[JobWarning]]:
     """Stores the outputs, and returns them with the warnings. `final` is None if the job has no snapshot files. Raises
     BadTree, BadPart if a file changes meanwhile, and OSError if the disk is full."""
+    outputs, warnings = _outputs_of(job, final, undeclared, store, completed=completed)
+    if final is not None and final.project is not None:
+        job.outcome.project = summary(final.project)
+        if outputs is None:  # the project tree is published as a part of the outputs
+            store.add(empty := tree_of(()), {}, link=False)
+            outputs = Outputs(empty.root, 0, 0)
+    return outputs, warnings
+
+
+def _outputs_of(
+    job: LocalJob, final: Final | None, undeclared: UndeclaredFiles, store: Store, *, completed: bool
+) -> tuple[Outputs | None, list[JobWarning]]:
     warnings = _unwritten(job, final) if completed and not job.is_session else []
     if job.reach is not None and (denials := list(Places(job).denials())):
         warnings.append(job_warnings.SOME_OUTPUTS_DROPPED(job_warnings.first_of(denials)))

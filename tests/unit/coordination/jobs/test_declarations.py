@@ -12,6 +12,7 @@ from coordination.jobs.job import JobSpec
 from tests.support.nodes import ROOT
 
 NEEDS_ANOTHER = {
+    "project": "a" * 64,
     "image_mode": "docker",
     "setup": "make",
     "setup_depends": ["Makefile"],

@@ -64,6 +64,7 @@ WITHOUT_FEATURE = {
     "command",  # its features depend on the text
     "not_sent", "folder", "signal", "user", "lost_after_seconds",  # an older worker runs the job correctly without them
     "long_logs",  # an older worker keeps less, and `p2pctl run` reports what is missing
+    "project",  # an older worker reports no project tree, which `p2pctl run` mentions
     "restart_crashes",  # only the leader reads it
     "git", "rerun_of",  # these only describe the job
     # Every release knows these.

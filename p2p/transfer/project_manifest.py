@@ -1,0 +1,55 @@
+"""What ``p2pctl run`` and its job tell each other about a project beyond its tree (docs/internals/files.md). Pure.
+
+A tree has no modification times, so that equal folders have equal roots. They travel in this file instead. Its format
+is the msgpack array ``[1, *fields]``, in the order of `ProjectManifest`. A reader ignores any further items.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, Self
+
+import msgpack
+
+from p2p.transfer.tree import BadTree
+
+VERSION = 1
+USUAL_UMASK = 0o022  # also that of containers and of restricted jobs
+PATH = b"project"  # of the manifest, in the tree of a result or of a snapshot
+ABOVE = b"above"  # beside it: the project's files outside the directory where the job starts
+
+
+class ProjectManifest(NamedTuple):
+    """Paths are relative to the top of the project. An upload has only `times` and `paths`."""
+
+    times: Mapping[bytes, int]  # in nanoseconds; a job lists only those that differ from the upload's
+    paths: Sequence[bytes] = ()  # absolute: where jobs have seen their attempt's folder, which their files may name
+    start: bytes = b""  # the directory where the job started
+    links: Mapping[bytes, bytes] = {}  # they stay in the project, but lead out of the tree that would hold them
+    deleted: Sequence[bytes] = ()  # uploaded paths that no longer exist
+    is_complete: bool = False  # the process has exited outside a save, and all its files could be read
+    has_modes: bool = False  # the permissions in the trees are the job's own
+    umask: int = USUAL_UMASK  # of the node
+    clock_ns: int = 0  # the node's time at the last change
+
+    def packed(self) -> bytes:
+        return bytes(msgpack.packb([VERSION, *self]))
+
+    @classmethod
+    def unpacked(cls, raw: bytes) -> Self:
+        """Raises BadTree. The paths are not checked."""
+        try:
+            version, *fields = msgpack.unpackb(raw)
+            if version == VERSION:
+                times, paths, start, links, deleted, is_complete, has_modes, umask, clock_ns, *_ = fields
+                _all_of(bytes, [*times, *paths, start, *links, *links.values(), *deleted])
+                _all_of(int, [*times.values(), umask, clock_ns])
+                return cls(times, paths, start, links, deleted, bool(is_complete), bool(has_modes), umask, clock_ns)
+        except (ValueError, TypeError, AttributeError, msgpack.UnpackException) as error:
+            raise BadTree(f"the manifest of the project is corrupt: {type(error).__name__}") from None
+        raise BadTree(f"the manifest of the project has version {version}; this build reads {VERSION}")
+
+
+def _all_of(kind: type, values: Iterable[Any]) -> None:
+    if not all(type(value) is kind for value in values):
+        raise TypeError

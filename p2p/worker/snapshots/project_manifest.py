@@ -1,0 +1,126 @@
+"""The node's side of `p2p.transfer.project_manifest`, for a job with the field `project`. Blocks.
+
+Before the start, the uploaded files get their modification times. Each snapshot and the result then describe what the
+job has done to the project beyond the contents of its files.
+"""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+import stat
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+
+from p2p.transfer.project_manifest import ABOVE, USUAL_UMASK, ProjectManifest
+from p2p.transfer.sending.scan import scan
+from p2p.transfer.tree import MAX_BYTES, BadTree, Tree
+from p2p.worker.local_job import LocalJob
+from p2p.worker.reports.small_files import opened, write_new
+from p2p.worker.snapshots.places import DECLARED, Listing, Places
+
+FILE = "project.manifest"  # in the attempt's folder: that of the upload
+LINKED = "project.linked"  # likewise: the store may have linked the files, which makes them read-only
+COARSEST_NS = 2_000_000_000  # a file system may round a time down by this much
+
+
+def apply(job: LocalJob, tree: Tree, raw: bytes) -> None:
+    """Gives the freshly unpacked `tree` the times of its manifest. Call it on the job's behalf. Raises BadTree."""
+    top, times = os.fsencode(job.work) + b"/", ProjectManifest.unpacked(raw).times
+    for path in tree.by_path().keys() & times.keys() - {b""}:
+        with suppress(OverflowError):
+            os.utime(top + path, ns=(times[path], times[path]), follow_symlinks=False)
+    write_new(job.folder / FILE, raw)
+
+
+def of(job: LocalJob) -> ProjectManifest | None:
+    """The manifest of the job's upload, if it has one. Its submitter and the job itself control the content."""
+    if job.spec.project:
+        with suppress(OSError, BadTree), opened(job.folder / FILE) as handle:
+            if handle is not None:
+                with os.fdopen(handle, "rb", closefd=False) as file:
+                    return ProjectManifest.unpacked(file.read(MAX_BYTES))
+    return None
+
+
+def describe(places: Places, listing: Listing, outside_links: Collection[bytes]) -> ProjectManifest | None:
+    """What the job has done so far. `outside_links` lead out of their place. Call it on the job's behalf."""
+    job = places.job
+    if (uploaded := of(job)) is None:
+        return None
+    start = _from_top(job, job.cwd)
+    present = {in_project(path, start): stamp for path, stamp in listing.items() if path.startswith((DECLARED, ABOVE))}
+    times = {path: stamp.mtime_ns for path, stamp in present.items()}
+    for path, stamp in listing.items():  # the other places come back into the directory where the job started
+        if (whole := in_project(path, start)) not in uploaded.times:
+            times.setdefault(whole, stamp.mtime_ns)
+    if start:
+        with suppress(OSError):
+            times[start] = job.cwd.stat().st_mtime_ns
+    links = [in_project(path, start) for path in outside_links if path.startswith((DECLARED, ABOVE))]
+    inside = scan(job.work, links, lenient=True).tree.entries if links else ()
+    return ProjectManifest(
+        times={path: time for path, time in times.items() if not _is_rounded(uploaded.times.get(path), time)},
+        paths=[*map(os.fsencode, job.seen_paths())],
+        start=start,
+        links={entry.path: entry.content for entry in inside if stat.S_ISLNK(entry.mode)},
+        deleted=sorted(_deleted(places, uploaded.times, present)),
+        has_modes=not (job.folder / LINKED).exists(),
+        umask=USUAL_UMASK if job.is_restricted else _umask(),
+        clock_ns=max((stamp.ctime_ns for stamp in listing.values()), default=0),
+    )
+
+
+def note_linking(job: LocalJob) -> None:
+    """Call it before files go into the store, in case they are listed again. Call it on the job's behalf."""
+    with suppress(FileNotFoundError):
+        write_new(job.folder / LINKED, b"")
+
+
+def in_project(path: bytes, start: bytes) -> bytes:
+    """A path of a listing, from the top of the project."""
+    prefix, _, inside = path.partition(b"/")
+    return inside if prefix == ABOVE else posixpath.join(start, inside)
+
+
+def _from_top(job: LocalJob, path: Path) -> bytes:
+    return b"" if path == job.work else os.fsencode(path.relative_to(job.work))
+
+
+def _is_rounded(uploaded: int | None, found: int) -> bool:
+    """Whether a time is the uploaded one, as far as the node's file system can store that."""
+    return uploaded is not None and (found == uploaded or (found % 100 == 0 and 0 < uploaded - found < COARSEST_NS))
+
+
+def _deleted(places: Places, uploaded: Mapping[bytes, int], present: Collection[bytes]) -> Iterator[bytes]:
+    """The uploaded paths among the job's outputs that are observed to be gone. A listing lacks others too, such as
+    unreadable ones. An input may have replaced a path, and a missing directory may have been wiped by the host."""
+    job = places.job
+    if not job.work.is_dir():
+        return
+    kept = [_from_top(job, place.path) for place in places.declared if place.path.is_relative_to(job.work)]
+    inputs = [os.fsencode(posixpath.normpath(path)) for path in job.spec.inputs]
+    for path in uploaded:
+        if path not in present and _is_within(path, kept) and not _is_within(path, inputs):
+            try:
+                os.lstat(os.fsencode(job.work) + b"/" + path)
+            except (FileNotFoundError, NotADirectoryError):
+                yield path
+            except (OSError, ValueError):
+                continue
+
+
+def _is_within(path: bytes, folders: Collection[bytes]) -> bool:
+    return any(folder in (b"", path) or path.startswith(folder + b"/") for folder in folders)
+
+
+@cache
+def _umask() -> int:
+    """`os.umask` cannot read it without changing it for all threads."""
+    with suppress(OSError):
+        if found := re.search(r"^Umask:\s*([0-7]+)", Path("/proc/self/status").read_text(), re.MULTILINE):
+            return int(found[1], 8)
+    return USUAL_UMASK
