@@ -26,11 +26,13 @@ from p2p.cli.output.terminal import say
 from p2p.system.errors import CliError, Failed, Unreachable, Usage
 from p2p.transfer.download import Denied, Unavailable
 from p2p.transfer.fetching.landing import Landed, Wanted, land
+from p2p.transfer.fetching.staging import Begin
 from p2p.transfer.sending.sender import Sender
 from p2p.transfer.tree import BadTree
 
 AT_ONCE = 6  # concurrent downloads; most results are many small files, whose download waits for the disks
 FINISH_SECONDS = 2.0  # after Ctrl-C, for the files that are being moved into place
+Land = Callable[[Address, Wanted, Begin], Landed]
 
 
 class Superseded(CliError):
@@ -70,10 +72,10 @@ def sending(client: Client) -> Iterator[Sender]:
         yield Sender(address=address, info=say, warn=say, meter=partial(counting, quiet=client.quiet))
 
 
-def fetch(client: Client, wanted: Wanted) -> Landed:
+def fetch(client: Client, wanted: Wanted, download: Land = land) -> Landed:
     """Downloads one tree. Raises CliError."""
     found: list[Landed | CliError] = []
-    fetch_all(client, [wanted], lambda _, landed: found.append(landed))
+    fetch_all(client, [wanted], lambda _, landed: found.append(landed), download=download)
     if isinstance(found[0], CliError):
         raise found[0]
     return found[0]
@@ -86,6 +88,7 @@ def fetch_all(
     *,
     patience: float = BRIEF_SECONDS,
     is_superseded: Callable[[int], bool] = lambda number: False,
+    download: Land = land,
 ) -> None:
     """Downloads trees concurrently, and calls `came` for each on this thread, in the order of `wanted`. A node may be
     unreachable for `patience` seconds. Ctrl-C stops the downloads, and the next call resumes them. When a download
@@ -101,7 +104,8 @@ def fetch_all(
             while True:
                 number = todo.get_nowait()
                 try:
-                    ended.put((number, _fetch(source, wanted[number], bar, patience, partial(is_superseded, number))))
+                    result = _fetch(source, wanted[number], download, bar, patience, partial(is_superseded, number))
+                    ended.put((number, result))
                 except Stopped:
                     raise
                 except BaseException as error:
@@ -136,7 +140,7 @@ def fetch_all(
 
 
 def _fetch(
-    source: _Source, wanted: Wanted, bar: Bytes, patience: float, is_superseded: Callable[[], bool]
+    source: _Source, wanted: Wanted, download: Land, bar: Bytes, patience: float, is_superseded: Callable[[], bool]
 ) -> Landed | CliError:
     """Retries for `patience` seconds while the node does not respond."""
 
@@ -152,7 +156,7 @@ def _fetch(
     while True:
         try:
             with errors():
-                return land(source.address, wanted, begin)
+                return download(source.address, wanted, begin)
         except Unreachable as error:
             source.check()
             if is_superseded():

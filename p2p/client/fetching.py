@@ -81,7 +81,7 @@ def _fetch_job(
         for warning in landed.warnings:
             log.warning("%s: %s", left.job, warning)
         if landed.conflicts:
-            log.warning("%s: %s", left.job, conflicts(landed))
+            log.warning("%s: %s", left.job, conflicts(landed.conflicts))
         if (final := final_result(record, left, selection)) and not landed.differing and not landed.conflicts:
             complete.append(final)
         return True

@@ -77,7 +77,10 @@ class FetchReport:
         if landed.differing:
             self._say_once(f"not overwritten, because it differs from the output of {left.job}: {differing(landed)}")
         if landed.conflicts:
-            self._say_once(f"warning: {left.job}: {conflicts(landed)}")
+            self._say_once(f"warning: {left.job}: {conflicts(landed.conflicts)}")
+        if left.has_files_above:
+            how = f"p2pctl run --attach {left.job} brings them into its project"
+            self._say_once(f"{left.job} also wrote files above the folder where it started; {how}", "above")
 
     def unmatched_patterns(self, when: str = "") -> None:
         for kind, pattern in self._selection.unmatched():

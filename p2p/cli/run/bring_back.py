@@ -1,9 +1,4 @@
-"""Downloads the files that a finished job created or changed.
-
-A single job's files go where the program would have written them. A local file is replaced only if it is as it was
-uploaded, or as an earlier run brought it back. The job's version of any other file goes into the run's own folder, as
-do all files of an array's members.
-"""
+"""Brings back the files of a finished job, and tells the user what has happened to each of them."""
 
 from __future__ import annotations
 
@@ -11,157 +6,195 @@ import os
 import posixpath
 import shlex
 import stat
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import cached_property
 from pathlib import Path
 
+from coordination.http.link import Address
 from coordination.job_warnings import first_of
-from coordination.jobs.received import AnyRecord
-from coordination.jobs.values.image_paths import own_cwd
+from coordination.jobs.received import AnyRecord, as_record
 from coordination.wording import files_of, size_of
 from p2p.cli import job_specs, transfers
 from p2p.cli.client import Client
+from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
-from p2p.cli.run.earlier_runs import is_same_program
-from p2p.cli.run.ledger import Brought, Ledger
+from p2p.cli.run import earlier_runs, moved_versions
+from p2p.cli.run.job_changes import JobChanges, start_of
+from p2p.cli.run.ledger import Ledger
+from p2p.cli.run.merge import RUNS, Merge, Merged, Run
 from p2p.system.errors import CliError
-from p2p.transfer.content import hash_file
-from p2p.transfer.download import fetch_tree
 from p2p.transfer.fetching.fetch_record import final_result, request_bodies
-from p2p.transfer.fetching.landing import Landed
-from p2p.transfer.fetching.results import Choice, Left, conflicts, left_by
+from p2p.transfer.fetching.landing import Landed, Wanted
+from p2p.transfer.fetching.results import Choice, Left, conflicts, deletion, left_by
 from p2p.transfer.fetching.selection import Selection
+from p2p.transfer.fetching.staging import Begin
 from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.tree import Entry
 
-RUNS = "p2p-runs"
-
-
-class _Only(Selection):
-    def __init__(self, paths: Collection[str]) -> None:
-        super().__init__()
-        self._paths, self.is_everything = set(paths), False
-
-    def has(self, path: bytes, *, is_folder: bool = False) -> bool:
-        return os.fsdecode(path) in self._paths
-
 
 class Destination:
-    """The project at `top`, for the job or array with this record. Paths of outputs are relative to `start`."""
+    """The project at `top`, for the job or array with this record. With `verbose`, lists of files are complete."""
 
-    def __init__(self, client: Client, top: Path, job: AnyRecord, say: Callable[[str], None]) -> None:
+    def __init__(
+        self, client: Client, top: Path, job: AnyRecord, say: Callable[[str], None], *, verbose: bool = False
+    ) -> None:
         self._client, self._job, self._say, self._ledger = client, job, say, Ledger(top)
-        cwd = (job_specs.read(client, job["id"]).body if "counts" in job else job).get("cwd") or ""
-        self._place = cwd if job.get("working_dir") and "{" not in cwd and not cwd.startswith("/") else ""
-        self._number = str(array_number_of(job))
-        self.start = top / self._place
-        self.own_folder = self.start / RUNS / self._number
+        self._is_verbose, self._number = verbose, str(array_number_of(job))
+        self._start = start_of(as_record(job_specs.read(client, job["id"]).body) if "counts" in job else job)
+        self.own_folder = top / self._start / RUNS / self._number
+        self.has_brought = False
 
     def bring(self, record: AnyRecord) -> None:
         """Brings back the files of a job or of a member. Raises CliError."""
-        left = left_by(record, self.start, Choice())
+        left = left_by(record, self._ledger.top, Choice())
+        is_member = "." in record["id"]
         if left is None or not self._job.get("output_paths"):
+            if not is_member:
+                self._say(_why_nothing(record, left, self._number))
             return
-        changed = self._changed(left, own_cwd(record.get("cwd"), record.get("image_mode")) or "")
         with self._ledger.updated():
-            if "." in record["id"]:
-                self._land(left, changed, self.own_folder / record["id"].partition(".")[2])
-            elif changed:
-                self._bring_in_place(left, changed)
-        if final := final_result(record, left, Selection()):
+            changes, merged = self._merge(record, left)
+            self.has_brought |= bool(merged.arrived)
+            for line in self._warnings(changes) if is_member else self._report(record, left, changes, merged):
+                self._say(line)
+        if final := final_result(record, left, Selection(), with_project=True):
             with suppress(CliError):  # the outputs then count as never fetched
                 for body in request_bodies([final], self._client.address):
                     self._client.post("/retention/fetched", body)
 
-    def _bring_in_place(self, left: Left, changed: Mapping[str, Entry]) -> None:
-        before = dict(self._ledger.files)
-        landed = self._land(left, changed, self.start)
-        arrived = sorted(changed.keys() - set(landed.differing))
-        if arrived:
-            size = size_of(sum(changed[path].size for path in arrived))
-            self._say(f"brought back {files_of(len(arrived))}, {size}: {first_of(arrived)}")
-        if edited := [path for path in arrived if self._whole(path) in self._uploaded.keys() - before.keys()]:
-            self._say(f"the job changed {first_of(edited)} (for the old version: p2pctl fetch --code {self._number})")
-        if landed.differing:
-            self._land(left, {path: changed[path] for path in landed.differing if path in changed}, self.own_folder)
-            self._say(f"kept your {first_of(landed.differing)}; the job's version is in {shown(self.own_folder)}")
-        self._mention_leftovers({self._whole(path) for path in changed})
+    def _merge(self, record: AnyRecord, left: Left) -> tuple[JobChanges, Merged]:
+        index = record["id"].partition(".")[2]
+        folder, command = posixpath.join(self._number, index).rstrip("/"), shlex.join(self._job["command"])
+        run = Run(self._number, command, round(record["created_at"] * 1e9), folder, is_apart=bool(index))
+        downloaded: list[tuple[JobChanges, Merge]] = []
 
-    def _mention_leftovers(self, written: set[str]) -> None:
-        """Checkpoints of two runs in one folder are easily mistaken for each other."""
-        folders = {posixpath.dirname(path) for path in written}
-        folders |= {posixpath.dirname(folder) for folder in folders} - {self._place}
-        others = {
-            path: one.command
-            for path, one in self._ledger.files.items()
-            if not one.is_apart and path not in written and path not in self._uploaded
-        }
-        own = {one for one in set(others.values()) if is_same_program(shlex.split(one), self._job["command"])}
-        if stale := sorted(path for path in others if others[path] in own and folders & folders_above([path])):
-            self._say(f"still there from an earlier run: {first_of(stale)}")
+        def download(address: Address, wanted: Wanted, begin: Begin) -> Landed:
+            changes = JobChanges(record, left, address)
+            (merge := Merge(changes, self._ledger, run)).download(address, begin)
+            downloaded.append((changes, merge))
+            return Landed(wanted.into, 0, 0, is_new=False)
 
-    def _land(self, left: Left, entries: Mapping[str, Entry], into: Path) -> Landed:
-        wanted = left._replace(into=into, rank_folders=False).wanted(_Only(entries), overwrite=False)
-        is_apart = into != self.start
-        may_replace = self._may_replace(into)
-        before = {path: _stamp(into / path) for path in entries}
+        transfers.fetch(self._client, Wanted({}, self._ledger.top), download)
+        changes, merge = downloaded[0]
+        if changes.attempt_folders and not index:
+            self._ledger.attempt_folders[self._number] = changes.attempt_folders
         try:
-            landed = transfers.fetch(self._client, wanted._replace(owner="", may_replace=may_replace))
-        except BaseException:  # an interrupted download may have placed some files
-            new = (path for path in entries if _stamp(into / path) != before[path])
-            self._note([path for path in new if _has_content(into / path, entries[path])], into, is_apart=is_apart)
-            raise
-        self._note(entries.keys() - set(landed.differing), into, is_apart=is_apart)
-        if landed.conflicts:
-            self._say(f"warning: {conflicts(landed)}")
-        return landed
+            return changes, merge.apply()
+        except OSError as error:
+            raise CliError(f"{error.filename2 or error.filename}: {error.strerror or error}") from None
 
-    def _may_replace(self, into: Path) -> Callable[[bytes], bool]:
-        def may_replace(name: bytes) -> bool:
-            local = into / os.fsdecode(name)
-            path = local.relative_to(self._ledger.top).as_posix()
-            if path in self._ledger.files:
-                return self._ledger.is_unchanged(path)
-            return path in self._uploaded and _has_content(local, self._uploaded[path])
+    def _report(self, record: AnyRecord, left: Left, changes: JobChanges, merged: Merged) -> Iterator[str]:
+        yield from self._arrivals(changes, merged)
+        yield from self._deletions(changes, merged)
+        if not (merged.arrived or merged.kept or merged.deleted or merged.not_deleted or merged.touched):
+            yield "no files came back: the job changed nothing in " + _kept_part(record, changes)
+        for folder, paths in _by_folder(merged.kept).items():
+            yield f"kept your {self._named(paths)}; the job's version is in {self._shown(folder)}"
+        yield from self._other_runs(changes, merged, has_completed=record["state"] == "completed")
+        if left.skips_end:
+            rest = f"for those at its end: p2pctl fetch --failed {self._number} DIR"
+            yield f"the job ended during a save, so these are the files of its last snapshot ({rest})"
+        elif left.is_snapshot and not ((snapshot := record.get("snapshot")) and snapshot["final"]):
+            yield "these are the files of the job's last snapshot; what it wrote after that was not stored"
+        yield from self._warnings(changes)
 
-        return may_replace
+    def _other_runs(self, changes: JobChanges, merged: Merged, *, has_completed: bool) -> Iterator[str]:
+        for folder, paths in _by_folder(merged.moved).items():
+            why = "because this job had not seen that version (--continue gives a job the files that are here)"
+            yield f"moved the earlier {self._named(paths)} to {self._shown(folder)}, {why}"
+        if merged.moved:
+            yield from moved_versions.trim(self._ledger, merged.moved.values(), self._stored_by, self._named)
+        withheld = earlier_runs.withheld(self._ledger, self._job["command"], changes.uploaded, self._number)
+        if not has_completed and (withheld := [*withheld, *(merged.moved.keys() - changes.uploaded.keys())]):
+            yield f"the job was not given {self._named(withheld)} of an earlier run; if it needs them, add --continue"
+        elif withheld:
+            yield f"still here from an earlier run, and not given to this job (see --continue): {self._named(withheld)}"
 
-    def _note(self, names: Collection[str], into: Path, *, is_apart: bool) -> None:
-        """A file of the user's that the job changed is not listed, because it must still be uploaded."""
-        files, command = self._ledger.files, shlex.join(self._job["command"])
-        for name in names:
-            path, stamp = (into / name).relative_to(self._ledger.top).as_posix(), _stamp(into / name)
-            if stamp is not None and path not in self._uploaded:
-                folder = max(folders_above([path]) & self._uploaded_folders, key=len, default="")
-                files[path] = Brought(*stamp, self._number, command, folder, is_apart)
-            elif stamp is not None and path in files:
-                files[path] = files[path]._replace(size=stamp[0], mtime_ns=stamp[1], job=self._number)
+    def _arrivals(self, changes: JobChanges, merged: Merged) -> Iterator[str]:
+        if merged.arrived:
+            entries = {path: changes.written[path].entry for path in merged.arrived}
+            largest = sorted(entries, key=lambda path: (-entries[path].size, path))
+            files = sum(not stat.S_ISDIR(entry.mode) for entry in entries.values())
+            size = size_of(sum(entry.size for entry in entries.values()))
+            yield f"brought back {files_of(files)}, {size}: {self._named(largest, is_sorted=True)}"
+        if merged.replaced:
+            undo = f"p2pctl fetch --code {self._number} DIR"
+            yield f"the job changed {self._named(merged.replaced)} (for the old version: {undo})"
+        if merged.touched and (self._is_verbose or not merged.arrived):
+            yield f"the job changed the time or permissions of {self._named(merged.touched)}"
 
-    def _changed(self, left: Left, place: str) -> dict[str, Entry]:
-        """The files and links that are not as they were uploaded. `place` is where the job started."""
-        found = {}
-        for part in left.parts:
-            for path, entry in self._entries(part.root).items():
-                old = self._uploaded.get(posixpath.join(place, path))
-                if not stat.S_ISDIR(entry.mode) and (old is None or old.content != entry.content):
-                    found[path] = entry
-        return found
+    def _deletions(self, changes: JobChanges, merged: Merged) -> Iterator[str]:
+        def named(paths: Collection[str]) -> str:
+            marked = {path + "/" if path in changes.uploaded_folders else path for path in paths}
+            outermost = (path for path in marked if marked.isdisjoint(f"{up}/" for up in folders_above([path[:-1]])))
+            return self._named(marked if self._is_verbose else outermost)
 
-    def _whole(self, path: str) -> str:
-        return posixpath.join(self._place, path)
+        if merged.deleted:
+            top = shlex.quote(os.path.relpath(self._ledger.top, _here(self._ledger.top)))
+            yield f"deleted {named(merged.deleted)}, as the job did (to undo: p2pctl fetch --code {self._number} {top})"
+        if merged.not_deleted:
+            why = "it has changed here, or has other files" if changes.is_complete else "its outputs are incomplete"
+            yield f"kept {named(merged.not_deleted)}, which the job deleted, because {why}"
 
-    @cached_property
-    def _uploaded(self) -> dict[str, Entry]:
-        return self._entries(root) if (root := self._job.get("working_dir")) else {}
+    def _warnings(self, changes: JobChanges) -> Iterator[str]:
+        if changes.conflicts:
+            yield f"warning: {conflicts(changes.conflicts)}"
+        yield from (f"warning: {warning}" for warning in changes.warnings)
+        if not changes.is_described and changes.uploaded and "counts" not in self._job:
+            yield (
+                "deletions, modification times and files above the job's folder did not come back, "
+                "because a node runs an older release, or p2pctl run did not upload the job's files"
+            )
 
-    @cached_property
-    def _uploaded_folders(self) -> set[str]:
-        return folders_above(self._uploaded) | {path for path, one in self._uploaded.items() if stat.S_ISDIR(one.mode)}
+    def _stored_by(self, number: str) -> list[Entry]:
+        with suppress(CliError, OSError), transfers.errors():
+            record = as_record(self._client.get(f"/jobs/{full_id(self._client, number)}"))
+            if "counts" not in record and (left := left_by(record, self._ledger.top, Choice())):
+                return [new.entry for new in JobChanges(record, left, self._client.address()).written.values()]
+        return []
 
-    def _entries(self, root: str) -> dict[str, Entry]:
-        with transfers.errors():
-            return {os.fsdecode(entry.path): entry for entry in fetch_tree(root, [self._client.address()]).entries}
+    def _named(self, paths: Iterable[str], *, is_sorted: bool = False) -> str:
+        """As seen from the folder where the job started."""
+        names = [self._from_start(path) for path in (paths if is_sorted else sorted(paths))]
+        names = [name if name.isprintable() else repr(name) for name in names]
+        return ", ".join(names) if self._is_verbose else first_of(names)
+
+    def _from_start(self, path: str) -> str:
+        relative = posixpath.relpath(f"/{path}", f"/{self._start}") if self._start else path.rstrip("/")
+        return f"{relative}/" if path.endswith("/") else relative
+
+    def _shown(self, folder: str) -> str:
+        return shown(self._ledger.top / folder)
+
+
+def _why_nothing(record: AnyRecord, left: Left | None, number: str) -> str:
+    if deleted := record.get("files_deleted"):
+        return f"no files came back: the job's files were {deletion(deleted)}"
+    if record.get("output_paths"):
+        return "no files came back: the job left none"
+    stored = f"; p2pctl fetch {number} downloads those that were stored" if left else ""
+    return f"no files came back: the job has no outputs (--output PATH){stored}"
+
+
+def _kept_part(record: AnyRecord, changes: JobChanges) -> str:
+    outputs = record.get("output_paths") or []
+    return "the project" if "." in outputs and (changes.is_described or not changes.start) else first_of(outputs)
+
+
+def _by_folder(places: Mapping[str, str]) -> dict[str, list[str]]:
+    """The paths, by the folder of the run that has their other version."""
+    found: dict[str, list[str]] = {}
+    for path, place in places.items():
+        above, runs, below = place.partition(f"{RUNS}/")
+        found.setdefault(above + runs + below.partition("/")[0], []).append(path)
+    return found
+
+
+def _here(top: Path) -> Path:
+    """The current folder, or `top` if the job has deleted that."""
+    with suppress(OSError):
+        return Path.cwd().resolve()
+    return top
 
 
 def shown(folder: Path) -> str:
@@ -169,20 +202,3 @@ def shown(folder: Path) -> str:
     with suppress(ValueError, OSError):
         return f"{folder.relative_to(Path.cwd().resolve())}{os.sep}"
     return f"{folder}{os.sep}"
-
-
-def _stamp(file: Path) -> tuple[int, int] | None:
-    with suppress(OSError):
-        status = file.lstat()
-        return status.st_size, status.st_mtime_ns
-    return None
-
-
-def _has_content(local: Path, entry: Entry) -> bool:
-    with suppress(OSError):
-        if local.is_symlink():
-            return entry.is_link and os.fsencode(local.readlink()) == entry.content
-        if entry.is_file and local.is_file():
-            with local.open("rb") as file:
-                return hash_file(file.fileno()) == (entry.size, entry.content)
-    return False

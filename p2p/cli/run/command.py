@@ -216,8 +216,10 @@ def _upload(
         say(f"uploading the project (--working-dir DIR, or {defaults.OFF}; .p2pignore leaves files out)")
 
     def revise(working: WorkingDir) -> None:
-        for line in earlier_runs.revise(working.chosen, ledger.Ledger(top), started, place, continues=continues):
+        brought = ledger.Ledger(top)
+        for line in earlier_runs.revise(working.chosen, brought, started, place, continues=continues):
             say(line)
+        working.project = earlier_runs.manifest(working.chosen, brought)
         if continues and flags["resume-with"]:
             say("--resume-with applies only to retries: to start from an uploaded checkpoint, name it in the command")
 

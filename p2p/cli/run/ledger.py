@@ -5,17 +5,20 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import stat
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from p2p.cli import state_folder
 from p2p.system.disk import write_atomically
 
+FOLDER = -1  # as the size of an empty folder
+
 
 class Brought(NamedTuple):
-    """A file that a job created, with the size and modification time that it got here."""
+    """A file, link or empty folder that a job created, with the size and modification time that it got here."""
 
     size: int
     mtime_ns: int
@@ -26,36 +29,82 @@ class Brought(NamedTuple):
 
 
 class Ledger:
-    """`files` has paths relative to the project's `top`, with slashes."""
+    """Paths are relative to the project's `top`, with slashes. `files` are those that jobs have created, and `changed`
+    the user's own files that they have changed. `moved` are the `files` that a later run has displaced.
+    `continued` are those that the user has edited and then continued with, by their modification times.
+    `attempt_folders` has, by job, the paths at which it saw its folder on the node.
+
+    Release 0.3.0 reads the file that has `files`, so the rest is in a second one."""
 
     def __init__(self, top: Path) -> None:
         self.top = top
         self._file = (
             state_folder.path() / "projects" / hashlib.sha256(os.fsencode(top)).hexdigest()[:32] / "brought.json"
         )
-        self.files = self._read()
+        self._second_file = self._file.with_name("merges.json")
+        self._read()
 
-    def _read(self) -> dict[str, Brought]:
-        with suppress(FileNotFoundError, ValueError):
-            return {path: Brought(*row) for path, row in json.loads(self._file.read_bytes()).items()}
-        return {}
+    def _read(self) -> None:
+        rest = _load(self._second_file)
+        self.files = {path: Brought(*row) for path, row in _load(self._file).items()}
+        self.changed = {path: Brought(*row) for path, row in rest.get("changed", {}).items() if path not in self.files}
+        self.moved: set[str] = self.files.keys() & rest.get("moved", ())
+        self.continued: dict[str, int] = rest.get("continued", {})
+        self.attempt_folders: dict[str, list[str]] = rest.get("attempt_folders", {})
 
     def is_unchanged(self, path: str) -> bool:
         """Whether a listed file is still as it was brought back."""
+        brought = self.files.get(path) or self.changed[path]
         with suppress(OSError):
             status = (self.top / path).lstat()
-            return (status.st_size, status.st_mtime_ns) == self.files[path][:2]
+            if stat.S_ISDIR(status.st_mode):
+                return brought.size == FOLDER and not any((self.top / path).iterdir())
+            return (status.st_size, status.st_mtime_ns) == brought[:2]
         return False
+
+    def owner(self, path: str) -> Brought | None:
+        """The run whose version is at this path. None if it is the user's."""
+        brought = self.files.get(path) or self.changed.get(path)
+        return brought if brought is not None and self.is_unchanged(path) else None
+
+    def is_protected(self, path: str) -> bool:
+        """Whether the user has edited a job's file. Only a run that continues with the edit may replace it."""
+        if path not in self.files or self.is_unchanged(path):
+            return False
+        return self.continued.get(path) != (self.top / path).lstat().st_mtime_ns
+
+    def forget(self, path: str) -> None:
+        self.files.pop(path, None)
+        self.changed.pop(path, None)
+        self.moved.discard(path)
+        self.continued.pop(path, None)
 
     @contextmanager
     def updated(self) -> Iterator[None]:
-        """Keeps other commands out, and saves the changes to `files`. Deleted files are forgotten."""
+        """Keeps other commands out, and saves the changes. Deleted files are forgotten."""
         with state_folder.exclusive(self._file.parent):
-            self.files = {path: one for path, one in self._read().items() if os.path.lexists(self.top / path)}
+            self._read()
+            for path in [*self.files, *self.changed]:
+                if not os.path.lexists(f"{self.top}/{path}"):
+                    self.forget(path)
             try:
                 yield
             finally:
-                write_atomically(self._file, json.dumps(self.files).encode())
+                self._write()
+
+    def _write(self) -> None:
+        jobs = {brought.job for brought in (*self.files.values(), *self.changed.values())}
+        folders = {job: paths for job, paths in self.attempt_folders.items() if job in jobs}
+        rest = {"changed": self.changed, "moved": sorted(self.moved), "continued": self.continued}
+        rest["attempt_folders"] = folders
+        for file, content in ((self._file, self.files), (self._second_file, rest)):
+            write_atomically(file, json.dumps(content).encode())
+
+
+def _load(file: Path) -> dict[str, Any]:
+    with suppress(FileNotFoundError, ValueError):
+        return dict(json.loads(file.read_bytes()))
+    return {}
 
 
 def note_start(job: str, top: Path) -> None:

@@ -31,10 +31,13 @@ class FinalResult(NamedTuple):
         return "checkpoints" if self.left.checkpoints else "outputs"
 
 
-def final_result(record: AnyRecord, left: Left, selection: Selection) -> FinalResult | None:
-    """None unless the job has finished and the download is a whole part of its last attempt's results."""
+def final_result(
+    record: AnyRecord, left: Left, selection: Selection, *, with_project: bool = False
+) -> FinalResult | None:
+    """None unless the job has finished and the download is a whole part of its last attempt's results.
+    `with_project`: the download includes the files above the folder where the job started."""
     is_last = record.get("finished_at") is not None and left.attempt == record["attempt"] and not left.is_partial
-    if not is_last or not selection.is_everything:
+    if not is_last or not selection.is_everything or (left.has_files_above and not with_project):
         return None
     return FinalResult(left, left_by(record, left.into, Choice(left.attempt, checkpoints=not left.checkpoints)))
 

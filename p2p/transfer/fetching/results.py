@@ -18,6 +18,7 @@ from coordination.jobs.received import AnyRecord
 from coordination.jobs.states import FINISHED
 from coordination.wording import clock, few, span
 from p2p.transfer.fetching.landing import Landed, Wanted
+from p2p.transfer.fetching.layout import Conflict
 from p2p.transfer.fetching.selection import Selection
 
 if TYPE_CHECKING:
@@ -52,6 +53,7 @@ class Part(NamedTuple):
     root: str
     size: int
     files: int
+    project: FileTree | None = None  # the second tree of a job that ``p2pctl run`` has submitted
 
 
 class Left(NamedTuple):
@@ -74,6 +76,11 @@ class Left(NamedTuple):
     def version(self) -> tuple[object, ...]:
         """Changes when there is something new to download or to report."""
         return self.parts, self.into, self.state
+
+    @property
+    def has_files_above(self) -> bool:
+        """Whether the job has files above the folder where it started, which only ``p2pctl run`` brings back."""
+        return not self.is_snapshot and any(part.project and part.project["files"] > 1 for part in self.parts)
 
     def wanted(self, selection: Selection, *, overwrite: bool) -> Wanted:
         return Wanted(
@@ -119,10 +126,15 @@ def left_by(record: AnyRecord, into: Path, choice: Choice) -> Left | None:
     published = [] if choice.checkpoints else record.get("outputs") or []
     snapshot = snapshot_of(record, choice.attempt) or _NO_SNAPSHOT
     kind: Literal["checkpoints", "outputs"] = "checkpoints" if choice.checkpoints else "outputs"
-    taken = [Part(one["rank"], False, *_tree(tree)) for one in snapshot["members"] if (tree := one[kind])]
+    taken = [
+        Part(member["rank"], False, *_tree(tree), member.get("project"))
+        for member in snapshot["members"]
+        if (tree := member[kind])
+    ]
     attempt = _attempt(record, choice, [row["attempt"] for row in published] + [snapshot["attempt"] for _ in taken])
     is_result = record["state"] == "completed" and attempt == record["attempt"]
-    parts = {row["rank"]: Part(row["rank"], row["ok"], *_tree(row)) for row in published if row["attempt"] == attempt}
+    rows = (row for row in published if row["attempt"] == attempt)
+    parts = {row["rank"]: Part(row["rank"], row["ok"], *_tree(row), row.get("project")) for row in rows}
     if snapshot["attempt"] != attempt or (is_result and not choice.checkpoints):
         taken = []
     is_apart = not is_result and (choice.failed or choice.attempt is not None)
@@ -256,10 +268,10 @@ def differing(landed: Landed) -> str:
     return named([str(landed.path / name) for name in landed.differing])
 
 
-def conflicts(landed: Landed) -> str:
+def conflicts(found: Sequence[Conflict]) -> str:
     """A warning about the paths at which the members of a gang have written different things."""
-    paths = named(list(dict.fromkeys(os.fsdecode(one.path) for one in landed.conflicts)))
-    kept = named([os.fsdecode(one.kept_at) for one in landed.conflicts])
+    paths = named(list(dict.fromkeys(os.fsdecode(one.path) for one in found)))
+    kept = named([os.fsdecode(one.kept_at) for one in found])
     return f"ranks wrote different versions of {paths}; the lowest rank's is at that path, the others at {kept}"
 
 

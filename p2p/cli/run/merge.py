@@ -1,0 +1,329 @@
+"""Applies a job's changes to the project by comparing three versions: the upload, the job's, and the one here. Blocks.
+
+| The version here is | The job has written the path | The job has deleted it |
+|---|---|---|
+| as uploaded, or missing | It is replaced. | It is deleted, if the outputs are complete. |
+| as another run left it | It moves to the folder of that run, and is replaced. | It stays. |
+| the user's own | It stays, and the job's version goes to the job's folder. | It stays. |
+
+The folder of a run is ``p2p-runs/NUMBER`` where the job starts, or at the top for a path above that. Everything is
+downloaded before anything is decided, and a merge that was interrupted can be repeated.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import stat
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import count
+from pathlib import Path
+from typing import NamedTuple
+
+from coordination.http.link import Address
+from p2p.cli.run.job_changes import JobChanges, is_same
+from p2p.cli.run.ledger import FOLDER, Brought, Ledger
+from p2p.cli.run.local_project import LocalProject
+from p2p.transfer.content import CHUNK_BYTES, digests_of
+from p2p.transfer.fetching.landing import STAGING
+from p2p.transfer.fetching.staging import Begin, Chunks, Staging, locked
+from p2p.transfer.sending.choose import folders_above
+from p2p.transfer.tree import Entry
+
+RUNS = "p2p-runs"
+SIDE_FILES = ("-wal", "-shm", "-journal")  # SQLite applies them to whichever database is beside them
+
+
+class Run(NamedTuple):
+    """`folder` is below `RUNS`. With `is_apart`, all files go there, as those of an array's members do."""
+
+    number: str
+    command: str
+    submitted_ns: int
+    folder: str
+    is_apart: bool
+
+
+@dataclass
+class Merged:
+    """What has happened to each path. The values of `moved` and `kept` are where the other version is."""
+
+    arrived: list[str] = field(default_factory=list)
+    replaced: list[str] = field(default_factory=list)  # those of `arrived` that were the user's own files
+    touched: list[str] = field(default_factory=list)  # only their permissions or times have changed
+    deleted: list[str] = field(default_factory=list)
+    not_deleted: list[str] = field(default_factory=list)
+    moved: dict[str, str] = field(default_factory=dict)  # versions of other runs
+    kept: dict[str, str] = field(default_factory=dict)  # versions of the user
+
+
+class Merge:
+    """Call `download`, then `apply`, within `Ledger.updated`."""
+
+    def __init__(self, changes: JobChanges, ledger: Ledger, run: Run) -> None:
+        self._changes, self._ledger, self._run = changes, ledger, run
+        self._local, self._top = LocalProject(ledger.top), ledger.top
+        self._written = changes.written
+        if run.is_apart:
+            self._written = {path: new for path, new in changes.written.items() if self._has_new_content(path)}
+        self._wanted = {path for path in self._written if not self._is_here(path)}
+        self._merged = Merged()
+
+    def _has_new_content(self, path: str) -> bool:
+        return not is_same(self._changes.written[path].entry, self._changes.uploaded.get(path))
+
+    def _is_here(self, path: str) -> bool:
+        place = self._in_runs(path, self._run.folder) if self._run.is_apart else path
+        return not self._has_new_content(path) or self._local.has(place, self._written[path].entry)
+
+    def download(self, address: Address, begin: Begin) -> None:
+        """Raises Unavailable and OSError, and may then be repeated."""
+        wanted = [self._written[path] for path in self._wanted]
+        if wanted:
+            with locked(self._top):
+                self._staging, chunks = Staging(self._top / STAGING, (new.entry for new in wanted)), self._chunks()
+                for tree in {new.tree.root: new.tree for new in wanted}.values():
+                    self._staging.download(tree, address, chunks, begin)
+
+    def _chunks(self) -> Chunks:
+        """Those of the files that the job has renamed or extended need no download."""
+        old = ((path, self._changes.uploaded.get(path)) for path in (*self._changes.deleted, *self._wanted))
+        return {
+            digest: (self._top / path, number * CHUNK_BYTES)
+            for path, entry in old
+            if entry is not None and entry.is_file and self._local.has(path, entry)
+            for number, digest in enumerate(digests_of(entry.content))
+        }
+
+    def apply(self) -> Merged:
+        """Raises OSError."""
+        if self._run.is_apart:
+            for path in sorted(self._wanted):
+                self._write_apart(path)
+        else:
+            self._apply_in_place()
+        shutil.rmtree(self._top / STAGING, ignore_errors=True)
+        return self._merged
+
+    def _apply_in_place(self) -> None:
+        changes = self._changes
+        folders = folders_above([*self._written, *changes.deleted]) | {*filter(self._local.is_folder, changes.times)}
+        before = {path: self._local.status(path) for path in folders}
+        for path in changes.deleted:
+            self._delete(path)
+        for path in sorted(self._written):
+            self._bring(path)
+        for path in sorted(changes.times.keys() - self._written.keys() - folders):
+            if changes.has_modes and self._local.has(path, changes.uploaded.get(path)):
+                self._touch(path, None, changes.times[path])
+        for path in folders if changes.is_described else ():
+            self._set_folder_time(path, before[path])
+
+    # -- deletions -----------------------------------------------------------------------------------------------------
+
+    def _delete(self, path: str) -> None:
+        if self._local.status(path) is None:
+            return
+        if self._changes.is_complete and path in self._changes.uploaded_folders and self._local.is_folder(path):
+            with suppress(OSError):  # it has something that the job was not given
+                (self._top / path).rmdir()
+        elif self._may_delete(path):
+            (self._top / path).unlink()
+        if self._local.status(path) is None:
+            self._ledger.forget(path)
+            self._merged.deleted.append(path)
+        else:
+            self._merged.not_deleted.append(path)
+
+    def _may_delete(self, path: str) -> bool:
+        return self._changes.is_complete and self._is_as_uploaded(path)
+
+    def _is_as_uploaded(self, path: str) -> bool:
+        return self._local.has(path, self._changes.uploaded.get(path)) and not self._ledger.is_protected(path)
+
+    # -- new contents --------------------------------------------------------------------------------------------------
+
+    def _bring(self, path: str) -> None:
+        new, old = self._written[path], self._changes.uploaded.get(path)
+        if self._local.has(path, new.entry):
+            self._adopt(path)
+        elif path not in self._wanted:  # the user has changed it, and the job only its permissions
+            return
+        elif self._is_as_uploaded(path) and old is not None and old.is_file and new.entry.is_file:
+            status = (self._top / path).lstat()
+            mode = status.st_mode if old.mode == new.entry.mode else new.entry.mode if self._changes.has_modes else None
+            self._write(path, path, mode, status.st_mtime_ns if self._changes.is_described else None)
+        elif not self._belongs_to_kept(path) and self._make_room(path):
+            self._write(path, path, self._mode_of(new.entry), None)
+        else:
+            self._merged.kept[path] = self._write_apart(path)
+
+    def _adopt(self, path: str) -> None:
+        """The job's content is here already."""
+        new, old = self._written[path], self._changes.uploaded.get(path)
+        has_new_mode = self._changes.has_modes and old is not None and old.mode != new.entry.mode
+        if not self._has_new_content(path):
+            self._touch(path, new.entry.mode, new.mtime_ns)
+            return
+        _set(self._top / path, new.entry.mode if has_new_mode else self._mode_of(new.entry), new.mtime_ns)
+        self._note_arrival(path, path)
+
+    def _belongs_to_kept(self, path: str) -> bool:
+        return any(path.endswith(end) and path.removesuffix(end) in self._merged.kept for end in SIDE_FILES)
+
+    def _make_room(self, path: str) -> bool:
+        """Removes what is in the way, unless any of it is the user's own."""
+        is_folder = self._local.is_folder(path)
+        if above := self._local.obstacle_above(path):
+            obstacles = [above]
+        else:
+            obstacles = [*self._local.files_in(path)] if is_folder else [path] if self._local.status(path) else []
+        seen = {name for name in obstacles if self._is_as_uploaded(name) and (name == path or self._may_delete(name))}
+        owners = {name: self._ledger.owner(name) for name in obstacles if name not in seen}
+        if None in owners.values():
+            return False
+        for name in sorted(seen):
+            (self._top / name).unlink()
+            if name != path:
+                self._ledger.forget(name)
+                self._merged.deleted.append(name)
+        for name in owners:
+            for part in (name, *(name + end for end in SIDE_FILES)):
+                self._move_to_its_run(part)
+        if is_folder:
+            for folder, _, _ in os.walk(self._top / path, topdown=False):
+                Path(folder).rmdir()
+        return True
+
+    def _move_to_its_run(self, path: str) -> None:
+        if (owner := self._ledger.owner(path)) is None:
+            return
+        target = next(place for place in self._places(path, owner.job) if self._is_free(place))
+        _move(self._top / path, self._top / target)
+        self._ledger.forget(path)
+        self._note(target, owner._replace(folder=self._folder_of(target), is_apart=True))
+        self._ledger.moved.add(target)
+        self._merged.moved[path] = target
+
+    def _write_apart(self, path: str) -> str:
+        """Returns where the job's version is."""
+        entry = self._written[path].entry
+        for place in self._places(path, self._run.folder):
+            if self._local.has(place, entry):
+                return place
+            if self._is_free(place) or self._is_of_earlier_attempt(place):
+                break
+        self._write(path, place, self._mode_of(entry), None)
+        return place
+
+    def _is_of_earlier_attempt(self, place: str) -> bool:
+        owner = self._ledger.owner(place)
+        is_own = owner is not None and (owner.job, owner.command) == (self._run.number, self._run.command)
+        return is_own and place not in self._ledger.moved and not self._local.is_folder(place)
+
+    def _places(self, path: str, folder: str) -> Iterator[str]:
+        """Where a run's version of a path can go. Another cluster may have had a job of the same number."""
+        return (self._in_runs(path, folder + (f"~{number}" if number > 1 else "")) for number in count(1))
+
+    def _in_runs(self, path: str, folder: str) -> str:
+        start = self._changes.start
+        if start and path.startswith(f"{start}/"):
+            return f"{start}/{RUNS}/{folder}/{path[len(start) + 1 :]}"
+        return f"{RUNS}/{folder}/{path}"
+
+    def _is_free(self, place: str) -> bool:
+        """The user may have made `RUNS` a link to a larger disk."""
+        runs, _, below = place.partition(f"{RUNS}/")
+        return not (inside := LocalProject(self._top / runs / RUNS)).obstacle_above(below) and not inside.status(below)
+
+    def _write(self, path: str, place: str, mode: int | None, mtime_ns: int | None) -> None:
+        """Puts the job's version of `path` at `place`. `mtime_ns` applies if the job has reported no new time."""
+        new, target = self._written[path], self._top / place
+        time_ns = mtime_ns if new.mtime_ns is None else new.mtime_ns
+        if stat.S_ISDIR(new.entry.mode):
+            target.mkdir(parents=True, exist_ok=True)
+            _set(target, mode, time_ns)
+        else:
+            _set(draft := self._staging.take(new.entry), mode, time_ns)
+            _move(draft, target)
+        self._note_arrival(path, place)
+
+    def _mode_of(self, entry: Entry) -> int | None:
+        """The permissions of a new file, or None if the job has left them to the umask, which differs here."""
+        usual = {mode & ~umask for umask in self._changes.umasks for mode in (0o666, 0o777)}
+        return entry.mode if self._changes.has_modes and entry.mode & 0o777 not in usual else None
+
+    # -- permissions, times and records --------------------------------------------------------------------------------
+
+    def _touch(self, path: str, mode: int | None, mtime_ns: int | None) -> None:
+        owner, status = self._ledger.owner(path), (self._top / path).lstat()
+        _set(self._top / path, mode, None if mtime_ns is None else self._later(status, mtime_ns))
+        if owner is not None:
+            self._note(path, owner)
+        self._merged.touched.append(path)
+
+    def _later(self, status: os.stat_result | None, mtime_ns: int) -> int:
+        """The job's time, unless the user has changed the path since the job was submitted, and later than it did."""
+        is_later = status is not None and status.st_mtime_ns > max(mtime_ns, self._run.submitted_ns)
+        return status.st_mtime_ns if status is not None and is_later else mtime_ns
+
+    def _set_folder_time(self, path: str, before: os.stat_result | None) -> None:
+        """Replacing a file by a rename changes the time of its folder, which the job's own write may not have."""
+        time_ns = self._changes.times.get(path, before and before.st_mtime_ns)
+        if time_ns is not None and self._local.is_folder(path):
+            _set(self._top / path, None, self._later(before, time_ns))
+
+    def _note_arrival(self, path: str, place: str) -> None:
+        run, known = self._run, self._ledger.files.get(place)
+        brought = Brought(0, 0, run.number, run.command, self._folder_of(place), is_apart=place != path)
+        if place == path or run.is_apart:
+            self._merged.arrived.append(path)
+        if place not in self._changes.uploaded:
+            self._note(place, brought)
+        elif known is not None:
+            self._note(place, known._replace(job=run.number))
+        else:
+            self._merged.replaced.append(path)
+            self._ledger.changed[place] = brought
+            self._note(place, brought)
+
+    def _note(self, path: str, brought: Brought) -> None:
+        status = (self._top / path).lstat()
+        size = FOLDER if stat.S_ISDIR(status.st_mode) else status.st_size
+        listed = self._ledger.changed if path in self._ledger.changed else self._ledger.files
+        listed[path] = brought._replace(size=size, mtime_ns=status.st_mtime_ns)
+
+    def _folder_of(self, path: str) -> str:
+        return _deepest(folders_above([path]) & self._changes.uploaded_folders)
+
+
+def _deepest(folders: Iterable[str]) -> str:
+    return max(folders, key=len, default="")
+
+
+def _move(source: Path, target: Path) -> None:
+    target.parent.mkdir(parents=True, exist_ok=True)
+    try:
+        source.replace(target)
+    except OSError as error:
+        if error.errno != errno.EXDEV:
+            raise
+        draft = target.with_name(STAGING)  # the project spans file systems
+        shutil.copy2(source, draft, follow_symlinks=False)
+        draft.replace(target)
+        source.unlink()
+
+
+def _set(path: Path, mode: int | None, mtime_ns: int | None) -> None:
+    """Some file systems store neither, and only a file's owner may set them."""
+    with suppress(OSError):
+        if mode is not None and not path.is_symlink():
+            path.chmod(mode & 0o777)
+    with suppress(OSError, OverflowError):
+        if mtime_ns is not None and os.utime in os.supports_follow_symlinks:
+            os.utime(path, ns=(mtime_ns, mtime_ns), follow_symlinks=False)
+        elif mtime_ns is not None and not path.is_symlink():
+            os.utime(path, ns=(mtime_ns, mtime_ns))
