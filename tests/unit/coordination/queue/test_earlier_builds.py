@@ -22,6 +22,7 @@ from coordination import job_warnings
 from coordination.jobs import error_text
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
+from coordination.reads.files.names import FileReads
 from tests.support.platforms.builds import SECOND_RELEASE, THIRD_RELEASE, unpack
 from tests.support.repository import ROOT
 from tests.unit.coordination.drive import Queue, connection, new_job
@@ -283,3 +284,17 @@ def test_release_applies_results_with_warnings_identically(commit: str, level: i
         assert {name: tables[name] for name in their_tables} == their_tables
         assert [events for _, events in results] == [events for _, events in their_results]
         assert not tables["warnings"]
+
+
+@pytest.mark.parametrize("level", [c.PROJECTS - 1, c.PROJECTS])
+def test_project_tree_is_recorded_only_once_every_voter_reads_it(level: int) -> None:
+    queue, project = Queue(), Outputs("b" * 64, 2, 2)
+    queue.submit(new_job("j1"))
+    queue.apply(c.Claim(queue.now, WORKERS[0], (c.Pick(1, None),)))
+    done = c.AttemptDone("j1", 1, WORKERS[0], True, None, None, 0, True, 1, "exit")
+    finish = c.Finish(queue.now, (done._replace(outputs=Outputs("a" * 64, 1, 1).packed(project)),), projects=True)
+    queue.apply(c.decode(c.encode(finish, level)))
+    files, is_read = FileReads(connection(queue.state).execute), level == c.PROJECTS
+    assert [left.as_json().get("project") for left in files.left_by(1)] == [project._asdict() if is_read else None]
+    assert bool(files.needed([project.root])) == is_read
+    assert files.left_between(0, 2) == {"jobs": 1, "files": 1, "size": 1}

@@ -1,0 +1,168 @@
+"""What ``p2pctl run`` does with results that the comparison with a shell cannot produce."""
+
+from __future__ import annotations
+
+import os
+import time
+from pathlib import Path
+
+import pytest
+
+from p2p.cli.run import earlier_runs, moved_versions
+from p2p.cli.run.job_changes import JobChanges
+from p2p.cli.run.ledger import Ledger
+from p2p.cli.run.merge import Merge, Run
+from p2p.system import portable
+from p2p.transfer.fetching.results import Choice, left_by
+from p2p.transfer.project_manifest import ProjectManifest
+from p2p.transfer.sending.choose import choose
+from p2p.transfer.tree import BadTree
+from tests.unit.p2p.cli.cluster_files import fake_node
+
+
+class Project:
+    def __init__(self, node, top):
+        self.node, self.top, self.jobs, self.stored = node, top, 0, {}
+
+    def write(self, files):
+        for path, content in files.items():
+            (self.top / path).parent.mkdir(parents=True, exist_ok=True)
+            (self.top / path).write_bytes(content)
+        return files
+
+    def files(self):
+        return {str(path.relative_to(self.top)): path.read_bytes() for path in self.top.rglob("*") if path.is_file()}
+
+    def bring(self, uploaded, *ranks, state="completed", raw=None, is_described=True, **described):
+        """Merges the result of a new job, whose members have left these files."""
+        self.jobs += 1
+        manifest = ProjectManifest(**{"times": {}, "is_complete": True} | described)
+        project = {"project": self.node.add({"project": raw or manifest.packed()})} if is_described else {}
+        record = {
+            "id": "j", "state": state, "attempt": 1, "finished_at": 1.0, "nodes": len(ranks), "output_paths": ["."],
+            "working_dir": self.node.add(uploaded)["root"],
+            "outputs": [
+                {"attempt": 1, "rank": rank, "ok": True, **self.node.add(files), **project}
+                for rank, files in enumerate(ranks)
+            ],
+        }  # fmt: skip
+        changes = JobChanges(record, left_by(record, self.top, Choice()), self.node.address)
+        number, ledger = str(self.jobs), Ledger(self.top)
+        self.stored[number], self.node.sent = [new.entry for new in changes.written.values()], 0
+        with ledger.updated():
+            merge = Merge(changes, ledger, Run(number, "python train.py", 0, number, is_apart=False))
+            merge.download(self.node.address, lambda size: lambda done: None)
+            return merge.apply()
+
+    def upload(self, *arguments, continues=False):
+        chosen, command = choose(self.top), ["python", "train.py", *arguments]
+        list(earlier_runs.revise(chosen, Ledger(self.top), command, "", continues=continues))
+        return sorted(map(os.fsdecode, chosen.sizes))
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    (tmp_path / "project").mkdir()
+    with fake_node() as node:
+        yield Project(node, tmp_path / "project")
+
+
+def test_version_that_the_job_never_saw_moves_to_its_run_with_its_sqlite_log(project):
+    project.bring({}, {"a.db": b"1", "a.db-wal": b"log", "old": b"1"})
+    project.bring({}, {"a.db": b"2"})
+    assert project.files() == {"a.db": b"2", "old": b"1", "p2p-runs/1/a.db": b"1", "p2p-runs/1/a.db-wal": b"log"}
+
+
+def test_sqlite_log_follows_its_database_away_from_the_users(project):
+    project.write({"a.db": b"mine"})
+    project.bring({}, {"a.db": b"1", "a.db-wal": b"log"})
+    assert project.files() == {"a.db": b"mine", "p2p-runs/1/a.db": b"1", "p2p-runs/1/a.db-wal": b"log"}
+
+
+def test_folder_of_another_clusters_job_is_not_overwritten(project):
+    project.bring({}, {"model": b"1"})
+    project.write({"p2p-runs/1/model": b"other"})
+    project.bring({}, {"model": b"2"})
+    assert project.files() == {"model": b"2", "p2p-runs/1/model": b"other", "p2p-runs/1~2/model": b"1"}
+
+
+@pytest.mark.parametrize("how", [{"is_complete": False}, {"is_described": False}])
+def test_incomplete_outputs_delete_nothing(project, how):
+    uploaded = project.write({"shard": b"1", "file": b"2"})
+    project.bring(uploaded, {"file/below": b"3"}, deleted=[b"shard"], **how)
+    assert project.files() == uploaded | {"p2p-runs/1/file/below": b"3"}
+
+
+def test_failed_gang_deletes_nothing(project):
+    uploaded = project.write({"shard": b"1"})
+    assert project.bring(uploaded, {}, {}, state="failed", deleted=[b"shard"]).not_deleted == ["shard"]
+
+
+def test_gang_member_that_changes_a_file_wins_over_one_that_leaves_or_deletes_it(project):
+    uploaded = project.write({"a": b"old", "b": b"old"})
+    project.bring(uploaded, {"a": b"old", "c": b"0"}, {"a": b"new", "b": b"new", "c": b"1"}, deleted=[b"b"])
+    assert project.files() == {"a": b"new", "b": b"new", "c": b"0", "rank-1/c": b"1"}
+
+
+def test_renamed_file_is_not_downloaded(project):
+    project.bring(project.write({"inbox/a": b"data"}), {"done/a": b"data"}, deleted=[b"inbox", b"inbox/a"])
+    assert (project.node.sent, [path.name for path in project.top.iterdir()]) == (0, ["done"])
+
+
+def test_manifest_reaches_nothing_that_was_not_uploaded(project, tmp_path):
+    (outside := tmp_path / "outside").mkdir()
+    (outside / "file").write_text("mine")
+    (project.top / "link").symlink_to(outside)
+    project.write({"ignored": b"mine"})
+    paths = [b"../outside/file", b"link/file", b"ignored", os.fsencode(outside / "file")]
+    links = {b"out": b"../outside", b"../outside/new": b"file"}
+    project.bring({}, {"link/new": b"1"}, deleted=paths, times=dict.fromkeys(paths, 5), links=links, has_modes=True)
+    assert [(path.name, path.stat().st_mtime > 1) for path in outside.iterdir()] == [("file", True)]
+    assert project.files() == {"ignored": b"mine", "p2p-runs/1/link/new": b"1"}
+    with pytest.raises(BadTree, match="corrupt"):
+        project.bring({}, {}, raw=ProjectManifest({b"a": "late"}).packed())
+
+
+def test_times_of_a_fast_clock_keep_their_order_and_precede_the_next_edit(project):
+    hour = 3_600 * 10**9
+    times = {b"first": (now := time.time_ns()) + hour, b"second": now + 2 * hour, b"set": now + 9 * hour}
+    project.bring({}, {"first": b"1", "second": b"2", "set": b"3"}, times=times, clock_ns=now + 2 * hour)
+    first, second, chosen = ((project.top / name).stat().st_mtime_ns for name in ("first", "second", "set"))
+    assert now < first < second < time.time_ns() and chosen == times[b"set"]
+
+
+def test_names_that_windows_cannot_store_keep_their_times(project, monkeypatch):
+    monkeypatch.setattr(portable, "LINUX", False)
+    monkeypatch.setattr(portable, "WINDOWS", True)
+    project.bring({}, {"0-link": "12:30", "12:30": b"1"}, times={b"12:30": 10**18})
+    assert [(path.name, path.stat().st_mtime_ns) for path in project.top.iterdir()] == [("12%3A30", 10**18)]
+
+
+def test_edited_result_is_replaced_only_by_a_run_that_continues_with_it(project):
+    project.bring({}, {"table": b"1"})
+    edited = project.write({"table": b"edit"})
+    assert project.bring(edited, {"table": b"edit 2"}).kept == {"table": "p2p-runs/2/table"}
+    project.upload(continues=True)
+    assert project.bring(edited, {"table": b"edit 3"}).arrived == ["table"]
+
+
+def test_naming_a_file_continues_its_run_but_naming_a_folder_of_the_users_does_not(project):
+    uploaded = project.write({"data/raw": b"0"})
+    project.bring(uploaded, {**uploaded, "data/cache": b"1", "out/last": b"1", "out/best": b"1", "log": b"1"})
+    assert project.upload("--data", "data") == ["data/cache", "data/raw"]
+    assert project.upload("--resume", "out/last") == ["data/cache", "data/raw", "log", "out/best", "out/last"]
+    project.bring({}, {"out/last": b"2", "out/best": b"2"})
+    assert project.upload("p2p-runs/1/out/last") == ["data/raw", "p2p-runs/1/out/best", "p2p-runs/1/out/last"]
+
+
+def test_moved_versions_beyond_the_limit_are_deleted_only_if_the_cluster_has_them(project, monkeypatch):
+    monkeypatch.setattr(moved_versions, "LIMIT_BYTES", 8)
+    for number in range(1, 7):
+        merged = project.bring({}, {"model": b"run%d" % number}, times={b"model": number * 10**9})
+    del project.stored["1"]
+    project.write({"p2p-runs/2/model": b"mine"})
+    with (ledger := Ledger(project.top)).updated():
+        (line,) = moved_versions.trim(ledger, merged.moved.values(), lambda job: project.stored.get(job, ()), str)
+    assert "p2p-runs/3/model" in line
+    assert sorted(Path(path).parent.name for path in project.files()) == ["", "1", "2", "4", "5"]

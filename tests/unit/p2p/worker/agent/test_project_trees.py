@@ -1,0 +1,95 @@
+"""What a worker keeps and reports of a job that has a `project`."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+
+from coordination.queue.tables.files import Outputs
+from coordination.queue.tables.snapshots import Recorded
+from p2p.transfer.project_manifest import ProjectManifest
+from p2p.transfer.sending.scan import scan
+from p2p.worker.snapshots import project_manifest
+from p2p.worker.snapshots.restore import read_object
+from tests.unit.p2p.worker.agent.test_job_snapshots import node  # noqa: F401 - a fixture
+
+UPLOADED = ("src/train.py", "src/old", "data/kept", "data/gone")
+TIMES = dict.fromkeys((b"src", b"data", *map(str.encode, UPLOADED)), 10**18 + 1)
+
+
+@pytest.fixture
+def start(node):  # noqa: F811
+    async def start(name="a", **fields):
+        job = node.add(
+            name, **{"working_dir": "0" * 64, "project": "1" * 64, "cwd": "src", "output_paths": ["."]} | fields
+        )
+        for path in UPLOADED:
+            (job.work / path).parent.mkdir(parents=True, exist_ok=True)
+            (job.work / path).write_text(path)
+        uploaded = scan(job.work)
+        node.store.add(uploaded.tree, uploaded.files, link=False)
+        job.spec.working_dir = uploaded.tree.root
+        project_manifest.apply(job, uploaded.tree, ProjectManifest(TIMES).packed())
+        await node.snapshots.restore(job)
+        return job
+
+    return start
+
+
+async def result(node, job):  # noqa: F811
+    """The manifest, and the other paths of the project tree."""
+    await node.end(job, exit_code=0)
+    root = Outputs.project_in(job.outcome.outputs).root
+    assert root in node.copied
+    with node.store.using(root) as tree:
+        *above, manifest = tree.entries
+        return ProjectManifest.unpacked(read_object(manifest, node.store)), [entry.path for entry in above]
+
+
+async def test_result_has_only_what_changed_even_if_the_start_is_empty(node, start):  # noqa: F811
+    job = await start()
+    for path in ("src/train.py", "src/old", "data/gone"):
+        (job.work / path).unlink()
+    (job.work / "data/new").write_text("new")
+    manifest, above = await result(node, job)
+    assert (manifest.deleted, above) == ([b"data/gone", b"src/old", b"src/train.py"], [b"above/data/new"])
+    assert (sorted(manifest.times), manifest.is_complete) == ([b"data", b"data/new", b"src"], True)
+
+
+async def test_path_that_is_only_missing_from_the_listing_is_not_deleted(node, start):  # noqa: F811
+    job = await start(inputs={"src/old": {"root": "2" * 64}})
+    (job.work / "src/old").unlink()
+    (job.work / "data/CACHEDIR.TAG").touch()
+    assert (await result(node, job))[0].deleted == []
+
+
+async def test_only_declared_outputs_have_deletions(node, start):  # noqa: F811
+    job = await start(output_paths=["old"])
+    shutil.rmtree(job.work / "data")
+    (job.work / "src/old").unlink()
+    assert (await result(node, job))[0].deleted == [b"src/old"]
+
+
+async def test_wiped_directory_deletes_nothing(node, start):  # noqa: F811
+    shutil.rmtree((job := await start()).work)
+    assert (await result(node, job))[0].deleted == []
+
+
+async def test_permissions_count_only_until_the_store_has_linked_the_files(node, start):  # noqa: F811
+    job = await start()
+    assert (await result(node, job))[0].has_modes
+    job.outcome.outputs = None  # as after a restart of the node
+    assert not (await result(node, job))[0].has_modes
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+async def test_files_above_the_start_are_restored_unless_an_older_node_took_the_snapshot(node, start, is_older):  # noqa: F811
+    job = await start(project=None if is_older else "1" * 64)
+    (job.work / "data/gone").rename(job.work / "data/model")
+    (job.work / "data/kept").chmod(0o750)
+    await node.save(job, name="step-1")
+    await node.turn()
+    retry = await start("b", snapshots=[Recorded(1, 0, {0: node.recorded[-1]}).for_worker()])
+    assert {path.name for path in (retry.work / "data").iterdir()} == {"kept", "gone" if is_older else "model"}
+    assert is_older or (retry.work / "data/kept").stat().st_mode & 0o777 == 0o750
