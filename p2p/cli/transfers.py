@@ -60,7 +60,9 @@ def errors() -> Iterator[None]:
 
 
 @contextmanager
-def sending(client: Client) -> Iterator[Sender]:
+def sending(
+    client: Client, *, summarize: Callable[[str], None] = say, warn: Callable[[str], None] = say
+) -> Iterator[Sender]:
     """A sender that reports on stderr. Its errors leave the block as CliError. If no node listens, it fails before it
     reads any file."""
 
@@ -68,8 +70,9 @@ def sending(client: Client) -> Iterator[Sender]:
         client.check_listens()
         return client.address()
 
+    meter = partial(counting, quiet=client.quiet)
     with errors():
-        yield Sender(address=address, info=say, warn=say, meter=partial(counting, quiet=client.quiet))
+        yield Sender(address=address, info=say, summarize=summarize, warn=warn, meter=meter)
 
 
 def fetch(client: Client, wanted: Wanted, download: Land = land) -> Landed:

@@ -10,7 +10,7 @@ from coordination.jobs.job import JobSpec
 from p2p.api.server.openapi import normalized
 from p2p.cli.submit.command import submit
 from p2p.cli.submit.flag_fields import field_of
-from p2p.cli.submit.job_keys import FREE, MODIFIERS, NEGATED, OF_COMMAND
+from p2p.cli.submit.job_keys import FREE, MODIFIERS, NEGATED, OF_COMMAND, OF_RUN
 
 Schema = dict[str, Any]
 FILE = Path(__file__).parents[2] / "docs" / "reference" / "job.schema.json"
@@ -46,6 +46,7 @@ def schema() -> Schema:
             field = {name: one for name, one in fields[field_of(flag)[0]].items() if name != "description"}
             has_choices = "enum" in field or kind in (int, float)
             keys[flag] = {"description": help, **(field if has_choices else {"anyOf": [field, _of_type(kind)]})}
+    keys |= {key: {"description": help, **_of_type(bool)} for key, help in OF_RUN.items()}
     for name in ("params", "inputs", "outputs"):  # all its lines may be commented out
         keys[name] = {"description": keys[name]["description"], "anyOf": [keys[name], {"type": "null"}]}
     job = {"$ref": "#/$defs/Job"}

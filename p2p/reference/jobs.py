@@ -19,6 +19,7 @@ A repeatable option takes one value or a list, and `NAME=VALUE` options also tak
 | `working-dir`, `grid-file`, `cwd` | relative to the file; with `working-dir`, `cwd` is inside the upload |
 | `array` | `10` means ten members, and `"10"` the single index 10 |
 | `stdin` | the text itself |
+| `continue` | `true` makes `--continue` the default of `p2pctl run`; `submit` ignores it |
 | `depends-on`, `from` | the name of another job in the file, `"#0"` for its first job, or a full id |
 
 A job without `working-dir` or `cwd` starts in an empty folder. A command of several lines stops at the first that

@@ -13,8 +13,9 @@ from pathlib import Path
 from config import secret_names, submitter
 from config.settings import WorkerSettings
 from coordination.jobs import provenance
-from coordination.jobs.values import resume_arguments
+from coordination.jobs.values import resume_arguments, start_paths
 from coordination.jobs.values import slurm as slurm_spec
+from coordination.jobs.values.image_paths import follows_docker
 from coordination.reads import trace
 from p2p.access.job_credentials import Claim
 from p2p.runner.client import StartSpec
@@ -69,6 +70,7 @@ class StartSpecs:
             job.outcome.warn(*gpu_names.warnings(spec, self._allocations.read_gpus()))
         if launch.resume_arguments:
             argv = resume_arguments.appended(argv, launch.resume_arguments, given)
+        argv = [_with_absolute_paths(spec, word, cwd or folder) for word in argv]
         view = launch.view if launch.view is not None and launch.view.is_mounted else None
         if view is not None:
             argv, cwd = [*map(view.shown, argv)], view.shown(cwd or folder)
@@ -120,13 +122,15 @@ class StartSpecs:
         spec, folder = job.spec, job.directory
         defaults = {name: value for hook in self.hooks.attempts for name, value in hook.variables(job).items()}
         defaults |= job.launch.gang_interface
+        start = job.chosen_cwd() or cwd  # a build has another `cwd`
+        given = {name: _with_absolute_paths(spec, value, start) for name, value in spec.env.items()}
         env = {
             **{name: value for name, value in defaults.items() if name not in shared},
             # Lightning would not start a process for each GPU if it found LOCAL_RANK.
             **({"LOCAL_RANK": "0", "LOCAL_WORLD_SIZE": "1"} if spec.gang and len(job.gpus) <= 1 else {}),
             **thread_limits(spec),
             **(confined_launches.own_variables(job) if spec.confined else {}),
-            **job_environment.given_variables(spec.env, job.home),
+            **job_environment.given_variables(given, job.home),
             **_gang_environment(spec.gang),
             "PWD": cwd,
             "P2P_JOB_ID": job.id,
@@ -171,6 +175,11 @@ class StartSpecs:
         for name, value in (spec.array or {}).items():  # id, number, index, size
             env[f"P2P_ARRAY_{name.upper()}"] = str(value)
         return env
+
+
+def _with_absolute_paths(spec: ClaimedSpec, text: str, cwd: str) -> str:
+    """An image that runs as with ``docker run`` sees its files at another path, so its paths stay relative."""
+    return text if follows_docker(spec.image_mode) else start_paths.made_absolute(text, cwd)
 
 
 def memory_limit_mb(shape: Shape, settings: WorkerSettings, *, is_batch: bool = False) -> int:

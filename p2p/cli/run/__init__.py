@@ -1,6 +1,10 @@
 """``p2pctl run``: runs a command on the cluster as if in the user's shell. It builds on submit, wait and fetch.
 
-`command` is the command itself. Before the submission, `project` finds the folder, `packages` finds its environment
-file, `defaults` fills in the flags, and `earlier_runs` decides which results of earlier runs are uploaded. Afterwards
-`grid` follows an array, and `bring_back` has the `job_changes` applied by `merge`, which lists them in the `ledger`.
+`command` is the command itself, and `start` submits its job. For that, `project` finds the folder, `packages` finds its
+environment file, `defaults` fills in the flags, and `local_paths` redirects the paths in the arguments.
+`missing_settings` names the ignored files and the `code_variables` that the job lacks. `opening` prints those of these
+decisions that have changed.
+
+`earlier_runs` decides which results of earlier runs are uploaded. After the submission, `grid` follows an array, and
+`bring_back` has the `job_changes` applied by `merge`, which lists them in the `ledger`.
 """

@@ -27,6 +27,12 @@ _MANAGERS = ("uv", "uvx", "conda", "mamba", "micromamba")  # they provide the en
 Flags = dict[str, Any]
 
 
+def of_any_job(flags: Flags, client: Client, *, uploads: bool) -> list[str | None]:
+    """The defaults that do not depend on the project's files."""
+    lines = [resources(flags, client), gpu_names(flags), retries(flags), hangs(flags), routes(flags)]
+    return [*lines, image(flags, uploads=uploads)]
+
+
 def environment(flags: Flags, command: Sequence[str], top: Path, start: Path) -> str | None:
     given = flags["environment"]
     if given == OFF:
@@ -56,13 +62,12 @@ def image(flags: Flags, *, uploads: bool) -> str | None:
     return f"the image runs as with docker run (--image-mode MODE){project}"
 
 
-def outputs(flags: Flags, top: Path, start: Path) -> str | None:
+def outputs(flags: Flags, where: str) -> str | None:
     if flags["output"]:
         flags["output"] = None if OFF in flags["output"] else flags["output"]
         return None
     flags["output"] = ["."]
-    where = "" if start == top else f" in {start.relative_to(top).as_posix()}/, but not above it,"
-    return f"files that the program writes{where} are kept and brought back (--output PATH, or {OFF})"
+    return f"files that the program writes {where} are kept and brought back (--output PATH, or {OFF})"
 
 
 def resources(flags: Flags, client: Client) -> str | None:

@@ -17,6 +17,17 @@ def current_folder() -> Path:
         raise Usage("the current folder is gone", "change to another directory") from None
 
 
+def around_here() -> Path:
+    """The top of the current folder's project. Raises Usage."""
+    top = top_of(current_folder())
+    if is_too_wide(top):
+        raise Usage(
+            f"{top} is too much to be a project",
+            "change to the project's folder, or name it with --working-dir DIR; --working-dir none uploads nothing",
+        )
+    return top
+
+
 def top_of(here: Path) -> Path:
     """The top of the git checkout, or else `here`. A checkout that ignores `here` does not count, nor does a home
     folder that is under version control."""

@@ -31,7 +31,7 @@ from p2p.transfer.sending import git_state
 
 if TYPE_CHECKING:
     from coordination.jobs.records import Submitted, SubmittedBatch
-    from p2p.transfer.sending.working_dir import WorkingDir
+    from p2p.cli.submit.working_folder import WorkingFolder
 
 app = typer.Typer()
 NEEDS, LIFE, PLACE = "Resources and placement", "Scheduling and retries", "Environment and files"
@@ -618,13 +618,13 @@ def with_folder(
     no_cwd: bool,
     yes: bool,
     earlier: Mapping[str, Any] | None = None,
-    revise: Callable[[WorkingDir], None] = lambda working: None,
+    working: WorkingFolder | None = None,
 ) -> dict[str, Any]:
     """Validate the flags, upload the working directory, and return the body of the job. For a rerun, that body changes
-    the `earlier` one. `revise` may change which files are uploaded."""
+    the `earlier` one. `working` is that directory, if its files are already chosen."""
     from p2p.cli.submit import working_folder
 
-    try:
+    with working_folder.flag_in_errors():
         folder = working_folder.find(given)
         mode = flags.get("image-mode") or (earlier or {}).get("image_mode")
         in_image = working_folder.in_image(folder, flags["cwd"], mode)
@@ -632,17 +632,13 @@ def with_folder(
         if in_image is None:
             place = working_folder.place_in(folder, flags["cwd"], no_cwd=no_cwd, has_command=bool(command))
         body = job_of({**flags, "image-mode": mode, "cwd": in_image or place}, command, uploaded=folder)
-        working = working_folder.WorkingFolder(folder)
-        revise(working)
+        working = working or working_folder.WorkingFolder(folder)
         if place is not None and not working.has(place):
             raise Usage(f"--cwd: nothing in {place} is uploaded", "use --no-cwd to start at the top of the folder")
         if body.get("environment") and not body.get("from"):  # another job's outputs may provide the file
             working.check_environment(body["environment"])
         whole = {**(earlier or {}), "cwd": None, **body}
         return {**body, **working.send(client, [whole], yes=yes)}
-    except Usage as error:
-        error.sentence = error.sentence if error.sentence.startswith("-") else f"--working-dir: {error.sentence}"
-        raise
 
 
 def _full_ids(client: Client, depends_on: list[str] | None) -> list[str] | None:
@@ -654,8 +650,10 @@ def _full_ids(client: Client, depends_on: list[str] | None) -> list[str] | None:
         raise
 
 
-def submit_one(client: Client, body: dict[str, Any], flags: Mapping[str, Any], key: str) -> tuple[list[str], Submitted]:
-    submission.warn_about_earlier_outputs([body])
+def submit_one(
+    client: Client, body: dict[str, Any], flags: Mapping[str, Any], key: str, *, warn: Callable[[str], None] = say
+) -> tuple[list[str], Submitted]:
+    submission.warn_about_earlier_outputs([body], warn)
     try:
         response = as_submitted(submission.post_jobs(client, body, key=key))
     except Unknown as error:
@@ -663,9 +661,9 @@ def submit_one(client: Client, body: dict[str, Any], flags: Mapping[str, Any], k
         raise
     except Failed as error:
         raise _in_flags(error, flags) from None
-    submission.warn_about_missing_folder(client, [body])
-    submission.warn_about_open_ports([body])
-    submission.hint_at_secrets([body])
+    submission.warn_about_missing_folder(client, [body], warn)
+    submission.warn_about_open_ports([body], warn)
+    submission.hint_at_secrets([body], warn)
     grid_options.print_seeds(client, [body], [response["id"]])
     submission.report_reuse([body], [response["id"]], [response.get("cached", False)])
     return [response["id"]], response

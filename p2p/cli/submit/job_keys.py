@@ -30,6 +30,8 @@ FREE = "x-"  # keys with this prefix are ignored; authors use them for anchors a
 # Flags that change other fields, with their types.
 MODIFIERS: dict[str, type] = {"cluster": str, "torchrun": bool, "nproc-per-node": int, "best": str, "no-cwd": bool}
 NEGATED = {"no-folder": "folder", "not-preemptible": "preemptible"}
+# The switches of ``run``, with their meanings. ``submit`` reads the same p2p.yaml, and has no use for them.
+OF_RUN = {"continue": "For `p2pctl run`: upload the files of the program's earlier runs, as with --continue."}
 OF_COMMAND = ("file", "wait", "within", "yes", "idempotency-key")  # flags that describe no job
 _FIELD_NAMES = frozenset(JobSpec.model_fields)
 _SHELL = re.compile(
@@ -49,6 +51,7 @@ class Settings:
 
     fields: Body = field(default_factory=dict)
     modifiers: Body = field(default_factory=dict)
+    of_run: dict[str, bool] = field(default_factory=dict)
     spelled: dict[str, str] = field(default_factory=dict)
 
     def read(self, written: Mapping[str, Any], beside: Path) -> None:
@@ -60,6 +63,8 @@ class Settings:
             try:
                 if key in MODIFIERS:
                     self.modifiers[key] = _typed(MODIFIERS[key], value)
+                elif key in OF_RUN:
+                    self.of_run[key] = _typed(bool, value)
                 elif key != "requires" and (value is not None or key not in REPEATABLE or key in _FIELD_NAMES):
                     self._set(key, _path_of(key), _parsed(key, value, beside))
             except ValueError as error:
@@ -132,7 +137,7 @@ def _path_of(key: str) -> str:
         return path
     if key in OF_COMMAND:
         raise ValueError(f"is not a setting of a job; give --{key} on the command line")
-    known = {name: name for name in (*_FIELD_NAMES, *MODIFIERS, *NEGATED)}
+    known = {name: name for name in (*_FIELD_NAMES, *MODIFIERS, *NEGATED, *OF_RUN)}
     for flag, (target, _) in FIELDS.items():
         known |= {target.rpartition(".")[2].replace("_", "-"): flag, flag: flag}
     near = difflib.get_close_matches(key.lower().lstrip("-").replace("_", "-"), known, 1)

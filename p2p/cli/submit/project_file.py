@@ -22,25 +22,25 @@ _FLAG_OF = {path: flag for flag, (path, _) in FIELDS.items()}
 _ADDED_TO = ("output", "not_node", "depends_on", "from_")
 
 
-def flags_in(folder: Path) -> dict[str, Any]:
+def flags_in(folder: Path, note: Callable[[str], None] = say) -> dict[str, Any]:
     """The settings in the folder's ``p2p.yaml``, or {} if there is none. Raises Usage naming file and line.
 
     The keys are the parameters of the function `submit` (``time_limit``, ``from_``, ``command``), and the values are
     what the command line would give: a list of strings for ``command`` and for a repeatable flag. Keys such as
     ``requires`` and ``timeout_seconds`` are converted, so the caller never sees them. ``working_dir`` is absolute.
     Two values have no such form, and ``submit`` accepts them as they are: ``grid_file`` is a list of rows, and
-    ``stdin`` is the text. `with_flags` adds the command line.
+    ``stdin`` is the text. ``continue`` is the option of ``run``. `with_flags` adds the command line.
 
     A file with several jobs is a pipeline, whose settings belong to no single command. The result is then {}, and a
-    note says how to submit it.
+    `note` says how to submit it.
     """
     path = folder / NAME
     if not path.exists():
         if path.with_suffix(".yml").exists():
-            say(f"p2p.yml is not read; rename it to {NAME}")
+            note(f"p2p.yml is not read; rename it to {NAME}")
         return {}
     try:
-        return _read(path)
+        return _read(path, note)
     except Unreadable as error:
         raise Usage(error.at(path)) from None
     except OSError as error:
@@ -101,13 +101,13 @@ def _without(key: str, words: list[str], names: set[str]) -> list[str]:
     return [word for word in words if not _names(key, [word]) & names]
 
 
-def _read(path: Path) -> dict[str, Any]:
+def _read(path: Path, note: Callable[[str], None]) -> dict[str, Any]:
     from p2p.cli.submit import job_keys, jobs_file
 
     jobs = jobs_file.as_written(path)
     if len(jobs) > 1:
         submit = f"p2pctl submit --wait --file {shlex.quote(str(path))}"
-        say(f"{NAME} is not used, because it has {len(jobs)} jobs; to run them: {submit}")
+        note(f"{NAME} is not used, because it has {len(jobs)} jobs; to run them: {submit}")
     if len(jobs) != 1:
         return {}
     settings = job_keys.Settings()
@@ -124,6 +124,7 @@ def _read(path: Path) -> dict[str, Any]:
     if len(metrics) > 1:
         raise Unreadable("from: several `best` metrics work only with `p2pctl submit --file`", jobs[0].line_of("from"))
     flags = _as_flags(fields) | dict.fromkeys(["best"] * len(metrics), *metrics) | settings.modifiers
+    flags |= settings.of_run
     return {"from_" if flag == "from" else flag.replace("-", "_"): value for flag, value in flags.items()}
 
 

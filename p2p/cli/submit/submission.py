@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import os
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
@@ -33,7 +33,7 @@ _IN_JOB_FOLDER = (
     "the new job starts in this job's folder, which exists only on this node and is deleted later; "
     "add --working-dir . to upload it, or use `p2pctl submit --no-cwd`"
 )
-
+Warn = Callable[[str], None]
 
 _say_once = functools.cache(say)
 
@@ -96,13 +96,13 @@ def pass_own_secrets_by_name(body: dict[str, Any]) -> None:
             body.setdefault("secrets", {}).setdefault(variable, name)
 
 
-def hint_at_secrets(jobs: Iterable[Mapping[str, Any]], *, in_file: bool = False) -> None:
+def hint_at_secrets(jobs: Iterable[Mapping[str, Any]], warn: Warn = say, *, in_file: bool = False) -> None:
     """Prints one line if a job that was accepted has a credential in its `env`."""
     variables = (item for job in jobs for item in (job.get("env") or {}).items())
     if name := next((name for name, value in variables if secret_names.is_credential(str(name), str(value))), None):
         use = f"`secrets: [{name}]`" if in_file else f"--secret {name}"
         hint = f"{name} looks like a credential and is stored in clear; use `p2pctl jobs secrets set {name}` and {use}"
-        say(hint)
+        warn(hint)
 
 
 def report_reuse(jobs: Sequence[Mapping[str, Any]], ids: list[str], is_cached: Iterable[bool]) -> None:
@@ -119,16 +119,16 @@ def report_reuse(jobs: Sequence[Mapping[str, Any]], ids: list[str], is_cached: I
         say(line)
 
 
-def warn_about_earlier_outputs(jobs: Iterable[Mapping[str, Any]]) -> None:
+def warn_about_earlier_outputs(jobs: Iterable[Mapping[str, Any]], warn: Warn = say) -> None:
     """For jobs that run in a directory of the host. Call it before they are submitted, and can write there."""
     if jobs := [job for job in jobs if job.get("outputs")]:
         from p2p.transfer.sending import earlier_outputs
 
         if warning := earlier_outputs.on_host(jobs):
-            say(warning)
+            warn(warning)
 
 
-def warn_about_missing_folder(client: Client, jobs: Iterable[Mapping[str, Any]]) -> None:
+def warn_about_missing_folder(client: Client, jobs: Iterable[Mapping[str, Any]], warn: Warn = say) -> None:
     """Checks the first job that starts in a directory of the host. A job that starts later is skipped, because its
     directory may exist by then."""
     folders = (job.get("cwd") for job in jobs if not any(map(job.get, ("depends_on", "from", "not_before", "image"))))
@@ -136,12 +136,12 @@ def warn_about_missing_folder(client: Client, jobs: Iterable[Mapping[str, Any]])
         with suppress(CliError):  # an older node cannot tell
             if client.get(f"/directory?path={quote(os.fsencode(folder))}").get("exists") is False:
                 fix = "upload it with --working-dir . or `p2pctl run`, or start elsewhere with --cwd DIR or --no-cwd"
-                say(f"warning: the job starts in {folder}, which no node has; {fix}")
+                warn(f"warning: the job starts in {folder}, which no node has; {fix}")
 
 
-def warn_about_open_ports(jobs: Iterable[Mapping[str, Any]]) -> None:
+def warn_about_open_ports(jobs: Iterable[Mapping[str, Any]], warn: Warn = say) -> None:
     if warning := exposure.warning(jobs):
-        say(warning)
+        warn(warning)
 
 
 def standard_input(command: Sequence[str], *, wanted: bool | str, source: IO[bytes]) -> str | None:

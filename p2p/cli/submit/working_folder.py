@@ -5,7 +5,8 @@ from __future__ import annotations
 import difflib
 import os
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,7 @@ from p2p.cli.submit import local_files
 from p2p.system.errors import Usage
 from p2p.system.portable import with_slashes
 from p2p.transfer.sending import earlier_outputs
+from p2p.transfer.sending.not_sent import NotSent
 from p2p.transfer.sending.working_dir import WorkingDir
 from p2p.transfer.tree import BadTree
 
@@ -71,15 +73,33 @@ def place_in(folder: Path, cwd: str | None, *, no_cwd: bool, has_command: bool) 
     return place if place != "." else None
 
 
-class WorkingFolder(WorkingDir):
-    """A working directory whose errors are raised as Usage, without a flag's name."""
+@contextmanager
+def flag_in_errors() -> Iterator[None]:
+    """Adds ``--working-dir`` to a Usage that names no flag."""
+    try:
+        yield
+    except Usage as error:
+        error.sentence = error.sentence if error.sentence.startswith("-") else f"--working-dir: {error.sentence}"
+        raise
 
-    def __init__(self, folder: Path) -> None:
+
+class WorkingFolder(WorkingDir):
+    """A working directory whose errors are raised as Usage, without a flag's name. `summarize` gets the lines about
+    the size of its upload, and `warn` the warnings."""
+
+    def __init__(
+        self, folder: Path, *, summarize: Callable[[str], None] = say, warn: Callable[[str], None] = say
+    ) -> None:
+        self._summarize, self._warn = summarize, warn
         try:
             with terminal.busy("looking through the folder"):
                 super().__init__(folder)
         except BadTree as error:
             raise Usage(str(error)) from None
+
+    @property
+    def not_sent(self) -> NotSent:
+        return self._not_sent
 
     def check_environment(self, name: str) -> None:
         """Raises Usage if the file of ``--environment`` does not exist."""
@@ -92,16 +112,16 @@ class WorkingFolder(WorkingDir):
         """Uploads the directory for these jobs, and returns the fields of a job that runs in it."""
         jobs = list(jobs)
         if warning := earlier_outputs.in_upload(self.chosen, jobs):
-            say(warning)
+            self._warn(warning)
         for line in local_files.environment_warnings(self, jobs):
-            say(f"warning: {line}")
+            self._warn(f"warning: {line}")
         if installing := [job for job in jobs if job.get("environment") or "uv" in (job.get("command") or ())]:
             from p2p.cli.submit import package_notices
 
             for line in package_notices.of_jobs(self, installing):
-                say(f"warning: {line}")
+                self._warn(f"warning: {line}")
         try:
-            with transfers.sending(client) as sender:
+            with transfers.sending(client, summarize=self._summarize, warn=self._warn) as sender:
                 return sender.send_working_dir(self, (lambda size: None) if yes else _confirm)
         except Usage as error:
             raise Usage(error.sentence, error.hint or "to leave files out, list them in .p2pignore") from None

@@ -41,7 +41,8 @@ MAX_UNLISTED_FOLDERS, MAX_UNLISTED_ENTRIES, MAX_ASKED = 1_000, 50_000, 10_000
 class Chosen:
     """The paths to upload with their sizes, and the messages for the user.
 
-    `files` counts regular files and `links` lists symlinks. `warnings` are the `notes` about doubtful ignore lines.
+    `files` counts regular files, `times` has their modification times in nanoseconds, and `links` lists symlinks.
+    `warnings` are the `notes` about doubtful ignore lines.
     `included` are the files that a ``!`` line of ``.p2pignore`` matches directly, and not through their folder.
     The others are `included_by_folder`.
     """
@@ -54,6 +55,7 @@ class Chosen:
     links: list[str] = field(default_factory=list)
     included: set[bytes] = field(default_factory=set)
     included_by_folder: set[bytes] = field(default_factory=set)
+    times: dict[bytes, int] = field(default_factory=dict)
 
     @property
     def size(self) -> int:
@@ -327,10 +329,11 @@ class _Choice:
         return folder._replace(judge=judge, level=level)
 
     def _take(self, path: str, entry: os.DirEntry[str]) -> None:
-        size = 0
+        name, size = os.fsencode(path), 0
         if entry.is_file(follow_symlinks=False):
             try:
-                size = entry.stat(follow_symlinks=False).st_size
+                status = entry.stat(follow_symlinks=False)
+                size, self._chosen.times[name] = status.st_size, status.st_mtime_ns
             except FileNotFoundError:
                 return
             except OSError:
@@ -338,7 +341,7 @@ class _Choice:
             self._chosen.files += 1
         elif entry.is_symlink():
             self._chosen.links.append(path)
-        self._chosen.sizes[os.fsencode(path)] = size
+        self._chosen.sizes[name] = size
         if len(self._chosen.sizes) > MAX_ENTRIES:
             raise BadTree(f"{self._top} has more than {MAX_ENTRIES} files, which is the limit for one upload")
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import stat
 import time
 from collections.abc import Iterator
@@ -32,6 +33,10 @@ POINTER_BYTES = range(120, 400)  # the three required lines have about 130 bytes
 MAX_OPENED = 5_000  # files of that size
 _CACHES = NEVER_SENT | {"node_modules", ".cache", ".pixi", ".hypothesis"}
 _NOT_DATA = MARKS | {"raft.db"}  # a directory with one of these is an environment, a cache or a node's data
+# What tools and editors leave behind, and the copies that ``p2pctl run`` keeps. No program reads its settings there.
+_LEFTOVERS = re.compile(
+    r".*(\.py[co]|\.egg-info|\.sw[a-p]|~|\.log|[._]cache)|\.coverage.*|\.(idea|vscode|eggs)|htmlcov|Thumbs\.db|p2p-runs"
+)
 
 
 class Large(NamedTuple):
@@ -48,6 +53,7 @@ class NotSent:
 
     def __init__(self, top: Path, chosen: Chosen) -> None:
         self._top, self._chosen = top, chosen
+        self._measured: dict[str, Large] = {}
 
     @cached_property
     def pointers(self) -> list[str]:
@@ -84,14 +90,36 @@ class NotSent:
                 if _has_python_files(self._top / pattern):
                     yield rule, f"{pattern}*.py"
 
-    def large(self) -> list[Large]:
-        """The largest first. Files that ``.p2pignore`` excludes are not listed, because the user chose that."""
-        deadline = time.monotonic() + MAX_SECONDS
-        found = [
-            self._measure(omitted, deadline)
+    @property
+    def _unintended(self) -> list[Omitted]:
+        """Files that ``.p2pignore`` excludes are not listed, because the user chose that."""
+        return [
+            omitted
             for omitted in self._chosen.omitted
             if omitted.rule not in (ENVIRONMENT, STEP_OUTPUT) and not omitted.rule.partition(":")[0].endswith(OWN)
         ]
+
+    def others(self) -> list[str]:
+        """The ignored patterns that are neither `large` nor caches, with files before folders."""
+        large = {one.pattern for one in self.large()}
+        found = [one.pattern for one in self._unintended if one.pattern not in large and not self._is_cache(one)]
+        return sorted(found, key=lambda pattern: pattern.endswith("/"))
+
+    def _is_cache(self, omitted: Omitted) -> bool:
+        if any(name in _CACHES or _LEFTOVERS.fullmatch(name) for name in omitted.pattern.split("/")):
+            return True
+        if not omitted.pattern.endswith("/"):
+            return False
+        names = set(_first_names(self._top / omitted.pattern, MAX_PEEKED))
+        return names <= _CACHES or not _NOT_DATA.isdisjoint(names)
+
+    def large(self) -> list[Large]:
+        """The largest first."""
+        deadline = time.monotonic() + MAX_SECONDS
+        for omitted in self._unintended:
+            if omitted.pattern not in self._measured:
+                self._measured[omitted.pattern] = self._measure(omitted, deadline)
+        found = [self._measured[omitted.pattern] for omitted in self._unintended]
         large = [one for one in found if one.size >= LARGE_BYTES or (not one.is_complete and one.files >= 1_000)]
         return sorted(large, key=lambda one: (one.is_complete, -one.size))
 

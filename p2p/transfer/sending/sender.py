@@ -60,6 +60,7 @@ class Sender:
     address: Callable[[], Address]
     info: Callable[[str], None]
     warn: Callable[[str], None]
+    summarize: Callable[[str], None] | None = None  # in place of `info`, for the size of a working directory
     meter: Callable[[str], AbstractContextManager[Meter]] = lambda step: nullcontext(_NoMeter())
     revise: Callable[[Scanned], Scanned] | None = None
 
@@ -67,9 +68,9 @@ class Sender:
         """Returns the fields of a job that runs in the directory. If it is larger than `LARGE_BYTES`, `confirm` is
         called with its size first, and raises an error to prevent the upload."""
         directory.withhold_credentials(self.address().headers.get("Authorization", "").partition(" ")[2] or None)
-        chosen = directory.chosen
+        chosen, summarize = directory.chosen, self.summarize or self.info
         self._warn_all(chosen.notes)
-        self.info(f"{directory.top.resolve()}: {_summary(chosen)}")
+        summarize(f"{directory.top.resolve()}: {_summary(chosen)}")
         self._warn_all(directory.notices())
         if chosen.size > LARGE_BYTES:
             confirm(chosen.size)
@@ -81,7 +82,7 @@ class Sender:
         if directory.project is not None and "project" in sent.kept.get("job_fields", ()):
             fields["project"] = self._send_manifest(directory.project._replace(times=_times_of(directory.top, sent)))
         if sent.uploaded < sent.tree.size:
-            self.info(f"{size_of(sent.uploaded)} sent; the cluster had the rest")
+            summarize(f"{size_of(sent.uploaded)} sent; the cluster had the rest")
         return fields
 
     def _send_manifest(self, manifest: ProjectManifest) -> str:

@@ -1,0 +1,204 @@
+"""The paths of this machine in a job's arguments and variables.
+
+An absolute path inside the project is redirected to the job's copy (`coordination.jobs.values.start_paths`). A path to
+data that is not uploaded stays as it is, because the node may have it, and the user is told how to send that data.
+"""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+import shlex
+from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+
+from coordination.jobs.values import start_paths
+from p2p.cli.submit.working_folder import WorkingFolder
+from p2p.system import portable
+from p2p.transfer.sending import credentials
+from p2p.transfer.sending.choose import OF_ENVIRONMENT, folders_above
+from p2p.transfer.sending.omitted import ENVIRONMENT
+
+MAX_PATH_CHARS, MAX_PATHS = 4_096, 10_000  # beyond the second limit, the disk is no longer examined for notes
+_ROOT = r"[A-Za-z]:[\\/]" if portable.WINDOWS else "/(?!/)"
+_REST = r"""[^\s'";|&<>()`,:\]]*"""
+# A colon is no boundary, because HOST:/path is a path on another machine.
+_BEFORE = r"""(?P<url>\bfile:(?://)?)|(?<=sqlite:///)|(?<=^-[A-Za-z])|(?<![^\s='",;|&<>(\[@])"""
+_WORD = re.compile(r"""[^\s'";|&<>()`=,\[\]]+""")
+_PATTERN = re.compile(r"[*?{\[]")
+_OF_EVERY_MACHINE = re.compile(r"/((usr|s?bin|lib(32|64)?|etc|proc|sys|dev(?!/shm/))(/.*)?|(var/)?tmp|opt|home)?")
+
+
+class LocalPaths:
+    """For a job that starts at `place` in the upload. Paths without a root are relative to the upload's top, as are the
+    files that earlier runs `brought` and the job's `inputs`. `is_on_a_node` tells whether a node may have a folder."""
+
+    def __init__(
+        self,
+        working: WorkingFolder,
+        place: str,
+        *,
+        brought: Collection[str],
+        inputs: Collection[str],
+        is_on_a_node: Callable[[Path], bool],
+    ) -> None:
+        self._working, self._top, self._place = working, working.top, place
+        self._brought, self._inputs, self._is_on_a_node = brought, inputs, is_on_a_node
+        self.redirected: dict[str, str] = {}  # as written -> relative to the start
+        self.unsent: dict[Path, str] = {}  # -> as written
+        self._examined = 0
+
+    def revised(self, text: str, *, is_program: bool = False, is_search_path: bool = False) -> str:
+        """An argument or a variable's value as the job should get it."""
+        if is_search_path:
+            return ":".join(self._absolute.sub(self._replace, entry) for entry in text.split(os.pathsep))
+        text = self._absolute.sub(self._replace, text)
+        if not is_program:
+            self._note_relative(text)
+        return text
+
+    def notes(self, p2pctl: str) -> Iterator[str]:
+        """One line for each path that is not uploaded. `p2pctl` is how suggested commands start."""
+        for path, written in self.unsent.items():
+            if _is_in_environment(path):
+                if path.is_relative_to(self._top):
+                    yield (
+                        f"{written} is in a Python environment, which is not uploaded, so the node must have it; "
+                        "a program that is named without its path comes from the job's own packages"
+                    )
+            elif not (path.is_file() and os.access(path, os.X_OK) and path.parent.name == "bin"):
+                yield f"{written} is not uploaded, so the node must have it; {self._how_to_send(path, written, p2pctl)}"
+
+    def _how_to_send(self, path: Path, written: str, p2pctl: str) -> str:
+        name = re.sub(r"[^A-Za-z0-9._-]+", "-", path.name).lstrip("._-")[:100] or "data"
+        start, more = self._top / self._place, ""
+        if path.is_relative_to(start):
+            at = path.relative_to(start).as_posix()
+        else:
+            at = f"inputs/{name}" if os.path.lexists(start / name) else name
+            more = f" and write {at} in place of {written}"
+        given = shlex.quote(name if at == name else f"{name}:{at}")
+        return f"to send it, run `{p2pctl} files put {shlex.quote(str(path))} {name}`, then add `--input {given}`{more}"
+
+    # -- finding paths -------------------------------------------------------------------------------------------------
+
+    @cached_property
+    def _absolute(self) -> re.Pattern[str]:
+        """The project's own path may contain characters that otherwise end a path."""
+        shells = Path(os.environ.get("PWD", ""))  # it may lead through a link
+        tops = [self._top, *(one for one in (shells, *shells.parents) if one.anchor and self._is_top(one))]
+        starts = "|".join([*(re.escape(str(top)) for top in tops), _ROOT])
+        return re.compile(f"(?:{_BEFORE})(?P<path>(?:{starts}){_REST})")
+
+    def _is_top(self, path: Path) -> bool:
+        with suppress(OSError, ValueError):
+            return path.samefile(self._top)
+        return False
+
+    def _inside(self, path: Path) -> str | None:
+        """The path from the top. Links are followed on the way into the project, but not inside it."""
+        if path.is_relative_to(self._top):
+            return path.relative_to(self._top).as_posix()
+        for above in (*reversed(path.parents), path):
+            if not os.path.exists(above):  # noqa: PTH110 - accepts any text
+                break
+            if (real := above.resolve()).is_relative_to(self._top):
+                return (real / path.relative_to(above)).relative_to(self._top).as_posix()
+        return None
+
+    def _replace(self, found: re.Match[str]) -> str:
+        written = found["path"]
+        if len(written) > MAX_PATH_CHARS:
+            return found[0]
+        rest = found.string[found.start("path") : found.start("path") + MAX_PATH_CHARS]
+        whole = rest if os.path.lexists(rest) else written  # a name with spaces
+        inside = self._inside(Path(os.path.normpath(written)))
+        if not self._will_have(Path(os.path.normpath(whole)), whole, is_absolute=True) or inside is None:
+            return found[0]
+        relative = posixpath.relpath(f"/{inside}", f"/{self._place}")
+        self.redirected[written] = relative
+        return ("file:" if found["url"] else "") + start_paths.marked(relative) + ("/" if written[-1] == "/" else "")
+
+    def _note_relative(self, text: str) -> None:
+        value = text.partition("=")[2] or text
+        is_one_path = len(value) <= MAX_PATH_CHARS and os.path.lexists(self._top / self._place / value)
+        # In a line of shell or of code, a word without a slash is rarely a path.
+        words = [value] if is_one_path else [word for word in _WORD.findall(text) if "/" in word]
+        for word in words:
+            is_relative = word and not Path(word).anchor and start_paths.START not in word
+            if is_relative and len(word) <= MAX_PATH_CHARS and self._examined < MAX_PATHS:
+                self._examined += 1
+                path = self._top / self._place / os.path.expanduser(word)  # noqa: PTH111 - accepts any text
+                self._will_have(Path(os.path.normpath(path)), word, is_absolute=False)
+
+    # -- deciding ------------------------------------------------------------------------------------------------------
+
+    def _will_have(self, path: Path, written: str, *, is_absolute: bool) -> bool:
+        """Whether the job's copy can take the place of this path. Records it in `unsent` if it has other data."""
+        if not os.path.lexists(path) and (pattern := _PATTERN.search(written)):  # it stands for files in its folder
+            written = os.path.dirname(written[: pattern.start()])  # noqa: PTH120 - text
+            path = next(above for above in path.parents if not _PATTERN.search(above.name))
+        inside = self._inside(path)
+        if inside is None:
+            is_common = _OF_EVERY_MACHINE.fullmatch(path.as_posix()) or self._top.is_relative_to(path)
+            if not is_common and path != Path.home() and _has_data(path):
+                self.unsent.setdefault(path, written)
+            return False
+        if self._is_provided(inside) or not os.path.lexists(path):
+            return True
+        if self._is_uploaded(inside):
+            if not (is_absolute and self._has_ignored_part(inside) and self._is_on_a_node(path)):
+                return True
+        elif not _has_data(path):
+            if is_absolute and path.is_dir():  # an ignored folder that the user has made for the results
+                self._working.chosen.sizes[os.fsencode(inside)] = 0
+            return path.is_dir()
+        if not self._is_credential(inside):
+            self.unsent.setdefault(self._top / inside, written)
+        return False
+
+    def _is_provided(self, inside: str) -> bool:
+        is_input = any(f"{inside}/".startswith(f"{path}/") for path in self._inputs)
+        return inside == "." or is_input or inside in self._brought or inside in self._brought_folders
+
+    def _is_uploaded(self, inside: str) -> bool:
+        chosen = self._working.chosen
+        is_linked = not folders_above([inside]).isdisjoint(chosen.links)
+        is_chosen = os.fsencode(inside) in chosen.sizes or is_linked or inside in self._uploaded_folders
+        return is_chosen and not self._is_credential(inside)
+
+    def _is_credential(self, inside: str) -> bool:
+        """The upload removes these later, and names them itself."""
+        chosen, path = self._working.chosen, os.fsencode(inside)
+        sizes = {path: chosen.sizes.get(path, 0)}
+        return path not in chosen.included and bool(credentials.find(self._top, sizes, None))
+
+    def _has_ignored_part(self, inside: str) -> bool:
+        """As a folder of data has whose README is tracked. The folder where the job starts is never one."""
+        omitted = (one.pattern for one in self._working.chosen.omitted if one.rule != ENVIRONMENT)
+        is_start = f"{self._place}/".startswith(f"{inside}/")
+        return not is_start and any(pattern.startswith(f"{inside}/") for pattern in omitted)
+
+    @cached_property
+    def _brought_folders(self) -> set[str]:
+        return folders_above(self._brought)
+
+    @cached_property
+    def _uploaded_folders(self) -> set[str]:
+        return folders_above(map(os.fsdecode, self._working.chosen.sizes))
+
+
+def _has_data(path: Path) -> bool:
+    with suppress(OSError, ValueError):
+        if not path.is_dir():
+            return path.is_file()
+        with os.scandir(path) as entries:
+            return any(entries)
+    return False
+
+
+def _is_in_environment(path: Path) -> bool:
+    return any(os.path.lexists(above / mark) for above in (path, *path.parents) for mark in OF_ENVIRONMENT)

@@ -1,0 +1,76 @@
+"""The lines that ``run`` prints before the job starts.
+
+People stop reading lines that are the same each time. A project's first run therefore prints all of them, and a later
+one only those that the run before it did not have. The problems among them are repeated if the job fails.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from p2p.cli import state_folder
+from p2p.cli.output.terminal import say
+from p2p.system.disk import write_atomically
+
+_AMOUNT = re.compile(r"(?:over )?(?<![\w.])\d[\d.,]* (?:[kMGT]?B|files?)\b")
+
+
+def memory_of(top: Path) -> Path:
+    """The folder for what ``run`` remembers about a project."""
+    return state_folder.path() / "projects" / hashlib.sha256(os.fsencode(top)).hexdigest()[:32]
+
+
+class Opening:
+    """For one run of the project at `top`. A line is recognized by its `key`, or else by its text without amounts."""
+
+    def __init__(self, top: Path, *, verbose: bool = False) -> None:
+        self._file = memory_of(top) / "opening.json"
+        self._keys: set[str] = set()
+        self._problems: list[str] = []
+        self._last_keys: set[str] = set()
+        self._last_problems: dict[str, list[str]] = {}  # by job
+        self.verbose, self.is_complete = verbose, True
+        with suppress(OSError, ValueError, LookupError, TypeError):
+            last = json.loads(self._file.read_bytes())
+            self._last_keys, self._last_problems = set(last["keys"]), dict(last["problems"])
+            self.is_complete = verbose
+
+    def detail(self, line: str) -> None:
+        """For a line whose changes are no news, such as the size of the upload."""
+        if self.is_complete:
+            say(line)
+
+    def decision(self, line: str | None, key: str | None = None) -> None:
+        if line and (self.is_new(key or _AMOUNT.sub("", line)) or self.is_complete):
+            say(line)
+
+    def problem(self, line: str | None, key: str | None = None) -> None:
+        """For a line that may explain a failure."""
+        if line:
+            self._problems.append(line)
+            self.decision(line, key)
+
+    def is_new(self, key: str) -> bool:
+        """Whether the last run did not have this key. Records it for the next one."""
+        self._keys.add(digest := hashlib.sha256(key.encode(errors="backslashreplace")).hexdigest()[:16])
+        return digest not in self._last_keys
+
+    def new_first(self, topic: str, names: Iterable[str]) -> list[str]:
+        """The names for a list that may be cut short, starting with those that the last run did not have."""
+        return sorted(names, key=lambda name: not self.is_new(f"{topic} {name}"))
+
+    def save(self, job: str) -> None:
+        """Call when the job is submitted. If this fails, the next run prints the lines again."""
+        with suppress(OSError), state_folder.exclusive(self._file.parent):
+            content = {"keys": sorted(self._keys), "problems": {job: self._problems}}
+            write_atomically(self._file, json.dumps(content).encode())
+
+    def problems_of(self, job: str) -> list[str]:
+        """Those of this run, or of the project's last run if that is `job`."""
+        return self._problems or self._last_problems.get(job, [])

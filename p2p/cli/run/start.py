@@ -1,0 +1,225 @@
+"""Turns the options of ``run`` into a job: completes them, uploads the project, and submits the job."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import cache, partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import quote
+
+from coordination.http.connection import new_key
+from coordination.job_warnings import MOST_NAMED, first_of
+from coordination.jobs.received import as_record
+from coordination.jobs.values import start_paths
+from coordination.jobs.values.image_paths import DOCKER, follows_docker
+from p2p.cli import local_node, units
+from p2p.cli.call import Call, JsonObject
+from p2p.cli.client import Client
+from p2p.cli.job_numbers import array_number_of
+from p2p.cli.output.terminal import say
+from p2p.cli.run import defaults, earlier_runs, ledger, missing_settings, project, streams
+from p2p.cli.run.local_paths import LocalPaths
+from p2p.cli.run.opening import Opening
+from p2p.cli.submit import command as submitting
+from p2p.cli.submit import project_file, submission, working_folder
+from p2p.cli.submit.working_folder import WorkingFolder
+from p2p.system import portable
+from p2p.system.errors import CliError, Usage
+from p2p.transfer.sending import git_state
+
+if TYPE_CHECKING:
+    from coordination.jobs.records import Submitted
+
+Options = dict[str, Any]
+_JOBS_AND_FILES = re.compile(r"s? ?[\d:].*")  # the end of a line about earlier runs, which differs each time
+
+
+class Started(NamedTuple):
+    client: Client
+    top: Path  # of the project
+    response: Submitted
+    opening: Opening
+
+
+def start(call: Call, options: Options, *, verbose: bool, p2pctl: str) -> Started:
+    """`options` are those of ``submit``, and ``continue``. `p2pctl` is how suggested commands start."""
+    if options["file"] is not None:
+        raise Usage("--file: run takes one command", "put its options into p2p.yaml, or use p2pctl submit --file")
+    options, about_file = _with_project_file(options)
+    continues = options.pop("continue")
+    options = _with_assignments(options)
+    flags, words = submitting.flags_of(options), options["command"]
+    is_docker = flags["image"] and follows_docker(flags["image-mode"] or DOCKER)
+    if not (words[0] if words else options["kind"] or is_docker):
+        raise Usage("there is no command to run", "p2pctl run -- python train.py")
+    _under_engine(words, options)  # rejects wrong options before a node is started
+    given = flags["working-dir"]
+    uploads = given != defaults.OFF and not options["no_folder"]
+    if not uploads:
+        top = project.current_folder()
+    else:
+        top = project.around_here() if given is None else working_folder.find(given).resolve()
+    opening = Opening(top, verbose=verbose)
+    for line in about_file:
+        opening.decision(line)
+    client = local_node.connect(call)
+    submitting.resolve(client, flags, options)
+    flags["name"] = top.name if flags["name"] is None else flags["name"] or None
+    for line in defaults.of_any_job(flags, client, uploads=uploads):
+        opening.decision(line)
+    if uploads:
+        body = _Upload(client, opening, top, flags, options).body(p2pctl, continues=continues)
+    else:
+        body = _without_upload(opening, flags, options, keeps_outputs=bool(is_docker))
+    if not options["stdin"] and portable.has_input(sys.stdin):
+        say("the program does not get this command's standard input (--stdin passes it)")
+    streams.request_long_logs(body)
+    key = options["idempotency_key"] or new_key()
+    _, response = submitting.submit_one(client, body, flags, key, warn=opening.problem)
+    say(f"this is job {array_number_of(as_record(response))}{_about_job(opening, body, options)}")
+    ledger.note_start(response["id"], top)
+    opening.save(response["id"])
+    return Started(client, top, response, opening)
+
+
+def _about_job(opening: Opening, body: JsonObject, options: Options) -> str:
+    name = f", named {body['name']}" if "name" in body else ""
+    if not opening.is_complete:
+        return f"{name} (-v shows every decision)"
+    return f"{name} (--name)" if name and options["name"] is None else name
+
+
+def _with_project_file(options: Options) -> tuple[Options, list[str]]:
+    """Completes the options from the nearest p2p.yaml. Also returns the lines about that file."""
+    here, lines = project.current_folder(), list[str]()
+    folders = project.folders_up(project.top_of(here), here)
+    if options["working_dir"] not in (None, defaults.OFF):
+        top = working_folder.find(options["working_dir"]).resolve()
+        folders = project.folders_up(top, here) or [top]
+    folder = next((one for one in folders if (one / project_file.NAME).exists()), folders[0])
+    from_file = project_file.flags_in(folder, lines.append)
+    if from_file.get("working_dir") == str(folder / defaults.OFF):
+        from_file["working_dir"] = defaults.OFF
+    if from_file.get("command") and not options["command"] and folder != here:
+        from_file.setdefault("cwd", str(folder))  # the paths in its command are relative to it
+    if from_file:
+        lines.append(f"options from {os.path.relpath(folder / project_file.NAME)} (flags override them)")
+    return project_file.with_flags(from_file, options), lines
+
+
+def _with_assignments(options: Options) -> Options:
+    """Moves ``NAME=VALUE`` from the start of the command to ``--env``. An image's entry point takes such arguments."""
+    words = options["command"] or []
+    if options["image"] and (options["image_mode"] or DOCKER) == DOCKER:
+        return options | {"command": words}
+    assignments, words = missing_settings.split_assignments(words)
+    return options | {"command": words, "env": [*(options["env"] or ()), *assignments]}
+
+
+def _under_engine(words: Sequence[str], options: Options) -> list[str]:
+    per_node = options["nproc_per_node"]
+    return submission.under_engine(words, cluster=options["cluster"], torchrun=options["torchrun"], per_node=per_node)
+
+
+def _without_upload(opening: Opening, flags: Options, options: Options, *, keeps_outputs: bool) -> JsonObject:
+    mode = flags["image-mode"]
+    cwd = submission.folder_of(flags["cwd"], no_cwd=options["no_cwd"], has_command=True, image_mode=mode)
+    flags |= {"working-dir": None, "cwd": cwd}
+    if flags["environment"] == defaults.OFF:
+        flags["environment"] = None
+    if keeps_outputs or flags["output"]:
+        opening.decision(defaults.outputs(flags, "in its working directory"))
+    git_state.add_to([body := submitting.job_of(flags, _under_engine(options["command"], options))])
+    return body
+
+
+class _Upload:
+    """The part of a job that depends on the project's files. It changes `flags`."""
+
+    def __init__(self, client: Client, opening: Opening, top: Path, flags: Options, options: Options) -> None:
+        self._client, self._opening, self._top, self._flags, self._options = client, opening, top, flags, options
+        self._starts_in_image = working_folder.in_image(top, flags["cwd"], flags["image-mode"]) is not None
+        self._place = ""
+        if not self._starts_in_image:
+            has_command = bool(options["command"])
+            place = working_folder.place_in(top, flags["cwd"], no_cwd=options["no_cwd"], has_command=has_command)
+            self._place = place or ""
+
+    def body(self, p2pctl: str, *, continues: bool) -> JsonObject:
+        """Uploads the project, and returns the body of the job."""
+        opening, top, flags, options = self._opening, self._top, self._flags, self._options
+        opening.decision(defaults.environment(flags, options["command"], top, top / self._place))
+        opening.decision(defaults.outputs(flags, "in its working directory" if flags["image"] else "in the project"))
+        if flags["working-dir"] is None:
+            opening.decision("uploading the project (--working-dir DIR, or none; .p2pignore leaves files out)")
+        with working_folder.flag_in_errors():
+            working = WorkingFolder(top, summarize=opening.detail, warn=opening.problem)
+        brought = ledger.Ledger(top)
+        paths = LocalPaths(
+            working, self._place, brought=brought.files, inputs=self._inputs(), is_on_a_node=cache(self._is_on_a_node)
+        )
+        command = _under_engine(self._redirect(paths), options)
+        for line in earlier_runs.revise(working.chosen, brought, command, self._place, continues=continues):
+            opening.decision(line, _JOBS_AND_FILES.sub("", line))
+        working.project = earlier_runs.manifest(working.chosen, brought)
+        if continues and flags["resume-with"]:
+            opening.decision(
+                "--resume-with applies only to retries: to start from an uploaded checkpoint, name it in the command"
+            )
+        self._name_what_is_missing(working, paths, command, p2pctl)
+        upload = partial(submitting.with_folder, no_cwd=options["no_cwd"], yes=options["yes"], working=working)
+        return upload(self._client, flags, command, str(top))
+
+    def _inputs(self) -> list[str]:
+        """Where the job's inputs are placed, as paths from the top."""
+        places = list(self._flags.get("from") or ())
+        with suppress(units.InvalidValue):  # it is reported with the other flags
+            places += units.inputs(self._flags["input"] or ())
+        return [posixpath.normpath(posixpath.join(self._place, place)) for place in places]
+
+    def _is_on_a_node(self, folder: Path) -> bool:
+        with suppress(CliError):
+            return self._client.get(f"/directory?path={quote(os.fsencode(folder))}").get("exists") is not False
+        return True
+
+    def _redirect(self, paths: LocalPaths) -> list[str]:
+        """Revises the flags whose values reach the program, and returns the revised command."""
+        flags, words = self._flags, self._options["command"]
+        if self._starts_in_image or "{" in self._place:  # the way from there to the project is unknown
+            return list(words)
+        command = [paths.revised(word, is_program=at == 0) for at, word in enumerate(words)]
+        with suppress(units.InvalidValue):
+            flags["env"] = [
+                f"{name}={paths.revised(value, is_search_path=_is_search_path(name, value))}"
+                for name, value in units.environment(flags["env"]).items()
+            ]
+        for flag in ("grid", "param", "resume-with"):
+            flags[flag] = flags[flag] and list(map(paths.revised, flags[flag]))
+        return command
+
+    def _name_what_is_missing(self, working: WorkingFolder, paths: LocalPaths, command: list[str], p2pctl: str) -> None:
+        opening = self._opening
+        if paths.redirected:
+            line = f"paths inside the project lead to the job's copy, as {start_paths.START}/PATH: "
+            opening.decision(line + first_of(list(paths.redirected)), line)
+        notes = list(paths.notes(p2pctl))
+        shown = len(notes) if opening.verbose else MOST_NAMED
+        for line in notes[:shown]:
+            opening.problem(line)
+        if len(notes) > shown:
+            opening.problem(f"{len(notes) - shown:,} more paths in the command are not uploaded (-v lists them)")
+        named = {path.relative_to(self._top).as_posix() for path in paths.unsent if path.is_relative_to(self._top)}
+        missing_settings.name_ignored_files(opening, working, {*named, *self._inputs()})
+        with suppress(units.InvalidValue):
+            passed = {*units.environment(self._flags["env"]), *units.secrets(self._flags["secret"] or ())}
+            missing_settings.name_variables(opening, working, command, passed)
+
+
+def _is_search_path(name: str, value: str) -> bool:
+    return name.endswith("PATH") and os.pathsep in value and "://" not in value
