@@ -12,7 +12,19 @@ from aiohttp.typedefs import Handler, Middleware
 
 from coordination.access.callers import CALLER, Caller
 from p2p.api import dashboard
-from p2p.api.routes import admin, alerts, backup, description, events, gpu_times, gpus, history, node, peer
+from p2p.api.routes import (
+    admin,
+    alerts,
+    backup,
+    description,
+    events,
+    gpu_times,
+    gpus,
+    history,
+    node,
+    package_settings,
+    peer,
+)
 from p2p.api.routes.access import audit, authority, cluster_token, confinement, invites, quotas, removal, secrets, users
 from p2p.api.routes.files import directory, disk, downloads, job_space, outputs, trees, untrusted
 from p2p.api.routes.files import names as files
@@ -145,7 +157,7 @@ def routes(of_features: Iterable[Routes]) -> list[web.RouteDef]:
         node, history, gpus, gpu_times, events, jobs, logs, processes, ports, stacks, outputs,
         directory, files, graph, retention, removal, cluster_token, authority,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
-        job_space, audit, quotas, confinement, users, invites, specs, dashboard, untrusted,
+        job_space, audit, quotas, confinement, users, invites, specs, dashboard, untrusted, package_settings,
     )  # fmt: skip
     tables = [*(part.routes for part in parts), *of_features]
     return [route for table in tables for route in table]

@@ -5,29 +5,40 @@ from __future__ import annotations
 import os
 import posixpath
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 from coordination.jobs.values.environment_files import Format
 from coordination.jobs.values.project_tools import folders_up, tool_of
+from p2p.cli.client import Client
 from p2p.cli.submit.local_files import LocalFiles
-from p2p.system.packages import doubts, pip_config, requirement_files, uv_config
+from p2p.system.errors import CliError
+from p2p.system.packages import doubts, fingerprints, pip_config, requirement_files, uv_config
 from p2p.system.packages.pip_config import FILE_VARIABLE, SOURCES
 from p2p.system.packages.requirement_files import Line
 from p2p.transfer.sending.working_dir import WorkingDir
 
 MOST_NAMED = 3  # lines of a file
-_DECISIVE = ("constraint", "pre", "no-binary", "only-binary", "prefer-binary", "no-deps", "no-build-isolation")
 _INDEX_VARIABLE = re.compile(r"(PIP|UV)_((DEFAULT_|EXTRA_)?INDEX(_URL)?|FIND_LINKS)")
 _VENVS = (".venv", "venv", "env")
 
 
 class PackageNotices:
-    """For one job, whose submitter has the variables `env`. Blocks."""
+    """For one job, whose submitter has the variables `env`. `of_nodes` returns the `fingerprints` that all nodes
+    have, and is called only if there is something to compare. Blocks."""
 
-    def __init__(self, working: WorkingDir, job: Mapping[str, Any], env: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        working: WorkingDir,
+        job: Mapping[str, Any],
+        env: Mapping[str, str],
+        of_nodes: Callable[[], Container[str]] = frozenset,
+    ) -> None:
         self._working, self._job, self._env = working, job, env
+        self._of_nodes = frozenset if job.get("image") else of_nodes  # an image has its own Python and files
         self._local, self._sent = LocalFiles(working.top), LocalFiles(working.top, working.chosen.sizes)
         self._own: Mapping[str, str] = job.get("env") or {}
         self._secrets, self._cwd = list(job.get("secrets") or ()), _normal(job.get("cwd") or "")
@@ -111,7 +122,8 @@ class PackageNotices:
         if first := next((name for name in SOURCES if unused[name]), None):
             sources = [one for name in SOURCES for one in unused[name]]
             yield _not_used("the job does not get this machine's settings for pip", sources, _variable(first))
-        if others := [name for name in _DECISIVE if settings.get(name) and _variable(name) not in self._own]:
+        others = [name for name in fingerprints.DECISIVE if settings.get(name) and _variable(name) not in self._own]
+        if others := [name for name in others if fingerprints.of_option(name, settings[name]) not in self._of_nodes()]:
             yield (
                 f"the job does not get this machine's settings for pip ({', '.join(others)}); to use one, pass it as "
                 f"--env {_variable(others[0])}=VALUE"
@@ -125,12 +137,13 @@ class PackageNotices:
             yield _not_used("the job does not get this machine's settings for uv", unused, name)
 
     def _unused(self, sources: Sequence[str], used: Sequence[str]) -> list[str]:
-        """Those that the job does not name. It may do so in a secret, whose value is unknown here."""
+        """Those that neither the job nor every node names. The job may do so in a secret, whose value is unknown."""
         if any(map(_INDEX_VARIABLE.fullmatch, self._secrets)):
             return []
         text = "\n".join([*used, *self._own.values()])
         private = [one for one in sources if one and not pip_config.is_pypi(one)]
-        return [one for one in private if re.sub(r"^\w+://(.*@)?", "", one).rstrip("/") not in text]
+        unnamed = [one for one in private if re.sub(r"^\w+://(.*@)?", "", one).rstrip("/") not in text]
+        return [one for one in unnamed if fingerprints.of_source(one) not in self._of_nodes()]
 
     def _of_python(self, file: str) -> Iterator[str]:
         folders = list(folders_up(posixpath.dirname(file)))
@@ -141,7 +154,8 @@ class PackageNotices:
         if self._env.get("CONDA_DEFAULT_ENV", "base") != "base":
             records = Path(self._env.get("CONDA_PREFIX", "/")).glob("conda-meta/python-3*.json")
             texts += [record.name.removeprefix("python-") for record in records]
-        if found := re.search(r"^(?:version(?:_info)? *= *)?(3\.\d+)", "\n".join(texts), re.MULTILINE):
+        found = re.search(r"^(?:version(?:_info)? *= *)?(3\.\d+)", "\n".join(texts), re.MULTILINE)
+        if found and fingerprints.of_python(found[1]) not in self._of_nodes():
             yield (
                 f"you use Python {found[1]}, and the job gets the node's default; for the same one, upload a "
                 f".python-version or add --env UV_PYTHON={found[1]}"
@@ -156,10 +170,18 @@ class PackageNotices:
         return "" if self._sent.has(path) else self._local.text(path)
 
 
-def of_jobs(working: WorkingDir, jobs: Sequence[Mapping[str, Any]]) -> list[str]:
+def of_jobs(client: Client, working: WorkingDir, jobs: Sequence[Mapping[str, Any]]) -> list[str]:
     """Of the jobs with the same file and folder, one is examined."""
     distinct = {(job.get("environment"), job.get("cwd"), *(job.get("command") or ())[:1]): job for job in jobs}
-    return list(dict.fromkeys(line for job in distinct.values() for line in PackageNotices(working, job, os.environ)))
+
+    @cache
+    def of_nodes() -> Container[str]:
+        with suppress(CliError):  # an older node cannot tell
+            return set(client.get("/package-settings").get("shared", ()))
+        return ()
+
+    notices = (PackageNotices(working, job, os.environ, of_nodes) for job in distinct.values())
+    return list(dict.fromkeys(line for of_job in notices for line in of_job))
 
 
 def _normal(*parts: str) -> str:
@@ -178,6 +200,6 @@ def _first(file: str, lines: list[str]) -> list[str]:
 def _not_used(cause: str, sources: Sequence[str], variable: str) -> str:
     has_login = any(re.search(r"://.*@", source) for source in sources)
     return (
-        f"{cause}, which name {pip_config.shown(sources)}. Unless the nodes have the same, it may get public packages "
+        f"{cause}, which name {pip_config.shown(sources)}. On a node without them, it may get public packages "
         f"in place of private ones. Add {f'--secret {variable}=NAME' if has_login else f'--env {variable}=URL'}"
     )

@@ -118,7 +118,7 @@ class WorkingFolder(WorkingDir):
         if installing := [job for job in jobs if job.get("environment") or "uv" in (job.get("command") or ())]:
             from p2p.cli.submit import package_notices
 
-            for line in package_notices.of_jobs(self, installing):
+            for line in package_notices.of_jobs(client, self, installing):
                 self._warn(f"warning: {line}")
         try:
             with transfers.sending(client, summarize=self._summarize, warn=self._warn) as sender:

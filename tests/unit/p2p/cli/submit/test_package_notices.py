@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2p.cli.submit.package_notices import PackageNotices
+from p2p.system.packages import fingerprints
 from p2p.transfer.sending.working_dir import WorkingDir
 
 OURS = "https://me:hidden@packages.example/hidden/simple"
@@ -15,12 +16,14 @@ UV_RUN = {"environment": None, "command": ["uv", "run", "train.py"]}
 
 @pytest.fixture
 def notices(tmp_path):
-    def of(files=(), variables=(), **job):
+    def of(files=(), variables=(), node=None, **job):
         for path, text in ({"requirements.txt": "numpy"} | dict(files)).items():
             (file := tmp_path / "project" / path).parent.mkdir(parents=True, exist_ok=True)
             file.write_bytes(text if isinstance(text, bytes) else text.encode())
         env = {"HOME": str(tmp_path), "XDG_CONFIG_DIRS": str(tmp_path), **dict(variables)}
-        found = PackageNotices(WorkingDir(tmp_path / "project"), {"environment": "requirements.txt"} | job, env)
+        of_nodes = fingerprints.of_machine({"HOME": str(tmp_path / "node"), **node}) if node else ()
+        job = {"environment": "requirements.txt"} | job
+        found = PackageNotices(WorkingDir(tmp_path / "project"), job, env, lambda: of_nodes)
         return "\n".join(found)
 
     return of
@@ -105,3 +108,14 @@ def test_lines_that_work_anywhere_get_no_notice(notices):
 )
 def test_other_differences_from_pip_are_named(notices, files, job, said):
     assert said in notices(files, **job)
+
+
+def test_settings_that_the_nodes_have_too_get_no_notice(notices, tmp_path):
+    (tmp_path / "python3.9").touch(0o755)
+    (tmp_path / "python3").symlink_to("python3.9")
+    files = {".venv/pyvenv.cfg": "version = 3.9.18"}
+    mine = {"PIP_INDEX_URL": OURS, "PIP_PRE": "1", "UV_INDEX": "https://more.example"}
+    node = mine | {"PIP_INDEX_URL": OURS.replace("me:hidden", "node:other") + "/", "PATH": str(tmp_path)}
+    assert notices(files, mine, node) == ""
+    other = {"PIP_INDEX_URL": "https://packages.example/other", "UV_PYTHON": "3.12"}
+    assert len(notices(files, mine, other).splitlines()) == 4
