@@ -1,8 +1,8 @@
 """How long does ``p2pctl run`` take, at first and after one line of its program was edited?
 
 The program imports pandas and scikit-learn. The reference is ``uv run`` in the shell. Each first run has a new node or
-a new folder, and an empty cache of uv, which the node's later cases find filled. Three more runs follow it without a pause,
-while the node still works on the environment. In the later runs, the cases take turns. Each figure is a median.
+a new folder, and an empty cache of uv, which the node's later cases find filled. Three more runs follow without a
+pause, while the node still works on the environment. In the later runs, the cases take turns. Each figure is a median.
 
 Usage: python -m bench.edit_and_rerun [--rounds N] [--first-runs N] [--only-uv] [--copies] [--submit]
 """

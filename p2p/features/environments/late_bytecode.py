@@ -2,7 +2,7 @@
 
 The bytecode is a cached tree of its own, whose key is the result's root. One node makes it, the others copy it, and
 `placer` lays it over the result. A job waits for a copy, but never for the compiler. If the tree is lost or its making
-is interrupted, the next job of that result starts it again.
+is interrupted, the next job of that result starts it again. Until it is ready, jobs get `earlier_bytecode`.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import logging
 import os
 import secrets
 import time
+from collections import deque
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
@@ -41,6 +42,7 @@ SHOW_SECONDS = 0.2
 MOST_SECONDS = 3600.0
 RETRY_SECONDS = 600.0
 DECODED_TREES = 8
+REMEMBERED_JOBS = 64  # that have started without the tree
 
 
 @dataclass
@@ -49,6 +51,7 @@ class _Getting:
     copying: str = ""  # such as "copying it from node n2"
     may_start: asyncio.Event = field(default_factory=asyncio.Event)  # whether jobs have nothing to wait for
     root: str = ""
+    jobs: deque[LocalJob] = field(default_factory=lambda: deque(maxlen=REMEMBERED_JOBS))  # that did not wait
 
     def on_wait(self, what: str) -> None:
         self.copying = what if what.startswith("copying") else ""
@@ -69,7 +72,7 @@ class LateBytecode:
 
     async def root_for(self, job: LocalJob, prepared: Prepared, wanted: Wanted) -> str:
         """The root of the result's bytecode, or "" if it needs none or must do without. `wanted` is the result's."""
-        key, began = digest("bytecode", prepared.result.tree.root, *filter(None, [job.confined_user])), time.monotonic()
+        key, began = _key(job, prepared.result), time.monotonic()
         self._failed_at = {one: at for one, at in self._failed_at.items() if began - at < RETRY_SECONDS}
         if not prepared.result.uncompiled or key in self._failed_at:
             return ""
@@ -84,6 +87,13 @@ class LateBytecode:
             elif time.monotonic() - began >= ASK_SECONDS:
                 break
         return getting.root
+
+    def start_without(self, job: LocalJob, result: Result) -> LocalJob | None:
+        """Notes that a job starts before the tree is ready. Returns the latest such job that has finished."""
+        if (getting := self._getting.get(_key(job, result))) is None:
+            return None
+        getting.jobs.append(job)
+        return next((earlier for earlier in reversed(getting.jobs) if earlier.ended), None)
 
     @property
     def tasks(self) -> list[asyncio.Task[None]]:
@@ -142,3 +152,7 @@ class LateBytecode:
         scanned = job.act(scan, job.work, (path for path in all_files(job.work) if path.endswith(b".pyc")))
         self._files.store.add(scanned.tree, scanned.files, link=not job.is_restricted)
         return scanned.tree
+
+
+def _key(job: LocalJob, result: Result) -> str:
+    return digest("bytecode", result.tree.root, *filter(None, [job.confined_user]))

@@ -13,7 +13,7 @@ from pathlib import Path
 from config.settings import WorkerSettings
 from coordination import job_warnings
 from coordination.wording import last_line
-from p2p.features.environments import installers, recipes
+from p2p.features.environments import earlier_bytecode, installers, recipes
 from p2p.features.environments.build import Site
 from p2p.features.environments.host import Pythons
 from p2p.features.environments.late_bytecode import LateBytecode
@@ -105,15 +105,18 @@ class JobSetup(Setup):
         def report() -> None:
             job.doing = f"placing the {prepared.result.tree.files:,} files of its environment"
 
+        earlier = self.bytecode.start_without(job, prepared.result) if prepared.bytecode is None else None
         later = asyncio.get_running_loop().call_later(PLACING_SECONDS, report)
         try:
-            await self._files.run(self._place, job, prepared, stop)
+            await self._files.run(self._place, job, prepared, earlier, stop)
         finally:
             later.cancel()
 
-    def _place(self, job: LocalJob, prepared: Prepared, stop: threading.Event) -> None:
+    def _place(self, job: LocalJob, prepared: Prepared, earlier: LocalJob | None, stop: threading.Event) -> None:
         with placing(job, "its environment cannot be placed: ", PathBlocked, NoRoom):
             self._placer.place(job, prepared, stop)
+        if earlier is not None:
+            job.act(earlier_bytecode.copy, prepared.result, earlier.work, job.work, reads=earlier.folder)
 
     async def prefetch(self, job: LocalJob, ahead: Ahead) -> None:
         """A `setup` is not shared between nodes, so only the environment is copied."""

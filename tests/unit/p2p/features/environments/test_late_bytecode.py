@@ -85,6 +85,23 @@ async def test_bytecode_is_made_once_after_the_start_and_without_a_jobs_patches(
     assert (compiler.runs, [node.builds for node in nodes]) == (1, [1, 0])
 
 
+@pytest.mark.parametrize("mode", ["copy", "overlay"])
+async def test_next_job_reuses_the_bytecode_of_unpatched_modules_while_the_compiler_runs(
+    nodes, compiler, mode, monkeypatch, tmp_path
+):
+    if mode == "overlay" and (problem := overlays.probe(tmp_path / "wheels", tmp_path / "probe")):
+        pytest.skip(problem)
+    monkeypatch.setattr(copies, "REUSED_BYTES", 0)
+    node, job = nodes[0], {**JOB, "env": {"P2P_INPUT_MODE": mode, "PYTHONDONTWRITEBYTECODE": ""}}
+    # The patch keeps the size and the time, so Python would accept its bytecode for the original.
+    patch = 'm=$(echo .venv/lib/*/site-packages/big/m2.py); cp -p "$m" old; echo "VALUE = 7" > "$m"; touch -r old "$m"'
+    both = "python -c 'from big import m1, m2; print(m1.VALUE, m2.VALUE)'"
+    assert await node.run(f"{patch}; {both}", **job) == "1 7"
+    for _ in range(2):
+        assert await node.run(f"{IMPORT}; {both}", **job) == "1\n1\n1 2"
+    assert compiler.runs == 0
+
+
 async def test_interrupted_compilation_is_repeated_and_a_fresh_node_gets_its_result(nodes, monkeypatch):
     first, fresh = nodes
     monkeypatch.setattr(late_bytecode, "DELAY_SECONDS", 3600)
