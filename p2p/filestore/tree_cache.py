@@ -106,6 +106,10 @@ class TreeCache:
             await bring(offer.root)
             return await self._record(wanted, Cached(offer.root, offer.note))
 
+    async def add(self, wanted: Wanted, cached: Cached) -> None:
+        """Adds an entry for a tree that is in this node's store."""
+        await self._record(wanted, cached)
+
     async def _local(self, wanted: Wanted) -> Cached | None:
         cached = await self._first_accepted(wanted, self.entries(wanted.key))
         return await self._record(wanted, cached) if cached is not None else None

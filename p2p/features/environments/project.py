@@ -13,7 +13,7 @@ import msgpack
 from coordination.jobs.values.project_tools import MAX_TEXT_BYTES, decoded
 from p2p.filestore.store import Store
 from p2p.transfer.content import digest_of
-from p2p.transfer.tree import Entry, Tree
+from p2p.transfer.tree import Entry, Tree, tree_of
 
 
 class Reads(NamedTuple):
@@ -30,10 +30,17 @@ def digest(*parts: Any) -> str:
 class Project:
     """A job's working directory and its inputs. Creating one and `text` block."""
 
-    def __init__(self, store: Store, root: str, inputs: Mapping[str, str]) -> None:
-        self._store, self.tree = store, store.tree(root)
+    def __init__(self, store: Store, tree: Tree, inputs: Mapping[str, str]) -> None:
+        self._store, self.tree = store, tree
         self.entries = self.tree.by_path()
         self.inputs = {os.fsencode(path): root for path, root in inputs.items()}
+
+    def with_files(self, files: Iterable[Entry]) -> Project:
+        """The project with these files of the store added or replaced. Raises BadTree."""
+        entries = {entry.path: entry for entry in (*self.tree.entries, *files)}
+        return Project(
+            self._store, tree_of(entries.values()), {os.fsdecode(p): root for p, root in self.inputs.items()}
+        )
 
     def has(self, path: str) -> bool:
         return self.entries.get(os.fsencode(path)) is not None

@@ -78,6 +78,11 @@ class Reuse:
                 break
         return Cached(built.root, note)
 
+    def adopted(self, cached: Cached) -> Cached:
+        """An entry that this job accepts, for a result that was built for another project."""
+        reads, ran_code, _, python, width = _fields(cached)
+        return self.cached(Built(cached.root, reads and Reads(*reads), ran_code, python and Python(*python), width))
+
     def accepts(self, cached: Cached) -> bool:
         """Blocks."""
         reads, ran_code, expected, python, width = _fields(cached)

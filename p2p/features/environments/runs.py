@@ -12,7 +12,7 @@ import os
 import secrets
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -66,6 +66,7 @@ class Order(NamedTuple):
     reuse: Reuse
     base: Callable[[LocalJob], None] = lambda build: None
     inputs: Callable[[LocalJob], None] | None = None
+    on_built: Callable[[Cached], Awaitable[None]] | None = None  # before the result is cached
 
     @property
     def wanted(self) -> Wanted:
@@ -182,7 +183,10 @@ class Runs:
         else:
             await self._files.run(delete, build.job.folder)
         self._files.on_change()
-        return order.reuse.cached(built)
+        cached = order.reuse.cached(built)
+        if order.on_built is not None:
+            await order.on_built(cached)
+        return cached
 
     async def _delete_later(self, folder: Path) -> None:
         await asyncio.sleep(DELAY_SECONDS)

@@ -6,6 +6,7 @@ import asyncio
 import re
 import threading
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache, partial
 from pathlib import Path
@@ -13,7 +14,7 @@ from pathlib import Path
 from config.settings import WorkerSettings
 from coordination import job_warnings
 from coordination.wording import last_line
-from p2p.features.environments import earlier_bytecode, installers, recipes
+from p2p.features.environments import earlier_bytecode, installers, locks, recipes
 from p2p.features.environments.build import Site
 from p2p.features.environments.host import Pythons
 from p2p.features.environments.late_bytecode import LateBytecode
@@ -26,6 +27,7 @@ from p2p.features.environments.runs import Order, Runs, SetupFailed
 from p2p.filestore.keeper import NoRoom
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.tree_cache import Cached
+from p2p.transfer.tree import BadTree
 from p2p.worker.agent.inputs.input_paths import PathBlocked
 from p2p.worker.agent.inputs.work_folder import WorkFolders, placing
 from p2p.worker.hooks import Ahead, Setup
@@ -78,7 +80,7 @@ class JobSetup(Setup):
 
     async def _environment(self, order: Order) -> Prepared | None:
         try:
-            return await self._obtain(order)
+            prepared = await self._obtain(order._replace(on_built=partial(self._cache_with_locks, order)))
         except SetupFailed as error:
             if not order.recipe.is_optional:
                 raise
@@ -88,6 +90,18 @@ class JobSetup(Setup):
             if output is not None and output.cause and not _EXCEPTION.match(end := last_line(output.tail)):
                 order.job.outcome.known_failure = end, output.cause
             return None
+        return prepared._replace(result=locks.without_uploaded(order.project, prepared.result))
+
+    async def _cache_with_locks(self, order: Order, cached: Cached) -> None:
+        """Caches a new result also for the project with the lock files that its build has written."""
+        result = await self._files.run(self._load, cached.root)
+        new_locks = locks.missing_from(order.project, result)
+        if not new_locks or result.warnings:  # one about an outdated lock file would not be true of that project
+            return
+        with suppress(NoRecipe, BadTree):
+            project = await self._files.run(order.project.with_files, new_locks)
+            if (later := await self._files.run(self._order_for, order.job, project)) is not None:
+                await self._cache.add(later.wanted, await self._files.run(later.reuse.adopted, cached))
 
     async def _obtain(self, order: Order) -> Prepared:
         return await self._files.run(self._prepared, order, await self._runs.result(order))
@@ -151,11 +165,14 @@ class JobSetup(Setup):
 
     def _project(self, job: LocalJob, inputs: Mapping[str, str]) -> Project:
         assert job.spec.working_dir is not None, "see `may_have_one`"
-        return Project(self._files.store, job.spec.working_dir, inputs)
+        return Project(self._files.store, self._files.store.tree(job.spec.working_dir), inputs)
 
     def _order_environment(self, job: LocalJob) -> Order | None:
         project = self._project(job, {})
         _warn(job, recipes.warnings(job.spec, project))
+        return self._order_for(job, project)
+
+    def _order_for(self, job: LocalJob, project: Project) -> Order | None:
         recipe = recipes.of_environment(job.spec, project)
         if recipe is None:
             return None

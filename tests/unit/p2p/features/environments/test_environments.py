@@ -64,6 +64,35 @@ async def test_job_can_patch_its_environment_without_changing_it_for_others(node
     assert bool(list(node.folder.glob("jobs/job-3.1/work/.venv/lib/*/site-packages/tiny.py"))) == (mode == "copy")
 
 
+async def test_lock_file_that_a_build_wrote_causes_no_second_build(make_node):
+    first, second = make_node("n1"), make_node("another-node")
+    project = first.project = second.project = {"pyproject.toml": PROJECT}
+    show_lock, has_other = ["uv", "run", "cat", "uv.lock"], ["uv", "run", "test", "-e", ".venv/bin/other"]
+    for builds, definition in enumerate([PROJECT, PROJECT.replace('"tiny"', '"tiny", "other"')], 1):
+        project["pyproject.toml"] = definition
+        project["uv.lock"] = lock = (await first.start(first.job(show_lock))).stdout
+        for node in (first, second):
+            assert (await node.start(node.job(show_lock))).stdout == lock
+        assert (first.builds, second.builds) == (builds, 0)
+    await first.run(has_other)
+    project["uv.lock"] += "# edited"
+    await first.run(has_other)
+    assert first.builds == 3
+
+
+async def test_uploaded_lock_file_is_not_written_again(node, monkeypatch):
+    node.project["pyproject.toml"] = PROJECT
+    node.project["uv.lock"] = (await node.start(node.job(["uv", "run", "cat", "uv.lock"]))).stdout
+    install = node.setup.install
+
+    async def install_after_backdating(job, *arguments):
+        os.utime(job.work / "uv.lock", (1000, 1000))
+        await install(job, *arguments)
+
+    monkeypatch.setattr(node.setup, "install", install_after_backdating)
+    assert await node.run(["uv", "run", "stat", "-c", "%Y", "uv.lock"]) == "1000"
+
+
 async def test_uv_run_needs_no_index_after_the_first_job(node, index):
     node.project |= {"pyproject.toml": f'{PROJECT}[project.optional-dependencies]\nmore = ["other"]\n'}
     for number in (1, 2):
