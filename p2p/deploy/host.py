@@ -91,7 +91,7 @@ class Host(Layout):
             try:
                 message = json.loads(text)
             except ValueError:
-                return False  # some shells print a greeting
+                return False  # a background process of a start-up file may print at any time
             if isinstance(message, dict) and "say" in message:
                 self.say(message["say"])
             elif isinstance(message, dict) and "held" in message and held is not None:

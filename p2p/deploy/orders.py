@@ -682,7 +682,8 @@ async def run(fleet: Fleet, command: str, seconds: float, on_line: Say) -> JsonO
             on_line(plan.name, text)
 
         async with Remote(plan, fleet.inventory, accept_new=fleet.accept_new) as remote:
-            return (await remote.run(command, seconds=seconds, on_line=line, on_error_line=line)).code
+            done = await remote.run(command, seconds=seconds, on_line=line, on_error_line=line, in_login_shell=True)
+            return done.code
 
     codes, errors = await spread({plan.name: plan for plan in fleet.chosen}, one, fleet.parallel)
     return {"exit_codes": codes, "failed": {name: str(error) for name, error in errors.items()}}

@@ -22,7 +22,9 @@ from p2p.deploy.login import is_in_current_context
 from p2p.deploy.onhost.node_client import NO_RESPONSE
 from p2p.deploy.orders import Fleet
 from p2p.deploy.ssh.openssh import asyncssh
-from p2p.deploy.ssh.remote import CHUNK, Remote
+from p2p.deploy.ssh.output import CHUNK, Stream
+from p2p.deploy.ssh.program import SshProcess
+from p2p.deploy.ssh.remote import Remote
 from p2p.system.errors import CliError, Failed, Unreachable
 from p2p.system.tasks import cancel_all, spawn
 
@@ -32,7 +34,8 @@ HEAD_START_SECONDS = 3.0  # the next host is tried as well if a host has not con
 HOLD_SECONDS = 60.0  # the longest that a local connection waits for a host
 RETRY_SECONDS = 0.2
 
-Streams = tuple[asyncssh.SSHReader[bytes], asyncssh.SSHWriter[bytes]]
+Writer = asyncssh.SSHWriter[bytes] | SshProcess
+Streams = tuple[Stream, Writer]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -202,7 +205,7 @@ async def _open(host: Host, traffic: Remote) -> Streams:
         raise Unreachable(f"{host.name}: ssh cannot forward a connection to its node: {error}") from None
 
 
-async def _upload(reader: asyncio.StreamReader, to_node: asyncssh.SSHWriter[bytes]) -> None:
+async def _upload(reader: asyncio.StreamReader, to_node: Writer) -> None:
     """The response may continue after the client has finished sending, but not after its connection has failed."""
     try:
         await _copy(reader, to_node)

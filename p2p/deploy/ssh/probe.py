@@ -10,15 +10,16 @@ import shlex
 
 from p2p.deploy.inventory import HostPlan
 from p2p.deploy.service import Machine
-from p2p.deploy.ssh.remote import Remote
+from p2p.deploy.ssh.output import last_lines
+from p2p.deploy.ssh.remote import Broken, Remote
 from p2p.system.errors import CliError, Failed, Unreachable
 
 PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11", "python")
 PROBE_SECONDS = 20.0  # after login; a slower host is considered hung
 
-# Picks the first Python that has venv and ensurepip, or else the first that is new enough.
-_SCRIPT = r"""
-echo "home=$HOME"; echo "user=$(id -un)"; echo "uid=$(id -u)"
+# Picks the first Python that has venv and ensurepip, or else the first that is new enough. The first line is
+# essential, so that a start-up file that consumes it is detected.
+_SCRIPT = r"""echo "home=$HOME"; echo "user=$(id -un)"; echo "uid=$(id -u)"
 for name in @; do
   case $name in "~/"*) name=$HOME/${name#"~/"} ;; esac
   found=$(command -v "$name" 2>/dev/null) || continue
@@ -61,14 +62,28 @@ async def machine_of(plan: HostPlan, remote: Remote) -> Machine:
     script = _SCRIPT.replace("@", " ".join(names))
     try:
         done = await remote.run("sh -s", stdin=script.encode(), seconds=PROBE_SECONDS)
+    except Broken:
+        raise
     except Unreachable as error:
         raise Unreachable(
             f"{plan.name}: the login succeeds, but commands hang: {str(error).removeprefix(f'{plan.name}: ')}",
-            "its disk or home directory may be hung: check it with ssh, or restart the machine",
+            "its disk or home directory may be hung, or a start-up file such as ~/.bashrc may wait for something: "
+            "check it with ssh, or restart the machine",
         ) from None
     report = dict(line.partition("=")[::2] for line in done.out.splitlines() if "=" in line)
-    if not report.get("home") or "uid" not in report:
-        raise Failed(f"{plan.name}: its shell does not run commands: {(done.err or done.out).strip()[:200]}")
+    if not done.started:
+        output = f"{done.out}\n{done.err}"
+        raise Failed(
+            f"{plan.name}: its shell does not run commands: {last_lines(output, 3)}",
+            "check the login shell and its start-up files, and whether the server forces a command",
+        )
+    if "home" not in report or "uid" not in report:
+        raise Failed(
+            f"{plan.name}: a start-up file of its shell reads standard input, on which fleet sends its commands",
+            "in ~/.bashrc or its equivalent, run that command only in interactive shells, or add `< /dev/null` to it",
+        )
+    if not report["home"]:
+        raise Failed(f"{plan.name}: HOME is not set in its shell")
     if "python" not in report and "bare" not in report:
         raise _python_error(plan, report)
     systemd = report.get("systemd", "").partition("~")[0].split(".")[0]

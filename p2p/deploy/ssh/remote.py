@@ -1,8 +1,9 @@
 """An SSH connection to one host: commands with deadlines, atomic file writes and host key checks.
 
 As in OpenSSH, a host with an unknown or changed key is rejected, and ``~/.ssh/config`` applies
-(`p2p.deploy.ssh.openssh`). Only public key authentication is used. Data is sent on standard input, because other users
-can read command lines. sshd needs no SFTP, and forwarding only for ``fleet tunnel``.
+(`p2p.deploy.ssh.openssh`). asyncssh logs in with a public key. If it cannot, the user's ``ssh`` program is tried
+(`p2p.deploy.ssh.program`). Data is sent on standard input, because other users can read command lines. sshd needs no
+SFTP, and forwarding only for ``fleet tunnel``.
 """
 
 from __future__ import annotations
@@ -18,6 +19,8 @@ from typing import Any, Self, cast
 
 from p2p.deploy.inventory import HostPlan, Inventory
 from p2p.deploy.ssh.openssh import USERS_KNOWN, SshTarget, asyncssh
+from p2p.deploy.ssh.output import CHUNK, Frame, OnLine, last_lines, read
+from p2p.deploy.ssh.program import REASON_LINES, SshFailed, SshProcess, SshProgram
 from p2p.system.errors import CliError, Failed, Unreachable
 from p2p.system.tasks import cancel_all
 
@@ -25,10 +28,13 @@ CONNECT_SECONDS = 15.0
 COMMAND_SECONDS = 60.0
 KEEPALIVE_SECONDS, KEEPALIVES = 15, 4  # detects a vanished host after a minute
 BEAT_SECONDS = 10.0  # interval of the empty keepalive lines
-CHUNK = 1 << 16
-LINE_LIMIT = 1 << 20  # bytes per response line; a list of many nodes is long
 
-OnLine = Callable[[str], object]
+Connection = asyncssh.SSHClientConnection | SshProgram
+Process = asyncssh.SSHClientProcess[bytes] | SshProcess
+
+
+class Broken(Unreachable):
+    """The connection failed after the login."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +44,7 @@ class Done:
     code: int
     out: str
     err: str
+    started: bool = True  # False if the login shell exited without running the command
 
 
 class Remote:
@@ -45,7 +52,7 @@ class Remote:
 
     def __init__(self, plan: HostPlan, inventory: Inventory, *, accept_new: bool = False) -> None:
         self.plan, self._inventory, self._accept_new = plan, inventory, accept_new
-        self._connection: asyncssh.SSHClientConnection | None = None
+        self._connection: Connection | None = None
         self._jumps: list[asyncssh.SSHClientConnection] = []  # nearest first
         self._target: SshTarget  # the host that is being dialled
         self._at_host = True  # False while that is a jump host
@@ -59,7 +66,8 @@ class Remote:
         except asyncssh.HostKeyNotVerifiable:
             raise await self._untrusted() from None
         except (OSError, TimeoutError, asyncssh.Error, asyncssh.KeyImportError, ValueError) as error:
-            raise self._explained(error) from None
+            self._leave_jumps()
+            self._connection = await self._connect_with_program(error)
         finally:
             if self._connection is None:
                 self._leave_jumps()
@@ -82,7 +90,7 @@ class Remote:
         self._leave_jumps()
 
     @property
-    def connection(self) -> asyncssh.SSHClientConnection:
+    def connection(self) -> Connection:
         assert self._connection is not None, "entered with `async with`"
         return self._connection
 
@@ -96,19 +104,22 @@ class Remote:
         on_error_line: OnLine | None = None,
         beats: bool = False,
         finishes: bool = False,
+        in_login_shell: bool = False,
     ) -> Done:
-        """Runs `command` in the login shell and waits for it to exit. A `Path` as `stdin` is streamed from disk.
+        """Runs `command` in sh and waits for it to exit. A `Path` as `stdin` is streamed from disk.
 
         With `beats`, standard input stays open and gets an empty line every BEAT_SECONDS. Cancellation or a timeout
-        terminates the command unless it `finishes`.
+        terminates the command unless it `finishes`. With `in_login_shell`, it runs as ``ssh HOST COMMAND`` would, and
+        the output includes that of the start-up files.
         """
+        frame = None if in_login_shell else Frame()
         try:
             async with asyncio.timeout(seconds):
-                process = await self._start(command)
+                process = await self._start(command if frame is None else frame.around(command))
                 tasks = [
                     asyncio.create_task(_send(process, stdin, beats=beats)),
-                    asyncio.create_task(_read(process.stdout, on_line)),
-                    asyncio.create_task(_read(process.stderr, on_error_line)),
+                    asyncio.create_task(read(process.stdout, on_line, frame)),
+                    asyncio.create_task(read(process.stderr, on_error_line, frame)),
                 ]
                 try:
                     await asyncio.gather(*tasks[1:])
@@ -119,36 +130,49 @@ class Remote:
             raise self.timed_out(seconds) from None
         except (OSError, asyncssh.Error) as error:
             raise self.broken(error) from None
-        code = process.returncode
+        code, out, err = process.returncode, tasks[1].result(), tasks[2].result()
         if code is None:
-            raise self.broken()
-        return Done(code, tasks[1].result() or "", tasks[2].result() or "")
+            raise self.broken(_failure_of(process, err))
+        return Done(code, out, err, started=frame is None or frame.started)
 
     async def converse(self, command: str, first: bytes) -> Conversation:
         """Starts a long-lived command that reads `first` and then serves requests until the connection closes."""
+        frame = Frame()
         try:
             async with asyncio.timeout(COMMAND_SECONDS):
-                process = await self._start(command)
+                process = await self._start(frame.around(command))
                 process.stdin.write(first)
         except TimeoutError:
             raise self.timed_out(COMMAND_SECONDS) from None
         except (OSError, asyncssh.Error) as error:
             raise self.broken(error) from None
         self._conversations = [conversation for conversation in self._conversations if not conversation.over]
-        self._conversations.append(Conversation(self, process))
+        self._conversations.append(Conversation(self, process, frame))
         return self._conversations[-1]
 
-    async def _start(self, command: str) -> asyncssh.SSHClientProcess[bytes]:
-        started: Any = await self.connection.create_process(command, encoding=None)  # some versions annotate it as str
-        return cast("asyncssh.SSHClientProcess[bytes]", started)
+    async def _start(self, command: str) -> Process:
+        if isinstance(self.connection, SshProgram):
+            return await self.connection.create_process(command)
+        # RequestTTY is for the user's own sessions: a terminal would alter the data, and never pass on its end.
+        started: Any = await self.connection.create_process(
+            command, encoding=None, request_pty=False, x11_forwarding=False
+        )
+        return cast("asyncssh.SSHClientProcess[bytes]", started)  # some versions annotate it as str
 
     def timed_out(self, seconds: float | None) -> Unreachable:
         sentence = f"{self.plan.name}: no response within {seconds or 0:g} s"
         return Unreachable(sentence, "check whether the host is overloaded, then try again")
 
-    def broken(self, error: Exception | None = None) -> Unreachable:
+    def broken(self, error: Exception | None = None) -> Broken:
         why = f": {_text_of(error)}" if error is not None else ""
-        return Unreachable(f"{self.plan.name}: the connection broke{why}", "repeat the command")
+        if "Session open refused" in why or (
+            isinstance(error, asyncssh.ChannelOpenError) and not self.connection.is_closed()
+        ):
+            return Broken(
+                f"{self.plan.name}: its ssh server rejects another session{why}",
+                "close other sessions of a shared connection, or raise MaxSessions in the host's sshd_config",
+            )
+        return Broken(f"{self.plan.name}: the connection broke{why}", "repeat the command")
 
     async def put(self, path: str, content: bytes | Path, *, mode: int = 0o600, seconds: float = 600.0) -> None:
         """Writes a file atomically. Other users can never read it unless `mode` allows."""
@@ -158,9 +182,9 @@ class Remote:
         command += f' && [ "$(wc -c < {new})" -eq {size} ]'  # cat treats a broken connection as EOF
         command += f" && {{ sync {new} 2> /dev/null || sync; }}"  # or a power cut could leave an empty file
         command += f" && chmod {mode:o} {new} && mv -f {new} {target}"
-        done = await self.run(f"sh -c {shlex.quote(command)}", stdin=content, seconds=seconds)
+        done = await self.run(command, stdin=content, seconds=seconds)
         if done.code:
-            raise Failed(f"{self.plan.name}: {path} cannot be written: {_last(done.err)}", _disk_hint(done.err))
+            raise Failed(f"{self.plan.name}: {path} cannot be written: {last_lines(done.err)}", _disk_hint(done.err))
 
     # -- Connecting and host keys --------------------------------------------------------------------------------------
 
@@ -175,6 +199,57 @@ class Remote:
             self._jumps.append(tunnel)
         self._target, self._at_host = host, True
         return await self._dial(tunnel)
+
+    async def _connect_with_program(self, error: Exception) -> SshProgram:
+        """Tries ``ssh`` after asyncssh has failed with `error`. Raises CliError."""
+        plan, explained = self.plan, self._explained(error)
+        program = self._program(plan.address, plan.port, plan.user)
+        is_shared = False
+        try:
+            async with asyncio.timeout(CONNECT_SECONDS):
+                is_shared = await program.has_master()
+                if is_shared or await self._program_may_log_in(error):
+                    await program.log_in()
+                    return program
+        except OSError as failure:  # includes the timeout, and a machine without ssh
+            if is_shared:
+                why = str(failure) or f"no response within {CONNECT_SECONDS:g} s"
+                explained = Unreachable(
+                    f"{plan.name}: your shared ssh connection (ControlMaster) runs no command: {why}",
+                    "close some of its sessions, or close it with `ssh -O exit` and log in again",
+                )
+            elif isinstance(failure, SshFailed) and not isinstance(error, ConnectionRefusedError):
+                explained = type(explained)(f"{explained.sentence}; ssh reports: {failure}", explained.hint)
+        program.close()
+        await program.wait_closed()
+        raise explained from None
+
+    async def _program_may_log_in(self, error: Exception) -> bool:
+        """Whether a new login by ``ssh`` is worth trying."""
+        if not self._at_host:  # ssh would ask a jump host for a password, unless its connection is shared
+            return await self._program(self._target.address, self._target.port, self._target.user).has_master()
+        if isinstance(error, asyncssh.PermissionDenied | asyncssh.KeyImportError) or self._lacks_key(error):
+            return self.plan.key is None  # ssh would offer other keys than the inventory's
+        return not isinstance(error, TimeoutError)
+
+    def _program(self, address: str, port: int | None, user: str | None) -> SshProgram:
+        """``ssh`` with the inventory's key and trusted host keys."""
+        options = [
+            f"-oStrictHostKeyChecking={'accept-new' if self._accept_new else 'yes'}",
+            "-oUpdateHostKeys=no",
+            f"-oServerAliveInterval={KEEPALIVE_SECONDS}",
+            f"-oServerAliveCountMax={KEEPALIVES}",
+        ]
+        if not self._has_usual_known_hosts:
+            file = str(self._inventory.known_hosts).replace("%", "%%")
+            options += [f'-oUserKnownHostsFile="{file}"', f"-oGlobalKnownHostsFile={os.devnull}"]
+        if self.plan.key is not None:
+            options += ["-oIdentitiesOnly=yes", "-i", _expanded(self.plan.key)]
+        return SshProgram(address, self._inventory.ssh_config, port=port, user=user, options=options)
+
+    def _lacks_key(self, error: Exception) -> bool:
+        key = self.plan.key
+        return isinstance(error, FileNotFoundError) and key is not None and error.filename == _expanded(key)
 
     async def _dial(self, tunnel: asyncssh.SSHClientConnection | None) -> asyncssh.SSHClientConnection:
         """Connects to `_target`. With `accept_new`, saves the key of a host that is not known yet."""
@@ -206,10 +281,13 @@ class Remote:
         async with target.keys() as keys:
             return await asyncssh.connect(target.address, client_keys=keys, agent_identities=None, **options)
 
+    @property
+    def _has_usual_known_hosts(self) -> bool:
+        return self._inventory.known_hosts == Path(USERS_KNOWN[0]).expanduser()
+
     def _known_hosts_files(self) -> list[Path]:
         """A custom file in the inventory replaces ssh's files, except for jump hosts, which may use both."""
-        own = self._inventory.known_hosts
-        usual = own == Path(USERS_KNOWN[0]).expanduser()
+        own, usual = self._inventory.known_hosts, self._has_usual_known_hosts
         files = [own, *(self._target.known_hosts_files() if usual or not self._at_host else ())]
         return [file for file in dict.fromkeys(files) if file.exists()]
 
@@ -282,7 +360,8 @@ class Remote:
                 return Failed(
                     f"{who}: rejects the login of {user or 'your user'} with {key}",
                     "check that `ssh` can log in, and check `user` and `key`; fleet never prompts, so use ssh-add "
-                    "for a key with a passphrase, or ssh-copy-id instead of a password",
+                    "for a key with a passphrase, ssh-copy-id instead of a password, or an open ControlMaster "
+                    "connection for a second factor",
                 )
             case asyncssh.KeyImportError() if "assphrase" in str(error):
                 return Failed(
@@ -293,7 +372,7 @@ class Remote:
                 return Failed(f"{who}: {plan.key or 'a key'} is not a private key: {_text_of(error)}", "correct `key`")
             case asyncssh.ConfigParseError():
                 return Failed(f"{who}: {self._inventory.ssh_config}: {_text_of(error)}")
-            case FileNotFoundError() if own_key:
+            case FileNotFoundError() if self._lacks_key(error):
                 return Failed(f"{who}: there is no key {plan.key}", "correct `key`")
             case TimeoutError():
                 return Unreachable(
@@ -307,16 +386,16 @@ class Remote:
 class Conversation:
     """A process on the host that serves requests sequentially (`Remote.converse`)."""
 
-    def __init__(self, remote: Remote, process: asyncssh.SSHClientProcess[bytes]) -> None:
-        self._remote, self._process = remote, process
+    def __init__(self, remote: Remote, process: Process, frame: Frame) -> None:
+        self._remote, self._process, self._frame = remote, process, frame
         self._lines: asyncio.Queue[str | None] = asyncio.Queue()  # None marks the end
-        self._errors = asyncio.create_task(_read(process.stderr, None))
+        self._errors = asyncio.create_task(read(process.stderr, None, frame))
         self._tasks = [asyncio.create_task(self._read_lines()), asyncio.create_task(_send(process, None, beats=True))]
         self.over = False
 
     async def _read_lines(self) -> None:
         try:
-            await _read(self._process.stdout, self._lines.put_nowait)
+            await read(self._process.stdout, self._lines.put_nowait, self._frame)
         except (OSError, asyncssh.Error):
             pass  # `ended` detects the missing exit code
         finally:
@@ -346,19 +425,18 @@ class Conversation:
 
     def ended(self) -> Done:
         """The exit code and the errors of the process. Raises Unreachable if the connection broke instead."""
-        if self._process.returncode is None:
-            raise self._remote.broken()
         complete = not self._errors.cancelled() and self._errors.exception() is None
-        return Done(self._process.returncode, "", self._errors.result() if complete else "")
+        err = self._errors.result() if complete else ""
+        if self._process.returncode is None:
+            raise self._remote.broken(_failure_of(self._process, err))
+        return Done(self._process.returncode, "", err)
 
     async def end(self) -> None:
         self.over = True
         await _close(self._process, [*self._tasks, self._errors])
 
 
-async def _close(
-    process: asyncssh.SSHClientProcess[bytes], tasks: Sequence[asyncio.Task[Any]], *, finishes: bool = False
-) -> None:
+async def _close(process: Process, tasks: Sequence[asyncio.Task[Any]], *, finishes: bool = False) -> None:
     """Closes the channel without waiting. A running process gets SIGTERM unless it `finishes`."""
     if not process.is_closing():
         if not finishes:
@@ -367,7 +445,7 @@ async def _close(
     await cancel_all(tasks)
 
 
-async def _send(process: asyncssh.SSHClientProcess[bytes], content: bytes | Path | None, *, beats: bool) -> None:
+async def _send(process: Process, content: bytes | Path | None, *, beats: bool) -> None:
     """Sends `content`, then EOF or keepalives. Errors are ignored, since the exit code reveals them."""
     try:
         if isinstance(content, Path):
@@ -389,24 +467,9 @@ async def _send(process: asyncssh.SSHClientProcess[bytes], content: bytes | Path
         pass
 
 
-async def _read(stream: asyncssh.SSHReader[bytes], on_line: OnLine | None) -> str:
-    """Reads to the end. Returns the last LINE_LIMIT bytes, or nothing if `on_line` gets the lines."""
-    kept, rest = bytearray(), b""
-    while chunk := await stream.read(CHUNK):
-        if on_line is None:
-            kept += chunk
-            if len(kept) > LINE_LIMIT:
-                del kept[: len(kept) - LINE_LIMIT]
-            continue
-        *whole, rest = (rest + chunk).split(b"\n")
-        for line in whole:
-            on_line(line.decode(errors="replace").rstrip("\r"))
-        if len(rest) > LINE_LIMIT:
-            on_line(rest.decode(errors="replace"))
-            rest = b""
-    if rest and on_line is not None:
-        on_line(rest.decode(errors="replace"))
-    return kept.decode(errors="replace")
+def _failure_of(process: Process, err: str) -> SshFailed | None:
+    """The ``ssh`` program prints its own errors among those of the command."""
+    return SshFailed(last_lines(err, REASON_LINES)) if isinstance(process, SshProcess) and err else None
 
 
 def _expanded(path: str) -> str:
@@ -430,11 +493,6 @@ def _append(path: Path, line: str) -> None:
 def _text_of(error: Exception) -> str:
     text = getattr(error, "strerror", None) or str(error) or type(error).__name__
     return " ".join(str(text).split())
-
-
-def _last(text: str) -> str:
-    lines = [line.strip() for line in text.splitlines() if line.strip()]
-    return lines[-1][:300] if lines else "no reason was given"
 
 
 def _disk_hint(text: str) -> str:

@@ -19,11 +19,12 @@ from coordination.pools.records import Listed, Pool, Presence
 from p2p.features.pools.providers import slurm_scripts
 from p2p.features.pools.providers.base import MAX_MESSAGE_CHARS, Provider, ProviderError, explanation, secret_file
 from p2p.features.pools.providers.slurm_options import SlurmOptions, sbatch_arguments
+from p2p.system.ssh_options import PLAIN_COMMAND
 
 SSH_KEY = "SSH_KEY"  # as a secret of the pool, the private key for the login host
 RELEASED = "released"
 KEEP_OUTPUT_DAYS = 7
-_SSH_DEFAULTS = ("ConnectTimeout=20", "ServerAliveInterval=15", "LogLevel=ERROR")
+_SSH_DEFAULTS = ("ConnectTimeout=20", "ServerAliveInterval=15")
 _FORMAT = "%i|%T|%P|%r|%j"  # the name is last, because the user's other jobs may have any name
 _SQUEUE = f"slurm squeue --noheader --all --states=all --user=\"$UID\" --format='{_FORMAT}'"
 _DIVIDER = "--- p2p next ---"
@@ -130,7 +131,7 @@ class SlurmProvider(Provider):
     async def _over_ssh(self, script: str, what: str) -> str:
         """ssh uses the first value that it gets for a setting."""
         settings = ["BatchMode=yes", *self.options.ssh_option, *_SSH_DEFAULTS]
-        argv = ["ssh", "-T", *(f"-o{setting}" for setting in settings)]
+        argv = ["ssh", *(f"-o{setting}" for setting in settings), *PLAIN_COMMAND]
         command = ["--", self.options.ssh, "bash -l -s"]
         if SSH_KEY not in self.secrets:
             return await self.run([*argv, *command], stdin=script, what=what)
