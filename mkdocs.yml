@@ -49,6 +49,7 @@ nav:
       - Pools: concepts/pools.md
       - Access: concepts/access.md
       - Security: concepts/security.md
+      - How fleet uses ssh: concepts/ssh.md
   - Operating:
       - Install over ssh: operating/fleet.md
       - Join without ssh: operating/join.md

@@ -173,6 +173,8 @@ def status(hosts: Hosts) -> Answer:
     failed = [row for row in result["nodes"] if row["ssh"] != "ok"]
     reasons = [*(row["ssh"] for row in failed), *dict.fromkeys(f"  {row['hint']}" for row in failed if row["hint"])]
     leads = f"{result['leader']} leads" if result["leader"] else "the nodes do not agree on a leader"
+    if len(failed) == len(result["nodes"]):
+        leads = "no host could be checked, so the state of the cluster is unknown"
     warnings = [*show.fault_tolerance(result), *output.tls_warning(hosts.inventory, result)]
     if any(row.get("token_rotated") for row in result["nodes"]):
         warnings.append("the token was rotated; to update the token files here and on the hosts: p2pctl fleet up")

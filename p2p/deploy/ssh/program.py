@@ -8,8 +8,11 @@ asyncssh's connection and process that `p2p.deploy` calls.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import getpass
 import os
+import signal
+import sys
 from asyncio.subprocess import PIPE, SubprocessStreamProtocol
 from collections.abc import Sequence
 from pathlib import Path
@@ -35,7 +38,7 @@ class SshProcess(SubprocessStreamProtocol):
 
     def __init__(self) -> None:
         super().__init__(CHUNK, asyncio.get_running_loop())
-        self._exited = asyncio.Event()
+        self._exited, self._closing = asyncio.Event(), False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -45,6 +48,8 @@ class SshProcess(SubprocessStreamProtocol):
     def process_exited(self) -> None:
         super().process_exited()
         self._exited.set()
+        if self._closing:
+            self._child.close()
 
     @property
     def returncode(self) -> int | None:
@@ -61,13 +66,19 @@ class SshProcess(SubprocessStreamProtocol):
         await self._exited.wait()
 
     def is_closing(self) -> bool:
-        return self._child.is_closing()
+        return self._closing
 
     def terminate(self) -> None:
         """``ssh`` cannot send signals. After `close`, the command gets EOF or SIGPIPE."""
 
     def close(self) -> None:
-        self._child.close()
+        """The transport is closed only after the exit. Otherwise it may reap the child, and asyncio logs a warning."""
+        self._closing = True
+        if self.has_exited:
+            self._child.close()
+            return
+        with contextlib.suppress(OSError):
+            os.kill(self._child.get_pid(), signal.SIGTERM if sys.platform == "win32" else signal.SIGKILL)
 
     # A forwarded connection is written through these, so that closing it also ends the process.
 

@@ -130,7 +130,7 @@ class Remote:
             raise self.timed_out(seconds) from None
         except (OSError, asyncssh.Error) as error:
             raise self.broken(error) from None
-        code, out, err = process.returncode, tasks[1].result(), tasks[2].result()
+        code, out, err = process.returncode, tasks[1].result() or "", tasks[2].result() or ""
         if code is None:
             raise self.broken(_failure_of(process, err))
         return Done(code, out, err, started=frame is None or frame.started)
@@ -204,7 +204,7 @@ class Remote:
         """Tries ``ssh`` after asyncssh has failed with `error`. Raises CliError."""
         plan, explained = self.plan, self._explained(error)
         program = self._program(plan.address, plan.port, plan.user)
-        is_shared = False
+        is_shared = True  # if the check times out, a master exists and hangs
         try:
             async with asyncio.timeout(CONNECT_SECONDS):
                 is_shared = await program.has_master()

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import getpass
+import signal
 import socket
 import subprocess
 from collections.abc import AsyncIterator, Iterator
@@ -89,7 +90,7 @@ class Box:
                 wait_until((self.folder / name).exists)
                 yield master
             finally:
-                master.terminate()
+                master.kill()
 
     @asynccontextmanager
     async def host(self) -> AsyncIterator[Host]:
@@ -201,6 +202,19 @@ async def test_loss_of_the_shared_connection_is_not_an_exit_code(box: Box) -> No
                 await host.remote.run("echo; cat", on_line=lambda _: master.terminate(), beats=True)
 
 
+async def test_hung_shared_connection_is_named(box: Box, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("p2p.deploy.ssh.remote.CONNECT_SECONDS", 0.5)
+    box.configure(key=keygen(box.folder / "rejected"))
+    with box.shared() as master:
+        master.send_signal(signal.SIGSTOP)
+        assert "your shared ssh connection (ControlMaster) runs no command" in (await box.error()).sentence
+
+
+def test_status_does_not_blame_the_nodes_if_no_login_succeeds(box: Box) -> None:
+    box.configure(key=keygen(box.folder / "rejected"))
+    assert "the state of the cluster is unknown" in box.fleet("status", code=1)
+
+
 async def test_shared_connection_forwards_to_the_node(box: Box, interactive: tuple[str, ...]) -> None:
     async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(await reader.read())
@@ -226,7 +240,7 @@ async def test_shared_connection_forwards_to_the_node(box: Box, interactive: tup
         pytest.param(r"printf '\033]0;box\007'; printf warning >&2", id="no newline"),
         pytest.param(r"printf '\377\376\r'; head -c 1100000 /dev/zero", id="binary"),
         pytest.param("""echo '{"failed": "motd"}'; echo python=/nowhere; set -x""", id="resembles a response"),
-        pytest.param("trap 'echo user=nobody; echo goodbye >&2' EXIT", id="logout"),
+        pytest.param("trap 'echo user=other; echo goodbye >&2' EXIT", id="logout"),
     ],
 )
 async def test_output_of_start_up_files_is_ignored(box: Box, script: str) -> None:
