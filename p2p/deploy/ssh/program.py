@@ -12,7 +12,6 @@ import contextlib
 import getpass
 import os
 import signal
-import sys
 from asyncio.subprocess import PIPE, SubprocessStreamProtocol
 from collections.abc import Sequence
 from pathlib import Path
@@ -23,6 +22,7 @@ from p2p.system.ssh_options import PLAIN_COMMAND
 SSH_FAILED = 255  # ssh's exit code for its own errors
 REASON_LINES = 3  # the cause often precedes a general last line
 FORWARD_SECONDS = 30.0
+KILL = getattr(signal, "SIGKILL", signal.SIGTERM)  # Windows has only the latter
 
 
 class SshFailed(OSError):
@@ -78,7 +78,7 @@ class SshProcess(SubprocessStreamProtocol):
             self._child.close()
             return
         with contextlib.suppress(OSError):
-            os.kill(self._child.get_pid(), signal.SIGTERM if sys.platform == "win32" else signal.SIGKILL)
+            os.kill(self._child.get_pid(), KILL)
 
     # A forwarded connection is written through these, so that closing it also ends the process.
 
