@@ -1447,7 +1447,7 @@ FAULTS: dict[str, Fault] = {
     "a second run resumes the first by accident": Fault(
         "662eb64f",
         "p2p/cli/run/earlier_runs.py",
-        "if is_same and not continues else",
+        "if compared(brought.command)[0] and not (continues or brought.is_apart) else",
         "if False else",
         "tests/cluster/cli/test_run.py::test_only_other_programs_get_the_files_of_an_earlier_run",
     ),
@@ -1467,9 +1467,9 @@ FAULTS: dict[str, Fault] = {
     ),
     "run overwrites a result that the user has edited": Fault(
         "662eb64f",
-        "p2p/cli/run/bring_back.py",
-        "return self._ledger.is_unchanged(path)",
-        "return True",
+        "p2p/cli/run/merge.py",
+        " and not self._ledger.is_protected(path)",
+        "",
         "tests/cluster/cli/test_run.py::test_edited_result_of_an_earlier_run_is_not_overwritten",
     ),
     "an index is given although an earlier GPU is lost": Fault(
