@@ -20,14 +20,15 @@ ABOVE = b"above"  # beside it: the project's files outside the directory where t
 
 
 class ProjectManifest(NamedTuple):
-    """Paths are relative to the top of the project. An upload has only `times` and `paths`."""
+    """Paths are relative to the top of the project. An upload has only the first three fields."""
 
     times: Mapping[bytes, int]  # in nanoseconds; a job lists only those that differ from the upload's
     paths: Sequence[bytes] = ()  # absolute: where jobs have seen their attempt's folder, which their files may name
+    folder_modes: Mapping[bytes, int] = {}  # permissions; a job lists only those that it has set
     start: bytes = b""  # the directory where the job started
     links: Mapping[bytes, bytes] = {}  # they stay in the project, but lead out of the tree that would hold them
     deleted: Sequence[bytes] = ()  # uploaded paths that no longer exist
-    is_complete: bool = False  # the process has exited outside a save, and all its files could be read
+    is_complete: bool = False  # the process has exited, and all its files could be read
     has_modes: bool = False  # the permissions in the trees are the job's own
     umask: int = USUAL_UMASK  # of the node
     clock_ns: int = 0  # the node's time at the last change
@@ -41,10 +42,12 @@ class ProjectManifest(NamedTuple):
         try:
             version, *fields = msgpack.unpackb(raw)
             if version == VERSION:
-                times, paths, start, links, deleted, is_complete, has_modes, umask, clock_ns, *_ = fields
-                _all_of(bytes, [*times, *paths, start, *links, *links.values(), *deleted])
-                _all_of(int, [*times.values(), umask, clock_ns])
-                return cls(times, paths, start, links, deleted, bool(is_complete), bool(has_modes), umask, clock_ns)
+                times, paths, modes, start, links, deleted, is_complete, has_modes, umask, clock_ns, *_ = fields
+                _all_of(bytes, [*times, *paths, *modes, start, *links, *links.values(), *deleted])
+                _all_of(int, [*times.values(), *modes.values(), umask, clock_ns])
+                return cls(
+                    times, paths, modes, start, links, deleted, bool(is_complete), bool(has_modes), umask, clock_ns
+                )
         except (ValueError, TypeError, AttributeError, msgpack.UnpackException) as error:
             raise BadTree(f"the manifest of the project is corrupt: {type(error).__name__}") from None
         raise BadTree(f"the manifest of the project has version {version}; this build reads {VERSION}")

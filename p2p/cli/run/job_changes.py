@@ -97,6 +97,12 @@ class JobChanges:
             for raw, time_ns in manifest.times.items()
             if (path := os.fsdecode(raw)) in known or path in self.folders
         }
+        self.folder_modes = {
+            path: mode
+            for manifest in reversed(manifests)
+            for raw, mode in manifest.folder_modes.items()
+            if (path := os.fsdecode(raw)) in self.uploaded_folders or path in self.folders
+        }
 
     @cached_property
     def uploaded_folders(self) -> set[str]:
@@ -157,7 +163,7 @@ class JobChanges:
         old = self.uploaded.get(path := os.fsdecode(raw))
         if old is None:
             return not (stat.S_ISDIR(entry.mode) and path in self.uploaded_folders)
-        return not is_same(old, entry) or (self.has_modes and old.mode != entry.mode)
+        return not is_same(old, entry) or (self.has_modes and entry.is_file and old.mode != entry.mode)
 
 
 def _is_valid(entry: Entry) -> bool:

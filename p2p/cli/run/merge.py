@@ -121,6 +121,9 @@ class Merge:
                 self._touch(path, None, changes.times[path])
         for path in folders if changes.is_described else ():
             self._set_folder_time(path, before[path])
+        for path in sorted(filter(self._local.is_folder, changes.folder_modes), reverse=True):
+            _set(self._top / path, changes.folder_modes[path], None)
+            self._merged.touched += [path] if path in changes.uploaded_folders else []
 
     # -- deletions -----------------------------------------------------------------------------------------------------
 

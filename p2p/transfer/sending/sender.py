@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, Protocol
 
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from coordination.wording import files_of, size_of
+from p2p.system.portable import permissions
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending import scm_version
 from p2p.transfer.sending.choose import Chosen
@@ -80,7 +81,7 @@ class Sender:
         self._warn_all(directory.dangling_links(sent.tree))
         fields = directory.job_fields(sent.tree.root, sent.kept)
         if directory.project is not None and "project" in sent.kept.get("job_fields", ()):
-            fields["project"] = self._send_manifest(directory.project._replace(times=_times_of(directory.top, sent)))
+            fields["project"] = self._send_manifest(_completed(directory.project, directory.top, sent))
         if sent.uploaded < sent.tree.size:
             summarize(f"{size_of(sent.uploaded)} sent; the cluster had the rest")
         return fields
@@ -140,16 +141,17 @@ class Sender:
             self.warn(f"and {len(warnings) - MAX_WARNINGS} more of that kind")
 
 
-def _times_of(top: Path, sent: Sent) -> dict[bytes, int]:
-    """The modification times of all that is in the tree, including its directories."""
-    times, prefix = {}, os.fsencode(top) + b"/"
-    for path in sent.tree.by_path():
-        if path in sent.times:
+def _completed(manifest: ProjectManifest, top: Path, sent: Sent) -> ProjectManifest:
+    """With the modification times of all that is in the tree, and the permissions of its directories."""
+    times, modes, prefix = {}, {}, os.fsencode(top) + b"/"
+    for path, entry in sent.tree.by_path().items():
+        if entry is not None and path in sent.times:
             times[path] = sent.times[path]
-        elif path:
+        elif entry is None and path:
             with suppress(OSError):
-                times[path] = os.lstat(prefix + path).st_mtime_ns
-    return times
+                status = os.lstat(prefix + path)
+                times[path], modes[path] = status.st_mtime_ns, permissions(status.st_mode)
+    return manifest._replace(times=times, folder_modes=modes)
 
 
 @contextmanager

@@ -18,6 +18,7 @@ from pathlib import Path
 from p2p.transfer.project_manifest import ABOVE, USUAL_UMASK, ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import MAX_BYTES, BadTree, Tree
+from p2p.worker.folder_scan import Stamp
 from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import opened, write_new
 from p2p.worker.snapshots.places import DECLARED, Listing, Places
@@ -28,12 +29,21 @@ COARSEST_NS = 2_000_000_000  # a file system may round a time down by this much
 
 
 def apply(job: LocalJob, tree: Tree, raw: bytes) -> None:
-    """Gives the freshly unpacked `tree` the times of its manifest. Call it on the job's behalf. Raises BadTree."""
-    top, times = os.fsencode(job.work) + b"/", ProjectManifest.unpacked(raw).times
-    for path in tree.by_path().keys() & times.keys() - {b""}:
+    """Gives the freshly unpacked `tree` its times and modes. Call it on the job's behalf. Raises BadTree."""
+    top, manifest, entries = os.fsencode(job.work) + b"/", ProjectManifest.unpacked(raw), tree.by_path()
+    times = manifest.times
+    for path, mode in _given_modes(job, manifest).items():
+        if path and path in entries and entries[path] is None:
+            os.chmod(top + path, mode)  # noqa: PTH101 - bytes
+    for path in entries.keys() & times.keys() - {b""}:
         with suppress(OverflowError):
             os.utime(top + path, ns=(times[path], times[path]), follow_symlinks=False)
     write_new(job.folder / FILE, raw)
+
+
+def _given_modes(job: LocalJob, uploaded: ProjectManifest) -> dict[bytes, int]:
+    """The node must be able to write into every directory. An image's program may change to another user."""
+    return {} if job.spec.image else {path: mode & 0o777 | stat.S_IRWXU for path, mode in uploaded.folder_modes.items()}
 
 
 def of(job: LocalJob) -> ProjectManifest | None:
@@ -53,23 +63,29 @@ def describe(places: Places, listing: Listing, outside_links: Collection[bytes])
         return None
     start = _from_top(job, job.cwd)
     present = {in_project(path, start): stamp for path, stamp in listing.items() if path.startswith((DECLARED, ABOVE))}
+    if start:
+        with suppress(OSError):
+            present[start] = Stamp.of(job.cwd.stat())
     times = {path: stamp.mtime_ns for path, stamp in present.items()}
     for path, stamp in listing.items():  # the other places come back into the directory where the job started
         if (whole := in_project(path, start)) not in uploaded.times:
             times.setdefault(whole, stamp.mtime_ns)
-    if start:
-        with suppress(OSError):
-            times[start] = job.cwd.stat().st_mtime_ns
+    umask, given = USUAL_UMASK if job.is_restricted else _umask(), _given_modes(job, uploaded)
+    modes = {path: stamp.mode & 0o777 for path, stamp in present.items() if stamp.is_directory}
+    usual = {0o777 & ~umask, 0o777 & ~USUAL_UMASK}
     links = [in_project(path, start) for path in outside_links if path.startswith((DECLARED, ABOVE))]
     inside = scan(job.work, links, lenient=True).tree.entries if links else ()
     return ProjectManifest(
         times={path: time for path, time in times.items() if not _is_rounded(uploaded.times.get(path), time)},
         paths=[*map(os.fsencode, job.seen_paths())],
+        folder_modes={
+            path: mode for path, mode in modes.items() if mode not in ({given[path]} if path in given else usual)
+        },
         start=start,
         links={entry.path: entry.content for entry in inside if stat.S_ISLNK(entry.mode)},
         deleted=sorted(_deleted(places, uploaded.times, present)),
         has_modes=not (job.folder / LINKED).exists(),
-        umask=USUAL_UMASK if job.is_restricted else _umask(),
+        umask=umask,
         clock_ns=max((stamp.ctime_ns for stamp in listing.values()), default=0),
     )
 

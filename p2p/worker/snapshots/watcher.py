@@ -308,7 +308,7 @@ class Watcher:
                 elif outputs.entries:
                     self.capture.store(files, [outputs])
                 problems, links = _not_kept(files)
-                project = self._store_project(files, is_complete=not (interruption or _is_unreadable(files)))
+                project = self._store_project(files, is_complete=not (end.is_unsynced or _is_unreadable(files)))
             written = [path for path, stamp in files.listing.items() if (self._given or {}).get(path) != stamp]
             return Final(taken, outputs, checkpoints, interruption, problems, links, _resumes(files), written, project)
 
