@@ -45,11 +45,11 @@ class View(NamedTuple):
         return {**own, **linked}
 
 
-def valid(paths: Iterable[object]) -> list[str]:
-    """The first `MOST_PATHS` different values that can be the path of an attempt's folder."""
+def valid(paths: Iterable[object], most: int = MOST_PATHS) -> list[str]:
+    """The first `most` different values that can be the path of an attempt's folder."""
     texts = (os.fsdecode(path) for path in paths if isinstance(path, bytes) and len(path) <= MOST_PATH_BYTES)
     normal = (text for text in texts if _PATH.fullmatch(text) and os.path.normpath(text) == text)
-    return list(dict.fromkeys(normal))[:MOST_PATHS]
+    return list(dict.fromkeys(normal))[:most]
 
 
 def file_of(folder: Path, *, is_confined: bool) -> Path:

@@ -116,9 +116,9 @@ class ClaimedSpec(SentFields):
         return bool(self.working_dir or self.inputs or self.sources or self.image_start)
 
     @property
-    def keeps_project(self) -> bool:
-        """Whether the job has an uploaded project that is kept as a whole, as with ``p2pctl run``."""
-        return bool(self.working_dir) and "." in self.output_paths
+    def is_like_shell(self) -> bool:
+        """Whether its user expects the job's files to come back, as with ``p2pctl run``."""
+        return bool(self.working_dir and self.output_paths and (self.project or "." in self.output_paths))
 
     @property
     def may_be_restored(self) -> bool:

@@ -132,6 +132,7 @@ class Outside:
     """What the node has seen of the attempt's writes outside its project (`outside_files`)."""
 
     opened: dict[str, None] = field(default_factory=dict)  # paths that it had open for writing, the newest last
+    stored_paths: Sequence[str] = ()  # earlier runs' folders that its files name, and that do not lead to its own
     is_alone: bool = True  # no other confined job of its user was seen on this node
     search_at_age: float = 0.0  # seconds
     has_hung: bool = False  # a search did not finish

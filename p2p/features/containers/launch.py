@@ -104,7 +104,7 @@ class Image(NamedTuple):
             "stop_signal": applied.stop_signal,
             "has_entrypoint": bool(applied.entrypoint),
             "searched": applied.searched(
-                str(job.work), self.shared, is_writable=is_writable, with_tmp=job.spec.keeps_project
+                str(job.work), self.shared, is_writable=is_writable, with_tmp=job.spec.is_like_shell
             ),
             "kept": [path for path in job.spec.output_paths if path.startswith("/")],
             "rescue": str(job.work) if start == "/" else "",

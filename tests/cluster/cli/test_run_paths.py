@@ -78,3 +78,24 @@ def test_files_that_were_lost_with_the_container_are_named(site: Site, project: 
     (project / "train.sh").write_text("mkdir /tmp/results; echo a > /tmp/results/a.txt")
     said = site.p2pctl("member", project, "run", "--image", site.image, "--", "sh", "train.sh")
     assert "deleted with the container: '/tmp/results/a.txt'" in said.err
+
+
+@pytest.mark.parametrize(("role", "has_image"), [("admin", False), ("member", False), ("member", True)])
+def test_stored_path_of_an_earlier_run_leads_into_the_project(
+    site: Site, project: Path, role: str, has_image: bool
+) -> None:
+    (project / "track.sh").write_text("""
+        test -e tracker.txt || echo "$(pwd -P)/artifacts" > tracker.txt
+        mkdir -p "$(cat tracker.txt)"; echo weights > "$(cat tracker.txt)/$1$P2P_ATTEMPT.pt"
+        test "$1$P2P_ATTEMPT" != second1""")
+    options = [
+        "--continue",
+        "--max-attempts",
+        2,
+        *(["--image", site.image, "--image-mode", "plain"] if has_image else []),
+    ]
+    for name in ("first", "second", "third"):
+        said = site.p2pctl(role, project, "run", *options, "--", "sh", "track.sh", name)
+        assert "not kept" not in said.err and "another path" not in said.err
+    expected = ["first1.pt", "second1.pt", "second2.pt", "third1.pt"]
+    assert sorted(path.name for path in (project / "artifacts").iterdir()) == expected

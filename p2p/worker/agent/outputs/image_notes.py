@@ -45,7 +45,7 @@ def _lost(job: LocalJob, sizes: dict[str, int]) -> str:
 
 def _matters(job: LocalJob, path: str, size: int) -> bool:
     is_docker = follows_docker(job.spec.image_mode)
-    if job.spec.keeps_project and (not is_docker or path.startswith(f"{TMP}/")):
+    if job.spec.is_like_shell and (not is_docker or path.startswith(f"{TMP}/")):
         return size > 0 and not is_scratch(path) and not is_temporary(path)
     return is_docker or size >= LARGE_BYTES or is_weights(os.fsencode(path))
 

@@ -1,6 +1,6 @@
 """Warns about files that a job has written outside its project, and says how to fetch them.
 
-Only a job that keeps its whole project is observed, because its user expects every file to come back. Any other job
+Only the jobs of ``p2pctl run`` and others with the output ``.`` are observed (`is_like_shell`). Any other job
 has declared what to keep, and may write to shared storage on purpose.
 """
 
@@ -55,7 +55,7 @@ class OutsideFiles:
         pause = SAMPLE_SECONDS
         while True:
             await asyncio.sleep(pause)
-            jobs = [job for job in self._jobs() if job.is_running and job.spec.keeps_project]
+            jobs = [job for job in self._jobs() if job.is_running and job.spec.is_like_shell]
             pause = await asyncio.to_thread(self.sample, jobs) if jobs else SAMPLE_SECONDS
             for job in jobs:
                 await self.check(job)
@@ -82,7 +82,7 @@ class OutsideFiles:
 
     async def warnings(self, job: LocalJob, ended_ms: int | None) -> list[JobWarning]:
         """Those of a finished attempt."""
-        if not job.spec.keeps_project or job.started_ms is None:
+        if not job.spec.is_like_shell or job.started_ms is None:
             return []
         self._note_company(job)
         return await _unless_hung(job, lambda: self._at_end(job, ended_ms or _now_ms())) or []

@@ -80,6 +80,7 @@ class Search:
                 place for place in job.confinement.site.private(job.seen_paths()) if place in (TMP, VAR_TMP)
             ]
         self._tops = [self._home, *map(os.path.realpath, (self._temporary, TMP, VAR_TMP))]
+        self._earlier = [os.path.realpath(f"{path}/{job.work.name}") for path in job.outside.stored_paths]
         self._unchanged_left = MOST_UNCHANGED * self._effort
         self._listings: dict[str, list[str]] = {}
 
@@ -119,6 +120,7 @@ class Search:
             )  # other jobs may write beside this one
             if not is_overridden and self._may_hold_results(path):
                 yield from self._completions(path)
+        yield from filter(self._may_hold_results, self._earlier)
         yield from (path for path in self._entries(self._folder) if is_weights(os.fsencode(path)))
         if is_alone and job.confinement is not None and not job.spec.image:
             yield from filter(self._may_hold_results, (*self._entries(self._home), *self._entries(self._temporary)))
@@ -152,6 +154,8 @@ class Search:
             return False
         if job.reach is not None and not is_within(path, (*job.reach.write, self._temporary)):
             return False
+        if is_within(path, self._earlier):
+            return True
         if is_within(path, [self._jobs]):
             return not _ATTEMPT.fullmatch(path[len(self._jobs) + 1 :].partition("/")[0])
         return (job.confinement is not None and is_within(path, [self._home])) or not self._is_of_a_node(path)
@@ -169,7 +173,7 @@ class Search:
 
     def _below_top(self, path: str) -> str:
         """The names above a home or the job's folder say nothing about a file."""
-        tops = (top for top in (*self._tops, self._jobs) if is_within(path, [top]))
+        tops = (top for top in (*self._tops, self._jobs, *self._earlier) if is_within(path, [top]))
         return path[len(max(tops, key=len, default="").rstrip("/")) :]
 
     def _completions(self, path: str) -> Iterator[str]:

@@ -106,7 +106,7 @@ class UndeclaredFiles:
         return [warning, *self._strays(job)]
 
     def _strays(self, job: LocalJob) -> list[JobWarning]:
-        found = [] if job.spec.keeps_project else list(strays(job))  # see `outside_files`
+        found = [] if job.spec.is_like_shell else list(strays(job))  # see `outside_files`
         if not _matters(found):
             return []
         text = (

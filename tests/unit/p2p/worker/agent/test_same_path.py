@@ -21,7 +21,7 @@ from coordination.scheduling.fit import Offer
 from p2p.runner.linux.processes import mark_of, read_stat
 from p2p.system.job_user import JobUser
 from p2p.worker import folder_paths, job_folders, overlays
-from p2p.worker.agent import same_path
+from p2p.worker.agent import same_path, stored_paths
 from p2p.worker.agent.job_snapshots import JobSnapshots
 from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import Hooks
@@ -185,7 +185,7 @@ async def test_member_of_a_gang_has_its_own_path_and_reaches_its_files_by_that_o
     ],
 )
 async def test_path_is_kept_only_if_the_restored_state_names_it(hosts, monkeypatch, name, content, is_named):
-    monkeypatch.setattr(same_path, "END_BYTES", 1_000)
+    monkeypatch.setattr(stored_paths, "END_BYTES", 1_000)
     monkeypatch.setattr(overlays, "probe_view", lambda view, user: "")
     first = await hosts.prepare("a", ":")
     file, data = first.checkpoints_folder / name, content(first.work)
