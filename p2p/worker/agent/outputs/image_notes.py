@@ -40,6 +40,8 @@ def _lost(job: LocalJob, sizes: dict[str, int]) -> str:
         return ""
     flag = _flag(paths[0])
     advice = f"submit with {'--image-mode docker ' * (not is_docker)}{flag}" if flag else "write to another directory"
+    if job.spec.is_like_shell:  # an absolute output would replace the output "."
+        advice = f"write them in the working directory, or {advice}" if flag else "write them in the working directory"
     return f"files outside its outputs were deleted with the container: {_named(paths)} (to keep such files, {advice})"
 
 
