@@ -19,13 +19,14 @@ from p2p.api.server.other_nodes import ASK_SECONDS, gather
 from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
 from p2p.system.job_user import JobUser, Unusable, acting
 from p2p.system.packages import fingerprints
-from p2p.worker import job_environment, user_processes
+from p2p.worker import default_python, job_environment, user_processes
 from p2p.worker.confinement import variables
 
 routes = Routes()
 
 THIS_NODE_ONLY = flag("here", "1: only those of this node")
 CONFINED = flag("confined", "1: those of a confined job, even if the caller's jobs are not confined")
+OWN_SECONDS = 4.0  # for the node that the client asks; the others have less time
 _reading = threading.BoundedSemaphore(4)  # a hung network file system must not take all threads
 
 
@@ -41,7 +42,8 @@ async def package_settings(request: web.Request) -> Json[PackageSettings]:
     """Lists digests of the package settings that all nodes which run jobs have in common."""
     node_context = context(request)
     is_confined = CONFINED.of(request) or confinement.applies_to(node_context.access, CALLER.get().name)
-    found = [await _read_here(node_context, is_confined=is_confined)] if node_context.settings.worker else []
+    seconds = ASK_SECONDS if THIS_NODE_ONLY.of(request) else OWN_SECONDS
+    found = [await _read_here(node_context, seconds, is_confined=is_confined)] if node_context.settings.worker else []
     if not THIS_NODE_ONLY.of(request):
         others = [
             node
@@ -54,15 +56,16 @@ async def package_settings(request: web.Request) -> Json[PackageSettings]:
     return answer(request, {"shared": sorted(set.intersection(*found)) if found else []})
 
 
-async def _read_here(node_context: Context, *, is_confined: bool) -> set[str]:
+async def _read_here(node_context: Context, seconds: float, *, is_confined: bool) -> set[str]:
+    user = node_context.settings.work.job_user
     try:
-        async with asyncio.timeout(ASK_SECONDS):
-            return await asyncio.to_thread(_of_jobs, node_context.settings.work.job_user, is_confined=is_confined)
+        async with asyncio.timeout(seconds):
+            return await asyncio.to_thread(_of_jobs, user, seconds * 0.75, is_confined=is_confined)
     except (TimeoutError, Unusable, OSError):
         return set()
 
 
-def _of_jobs(user_name: str | None, *, is_confined: bool) -> set[str]:
+def _of_jobs(user_name: str | None, python_seconds: float, *, is_confined: bool) -> set[str]:
     if not _reading.acquire(blocking=False):
         return set()
     try:
@@ -72,6 +75,8 @@ def _of_jobs(user_name: str | None, *, is_confined: bool) -> set[str]:
         if is_confined:  # its home is not that of the node's user
             env = variables.inherited(env) | {"HOME": os.devnull}
         with acting(user):
-            return fingerprints.of_machine(env)
+            found = fingerprints.of_machine(env)
+        version = default_python.version(env, user, python_seconds)
+        return found | {fingerprints.of_python(version)} if version else found
     finally:
         _reading.release()

@@ -16,12 +16,11 @@ UV_RUN = {"environment": None, "command": ["uv", "run", "train.py"]}
 
 @pytest.fixture
 def notices(tmp_path):
-    def of(files=(), variables=(), node=None, **job):
+    def of(files=(), variables=(), of_nodes=(), **job):
         for path, text in ({"requirements.txt": "numpy"} | dict(files)).items():
             (file := tmp_path / "project" / path).parent.mkdir(parents=True, exist_ok=True)
             file.write_bytes(text if isinstance(text, bytes) else text.encode())
         env = {"HOME": str(tmp_path), "XDG_CONFIG_DIRS": str(tmp_path), **dict(variables)}
-        of_nodes = fingerprints.of_machine({"HOME": str(tmp_path / "node"), **node}) if node else ()
         job = {"environment": "requirements.txt"} | job
         found = PackageNotices(WorkingDir(tmp_path / "project"), job, env, lambda: of_nodes)
         return "\n".join(found)
@@ -111,11 +110,12 @@ def test_other_differences_from_pip_are_named(notices, files, job, said):
 
 
 def test_settings_that_the_nodes_have_too_get_no_notice(notices, tmp_path):
-    (tmp_path / "python3.9").touch(0o755)
-    (tmp_path / "python3").symlink_to("python3.9")
+    def of_node(python, **variables):
+        return fingerprints.of_machine({"HOME": str(tmp_path / "node"), **variables}) | {fingerprints.of_python(python)}
+
     files = {".venv/pyvenv.cfg": "version = 3.9.18"}
     mine = {"PIP_INDEX_URL": OURS, "PIP_PRE": "1", "UV_INDEX": "https://more.example"}
-    node = mine | {"PIP_INDEX_URL": OURS.replace("me:hidden", "node:other") + "/", "PATH": str(tmp_path)}
-    assert notices(files, mine, node) == ""
-    other = {"PIP_INDEX_URL": "https://packages.example/other", "UV_PYTHON": "3.12"}
+    same = mine | {"PIP_INDEX_URL": OURS.replace("me:hidden", "node:other") + "/"}
+    assert notices(files, mine, of_node("3.9", **same)) == ""
+    other = of_node("3.12", PIP_INDEX_URL="https://packages.example/other")
     assert len(notices(files, mine, other).splitlines()) == 4
