@@ -52,11 +52,14 @@ def read_fully(handle: int, length: int, offset: int) -> bytes:
     return data
 
 
-def read_start(path: Path, length: int) -> bytes:
+def read_start(path: Path | bytes, length: int) -> bytes:
     """The first bytes of a file. Empty if it is a link or cannot be read, which is left for its upload to report."""
     try:
-        with os.fdopen(os.open(path, READ_NO_FOLLOW), "rb") as file:
-            return file.read(length) or b""
+        handle = os.open(path, READ_NO_FOLLOW)
+        try:
+            return read_fully(handle, length, 0)
+        finally:
+            os.close(handle)
     except OSError:
         return b""
 

@@ -41,16 +41,17 @@ def is_dotenv(path: bytes) -> bool:
 def find(top: Path, sizes: Mapping[bytes, int], token: str | None) -> list[bytes]:
     """The paths below `top` that are login files, or have a private key, a user's token or `token`."""
     small = [path for path, size in sizes.items() if 0 < size <= MAX_BYTES]
-    return sorted(path for path in small if _is_credential(top, path, token or "", len(small) <= MAX_SEARCHED))
+    prefix = os.fsencode(top) + b"/"  # a Path for each file would cost more than reading it
+    return sorted(path for path in small if _is_credential(prefix, path, token or "", len(small) <= MAX_SEARCHED))
 
 
-def _is_credential(top: Path, path: bytes, token: str, reads_all: bool) -> bool:
+def _is_credential(prefix: bytes, path: bytes, token: str, reads_all: bool) -> bool:
     if _BY_PATH.search(path):
         return True
     is_suspect = _SUSPECT_NAME.fullmatch(path.rpartition(b"/")[2]) is not None and not is_dotenv(path)
     if not (is_suspect or reads_all or b"/" not in path):
         return False
-    content = read_start(top / os.fsdecode(path), MAX_BYTES)
+    content = read_start(prefix + path, MAX_BYTES)
     text = content.replace(b"\0", b"")  # also finds UTF-16
     if len(token) >= (MIN_TOKEN_CHARS if is_suspect else RANDOM_TOKEN_CHARS) and token.encode() in text:
         return True

@@ -59,8 +59,8 @@ class NotSent:
     def pointers(self) -> list[str]:
         """The Git LFS pointers among the files that are sent."""
         candidates = sorted((size, path) for path, size in self._chosen.sizes.items() if size in POINTER_BYTES)
-        paths = (os.fsdecode(path) for _, path in candidates[:MAX_OPENED])
-        return sorted(path for path in paths if _is_pointer(self._top / path))
+        prefix = os.fsencode(self._top) + b"/"
+        return sorted(os.fsdecode(path) for _, path in candidates[:MAX_OPENED] if _is_pointer(prefix + path))
 
     def job_field(self) -> dict[str, list[str]]:
         """Patterns by rule, as many as fit into `MAX_FIELD_BYTES`."""
@@ -171,6 +171,6 @@ def _has_python_files(directory: Path) -> bool:
     return any(name.endswith((".py", ".so")) for name in _first_names(directory, MAX_PEEKED))
 
 
-def _is_pointer(path: Path) -> bool:
+def _is_pointer(path: bytes) -> bool:
     text = read_start(path, POINTER_BYTES.stop)
     return text.startswith(POINTER_START) and b"\noid " in text and b"\nsize " in text
