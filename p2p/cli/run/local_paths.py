@@ -1,7 +1,7 @@
 """The paths of this machine in a job's arguments and variables.
 
 An absolute path inside the project is redirected to the job's copy (`coordination.jobs.values.start_paths`). A path to
-data that is not uploaded stays as it is, because the node may have it, and the user is told how to send that data.
+data that is not uploaded stays as it is, because the node may have it, and a note explains how to send that data.
 """
 
 from __future__ import annotations
@@ -138,9 +138,8 @@ class LocalPaths:
 
     def _will_have(self, path: Path, written: str, *, is_absolute: bool) -> bool:
         """Whether the job's copy can take the place of this path. Records it in `unsent` if it has other data."""
-        if not os.path.lexists(path) and (pattern := _PATTERN.search(written)):  # it stands for files in its folder
-            written = os.path.dirname(written[: pattern.start()])  # noqa: PTH120 - text
-            path = next(above for above in path.parents if not _PATTERN.search(above.name))
+        if _PATTERN.search(written) and (folder := _folder_of_pattern(path)):
+            path, written = folder, re.sub(r"/?[^/]*[*?{\[][^/]*(/.*)?$", "", written) or "."
         inside = self._inside(path)
         if inside is None:
             is_common = _OF_EVERY_MACHINE.fullmatch(path.as_posix()) or self._top.is_relative_to(path)
@@ -189,6 +188,16 @@ class LocalPaths:
     @cached_property
     def _uploaded_folders(self) -> set[str]:
         return folders_above(map(os.fsdecode, self._working.chosen.sizes))
+
+
+def _folder_of_pattern(path: Path) -> Path | None:
+    """The folder for whose contents a path with a wildcard or a placeholder stands, if that folder exists."""
+    for below in (path, *path.parents):
+        if os.path.lexists(below):
+            break
+        if _PATTERN.search(below.name) and os.path.lexists(below.parent):
+            return below.parent
+    return None
 
 
 def _has_data(path: Path) -> bool:

@@ -36,6 +36,13 @@ def split_assignments(words: Sequence[str]) -> tuple[list[str], list[str]]:
     return list(words[:start]), list(words[start:])
 
 
+def about_entry_point(command: Sequence[str]) -> str | None:
+    """For a command that still starts with a variable, because an image's entry point may take such an argument."""
+    if not (command and _ASSIGNMENT.match(command[0]) and (name := command[0].partition("=")[0]).isupper()):
+        return None
+    return f"the image gets {name}=… as an argument; to set a variable, write --env {name}=VALUE before --"
+
+
 def name_ignored_files(opening: Opening, working: WorkingFolder, named: Collection[str]) -> None:
     """Leaves out the paths that another line has `named`."""
     if found := [pattern for pattern in working.not_sent.others() if pattern.rstrip("/") not in named]:

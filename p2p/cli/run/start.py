@@ -66,13 +66,14 @@ def start(call: Call, options: Options, *, verbose: bool, p2pctl: str) -> Starte
     else:
         top = project.around_here() if given is None else working_folder.find(given).resolve()
     opening = Opening(top, verbose=verbose)
-    for line in about_file:
-        opening.decision(line)
+    for note in about_file:
+        opening.decision(note)
     client = local_node.connect(call)
     submitting.resolve(client, flags, options)
     flags["name"] = top.name if flags["name"] is None else flags["name"] or None
     for line in defaults.of_any_job(flags, client, uploads=uploads):
         opening.decision(line)
+    opening.problem(missing_settings.about_entry_point(words))
     if uploads:
         body = _Upload(client, opening, top, flags, options).body(p2pctl, continues=continues)
     else:

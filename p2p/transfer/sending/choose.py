@@ -346,7 +346,8 @@ class _Choice:
             raise BadTree(f"{self._top} has more than {MAX_ENTRIES} files, which is the limit for one upload")
 
     def _keep_empty_folders(self) -> None:
-        used = folders_above(map(os.fsdecode, self._chosen.sizes))
+        parents = {path.rpartition(b"/")[0] for path in self._chosen.sizes}
+        used = folders_above(f"{os.fsdecode(parent)}/" for parent in parents)
         for path in reversed(self._kept):
             if path not in used:
                 self._chosen.sizes[os.fsencode(path)] = 0

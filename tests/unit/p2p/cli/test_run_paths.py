@@ -73,7 +73,7 @@ def test_other_words_stay_and_get_no_note(top: Path, word: str) -> None:
     [
         ("@/data", "--input data` and write data in"),
         ("--set=@/data/a b", "--input a-b`"),
-        ("@/data/*.jpg", "--input data`"),
+        ("@/data/*/train/*.jpg", "--input data`"),
         ("@/partly", "--input partly`"),
         ("@/../other/set", "other/set set`"),
         ("data=../../other/set", "in place of ../../other/set"),

@@ -71,6 +71,11 @@ def test_quoted_command_after_a_variable_is_rejected() -> None:
         missing_settings.split_assignments(["SEED=3 python train.py"])
 
 
+def test_variable_that_an_image_gets_as_an_argument_is_explained() -> None:
+    assert "--env SEED=VALUE" in missing_settings.about_entry_point(["SEED=3", "python"])
+    assert missing_settings.about_entry_point(["lr=0.1"]) is None
+
+
 def test_continue_in_a_job_file_sets_no_field() -> None:
     (settings := job_keys.Settings()).read({"continue": True, "command": "true"}, Path())
     assert settings.body(Path(), ()) == {"command": ["true"]}
