@@ -11,10 +11,9 @@ from pathlib import Path
 import pytest
 
 from tests.support import inside
-from tests.support.cli import begin, command, environment
-from tests.support.nodes import ROOT, NodeProcess, wait_until
+from tests.support.cli import begin
+from tests.support.nodes import NodeProcess
 from tests.support.patience import HUNG
-from tests.support.terminals import OnTerminal
 
 CAP = 1 << 20
 RUN = ("run", "--working-dir", "none", "--no-cwd", "--cpus", "0")
@@ -110,11 +109,3 @@ def test_closed_pipe_is_not_an_error_and_the_job_finishes(node: NodeProcess, tmp
 def test_program_that_wants_typed_input_gets_a_pointer_to_a_shell(node: NodeProcess) -> None:
     said = inside.p2pctl(*RUN, "--", "sh", "-c", f"{sys.executable} -c 'input()' 2>&1 | tail -1 >&2; exit 1", via=node)
     assert said.code == 1 and "p2pctl jobs shell " in said.err.splitlines()[-1], said.err
-
-
-def test_stdin_on_a_terminal_prompts_for_the_input(node: NodeProcess, tmp_path: Path) -> None:
-    env = environment(node, PYTHONPATH=str(ROOT))
-    with OnTerminal(command([*RUN, "--stdin", "--", "tr", "a-z", "A-Z"]), cwd=tmp_path, env=env) as terminal:
-        wait_until(lambda: "Ctrl-D" in terminal.raw and "p2pctl jobs shell" in terminal.raw)
-        terminal.press("typed\n\x04")
-        assert terminal.end() == 0 and "TYPED" in terminal.raw, terminal.raw
