@@ -18,6 +18,7 @@ from p2p.api.server.context import context
 from p2p.api.server.errors import Problem
 from p2p.filestore.store import BadPart
 from p2p.raft.storage.room import is_full
+from p2p.transfer.content import digest_of
 from p2p.transfer.parts import BadParts, Parts
 from p2p.transfer.tree import MAX_BYTES, ROOT, BadTree, Tree, decode
 
@@ -37,6 +38,15 @@ async def read_tree(request: web.Request) -> Tree:
     """The listing in the body. Raises Problem (400, 413)."""
     with _body(request):
         return await context(request).files.run(decode, await _read_list(request))
+
+
+async def read_new_tree(request: web.Request) -> tuple[str, Tree | None]:
+    """Like `read_tree`, with the root. A tree that the node already has is not decoded again, and is None."""
+    files = context(request).files
+    with _body(request):
+        raw = await _read_list(request)
+        root = (await files.run(digest_of, raw)).hex()
+        return root, None if files.store.has(root) else await files.run(decode, raw)
 
 
 async def _read_list(request: web.Request) -> bytes:

@@ -18,7 +18,14 @@ from coordination.http.link import BYTES
 from coordination.jobs import provenance
 from coordination.queue.commands import PROJECTS, SNAPSHOTS
 from p2p.api.routes.files import archived
-from p2p.api.routes.files.tree_requests import checked_size, disk_errors, parts_errors, read_parts, read_tree, root_of
+from p2p.api.routes.files.tree_requests import (
+    checked_size,
+    disk_errors,
+    parts_errors,
+    read_new_tree,
+    read_parts,
+    root_of,
+)
 from p2p.api.routes.files.untrusted import check_deposited, check_reads
 from p2p.api.server import older_releases
 from p2p.api.server.bodies import check_query, query_int, query_text, read_raw
@@ -59,10 +66,10 @@ async def begin(request: web.Request) -> web.Response:
     """Accepts the listing of a tree (`p2p.transfer.tree`), and responds with the parts that this node lacks."""
     check_query(request)
     files = context(request).files
-    tree = await read_tree(request)
-    if files.store.has(tree.root):
-        await files.run(files.store.touch, tree.root)
-        return answer(request, {"root": tree.root, "missing": ""})
+    root, tree = await read_new_tree(request)
+    if tree is None or files.store.has(root):  # another upload may have completed it meanwhile
+        await files.run(files.store.touch, root)
+        return answer(request, {"root": root, "missing": ""})
     with disk_errors():
         arrival = await files.run(files.store.receive, tree)
         await files.run(lambda: files.make_room(arrival.missing_bytes))
