@@ -20,11 +20,12 @@ ABOVE = b"above"  # beside it: the project's files outside the directory where t
 
 
 class ProjectManifest(NamedTuple):
-    """Paths are relative to the top of the project. An upload has only the first three fields."""
+    """Paths are relative to the top of the project. An upload has only the first four fields."""
 
     times: Mapping[bytes, int]  # in nanoseconds; a job lists only those that differ from the upload's
     paths: Sequence[bytes] = ()  # absolute: where jobs have seen their attempt's folder, which their files may name
     folder_modes: Mapping[bytes, int] = {}  # permissions; a job lists only those that it has set
+    brought: Sequence[bytes] = ()  # the uploaded files that earlier runs have written, the newest first
     start: bytes = b""  # the directory where the job started
     links: Mapping[bytes, bytes] = {}  # they stay in the project, but lead out of the tree that would hold them
     deleted: Sequence[bytes] = ()  # uploaded paths that no longer exist
@@ -42,12 +43,12 @@ class ProjectManifest(NamedTuple):
         try:
             version, *fields = msgpack.unpackb(raw)
             if version == VERSION:
-                times, paths, modes, start, links, deleted, is_complete, has_modes, umask, clock_ns, *_ = fields
-                _all_of(bytes, [*times, *paths, *modes, start, *links, *links.values(), *deleted])
-                _all_of(int, [*times.values(), *modes.values(), umask, clock_ns])
-                return cls(
-                    times, paths, modes, start, links, deleted, bool(is_complete), bool(has_modes), umask, clock_ns
-                )
+                found = cls(*fields[: len(cls._fields)])
+                times, modes, links = found.times, found.folder_modes, found.links
+                _all_of(bytes, [*times, *found.paths, *modes, *found.brought, found.start, *found.deleted])
+                _all_of(bytes, [*links, *links.values()])
+                _all_of(int, [*times.values(), *modes.values(), found.umask, found.clock_ns])
+                return found
         except (ValueError, TypeError, AttributeError, msgpack.UnpackException) as error:
             raise BadTree(f"the manifest of the project is corrupt: {type(error).__name__}") from None
         raise BadTree(f"the manifest of the project has version {version}; this build reads {VERSION}")

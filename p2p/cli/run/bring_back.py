@@ -21,7 +21,8 @@ from p2p.cli.job_numbers import array_number_of
 from p2p.cli.run import earlier_runs, moved_versions
 from p2p.cli.run.job_changes import JobChanges, start_of
 from p2p.cli.run.ledger import Ledger
-from p2p.cli.run.merge import RUNS, Merge, Merged, Run
+from p2p.cli.run.merge import Merge, Merged, Run
+from p2p.cli.run.run_folders import RUNS, folder_of
 from p2p.system.errors import CliError
 from p2p.transfer.fetching.fetch_record import final_result, request_bodies
 from p2p.transfer.fetching.landing import Landed, Wanted
@@ -41,6 +42,8 @@ class Destination:
         self._client, self._job, self._say, self._ledger = client, job, say, Ledger(top)
         self._is_verbose, self._number = verbose, str(array_number_of(job))
         self._start = start_of(as_record(job_specs.read(client, job["id"]).body) if "counts" in job else job)
+        if "counts" in job and not (top / self._start).is_dir():  # it has a placeholder
+            self._start = ""
         self.own_folder = top / self._start / RUNS / self._number
         self.has_brought = False
 
@@ -57,6 +60,9 @@ class Destination:
             self.has_brought |= bool(merged.arrived)
             for line in self._warnings(changes) if is_member else self._report(record, left, changes, merged):
                 self._say(line)
+        if merged.failed:
+            causes = ", ".join(sorted(set(merged.failed.values())))
+            raise CliError(f"cannot write {self._named(merged.failed)}: {causes}")
         if final := final_result(record, left, Selection(), with_project=True):
             with suppress(CliError):  # the outputs then count as never fetched
                 for body in request_bodies([final], self._client.address):
@@ -65,7 +71,7 @@ class Destination:
     def _merge(self, record: AnyRecord, left: Left) -> tuple[JobChanges, Merged]:
         index = record["id"].partition(".")[2]
         folder, command = posixpath.join(self._number, index).rstrip("/"), shlex.join(self._job["command"])
-        run = Run(self._number, command, round(record["created_at"] * 1e9), folder, is_apart=bool(index))
+        run = Run(self._number, command, round(record["created_at"] * 1e9), self._start, folder, bool(index))
         downloaded: list[tuple[JobChanges, Merge]] = []
 
         def download(address: Address, wanted: Wanted, begin: Begin) -> Landed:
@@ -86,11 +92,13 @@ class Destination:
     def _report(self, record: AnyRecord, left: Left, changes: JobChanges, merged: Merged) -> Iterator[str]:
         yield from self._arrivals(changes, merged)
         yield from self._deletions(changes, merged)
-        if not (merged.arrived or merged.kept or merged.deleted or merged.not_deleted or merged.touched):
+        if not any((merged.arrived, merged.kept, merged.deleted, merged.not_deleted, merged.touched, merged.failed)):
             yield "no files came back: the job changed nothing in " + _kept_part(record, changes)
         for folder, paths in _by_folder(merged.kept).items():
             yield f"kept your {self._named(paths)}; the job's version is in {self._shown(folder)}"
         yield from self._other_runs(changes, merged, has_completed=record["state"] == "completed")
+        if merged.unseen:
+            yield f"beside the job's files, and not given to it: {self._named(merged.unseen)}"
         if left.skips_end:
             rest = f"for those at its end: p2pctl fetch --failed {self._number} DIR"
             yield f"the job ended during a save, so these are the files of its last snapshot ({rest})"
@@ -101,6 +109,8 @@ class Destination:
     def _other_runs(self, changes: JobChanges, merged: Merged, *, has_completed: bool) -> Iterator[str]:
         for folder, paths in _by_folder(merged.moved).items():
             why = "because this job had not seen that version (--continue gives a job the files that are here)"
+            if not changes.is_complete and changes.uploaded.keys() >= set(paths):
+                why = "to make room for this job's files"
             yield f"moved the earlier {self._named(paths)} to {self._shown(folder)}, {why}"
         if merged.moved:
             yield from moved_versions.trim(self._ledger, merged.moved.values(), self._stored_by, self._named)
@@ -133,7 +143,8 @@ class Destination:
             top = shlex.quote(os.path.relpath(self._ledger.top, _here(self._ledger.top)))
             yield f"deleted {named(merged.deleted)}, as the job did (to undo: p2pctl fetch --code {self._number} {top})"
         if merged.not_deleted:
-            why = "it has changed here, or has other files" if changes.is_complete else "its outputs are incomplete"
+            why = "it has changed here, has other files, or is in a read-only folder"
+            why = why if changes.is_complete else "its outputs are incomplete"
             yield f"kept {named(merged.not_deleted)}, which the job deleted, because {why}"
 
     def _warnings(self, changes: JobChanges) -> Iterator[str]:
@@ -185,8 +196,7 @@ def _by_folder(places: Mapping[str, str]) -> dict[str, list[str]]:
     """The paths, by the folder of the run that has their other version."""
     found: dict[str, list[str]] = {}
     for path, place in places.items():
-        above, runs, below = place.partition(f"{RUNS}/")
-        found.setdefault(above + runs + below.partition("/")[0], []).append(path)
+        found.setdefault(folder_of(place), []).append(path)
     return found
 
 

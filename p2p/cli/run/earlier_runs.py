@@ -15,20 +15,22 @@ import stat
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from functools import cache
-from itertools import takewhile, zip_longest
+from itertools import chain, islice, takewhile, zip_longest
 
 from coordination.job_warnings import first_of
 from coordination.jobs.values.environment_files import LOCKS
-from p2p.cli.run.ledger import FOLDER, Ledger
+from p2p.cli.run.ledger import FOLDER, Brought, Ledger
+from p2p.cli.run.local_project import LocalProject
+from p2p.cli.run.run_folders import folder_of
 from p2p.transfer.fetching.landing import STAGING
 from p2p.transfer.fetching.selection import Selection
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending.choose import OWN, Chosen, folders_above
+from p2p.transfer.sending.omitted import MAX_LISTED, Omitted
 
 MOST_FOLDERS = 64
 _SCRIPT = re.compile(r"[^-=][^=]*\.(?:py|sh|bash|R|r|jl|js|lua|pl|rb|ipynb)")
 _LAUNCHER = re.compile(r"torch\.distributed\.(?:run|launch)|accelerate\.commands\.\w+|deepspeed[\w.]*|cProfile|pdb")
-_RUN_FOLDER, _MEMBER_FOLDER = re.compile(r"(?:.*?/)?p2p-runs/[^/]+/"), re.compile(r"(?:.*?/)?p2p-runs/[^/]+/(?:\d+/)?")
 _PLAIN = re.compile(r"[\w./-]*[A-Za-z][\w-]*")
 _ARGUMENT = re.compile(r"-.*|[\d.e-]+|.*[={].*|.*\.(?:ya?ml|json|toml)")
 _SEPARATORS = re.compile(r"""[\s;&|<>()'"]+""")
@@ -79,7 +81,9 @@ def _is_new_use(now: set[str], earlier: set[str]) -> bool:
     return now > earlier or bool(now - earlier and "" not in now | earlier)
 
 
-def revise(chosen: Chosen, ledger: Ledger, command: Sequence[str], place: str, *, continues: bool) -> Iterator[str]:
+def revise(
+    chosen: Chosen, ledger: Ledger, command: Sequence[str], place: str, *, continues: bool, verbose: bool = False
+) -> Iterator[str]:
     """Changes the upload for a job that starts at `place`, and yields the lines for the user."""
     named, wanted = _named(command, place), _not_excluded(ledger)
 
@@ -91,8 +95,7 @@ def revise(chosen: Chosen, ledger: Ledger, command: Sequence[str], place: str, *
         asks = {path for path, options in named.items() if _is_new_use(options, before.get(path, set()))}
         return is_same_program(words, command), asks
 
-    present = {path: brought for path, brought in ledger.files.items() if _is_present(ledger, path)}
-    asked = set[str]()
+    present, asked = _present(ledger), set[str]()
     for path, brought in present.items():
         is_same, asks = (False, named.keys()) if brought.is_apart else compared(brought.command)
         if names := asks & {path, *folders_above([path])}:
@@ -110,25 +113,26 @@ def revise(chosen: Chosen, ledger: Ledger, command: Sequence[str], place: str, *
         else:
             (own if compared(brought.command)[0] and not (continues or brought.is_apart) else sent).append(path)
     own, apart = (list(filter(ledger.is_unchanged, paths)) for paths in (own, apart))
-    _remove(chosen, ledger, [*own, *apart])
+    _remove(chosen, ledger, [*own, *apart], place)
     _add(chosen, ledger, sent)
     _forget_omissions(chosen, ledger, [*sent, *own, *apart])
     if continues and (edited := [path for path in present if ledger.is_protected(path)]):
         with ledger.updated():
             ledger.continued |= {path: (ledger.top / path).lstat().st_mtime_ns for path in edited}
     if own:
-        yield f"starting afresh, without {_files(ledger, own)} (--continue uploads them)"
+        yield f"starting afresh, without {_files(ledger, own, verbose=verbose)} (--continue uploads them)"
     if sent:
-        yield f"uploading {_files(ledger, sent)} (to leave them out, list them in {OWN})"
+        yield f"uploading {_files(ledger, sent, verbose=verbose)} (to leave them out, list them in {OWN})"
 
 
 def manifest(chosen: Chosen, ledger: Ledger) -> ProjectManifest:
     """The manifest of the revised upload, without its times. The files of an earlier run may name its folder."""
-    brought = (one for path, one in (ledger.files | ledger.changed).items() if os.fsencode(path) in chosen.sizes)
-    jobs = dict.fromkeys(one.job for one in sorted(brought, key=lambda one: -one.mtime_ns))
+    known = ledger.files | ledger.changed
+    sent = sorted((path for path in known if os.fsencode(path) in chosen.sizes), key=lambda path: -known[path].mtime_ns)
+    jobs = dict.fromkeys(known[path].job for path in sent)
     by_use = zip_longest(*(ledger.attempt_folders.get(job, ()) for job in jobs))
     paths = dict.fromkeys(os.fsencode(path) for some in by_use for path in some if path)
-    return ProjectManifest({}, list(paths)[:MOST_FOLDERS])
+    return ProjectManifest({}, list(paths)[:MOST_FOLDERS], brought=[*map(os.fsencode, sent)])
 
 
 def withheld(ledger: Ledger, command: Sequence[str], uploaded: Collection[str], job: str) -> list[str]:
@@ -136,17 +140,22 @@ def withheld(ledger: Ledger, command: Sequence[str], uploaded: Collection[str], 
     is_own = cache(lambda earlier: is_same_program(shlex.split(earlier), command))
     return [
         path + "/" if brought.size == FOLDER else path
-        for path, brought in ledger.files.items()
+        for path, brought in _present(ledger).items()
         if path not in uploaded and not brought.is_apart and brought.job != job and is_own(brought.command)
-        if _is_present(ledger, path)
     ]
 
 
-def _is_present(ledger: Ledger, path: str) -> bool:
-    """A folder counts only while it is empty. Otherwise its contents stand for it."""
-    with suppress(OSError):
-        return not stat.S_ISDIR((ledger.top / path).lstat().st_mode) or ledger.is_unchanged(path)
-    return False
+def _present(ledger: Ledger) -> dict[str, Brought]:
+    """A folder counts only while it is empty, and nothing counts that the user has moved behind a link."""
+    is_folder = cache(LocalProject(ledger.top).is_folder)
+
+    def is_present(path: str) -> bool:
+        with suppress(OSError):
+            if "/" not in path or is_folder(path.rpartition("/")[0]):
+                return not stat.S_ISDIR(os.lstat(f"{ledger.top}/{path}").st_mode) or ledger.is_unchanged(path)
+        return False
+
+    return {path: brought for path, brought in ledger.files.items() if is_present(path)}
 
 
 def _is_lock(path: str) -> bool:
@@ -155,13 +164,13 @@ def _is_lock(path: str) -> bool:
 
 def _run_folder(ledger: Ledger, path: str) -> str:
     """The folder in ``p2p-runs`` that has this path: that of its job, or of its member of a grid."""
-    found = (_RUN_FOLDER if path in ledger.moved else _MEMBER_FOLDER).match(path)
-    return found[0] if found else path
+    return folder_of(path, of_member=path not in ledger.moved)
 
 
-def _files(ledger: Ledger, paths: list[str]) -> str:
+def _files(ledger: Ledger, paths: list[str], *, verbose: bool) -> str:
     jobs = sorted({ledger.files[path].job for path in paths})
-    return f"the files of job{'s' * (len(jobs) > 1)} {first_of(jobs)}: {first_of(sorted(paths))}"
+    named = ", ".join(sorted(paths)) if verbose else first_of(sorted(paths))
+    return f"the files of job{'s' * (len(jobs) > 1)} {first_of(jobs)}: {named}"
 
 
 def _not_excluded(ledger: Ledger) -> Selection:
@@ -174,8 +183,9 @@ def _created_folders(ledger: Ledger, paths: Sequence[str]) -> set[str]:
     return {above for path in paths for above in folders_above([path]) if len(above) > len(ledger.files[path].folder)}
 
 
-def _remove(chosen: Chosen, ledger: Ledger, paths: list[str]) -> None:
-    """The folders that a job created go too, because a program may take an empty one for a checkpoint."""
+def _remove(chosen: Chosen, ledger: Ledger, paths: list[str], place: str) -> None:
+    """The folders that a job created go too, because a program may take an empty one for a checkpoint. The job still
+    needs the `place` where it starts."""
     unfinished = [path for path in map(os.fsdecode, chosen.sizes) if STAGING in path.split("/")]
     for path in (*paths, *unfinished):
         is_file = path not in ledger.files or ledger.files[path].size != FOLDER
@@ -183,7 +193,7 @@ def _remove(chosen: Chosen, ledger: Ledger, paths: list[str]) -> None:
     for path in _created_folders(ledger, paths):
         chosen.sizes.pop(os.fsencode(path), None)
     chosen.links = [path for path in chosen.links if os.fsencode(path) in chosen.sizes]
-    kept = {ledger.files[path].folder for path in paths} - {""}
+    kept = ({ledger.files[path].folder for path in paths} | ({place} & {*paths, *folders_above(paths)})) - {""}
     emptied = kept - folders_above([*map(os.fsdecode, chosen.sizes), *kept])
     chosen.sizes.update(dict.fromkeys(map(os.fsencode, emptied), 0))
 
@@ -199,6 +209,14 @@ def _add(chosen: Chosen, ledger: Ledger, paths: list[str]) -> None:
 
 
 def _forget_omissions(chosen: Chosen, ledger: Ledger, paths: list[str]) -> None:
-    """The upload would otherwise report these files as ignored."""
-    known = {*paths, *(f"{folder}/" for folder in (*paths, *_created_folders(ledger, paths)))}
-    chosen.omitted[:] = [one for one in chosen.omitted if not known.issuperset(one.paths)]
+    """The upload would otherwise report these files as ignored. It still reports the user's own files among them."""
+    local, files, folders = LocalProject(ledger.top), set(paths), {*paths, *folders_above(paths)}
+
+    def rest_of(omitted: Omitted) -> list[Omitted]:
+        if not all(path in files or path.removesuffix("/") in folders for path in omitted.paths):
+            return [omitted]
+        inside = (local.others_in(path[:-1], files, folders) for path in omitted.paths if path.endswith("/"))
+        others = list(islice(chain.from_iterable(inside), MAX_LISTED + 1))
+        return [omitted] if len(others) > MAX_LISTED else [Omitted(path, omitted.rule, [path], 1) for path in others]
+
+    chosen.omitted[:] = [rest for omitted in chosen.omitted for rest in rest_of(omitted)]

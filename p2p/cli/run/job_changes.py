@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from coordination.http.link import Address
 from coordination.jobs.received import AnyRecord
+from coordination.jobs.values.sources import is_in_place
 from p2p.system import portable
 from p2p.transfer import project_manifest
 from p2p.transfer.download import fetch_tree
@@ -47,9 +48,9 @@ class _Member(NamedTuple):
 
 
 def start_of(record: AnyRecord) -> str:
-    """Where in the project a job starts. Empty for its top, and for an array whose members differ in that."""
+    """Where in the project a job starts. Empty for its top."""
     cwd = posixpath.normpath(record.get("cwd") or ".")
-    return cwd if record.get("working_dir") and cwd != "." and "{" not in cwd and not cwd.startswith("/") else ""
+    return cwd if record.get("working_dir") and cwd != "." and not cwd.startswith("/") else ""
 
 
 def is_same(one: Entry | None, other: Entry | None) -> bool:
@@ -85,6 +86,7 @@ class JobChanges:
         self.warnings: list[str] = []
         self.written: dict[str, Written] = {}
         gone = {os.fsdecode(path) for manifest in manifests for path in manifest.deleted}
+        self._has_sources = any(map(is_in_place, record.get("from") or ()))
         self._shift = _not_in_future(manifests)
         self._add({rank: self._below_start(member) for rank, member in self._members.items()}, self.start, gone)
         self._add({rank: self._above_start(member) for rank, member in self._members.items()}, "", gone)
@@ -137,7 +139,7 @@ class JobChanges:
         """Adds the entries of each rank that differ from the upload. Their paths are relative to `folder`."""
         prefix = os.fsencode(folder) + b"/" if folder else b""
         changed = {
-            rank: [(entry, tree) for entry, tree in pairs if self._differs(prefix + entry.path, entry)]
+            rank: [(entry, tree) for entry, tree in pairs if self._differs(rank, prefix + entry.path, entry)]
             for rank, pairs in found.items()
         }
         if not any(changed.values()):
@@ -159,10 +161,12 @@ class JobChanges:
             shifted = None if time_ns is None else self._shift.get(time_ns, time_ns)
             self.written[os.fsdecode(prefix + path)] = Written(entry, tree, shifted)
 
-    def _differs(self, raw: bytes, entry: Entry) -> bool:
+    def _differs(self, rank: int, raw: bytes, entry: Entry) -> bool:
         old = self.uploaded.get(path := os.fsdecode(raw))
         if old is None:
             return not (stat.S_ISDIR(entry.mode) and path in self.uploaded_folders)
+        if self._has_sources and (manifest := self._members[rank].manifest) and raw not in manifest.times:
+            return False  # any difference is that of another job's outputs, which were put over the upload
         return not is_same(old, entry) or (self.has_modes and entry.is_file and old.mode != entry.mode)
 
 

@@ -38,10 +38,7 @@ class Ledger:
 
     def __init__(self, top: Path) -> None:
         self.top = top
-        self._file = (
-            state_folder.path() / "projects" / hashlib.sha256(os.fsencode(top)).hexdigest()[:32] / "brought.json"
-        )
-        self._second_file = self._file.with_name("merges.json")
+        self._file, self._second_file = memory_of(top) / "brought.json", memory_of(top) / "merges.json"
         self._read()
 
     def _read(self) -> None:
@@ -99,6 +96,11 @@ class Ledger:
         rest["attempt_folders"] = folders
         for file, content in ((self._file, self.files), (self._second_file, rest)):
             write_atomically(file, json.dumps(content).encode())
+
+
+def memory_of(top: Path) -> Path:
+    """The folder for what ``run`` remembers about a project."""
+    return state_folder.path() / "projects" / hashlib.sha256(os.fsencode(top)).hexdigest()[:32]
 
 
 def _load(file: Path) -> dict[str, Any]:

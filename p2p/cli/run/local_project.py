@@ -1,15 +1,19 @@
-"""Looks at the files of the project on this machine. No link is followed, because it may lead anywhere. Blocks."""
+"""Examines and changes the project's files on this machine. No link is followed, as it may lead anywhere. Blocks."""
 
 from __future__ import annotations
 
+import errno
 import os
+import shutil
 import stat
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from p2p.cli.run.job_changes import is_same
 from p2p.transfer.content import hash_file
+from p2p.transfer.fetching.landing import STAGING
+from p2p.transfer.sending.choose import NEVER_SENT
 from p2p.transfer.sending.scan import all_files, scan
 from p2p.transfer.tree import Entry
 
@@ -48,6 +52,16 @@ class LocalProject:
         below = (f"{folder}/{os.fsdecode(path)}" for path in all_files(self.top / folder))
         return (path for path in below if not self.is_folder(path))
 
+    def others_in(self, folder: str, files: Container[str], folders: Container[str]) -> Iterator[str]:
+        """What a folder has beside these files and folders, without caches. Only the `folders` are entered."""
+        with suppress(OSError), os.scandir(self.top / folder) as entries:
+            for entry in entries:
+                path, is_folder = f"{folder}/{entry.name}", entry.is_dir(follow_symlinks=False)
+                if is_folder and path in folders:
+                    yield from self.others_in(path, files, folders)
+                elif path not in files and entry.name not in NEVER_SENT:
+                    yield f"{path}/" if is_folder else path
+
     def has(self, path: str, entry: Entry | None) -> bool:
         """Whether the path has the kind and the content of the entry."""
         status = self.status(path)
@@ -64,3 +78,28 @@ class LocalProject:
             with suppress(OSError), (self.top / path).open("rb") as file:
                 self._digests[version] = hash_file(file.fileno())[1]
         return self._digests.get(version)
+
+
+def move(source: Path, target: Path) -> None:
+    target.parent.mkdir(parents=True, exist_ok=True)
+    try:
+        source.replace(target)
+    except OSError as error:
+        if error.errno != errno.EXDEV:
+            raise
+        draft = target.with_name(STAGING)  # the project spans file systems
+        shutil.copy2(source, draft, follow_symlinks=False)
+        draft.replace(target)
+        source.unlink()
+
+
+def set_status(path: Path, mode: int | None, mtime_ns: int | None) -> None:
+    """Some file systems store neither, and only a file's owner may set them."""
+    with suppress(OSError):
+        if mode is not None and not path.is_symlink():
+            path.chmod(mode & 0o777)
+    with suppress(OSError, OverflowError):
+        if mtime_ns is not None and os.utime in os.supports_follow_symlinks:
+            os.utime(path, ns=(mtime_ns, mtime_ns), follow_symlinks=False)
+        elif mtime_ns is not None and not path.is_symlink():
+            os.utime(path, ns=(mtime_ns, mtime_ns))

@@ -6,43 +6,46 @@
 | as another run left it | It moves to the folder of that run, and is replaced. | It stays. |
 | the user's own | It stays, and the job's version goes to the job's folder. | It stays. |
 
-The folder of a run is ``p2p-runs/NUMBER`` where the job starts, or at the top for a path above that. Everything is
-downloaded before anything is decided, and a merge that was interrupted can be repeated.
+A database counts as one version together with its `SIDE_FILES`. Everything is downloaded before anything is decided,
+and a merge that was interrupted can be repeated.
 """
 
 from __future__ import annotations
 
-import errno
 import os
+import posixpath
 import shutil
 import stat
-from collections.abc import Iterable, Iterator
+import unicodedata
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import count
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
 from coordination.http.link import Address
 from p2p.cli.run.job_changes import JobChanges, is_same
 from p2p.cli.run.ledger import FOLDER, Brought, Ledger
-from p2p.cli.run.local_project import LocalProject
+from p2p.cli.run.local_project import LocalProject, move, set_status
+from p2p.cli.run.run_folders import RunFolders
 from p2p.transfer.content import CHUNK_BYTES, digests_of
 from p2p.transfer.fetching.landing import STAGING
 from p2p.transfer.fetching.staging import Begin, Chunks, Staging, locked
 from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.tree import Entry
 
-RUNS = "p2p-runs"
+MOST_UNSEEN = 1_000  # of one folder, which may have a dataset
 SIDE_FILES = ("-wal", "-shm", "-journal")  # SQLite applies them to whichever database is beside them
 
 
 class Run(NamedTuple):
-    """`folder` is below `RUNS`. With `is_apart`, all files go there, as those of an array's members do."""
+    """`folder` is that of the run in ``p2p-runs``, which is in `start`. With `is_apart`, all its files go there."""
 
     number: str
     command: str
     submitted_ns: int
+    start: str
     folder: str
     is_apart: bool
 
@@ -56,6 +59,8 @@ class Merged:
     touched: list[str] = field(default_factory=list)  # only their permissions or times have changed
     deleted: list[str] = field(default_factory=list)
     not_deleted: list[str] = field(default_factory=list)
+    unseen: list[str] = field(default_factory=list)  # the user's files in folders that the job has created
+    failed: dict[str, str] = field(default_factory=dict)  # with the cause
     moved: dict[str, str] = field(default_factory=dict)  # versions of other runs
     kept: dict[str, str] = field(default_factory=dict)  # versions of the user
 
@@ -66,17 +71,21 @@ class Merge:
     def __init__(self, changes: JobChanges, ledger: Ledger, run: Run) -> None:
         self._changes, self._ledger, self._run = changes, ledger, run
         self._local, self._top = LocalProject(ledger.top), ledger.top
-        self._written = changes.written
+        self._folders, self._written = RunFolders(ledger.top, changes.start, run.start), changes.written
         if run.is_apart:
             self._written = {path: new for path, new in changes.written.items() if self._has_new_content(path)}
-        self._wanted = {path for path in self._written if not self._is_here(path)}
+        # Where case is ignored, the new name of a renamed file seems to be here until the old one is deleted.
+        gone = set(map(_folded, changes.deleted))
+        self._wanted = {path for path in self._written if _folded(path) in gone or not self._is_here(path)}
+        self._locked: dict[str, int] = {}  # read-only folders, with their permissions
+        self._in_use: set[str] = set()  # databases whose log the job has not seen
         self._merged = Merged()
 
     def _has_new_content(self, path: str) -> bool:
         return not is_same(self._changes.written[path].entry, self._changes.uploaded.get(path))
 
     def _is_here(self, path: str) -> bool:
-        place = self._in_runs(path, self._run.folder) if self._run.is_apart else path
+        place = self._folders.place(path, self._run.folder) if self._run.is_apart else path
         return not self._has_new_content(path) or self._local.has(place, self._written[path].entry)
 
     def download(self, address: Address, begin: Begin) -> None:
@@ -101,29 +110,65 @@ class Merge:
     def apply(self) -> Merged:
         """Raises OSError."""
         if self._run.is_apart:
-            for path in sorted(self._wanted):
-                self._write_apart(path)
+            self._each(self._write_apart, sorted(self._wanted))
         else:
             self._apply_in_place()
-        shutil.rmtree(self._top / STAGING, ignore_errors=True)
+        if not self._merged.failed:
+            shutil.rmtree(self._top / STAGING, ignore_errors=True)
         return self._merged
+
+    def _each(self, apply: Callable[[str], object], paths: Iterable[str]) -> None:
+        """One path that cannot be written must not keep the others from coming back."""
+        for path in paths:
+            try:
+                apply(path)
+            except OSError as error:
+                self._merged.failed[path] = error.strerror or str(error)
 
     def _apply_in_place(self) -> None:
         changes = self._changes
         folders = folders_above([*self._written, *changes.deleted]) | {*filter(self._local.is_folder, changes.times)}
         before = {path: self._local.status(path) for path in folders}
-        for path in changes.deleted:
-            self._delete(path)
-        for path in sorted(self._written):
-            self._bring(path)
+        self._in_use = set(filter(self._has_unseen_log, self._wanted))
+        try:
+            self._unlock(before)
+            self._each(self._delete, changes.deleted)
+            self._each(self._bring, sorted(self._written))
+        finally:
+            for path, mode in sorted(self._locked.items(), reverse=True):
+                if self._local.is_folder(path):
+                    set_status(self._top / path, mode, None)
         for path in sorted(changes.times.keys() - self._written.keys() - folders):
             if changes.has_modes and self._local.has(path, changes.uploaded.get(path)):
                 self._touch(path, None, changes.times[path])
+        self._find_unseen({path for path in changes.folders - changes.uploaded_folders if before[path] is not None})
         for path in folders if changes.is_described else ():
             self._set_folder_time(path, before[path])
         for path in sorted(filter(self._local.is_folder, changes.folder_modes), reverse=True):
-            _set(self._top / path, changes.folder_modes[path], None)
+            set_status(self._top / path, changes.folder_modes[path], None)
             self._merged.touched += [path] if path in changes.uploaded_folders else []
+
+    def _unlock(self, folders: Mapping[str, os.stat_result | None]) -> None:
+        """A program can write a file in a read-only folder, but replacing that file here needs a writable one."""
+        for path, status in folders.items():
+            if status is not None and stat.S_ISDIR(status.st_mode) and not os.access(self._top / path, os.W_OK):
+                self._locked[path] = status.st_mode
+                set_status(self._top / path, status.st_mode | stat.S_IWUSR, None)
+
+    def _is_locked(self, path: str) -> bool:
+        """Whether a shell could not have created or deleted this path. On the node, every folder starts writable."""
+        if not self._locked:
+            return False
+        folder = _deepest(filter(self._local.is_folder, folders_above([path])))
+        return folder in self._locked and folder not in self._changes.folder_modes
+
+    def _find_unseen(self, folders: set[str]) -> None:
+        """Ignored results of a local trial are easily taken for the job's."""
+        known = self._written.keys() | self._ledger.files.keys()
+        entered = self._changes.folders | folders_above(self._ledger.files)
+        for folder in sorted(path for path in folders if posixpath.dirname(path) not in folders):
+            if self._local.is_folder(folder):
+                self._merged.unseen += islice(self._local.others_in(folder, known, entered), MOST_UNSEEN)
 
     # -- deletions -----------------------------------------------------------------------------------------------------
 
@@ -132,7 +177,8 @@ class Merge:
             return
         if self._changes.is_complete and path in self._changes.uploaded_folders and self._local.is_folder(path):
             with suppress(OSError):  # it has something that the job was not given
-                (self._top / path).rmdir()
+                if not self._is_locked(path):
+                    (self._top / path).rmdir()
         elif self._may_delete(path):
             (self._top / path).unlink()
         if self._local.status(path) is None:
@@ -142,24 +188,41 @@ class Merge:
             self._merged.not_deleted.append(path)
 
     def _may_delete(self, path: str) -> bool:
-        return self._changes.is_complete and self._is_as_uploaded(path)
+        if (database := _database_of(path)) and self._local.status(database) and not self._is_as_uploaded(database):
+            return False
+        return self._changes.is_complete and self._is_as_uploaded(path) and not self._is_locked(path)
 
     def _is_as_uploaded(self, path: str) -> bool:
-        return self._local.has(path, self._changes.uploaded.get(path)) and not self._ledger.is_protected(path)
+        is_equal = path not in self._in_use and self._local.has(path, self._changes.uploaded.get(path))
+        return is_equal and not self._ledger.is_protected(path)
+
+    def _has_unseen_log(self, path: str) -> bool:
+        """Whether a database has changes beside it that the job was not given, and that no run has made."""
+        logs = (log for log in (f"{path}-wal", f"{path}-journal") if os.path.lexists(f"{self._top}/{log}"))
+        return any(
+            (status := self._local.status(log)) is not None
+            and status.st_size > 0
+            and not self._local.has(log, self._changes.uploaded.get(log))
+            and (self._ledger.owner(log) is None or self._ledger.owner(path) is None or path in self._changes.uploaded)
+            for log in logs
+        )
 
     # -- new contents --------------------------------------------------------------------------------------------------
 
     def _bring(self, path: str) -> None:
         new, old = self._written[path], self._changes.uploaded.get(path)
-        if self._local.has(path, new.entry):
+        if _database_of(path) in self._merged.kept and path in self._wanted:
+            self._merged.kept[path] = self._write_apart(path)
+        elif self._local.has(path, new.entry):
             self._adopt(path)
-        elif path not in self._wanted:  # the user has changed it, and the job only its permissions
-            return
+        elif path not in self._wanted:  # it has changed here, and the job has changed only its permissions
+            if old is not None and (here := self._local.status(path)) is not None and here.st_mode == old.mode:
+                self._touch(path, new.entry.mode, None)
         elif self._is_as_uploaded(path) and old is not None and old.is_file and new.entry.is_file:
             status = (self._top / path).lstat()
             mode = status.st_mode if old.mode == new.entry.mode else new.entry.mode if self._changes.has_modes else None
             self._write(path, path, mode, status.st_mtime_ns if self._changes.is_described else None)
-        elif not self._belongs_to_kept(path) and self._make_room(path):
+        elif not self._must_stay(path) and self._make_room(path):
             self._write(path, path, self._mode_of(new.entry), None)
         else:
             self._merged.kept[path] = self._write_apart(path)
@@ -171,11 +234,11 @@ class Merge:
         if not self._has_new_content(path):
             self._touch(path, new.entry.mode, new.mtime_ns)
             return
-        _set(self._top / path, new.entry.mode if has_new_mode else self._mode_of(new.entry), new.mtime_ns)
+        set_status(self._top / path, new.entry.mode if has_new_mode else self._mode_of(new.entry), new.mtime_ns)
         self._note_arrival(path, path)
 
-    def _belongs_to_kept(self, path: str) -> bool:
-        return any(path.endswith(end) and path.removesuffix(end) in self._merged.kept for end in SIDE_FILES)
+    def _must_stay(self, path: str) -> bool:
+        return path in self._in_use or self._is_locked(path)
 
     def _make_room(self, path: str) -> bool:
         """Removes what is in the way, unless any of it is the user's own."""
@@ -193,19 +256,18 @@ class Merge:
             if name != path:
                 self._ledger.forget(name)
                 self._merged.deleted.append(name)
-        for name in owners:
-            for part in (name, *(name + end for end in SIDE_FILES)):
-                self._move_to_its_run(part)
+        for name in sorted(owners):
+            parts = {part: owner for end in ("", *SIDE_FILES) if (owner := self._ledger.owner(part := name + end))}
+            for part, owner in parts.items():
+                self._move_to_run(part, owner, max(parts.values(), key=lambda owner: owner.mtime_ns).job)
         if is_folder:
             for folder, _, _ in os.walk(self._top / path, topdown=False):
                 Path(folder).rmdir()
         return True
 
-    def _move_to_its_run(self, path: str) -> None:
-        if (owner := self._ledger.owner(path)) is None:
-            return
-        target = next(place for place in self._places(path, owner.job) if self._is_free(place))
-        _move(self._top / path, self._top / target)
+    def _move_to_run(self, path: str, owner: Brought, job: str) -> None:
+        target = next(place for place in self._folders.places(path, job) if self._folders.is_free(place))
+        move(self._top / path, self._top / target)
         self._ledger.forget(path)
         self._note(target, owner._replace(folder=self._folder_of(target), is_apart=True))
         self._ledger.moved.add(target)
@@ -214,10 +276,10 @@ class Merge:
     def _write_apart(self, path: str) -> str:
         """Returns where the job's version is."""
         entry = self._written[path].entry
-        for place in self._places(path, self._run.folder):
+        for place in self._folders.places(path, self._run.folder):
             if self._local.has(place, entry):
                 return place
-            if self._is_free(place) or self._is_of_earlier_attempt(place):
+            if self._folders.is_free(place) or self._is_of_earlier_attempt(place):
                 break
         self._write(path, place, self._mode_of(entry), None)
         return place
@@ -227,31 +289,16 @@ class Merge:
         is_own = owner is not None and (owner.job, owner.command) == (self._run.number, self._run.command)
         return is_own and place not in self._ledger.moved and not self._local.is_folder(place)
 
-    def _places(self, path: str, folder: str) -> Iterator[str]:
-        """Where a run's version of a path can go. Another cluster may have had a job of the same number."""
-        return (self._in_runs(path, folder + (f"~{number}" if number > 1 else "")) for number in count(1))
-
-    def _in_runs(self, path: str, folder: str) -> str:
-        start = self._changes.start
-        if start and path.startswith(f"{start}/"):
-            return f"{start}/{RUNS}/{folder}/{path[len(start) + 1 :]}"
-        return f"{RUNS}/{folder}/{path}"
-
-    def _is_free(self, place: str) -> bool:
-        """The user may have made `RUNS` a link to a larger disk."""
-        runs, _, below = place.partition(f"{RUNS}/")
-        return not (inside := LocalProject(self._top / runs / RUNS)).obstacle_above(below) and not inside.status(below)
-
     def _write(self, path: str, place: str, mode: int | None, mtime_ns: int | None) -> None:
         """Puts the job's version of `path` at `place`. `mtime_ns` applies if the job has reported no new time."""
         new, target = self._written[path], self._top / place
         time_ns = mtime_ns if new.mtime_ns is None else new.mtime_ns
         if stat.S_ISDIR(new.entry.mode):
             target.mkdir(parents=True, exist_ok=True)
-            _set(target, mode, time_ns)
+            set_status(target, mode, time_ns)
         else:
-            _set(draft := self._staging.take(new.entry), mode, time_ns)
-            _move(draft, target)
+            set_status(draft := self._staging.take(new.entry), mode, time_ns)
+            move(draft, target)
         self._note_arrival(path, place)
 
     def _mode_of(self, entry: Entry) -> int | None:
@@ -263,7 +310,7 @@ class Merge:
 
     def _touch(self, path: str, mode: int | None, mtime_ns: int | None) -> None:
         owner, status = self._ledger.owner(path), (self._top / path).lstat()
-        _set(self._top / path, mode, None if mtime_ns is None else self._later(status, mtime_ns))
+        set_status(self._top / path, mode, None if mtime_ns is None else self._later(status, mtime_ns))
         if owner is not None:
             self._note(path, owner)
         self._merged.touched.append(path)
@@ -277,7 +324,7 @@ class Merge:
         """Replacing a file by a rename changes the time of its folder, which the job's own write may not have."""
         time_ns = self._changes.times.get(path, before and before.st_mtime_ns)
         if time_ns is not None and self._local.is_folder(path):
-            _set(self._top / path, None, self._later(before, time_ns))
+            set_status(self._top / path, None, self._later(before, time_ns))
 
     def _note_arrival(self, path: str, place: str) -> None:
         run, known = self._run, self._ledger.files.get(place)
@@ -303,30 +350,13 @@ class Merge:
         return _deepest(folders_above([path]) & self._changes.uploaded_folders)
 
 
+def _database_of(path: str) -> str | None:
+    return next((path.removesuffix(end) for end in SIDE_FILES if path.endswith(end) and path != end), None)
+
+
+def _folded(path: str) -> str:
+    return unicodedata.normalize("NFD", path.casefold())
+
+
 def _deepest(folders: Iterable[str]) -> str:
     return max(folders, key=len, default="")
-
-
-def _move(source: Path, target: Path) -> None:
-    target.parent.mkdir(parents=True, exist_ok=True)
-    try:
-        source.replace(target)
-    except OSError as error:
-        if error.errno != errno.EXDEV:
-            raise
-        draft = target.with_name(STAGING)  # the project spans file systems
-        shutil.copy2(source, draft, follow_symlinks=False)
-        draft.replace(target)
-        source.unlink()
-
-
-def _set(path: Path, mode: int | None, mtime_ns: int | None) -> None:
-    """Some file systems store neither, and only a file's owner may set them."""
-    with suppress(OSError):
-        if mode is not None and not path.is_symlink():
-            path.chmod(mode & 0o777)
-    with suppress(OSError, OverflowError):
-        if mtime_ns is not None and os.utime in os.supports_follow_symlinks:
-            os.utime(path, ns=(mtime_ns, mtime_ns), follow_symlinks=False)
-        elif mtime_ns is not None and not path.is_symlink():
-            os.utime(path, ns=(mtime_ns, mtime_ns))

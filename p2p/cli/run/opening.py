@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import os
 import re
 from collections.abc import Iterable
 from contextlib import suppress
@@ -16,14 +15,10 @@ from pathlib import Path
 
 from p2p.cli import state_folder
 from p2p.cli.output.terminal import say
+from p2p.cli.run.ledger import memory_of
 from p2p.system.disk import write_atomically
 
 _AMOUNT = re.compile(r"(?:over )?(?<![\w.])\d[\d.,]* (?:[kMGT]?B|files?)\b")
-
-
-def memory_of(top: Path) -> Path:
-    """The folder for what ``run`` remembers about a project."""
-    return state_folder.path() / "projects" / hashlib.sha256(os.fsencode(top)).hexdigest()[:32]
 
 
 class Opening:

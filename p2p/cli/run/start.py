@@ -166,7 +166,8 @@ class _Upload:
             working, self._place, brought=brought.files, inputs=self._inputs(), is_on_a_node=cache(self._is_on_a_node)
         )
         command = _under_engine(self._redirect(paths), options)
-        for line in earlier_runs.revise(working.chosen, brought, command, self._place, continues=continues):
+        revise = partial(earlier_runs.revise, continues=continues, verbose=opening.verbose)
+        for line in revise(working.chosen, brought, command, self._place):
             opening.decision(line, _JOBS_AND_FILES.sub("", line))
         working.project = earlier_runs.manifest(working.chosen, brought)
         if continues and flags["resume-with"]:

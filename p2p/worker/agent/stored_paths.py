@@ -53,8 +53,7 @@ def find(job: LocalJob, contents: Contents) -> Stored:
     if manifest is None:
         return Stored(named, ())
     of_runs = folder_paths.valid(manifest.paths, MOST_RUNS)
-    newest = sorted(manifest.times, key=manifest.times.__getitem__, reverse=True) if of_runs else []
-    named |= _named(job, [path for path in of_runs if path not in named], _uploaded(job, newest))
+    named |= _named(job, [path for path in of_runs if path not in named], _uploaded(job, manifest.brought))
     return Stored(dict(islice(named.items(), folder_paths.MOST_PATHS - 1)), of_runs)
 
 

@@ -25,18 +25,21 @@ from p2p.worker.snapshots.places import DECLARED, Listing, Places
 
 FILE = "project.manifest"  # in the attempt's folder: that of the upload
 LINKED = "project.linked"  # likewise: the store may have linked the files, which makes them read-only
+_REPLACED = (FileNotFoundError, NotADirectoryError)  # by the job's setup or sources
 COARSEST_NS = 2_000_000_000  # a file system may round a time down by this much
 
 
 def apply(job: LocalJob, tree: Tree, raw: bytes) -> None:
-    """Gives the freshly unpacked `tree` its times and modes. Call it on the job's behalf. Raises BadTree."""
+    """Gives the unpacked `tree` its times and modes. Call it on the job's behalf. Raises BadTree."""
     top, manifest, entries = os.fsencode(job.work) + b"/", ProjectManifest.unpacked(raw), tree.by_path()
     times = manifest.times
     for path, mode in _given_modes(job, manifest).items():
         if path and path in entries and entries[path] is None:
-            os.chmod(top + path, mode)  # noqa: PTH101 - bytes
+            with suppress(*_REPLACED):
+                if stat.S_ISDIR(os.lstat(top + path).st_mode):
+                    os.chmod(top + path, mode)  # noqa: PTH101 - bytes
     for path in entries.keys() & times.keys() - {b""}:
-        with suppress(OverflowError):
+        with suppress(OverflowError, *_REPLACED):
             os.utime(top + path, ns=(times[path], times[path]), follow_symlinks=False)
     write_new(job.folder / FILE, raw)
 

@@ -141,11 +141,16 @@ class WorkFolders:
             return
         with store.using(root) as tree:
             job.act(unpack, tree, work, store.copy_object)
-        if job.spec.project:
+        self._set_times(job)
+
+    def _set_times(self, job: LocalJob) -> None:
+        store = self._files.store
+        if job.spec.project and job.spec.working_dir:
             with placing(job, "", BadTree), store.using(job.spec.project) as manifest:
                 if not manifest.is_single_file or manifest.size > MAX_BYTES:
                     raise BadTree("its project is not a manifest")
-                job.act(project_manifest.apply, job, tree, read_object(manifest.entries[0], store))
+                with store.using(job.spec.working_dir) as tree:
+                    job.act(project_manifest.apply, job, tree, read_object(manifest.entries[0], store))
 
     def _merge_sources(self, job: LocalJob, roots: Mapping[str, str], stop: threading.Event) -> None:
         """Copies the outputs of the sources at ``.`` over the working directory. `roots` are by job. Later jobs do not
@@ -159,6 +164,7 @@ class WorkFolders:
             for tree in trees.values():
                 job.act(remove_conflicts, tree, target)
                 job.act(self.copies.place, tree, target, None, stop)
+        self._set_times(job)  # otherwise the job would seem to have changed the uploaded files that these replaced
 
     def place_inputs(self, job: LocalJob, inputs: Mapping[str, str], stop: threading.Event) -> None:
         with acting(job.user):

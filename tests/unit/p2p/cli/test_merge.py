@@ -23,6 +23,7 @@ from tests.unit.p2p.cli.cluster_files import fake_node
 class Project:
     def __init__(self, node, top):
         self.node, self.top, self.jobs, self.stored = node, top, 0, {}
+        self.between = lambda: None
 
     def write(self, files):
         for path, content in files.items():
@@ -33,7 +34,7 @@ class Project:
     def files(self):
         return {str(path.relative_to(self.top)): path.read_bytes() for path in self.top.rglob("*") if path.is_file()}
 
-    def bring(self, uploaded, *ranks, state="completed", raw=None, is_described=True, **described):
+    def bring(self, uploaded, *ranks, state="completed", raw=None, is_described=True, fields=None, **described):
         """Merges the result of a new job, whose members have left these files."""
         self.jobs += 1
         manifest = ProjectManifest(**{"times": {}, "is_complete": True} | described)
@@ -45,13 +46,15 @@ class Project:
                 {"attempt": 1, "rank": rank, "ok": True, **self.node.add(files), **project}
                 for rank, files in enumerate(ranks)
             ],
+            **(fields or {}),
         }  # fmt: skip
         changes = JobChanges(record, left_by(record, self.top, Choice()), self.node.address)
         number, ledger = str(self.jobs), Ledger(self.top)
         self.stored[number], self.node.sent = [new.entry for new in changes.written.values()], 0
         with ledger.updated():
-            merge = Merge(changes, ledger, Run(number, "python train.py", 0, number, is_apart=False))
+            merge = Merge(changes, ledger, Run(number, "python train.py", 0, changes.start, number, is_apart=False))
             merge.download(self.node.address, lambda size: lambda done: None)
+            self.between()
             return merge.apply()
 
     def upload(self, *arguments, continues=False):
@@ -78,6 +81,70 @@ def test_sqlite_log_follows_its_database_away_from_the_users(project):
     project.write({"a.db": b"mine"})
     project.bring({}, {"a.db": b"1", "a.db-wal": b"log"})
     assert project.files() == {"a.db": b"mine", "p2p-runs/1/a.db": b"1", "p2p-runs/1/a.db-wal": b"log"}
+
+
+def test_database_and_a_later_runs_log_move_together(project):
+    project.bring({}, {"a.db": b"1"}, times={b"a.db": 10**9})
+    project.bring({"a.db": b"1"}, {"a.db": b"1", "a.db-wal": b"log"})
+    project.bring({}, {"a.db": b"3"})
+    assert project.files() == {"a.db": b"3", "p2p-runs/2/a.db": b"1", "p2p-runs/2/a.db-wal": b"log"}
+
+
+def test_database_does_not_land_beside_a_log_that_the_job_never_saw(project):
+    local = project.write({"a.db": b"1", "a.db-shm": b"index", "a.db-wal": b"ignored"})
+    project.bring({"a.db": b"1", "a.db-shm": b"index"}, {"a.db": b"2"}, deleted=[b"a.db-shm"])
+    assert project.files() == local | {"p2p-runs/1/a.db": b"2"}
+
+
+def test_read_only_folder_protects_its_names_but_not_their_contents(project, monkeypatch):
+    uploaded = project.write({"data/a": b"old", "data/b": b"old"})
+    (project.top / "data").chmod(0o555)
+    monkeypatch.setattr(os, "access", lambda path, mode: bool(Path(path).stat().st_mode & 0o200))  # even for root
+    project.bring(uploaded, {"data/a": b"new", "data/c": b"new"}, deleted=[b"data/b"])
+    assert project.files() == {"data/a": b"new", "data/b": b"old", "p2p-runs/1/data/c": b"new"}
+    assert (project.top / "data").stat().st_mode & 0o777 == 0o555
+
+
+def test_file_that_cannot_be_written_does_not_stop_the_others(project):
+    project.write({"a": b"mine", "p2p-runs": b"a file"})
+    merged = project.bring({}, {"a": b"1", "model": b"1"})
+    assert ([*merged.failed], merged.arrived) == (["a"], ["model"])
+
+
+def test_rename_that_changes_only_the_case_is_downloaded_where_case_is_ignored(project):
+    uploaded = project.write({"Model": b"1"})
+    (project.top / "model").hardlink_to(project.top / "Model")
+    project.between = (project.top / "model").unlink  # as the deletion of Model does there
+    project.bring(uploaded, {"model": b"1"}, deleted=[b"Model"])
+    assert project.files() == {"model": b"1"}
+
+
+def test_start_with_braces_in_its_name_is_no_placeholder(project):
+    uploaded = project.write({"README": b"top", "{{name}}/README": b"below"})
+    project.bring(uploaded, {"README": b"below", "new": b"1"}, fields={"cwd": "{{name}}"})
+    assert project.files() == uploaded | {"{{name}}/new": b"1"}
+
+
+def test_outputs_of_a_source_do_not_revert_the_users_files(project):
+    uploaded = project.write({"train.py": b"edited", "log": b"1"})
+    left = {"train.py": b"of the source", "log": b"2", "model": b"1"}
+    project.bring(uploaded, left, times={b"log": 10**9}, fields={"from": {".": {}}})
+    assert project.files() == left | {"train.py": b"edited"}
+
+
+def test_users_ignored_files_among_those_of_a_run_are_named(project):
+    project.write({".gitignore": b"out/", "out/trial": b"mine"})
+    assert project.bring({}, {"out/run/model": b"1"}).unseen == ["out/trial"]
+    chosen = choose(project.top)
+    list(earlier_runs.revise(chosen, Ledger(project.top), ["eval"], "", continues=False))
+    assert [omitted.pattern for omitted in chosen.omitted] == ["out/trial"]
+
+
+def test_results_that_moved_behind_a_link_are_not_uploaded(project, tmp_path):
+    project.bring({}, {"out/model": b"1"})
+    (project.top / "out").rename(tmp_path / "disk")
+    (project.top / "out").symlink_to(tmp_path / "disk")
+    assert project.upload(continues=True) == ["out"]
 
 
 def test_folder_of_another_clusters_job_is_not_overwritten(project):

@@ -30,7 +30,7 @@ def continued(job, earlier, file="sub/tracker.txt"):
         folder.mkdir(parents=True, exist_ok=True)
     (job.work / file).write_text(f"{earlier}/work/artifacts")
     paths = [*(f"/data/jobs/unnamed.{number}" for number in range(20)), earlier]
-    manifest = ProjectManifest({os.fsencode(file): 1}, [*map(os.fsencode, paths)])
+    manifest = ProjectManifest({}, [*map(os.fsencode, paths)], brought=[os.fsencode(file)])
     (job.folder / project_manifest.FILE).write_bytes(manifest.packed())
     return text_of(same_path.arrange(job, Contents(), is_alone=True))
 
