@@ -116,10 +116,9 @@ def _with_project_file(options: Options) -> tuple[Options, list[str]]:
 
 def _with_assignments(options: Options) -> Options:
     """Moves ``NAME=VALUE`` from the start of the command to ``--env``. An image's entry point takes such arguments."""
-    words = options["command"] or []
-    if options["image"] and (options["image_mode"] or DOCKER) == DOCKER:
-        return options | {"command": words}
-    assignments, words = missing_settings.split_assignments(words)
+    assignments, words = list[str](), options["command"] or []
+    if not options["image"] or (options["image_mode"] or DOCKER) != DOCKER:
+        assignments, words = missing_settings.split_assignments(words)
     return options | {"command": words, "env": [*(options["env"] or ()), *assignments]}
 
 

@@ -84,3 +84,10 @@ def test_commands_in_the_note_about_outside_data_send_it(run, node: NodeProcess,
 def test_none_switches_off_packages_and_outputs_without_an_upload(run, project: Path) -> None:
     said = run("--json", "--working-dir", "none", "--environment", "none", "--output", "none", "true")
     assert said.code == 0 and not said.json["jobs"][0].get("output_paths"), said.err
+
+
+@pytest.mark.parametrize("command", [[], ["lr=0.1"]])
+def test_image_gets_its_arguments_as_they_are(run, node: NodeProcess, command: list[str]) -> None:
+    said = run("-d", "--node", "absent", "--image", "trainer", "--", *command)
+    assert said.code == 0, said.err
+    assert (node.request("GET", f"/jobs/{said.id}")[1].get("command") or []) == command
