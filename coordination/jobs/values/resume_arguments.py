@@ -130,7 +130,7 @@ def check_paths(words: Sequence[str], outputs: Collection[str], cwd: str | None)
         return []
     if outside[0].startswith("-") and " " in outside[0]:
         raise ValueError(f"{outside[0][:200]!r} is one argument; give each argument as an item, or all as one string")
-    problem = f"{outside[0][:200]!r} is in no declared output, so it is never restored"
+    problem = f"{outside[0][:200]!r} is in no declared output, so no checkpoint is looked for there"
     if len(outside) < len(paths):
         return [f"resume_with: {problem}; it is passed as written"]
     if is_on_host(outside[0]) or outside[0].startswith(("$", "..")):

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import os
 import posixpath
+import re
 import shlex
 import stat
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from coordination.http.link import Address
-from coordination.job_warnings import first_of
+from coordination.job_warnings import MOST_NAMED, first_of
 from coordination.jobs.received import AnyRecord, as_record
 from coordination.wording import files_of, size_of
 from p2p.cli import job_specs, transfers
@@ -31,6 +32,8 @@ from p2p.transfer.fetching.selection import Selection
 from p2p.transfer.fetching.staging import Begin
 from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.tree import Entry
+
+_PLAIN = re.compile(r"[\w./=+,@-]+")  # as a pattern, such a path matches only itself
 
 
 class Destination:
@@ -55,7 +58,7 @@ class Destination:
             if not is_member:
                 self._say(_why_nothing(record, left, self._number))
             return
-        with self._ledger.updated():
+        with _local_errors(), self._ledger.updated():
             changes, merged = self._merge(record, left)
             self.has_brought |= bool(merged.arrived)
             for line in self._warnings(changes) if is_member else self._report(record, left, changes, merged):
@@ -71,7 +74,8 @@ class Destination:
     def _merge(self, record: AnyRecord, left: Left) -> tuple[JobChanges, Merged]:
         index = record["id"].partition(".")[2]
         folder, command = posixpath.join(self._number, index).rstrip("/"), shlex.join(self._job["command"])
-        run = Run(self._number, command, round(record["created_at"] * 1e9), self._start, folder, bool(index))
+        result, submitted_ns = f"{left.job} {left.attempt}", round(record["created_at"] * 1e9)
+        run = Run(result, self._number, command, submitted_ns, self._start, folder, bool(index))
         downloaded: list[tuple[JobChanges, Merge]] = []
 
         def download(address: Address, wanted: Wanted, begin: Begin) -> Landed:
@@ -84,10 +88,7 @@ class Destination:
         changes, merge = downloaded[0]
         if changes.attempt_folders and not index:
             self._ledger.attempt_folders[self._number] = changes.attempt_folders
-        try:
-            return changes, merge.apply()
-        except OSError as error:
-            raise CliError(f"{error.filename2 or error.filename}: {error.strerror or error}") from None
+        return changes, merge.apply()
 
     def _report(self, record: AnyRecord, left: Left, changes: JobChanges, merged: Merged) -> Iterator[str]:
         yield from self._arrivals(changes, merged)
@@ -95,7 +96,9 @@ class Destination:
         if not any((merged.arrived, merged.kept, merged.deleted, merged.not_deleted, merged.touched, merged.failed)):
             yield "no files came back: the job changed nothing in " + _kept_part(record, changes)
         for folder, paths in _by_folder(merged.kept).items():
-            yield f"kept your {self._named(paths)}; the job's version is in {self._shown(folder)}"
+            is_unseen = changes.uploaded.keys().isdisjoint(paths)
+            how = " (the job was not given yours; delete it to get the job's here)" if is_unseen else ""
+            yield f"kept your {self._named(paths)}; the job's version is in {self._shown(folder)}{how}"
         yield from self._other_runs(changes, merged, has_completed=record["state"] == "completed")
         if merged.unseen:
             yield f"beside the job's files, and not given to it: {self._named(merged.unseen)}"
@@ -111,7 +114,7 @@ class Destination:
             why = "because this job had not seen that version (--continue gives a job the files that are here)"
             if not changes.is_complete and changes.uploaded.keys() >= set(paths):
                 why = "to make room for this job's files"
-            yield f"moved the earlier {self._named(paths)} to {self._shown(folder)}, {why}"
+            yield f"moved another run's {self._named(paths)} to {self._shown(folder)}, {why}"
         if merged.moved:
             yield from moved_versions.trim(self._ledger, merged.moved.values(), self._stored_by, self._named)
         withheld = earlier_runs.withheld(self._ledger, self._job["command"], changes.uploaded, self._number)
@@ -126,7 +129,8 @@ class Destination:
             largest = sorted(entries, key=lambda path: (-entries[path].size, path))
             files = sum(not stat.S_ISDIR(entry.mode) for entry in entries.values())
             size = size_of(sum(entry.size for entry in entries.values()))
-            yield f"brought back {files_of(files)}, {size}: {self._named(largest, is_sorted=True)}"
+            what = f"{files_of(files)}, {size}" if files else "only empty folders"
+            yield f"brought back {what}: {self._named(largest, is_sorted=True)}"
         if merged.replaced:
             undo = f"p2pctl fetch --code {self._number} DIR"
             yield f"the job changed {self._named(merged.replaced)} (for the old version: {undo})"
@@ -140,8 +144,8 @@ class Destination:
             return self._named(marked if self._is_verbose else outermost)
 
         if merged.deleted:
-            top = shlex.quote(os.path.relpath(self._ledger.top, _here(self._ledger.top)))
-            yield f"deleted {named(merged.deleted)}, as the job did (to undo: p2pctl fetch --code {self._number} {top})"
+            undo = _undo(set(merged.deleted), self._number, self._ledger.top)
+            yield f"deleted {named(merged.deleted)}, as the job did (to undo: {undo})"
         if merged.not_deleted:
             why = "it has changed here, has other files, or is in a read-only folder"
             why = why if changes.is_complete else "its outputs are incomplete"
@@ -176,6 +180,22 @@ class Destination:
 
     def _shown(self, folder: str) -> str:
         return shown(self._ledger.top / folder)
+
+
+@contextmanager
+def _local_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise CliError(f"cannot bring the files back: {error}") from None
+
+
+def _undo(deleted: Collection[str], number: str, top: Path) -> str:
+    """Without patterns, the command also reports every file that has changed since the upload."""
+    outermost = sorted(path for path in deleted if folders_above([path]).isdisjoint(deleted))
+    is_plain = len(outermost) <= MOST_NAMED and all(_PLAIN.fullmatch(path) for path in outermost)
+    patterns = [f"--include=/{path}" for path in outermost] if is_plain else []
+    return shlex.join(["p2pctl", "fetch", "--code", *patterns, number, os.path.relpath(top, _here(top))])
 
 
 def _why_nothing(record: AnyRecord, left: Left | None, number: str) -> str:

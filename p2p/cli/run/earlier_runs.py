@@ -67,10 +67,11 @@ def _named(command: Sequence[str], place: str) -> dict[str, set[str]]:
     found: dict[str, set[str]] = {}
     for words in (command, _words(command)):
         for before, word in zip(["", *words], words, strict=False):
-            key, _, value = word.rpartition("=")
-            option = key or (before if before.startswith("--") and "=" not in before else "")
-            if value and not _SEPARATORS.search(option):
-                found.setdefault(posixpath.normpath(posixpath.join(place, value)), set()).add(option)
+            key, _, value = word.replace("\\=", "=").partition("=")  # Hydra escapes the signs in epoch=1-step=8.ckpt
+            uses = [(before if before.startswith("--") and "=" not in before else "", word), (key, value.strip("'\""))]
+            for option, path in [*uses, (key, value.partition("=")[2])]:
+                if path and not _SEPARATORS.search(option):
+                    found.setdefault(posixpath.normpath(posixpath.join(place, path)), set()).add(option)
     found.pop(posixpath.normpath(place), None)
     return found
 

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from p2p.cli import state_folder
 from p2p.system.disk import write_atomically
 
+MOST_RESULTS = 1_000
 FOLDER = -1  # as the size of an empty folder
 
 
@@ -32,6 +33,7 @@ class Ledger:
     """Paths are relative to the project's `top`, with slashes. `files` are those that jobs have created, and `changed`
     the user's own files that they have changed. `moved` are the `files` that a later run has displaced.
     `continued` are those that the user has edited and then continued with, by their modification times.
+    `results` are the latest attempts whose deletions were applied.
     `attempt_folders` has, by job, the paths at which it saw its folder on the node.
 
     Release 0.3.0 reads the file that has `files`, so the rest is in a second one."""
@@ -47,6 +49,7 @@ class Ledger:
         self.changed = {path: Brought(*row) for path, row in rest.get("changed", {}).items() if path not in self.files}
         self.moved: set[str] = self.files.keys() & rest.get("moved", ())
         self.continued: dict[str, int] = rest.get("continued", {})
+        self.results: list[str] = rest.get("results", [])
         self.attempt_folders: dict[str, list[str]] = rest.get("attempt_folders", {})
 
     def is_unchanged(self, path: str) -> bool:
@@ -93,7 +96,7 @@ class Ledger:
         jobs = {brought.job for brought in (*self.files.values(), *self.changed.values())}
         folders = {job: paths for job, paths in self.attempt_folders.items() if job in jobs}
         rest = {"changed": self.changed, "moved": sorted(self.moved), "continued": self.continued}
-        rest["attempt_folders"] = folders
+        rest |= {"results": self.results[-MOST_RESULTS:], "attempt_folders": folders}
         for file, content in ((self._file, self.files), (self._second_file, rest)):
             write_atomically(file, json.dumps(content).encode())
 

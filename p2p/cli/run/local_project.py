@@ -72,6 +72,11 @@ class LocalProject:
             return os.fsencode((self.top / path).readlink()) == entry.content or any(is_same(entry, e) for e in found)
         return not entry.is_file or (status.st_size == entry.size and self._digest(path, status) == entry.content)
 
+    def content(self, path: str) -> bytes | None:
+        """As in an `Entry`. None unless it is a readable file."""
+        status = self.status(path)
+        return self._digest(path, status) if status is not None and stat.S_ISREG(status.st_mode) else None
+
     def _digest(self, path: str, status: os.stat_result) -> bytes | None:
         version = path, status.st_ino, status.st_mtime_ns, status.st_ctime_ns
         if version not in self._digests:

@@ -40,8 +40,10 @@ SIDE_FILES = ("-wal", "-shm", "-journal")  # SQLite applies them to whichever da
 
 
 class Run(NamedTuple):
-    """`folder` is that of the run in ``p2p-runs``, which is in `start`. With `is_apart`, all its files go there."""
+    """`folder` is that of the run in ``p2p-runs``, which is in `start`. With `is_apart`, all its files go there.
+    `result` identifies the attempt, whose deletions are applied only once, because the user may have undone them."""
 
+    result: str
     number: str
     command: str
     submitted_ns: int
@@ -114,6 +116,8 @@ class Merge:
         else:
             self._apply_in_place()
         if not self._merged.failed:
+            if self._changes.is_complete and self._changes.deleted and not self._run.is_apart:
+                self._ledger.results.append(self._run.result)
             shutil.rmtree(self._top / STAGING, ignore_errors=True)
         return self._merged
 
@@ -132,7 +136,7 @@ class Merge:
         self._in_use = set(filter(self._has_unseen_log, self._wanted))
         try:
             self._unlock(before)
-            self._each(self._delete, changes.deleted)
+            self._each(self._delete, () if self._run.result in self._ledger.results else changes.deleted)
             self._each(self._bring, sorted(self._written))
         finally:
             for path, mode in sorted(self._locked.items(), reverse=True):
@@ -266,7 +270,9 @@ class Merge:
         return True
 
     def _move_to_run(self, path: str, owner: Brought, job: str) -> None:
-        target = next(place for place in self._folders.places(path, job) if self._folders.is_free(place))
+        for target in self._folders.places(path, job):  # an earlier attach may have put this version there already
+            if self._folders.is_free(target) or self._local.content(target) == (self._local.content(path) or False):
+                break
         move(self._top / path, self._top / target)
         self._ledger.forget(path)
         self._note(target, owner._replace(folder=self._folder_of(target), is_apart=True))

@@ -27,17 +27,10 @@ def trim(
     older = {path: ledger.files[path] for path in ledger.moved - set(newest) if ledger.is_unchanged(path)}
     excess = sum(brought.size for brought in older.values()) - LIMIT_BYTES
     local, deleted = LocalProject(ledger.top), dict[str, list[str]]()
-
-    @cache
-    def by_size(job: str) -> dict[int, list[Entry]]:
-        found: dict[int, list[Entry]] = {}
-        for entry in stored_by(job):
-            found.setdefault(entry.size, []).append(entry)
-        return found
-
+    contents_of = cache(lambda job: {entry.content for entry in stored_by(job) if entry.is_file})
     for path in sorted(older, key=lambda path: (older[path].size < SMALL_BYTES, older[path].mtime_ns, path)):
         job, size = older[path].job, older[path].size
-        if excess > 0 and any(local.has(path, entry) for entry in by_size(job).get(size, ()) if entry.is_file):
+        if excess > 0 and contents_of(job) and local.content(path) in contents_of(job):
             with suppress(OSError):
                 (ledger.top / path).unlink()
                 ledger.forget(path)

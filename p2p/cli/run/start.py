@@ -150,6 +150,10 @@ class _Upload:
             has_command = bool(options["command"])
             place = working_folder.place_in(top, flags["cwd"], no_cwd=options["no_cwd"], has_command=has_command)
             self._place = place or ""
+            real = Path(os.path.realpath(top / self._place))
+            if real != top / self._place and real.is_relative_to(top):  # the files come back to where a link leads
+                flags["cwd"] = real.relative_to(top).as_posix()
+                self._place = "" if real == top else flags["cwd"]
 
     def body(self, p2pctl: str, *, continues: bool) -> JsonObject:
         """Uploads the project, and returns the body of the job."""

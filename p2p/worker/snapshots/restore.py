@@ -110,6 +110,12 @@ def read_object(entry: Entry, store: Store) -> bytes:
         return Path(folder, "file").read_bytes()
 
 
+def _is_left_out(path: bytes, contents: Contents) -> bool:
+    while contents.left_out and path and path not in contents.left_out:
+        path = parent_of(path)
+    return path in contents.left_out
+
+
 class Restore:
     """Restores the places of one attempt. `name` identifies the attempt in `ASIDE`."""
 
@@ -126,7 +132,9 @@ class Restore:
         of_image = place.of_image()
         for path, stamp in list_place(place).items():
             is_images = stamp.is_directory and path in of_image and path not in contents.entries
-            if only_missing or is_images or self._is_restored(path, stamp, contents):
+            # A run would take an uploaded file that is missing for one that the job has deleted.
+            stays = only_missing or is_images or (contents.has_project and _is_left_out(path, contents))
+            if stays or self._is_restored(path, stamp, contents):
                 present.add(path)
             elif path == place.prefix or parent_of(path) in present or parent_of(path) == place.prefix:
                 self._remove(Path(os.fsdecode(self._places.locate(path))), top, aside)

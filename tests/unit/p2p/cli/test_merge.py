@@ -36,7 +36,7 @@ class Project:
 
     def bring(self, uploaded, *ranks, state="completed", raw=None, is_described=True, fields=None, **described):
         """Merges the result of a new job, whose members have left these files."""
-        self.jobs += 1
+        self.jobs, fields = self.jobs + 1, fields or {}
         manifest = ProjectManifest(**{"times": {}, "is_complete": True} | described)
         project = {"project": self.node.add({"project": raw or manifest.packed()})} if is_described else {}
         record = {
@@ -46,13 +46,17 @@ class Project:
                 {"attempt": 1, "rank": rank, "ok": True, **self.node.add(files), **project}
                 for rank, files in enumerate(ranks)
             ],
-            **(fields or {}),
+            **fields,
         }  # fmt: skip
         changes = JobChanges(record, left_by(record, self.top, Choice()), self.node.address)
         number, ledger = str(self.jobs), Ledger(self.top)
         self.stored[number], self.node.sent = [new.entry for new in changes.written.values()], 0
         with ledger.updated():
-            merge = Merge(changes, ledger, Run(number, "python train.py", 0, changes.start, number, is_apart=False))
+            merge = Merge(
+                changes,
+                ledger,
+                Run(fields.get("id", number), number, "python train.py", 0, changes.start, number, is_apart=False),
+            )
             merge.download(self.node.address, lambda size: lambda done: None)
             self.between()
             return merge.apply()
@@ -161,6 +165,12 @@ def test_incomplete_outputs_delete_nothing(project, how):
     assert project.files() == uploaded | {"p2p-runs/1/file/below": b"3"}
 
 
+def test_attaching_again_does_not_repeat_a_deletion_that_was_undone(project):
+    for expected in ({}, {"shard": b"1"}):
+        project.bring(project.write({"shard": b"1"}), {}, deleted=[b"shard"], fields={"id": "same"})
+        assert project.files() == expected
+
+
 def test_failed_gang_deletes_nothing(project):
     uploaded = project.write({"shard": b"1"})
     assert project.bring(uploaded, {}, {}, state="failed", deleted=[b"shard"]).not_deleted == ["shard"]
@@ -221,6 +231,12 @@ def test_naming_a_file_continues_its_run_but_naming_a_folder_of_the_users_does_n
     assert project.upload("--resume", "out/last") == ["data/cache", "data/raw", "log", "out/best", "out/last"]
     project.bring({}, {"out/last": b"2", "out/best": b"2"})
     assert project.upload("p2p-runs/1/out/last") == ["data/raw", "p2p-runs/1/out/best", "p2p-runs/1/out/last"]
+
+
+@pytest.mark.parametrize("argument", ["{}", "--ckpt={}", "ckpt='{}'", "--set=ckpt={}", "ckpt=out/epoch\\=1.ckpt"])
+def test_checkpoint_is_recognized_with_equals_signs_in_its_name(project, argument):
+    project.bring({}, {"out/epoch=1.ckpt": b"1", "log": b"1"})
+    assert project.upload(argument.format("out/epoch=1.ckpt")) == ["log", "out/epoch=1.ckpt"]
 
 
 def test_moved_versions_beyond_the_limit_are_deleted_only_if_the_cluster_has_them(project, monkeypatch):
