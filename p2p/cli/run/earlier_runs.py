@@ -187,7 +187,8 @@ def _created_folders(ledger: Ledger, paths: Sequence[str]) -> set[str]:
 def _remove(chosen: Chosen, ledger: Ledger, paths: list[str], place: str) -> None:
     """The folders that a job created go too, because a program may take an empty one for a checkpoint. The job still
     needs the `place` where it starts."""
-    unfinished = [path for path in map(os.fsdecode, chosen.sizes) if STAGING in path.split("/")]
+    staging = os.fsencode(STAGING)
+    unfinished = [os.fsdecode(path) for path in chosen.sizes if staging in path and staging in path.split(b"/")]
     for path in (*paths, *unfinished):
         is_file = path not in ledger.files or ledger.files[path].size != FOLDER
         chosen.files -= chosen.sizes.pop(os.fsencode(path), None) is not None and is_file
@@ -195,7 +196,7 @@ def _remove(chosen: Chosen, ledger: Ledger, paths: list[str], place: str) -> Non
         chosen.sizes.pop(os.fsencode(path), None)
     chosen.links = [path for path in chosen.links if os.fsencode(path) in chosen.sizes]
     kept = ({ledger.files[path].folder for path in paths} | ({place} & {*paths, *folders_above(paths)})) - {""}
-    emptied = kept - folders_above([*map(os.fsdecode, chosen.sizes), *kept])
+    emptied = kept - folders_above([*map(os.fsdecode, chosen.sizes), *kept]) if kept else ()
     chosen.sizes.update(dict.fromkeys(map(os.fsencode, emptied), 0))
 
 

@@ -35,7 +35,7 @@ _DOTENV = re.compile(rb"\.envrc|\.env\.(?!example|sample|template|dist).+|(?!exa
 
 
 def is_dotenv(path: bytes) -> bool:
-    return _DOTENV.fullmatch(path.rpartition(b"/")[2]) is not None
+    return b".env" in path and _DOTENV.fullmatch(path.rpartition(b"/")[2]) is not None
 
 
 def find(top: Path, sizes: Mapping[bytes, int], token: str | None) -> list[bytes]:

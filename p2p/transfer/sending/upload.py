@@ -36,21 +36,24 @@ def upload(
 
     `begin` gets the total size and returns a progress callback. Raises LinkBroken, LinkRefused or Changed.
     """
-    tree, parts = folder.tree, Parts(folder.tree)
-
-    def lacks(answer: Mapping[str, str]) -> list[int]:
-        return parts.parse(answer["missing"]) if answer["missing"] else []
-
+    tree = folder.tree
     try:
-        missing = lacks(link.post("/trees", tree.raw))
+        answer = link.post("/trees", tree.raw)
     except LinkRefused as error:
         if error.status in NO_SUCH_ROUTE:
             raise LinkRefused(409, f"the node at {link.address.node} {NO_FILES}") from None
         raise
-    done = begin(sum(parts.lengths[number] for number in missing)) if missing else None
+    if not answer["missing"]:
+        return 0
+    parts = Parts(tree)
+
+    def lacks(answer: Mapping[str, str]) -> list[int]:
+        return parts.parse(answer["missing"]) if answer["missing"] else []
+
+    missing = lacks(answer)
+    done = begin(sum(parts.lengths[number] for number in missing))
     sent = failures = 0
     while missing:
-        assert done is not None
         before, problem = len(missing), None
         try:
             for batch in batches(parts, missing, size=BATCH_BYTES, spans=BATCH_SPANS):

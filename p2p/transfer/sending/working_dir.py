@@ -40,8 +40,9 @@ class WorkingDir:
         """Removes the credentials that ``.p2pignore`` does not include. `token` is the one that the client uses."""
         chosen = self.chosen
         found = [path for path in credentials.find(self.top, chosen.sizes, token) if path not in chosen.included]
-        self._omit(found, CREDENTIAL)
-        self._withheld += found
+        if found:
+            self._omit(found, CREDENTIAL)
+            self._withheld += found
 
     def leave_out(self, file: Path, rule: str) -> None:
         """Removes this file, unless ``.p2pignore`` includes it. `rule` explains that to a job that misses it."""
