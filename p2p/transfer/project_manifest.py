@@ -1,6 +1,6 @@
 """What ``p2pctl run`` and its job tell each other about a project beyond its tree (docs/internals/files.md). Pure.
 
-A tree has no modification times, so that equal folders have equal roots. They travel in this file instead. Its format
+A tree has no modification times, so that equal folders have equal roots. They are sent in this file instead. Its format
 is the msgpack array ``[1, *fields]``, in the order of `ProjectManifest`. A reader ignores any further items.
 """
 

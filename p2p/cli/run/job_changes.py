@@ -178,7 +178,7 @@ def _is_valid(entry: Entry) -> bool:
 
 
 def _not_in_future(manifests: Iterable[ProjectManifest]) -> dict[int, int]:
-    """Replacements, in the same order, for the times that a node's fast clock has put into this machine's future.
+    """Earlier times, still ascending, for those that a node's fast clock has put into this machine's future.
     `make` would take such a file for newer than the user's next edit. A time after that clock was set on purpose."""
     now = time.time_ns()
     ahead = {ns for manifest in manifests for ns in manifest.times.values() if now < ns <= manifest.clock_ns}
