@@ -130,7 +130,7 @@ class JobSetup(Setup):
         with placing(job, "its environment cannot be placed: ", PathBlocked, NoRoom):
             self._placer.place(job, prepared, stop)
         if earlier is not None:
-            job.act(earlier_bytecode.copy, prepared.result, earlier.work, job.work, reads=earlier.folder)
+            job.act(earlier_bytecode.move, prepared.result, earlier.work, job.work, writes=earlier.folder)
 
     async def prefetch(self, job: LocalJob, ahead: Ahead) -> None:
         """A `setup` is not shared between nodes, so only the environment is copied."""
