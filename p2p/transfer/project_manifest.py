@@ -29,6 +29,7 @@ class ProjectManifest(NamedTuple):
     start: bytes = b""  # the directory where the job started
     links: Mapping[bytes, bytes] = {}  # they stay in the project, but lead out of the tree that would hold them
     deleted: Sequence[bytes] = ()  # uploaded paths that no longer exist
+    skipped: Sequence[bytes] = ()  # repositories and tagged caches that the job has created, which are not kept
     is_complete: bool = False  # the process has exited, and all its files could be read
     has_modes: bool = False  # the permissions in the trees are the job's own
     umask: int = USUAL_UMASK  # of the node
@@ -46,7 +47,7 @@ class ProjectManifest(NamedTuple):
                 found = cls(*fields[: len(cls._fields)])
                 times, modes, links = found.times, found.folder_modes, found.links
                 _all_of(bytes, [*times, *found.paths, *modes, *found.brought, found.start, *found.deleted])
-                _all_of(bytes, [*links, *links.values()])
+                _all_of(bytes, [*links, *links.values(), *found.skipped])
                 _all_of(int, [*times.values(), *modes.values(), found.umask, found.clock_ns])
                 return found
         except (ValueError, TypeError, AttributeError, msgpack.UnpackException) as error:

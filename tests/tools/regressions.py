@@ -23,7 +23,7 @@ FAULTS: dict[str, Fault] = {
     "a second run replaces the first one's model": Fault(
         "4c2cfd8a",
         "p2p/cli/run/merge.py",
-        "self._move_to_run(part, owner, max(parts.values(), key=lambda owner: owner.mtime_ns).job)",
+        "self._others.move(part, owner, max(parts.values(), key=lambda owner: owner.mtime_ns).job)",
         "pass",
         "tests/unit/p2p/cli/test_merge.py::test_version_that_the_job_never_saw_moves_to_its_run_with_its_sqlite_log",
     ),

@@ -100,6 +100,9 @@ class Destination:
             how = " (the job was not given yours; delete it to get the job's here)" if is_unseen else ""
             yield f"kept your {self._named(paths)}; the job's version is in {self._shown(folder)}{how}"
         yield from self._other_runs(changes, merged, has_completed=record["state"] == "completed")
+        if changes.skipped:
+            skipped = self._named(f"{path}/" for path in changes.skipped)
+            yield f"repositories and tagged caches stay on the node: {skipped} (--output PATH keeps one)"
         if merged.unseen:
             yield f"beside the job's files, and not given to it: {self._named(merged.unseen)}"
         if left.skips_end:
@@ -111,7 +114,7 @@ class Destination:
 
     def _other_runs(self, changes: JobChanges, merged: Merged, *, has_completed: bool) -> Iterator[str]:
         for folder, paths in _by_folder(merged.moved).items():
-            why = "because this job had not seen that version (--continue gives a job the files that are here)"
+            why = "because this job had not seen that version (--continue gives a job all that is here at its start)"
             if not changes.is_complete and changes.uploaded.keys() >= set(paths):
                 why = "to make room for this job's files"
             yield f"moved another run's {self._named(paths)} to {self._shown(folder)}, {why}"
@@ -125,7 +128,8 @@ class Destination:
 
     def _arrivals(self, changes: JobChanges, merged: Merged) -> Iterator[str]:
         if merged.arrived:
-            entries = {path: changes.written[path].entry for path in merged.arrived}
+            known = changes.uploaded | {path: new.entry for path, new in changes.written.items()}
+            entries = {path: known[path] for path in merged.arrived}
             largest = sorted(entries, key=lambda path: (-entries[path].size, path))
             files = sum(not stat.S_ISDIR(entry.mode) for entry in entries.values())
             size = size_of(sum(entry.size for entry in entries.values()))

@@ -28,7 +28,7 @@ from p2p.transfer.fetching.results import Left, Part
 from p2p.transfer.fetching.staging import Staging
 from p2p.transfer.project_manifest import ABOVE, USUAL_UMASK, ProjectManifest
 from p2p.transfer.sending.choose import folders_above
-from p2p.transfer.tree import BadTree, Entry, Tree, check_entry
+from p2p.transfer.tree import BadTree, Entry, Tree, check_entry, tree_of
 
 
 class Written(NamedTuple):
@@ -67,9 +67,8 @@ class JobChanges:
     def __init__(self, record: AnyRecord, left: Left, address: Address) -> None:
         self.start, self._address = start_of(record), address
         root = record.get("working_dir")
-        self.uploaded = (
-            {os.fsdecode(entry.path): entry for entry in fetch_tree(root, [address]).entries} if root else {}
-        )
+        self.uploaded_tree = fetch_tree(root, [address]) if root else tree_of(())
+        self.uploaded = {os.fsdecode(entry.path): entry for entry in self.uploaded_tree.entries}
         self._members = {part.rank: self._read(part) for part in left.parts}
         manifests = [member.manifest for member in self._members.values() if member.manifest is not None]
         self.is_described = len(manifests) == len(self._members)
@@ -82,6 +81,7 @@ class JobChanges:
         self.has_modes = self.is_described and all(manifest.has_modes for manifest in manifests)
         self.umasks = {USUAL_UMASK, *(manifest.umask for manifest in manifests)}
         self.attempt_folders = [os.fsdecode(path) for manifest in manifests[:1] for path in manifest.paths]
+        self.skipped = {os.fsdecode(path) for manifest in manifests for path in manifest.skipped}
         self.conflicts: list[Conflict] = []  # between the members of a gang
         self.warnings: list[str] = []
         self.written: dict[str, Written] = {}

@@ -15,11 +15,11 @@ from p2p.cli import state_folder
 from p2p.system.disk import write_atomically
 
 MOST_RESULTS = 1_000
-FOLDER = -1  # as the size of an empty folder
+FOLDER = -1  # as the size of a folder, which counts only while it is empty
 
 
 class Brought(NamedTuple):
-    """A file, link or empty folder that a job created, with the size and modification time that it got here."""
+    """A file, link or folder that a job created, with the size and modification time that it got here."""
 
     size: int
     mtime_ns: int
@@ -72,6 +72,13 @@ class Ledger:
         if path not in self.files or self.is_unchanged(path):
             return False
         return self.continued.get(path) != (self.top / path).lstat().st_mtime_ns
+
+    def note(self, path: str, brought: Brought) -> None:
+        """Lists a path as it is now. Raises OSError."""
+        status = os.lstat(f"{self.top}/{path}")
+        size = FOLDER if stat.S_ISDIR(status.st_mode) else status.st_size
+        listed = self.changed if path in self.changed else self.files
+        listed[path] = brought._replace(size=size, mtime_ns=status.st_mtime_ns)
 
     def forget(self, path: str) -> None:
         self.files.pop(path, None)

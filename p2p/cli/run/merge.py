@@ -25,9 +25,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination.http.link import Address
-from p2p.cli.run.job_changes import JobChanges, is_same
-from p2p.cli.run.ledger import FOLDER, Brought, Ledger
+from p2p.cli.run.job_changes import JobChanges, Written, is_same
+from p2p.cli.run.ledger import Brought, Ledger
 from p2p.cli.run.local_project import LocalProject, move, set_status
+from p2p.cli.run.moved_versions import MovedVersions
 from p2p.cli.run.run_folders import RunFolders
 from p2p.transfer.content import CHUNK_BYTES, digests_of
 from p2p.transfer.fetching.landing import STAGING
@@ -73,18 +74,28 @@ class Merge:
     def __init__(self, changes: JobChanges, ledger: Ledger, run: Run) -> None:
         self._changes, self._ledger, self._run = changes, ledger, run
         self._local, self._top = LocalProject(ledger.top), ledger.top
-        self._folders, self._written = RunFolders(ledger.top, changes.start, run.start), changes.written
+        self._folders, self._written = RunFolders(ledger.top, changes.start, run.start), dict(changes.written)
         if run.is_apart:
             self._written = {path: new for path, new in changes.written.items() if self._has_new_content(path)}
         # Where case is ignored, the new name of a renamed file seems to be here until the old one is deleted.
         gone = set(map(_folded, changes.deleted))
         self._wanted = {path for path in self._written if _folded(path) in gone or not self._is_here(path)}
+        for database in () if run.is_apart else set(map(_database_of, self._wanted)) - self._wanted:
+            self._want_if_changed_here(database)
         self._locked: dict[str, int] = {}  # read-only folders, with their permissions
         self._in_use: set[str] = set()  # databases whose log the job has not seen
-        self._merged = Merged()
+        self._others = MovedVersions(ledger, self._local, self._folders)
+        self._merged = Merged(moved=self._others.moved)
+
+    def _want_if_changed_here(self, database: str | None) -> None:
+        """The job has written only a database's log, which fits no other version of that database."""
+        old = self._changes.uploaded.get(database or "")
+        if database and old and old.is_file and (not self._local.has(database, old) or self._has_unseen_log(database)):
+            self._written.setdefault(database, Written(old, self._changes.uploaded_tree, None))
+            self._wanted.add(database)
 
     def _has_new_content(self, path: str) -> bool:
-        return not is_same(self._changes.written[path].entry, self._changes.uploaded.get(path))
+        return not is_same(self._written[path].entry, self._changes.uploaded.get(path))
 
     def _is_here(self, path: str) -> bool:
         place = self._folders.place(path, self._run.folder) if self._run.is_apart else path
@@ -138,6 +149,7 @@ class Merge:
             self._unlock(before)
             self._each(self._delete, () if self._run.result in self._ledger.results else changes.deleted)
             self._each(self._bring, sorted(self._written))
+            self._each(self._others.copy_twin, self._others.needed_twins())
         finally:
             for path, mode in sorted(self._locked.items(), reverse=True):
                 if self._local.is_folder(path):
@@ -145,7 +157,11 @@ class Merge:
         for path in sorted(changes.times.keys() - self._written.keys() - folders):
             if changes.has_modes and self._local.has(path, changes.uploaded.get(path)):
                 self._touch(path, None, changes.times[path])
-        self._find_unseen({path for path in changes.folders - changes.uploaded_folders if before[path] is not None})
+        created = set(filter(self._local.is_folder, changes.folders - changes.uploaded_folders))
+        self._find_unseen({path for path in created if before[path] is not None})
+        for path in created:  # it may become empty later
+            if before[path] is None:
+                self._ledger.note(path, self._brought(path, is_apart=False))
         for path in folders if changes.is_described else ():
             self._set_folder_time(path, before[path])
         for path in sorted(filter(self._local.is_folder, changes.folder_modes), reverse=True):
@@ -171,8 +187,7 @@ class Merge:
         known = self._written.keys() | self._ledger.files.keys()
         entered = self._changes.folders | folders_above(self._ledger.files)
         for folder in sorted(path for path in folders if posixpath.dirname(path) not in folders):
-            if self._local.is_folder(folder):
-                self._merged.unseen += islice(self._local.others_in(folder, known, entered), MOST_UNSEEN)
+            self._merged.unseen += islice(self._local.others_in(folder, known, entered), MOST_UNSEEN)
 
     # -- deletions -----------------------------------------------------------------------------------------------------
 
@@ -215,7 +230,7 @@ class Merge:
 
     def _bring(self, path: str) -> None:
         new, old = self._written[path], self._changes.uploaded.get(path)
-        if _database_of(path) in self._merged.kept and path in self._wanted:
+        if path in self._in_use or (_database_of(path) in self._merged.kept and path in self._wanted):
             self._merged.kept[path] = self._write_apart(path)
         elif self._local.has(path, new.entry):
             self._adopt(path)
@@ -226,7 +241,7 @@ class Merge:
             status = (self._top / path).lstat()
             mode = status.st_mode if old.mode == new.entry.mode else new.entry.mode if self._changes.has_modes else None
             self._write(path, path, mode, status.st_mtime_ns if self._changes.is_described else None)
-        elif not self._must_stay(path) and self._make_room(path):
+        elif not self._is_locked(path) and self._make_room(path):
             self._write(path, path, self._mode_of(new.entry), None)
         else:
             self._merged.kept[path] = self._write_apart(path)
@@ -238,11 +253,10 @@ class Merge:
         if not self._has_new_content(path):
             self._touch(path, new.entry.mode, new.mtime_ns)
             return
+        if old is None and new.entry.is_file and (owner := self._ledger.owner(path)) and owner.job != self._run.number:
+            self._others.twins[path] = owner
         set_status(self._top / path, new.entry.mode if has_new_mode else self._mode_of(new.entry), new.mtime_ns)
         self._note_arrival(path, path)
-
-    def _must_stay(self, path: str) -> bool:
-        return path in self._in_use or self._is_locked(path)
 
     def _make_room(self, path: str) -> bool:
         """Removes what is in the way, unless any of it is the user's own."""
@@ -263,21 +277,11 @@ class Merge:
         for name in sorted(owners):
             parts = {part: owner for end in ("", *SIDE_FILES) if (owner := self._ledger.owner(part := name + end))}
             for part, owner in parts.items():
-                self._move_to_run(part, owner, max(parts.values(), key=lambda owner: owner.mtime_ns).job)
+                self._others.move(part, owner, max(parts.values(), key=lambda owner: owner.mtime_ns).job)
         if is_folder:
             for folder, _, _ in os.walk(self._top / path, topdown=False):
                 Path(folder).rmdir()
         return True
-
-    def _move_to_run(self, path: str, owner: Brought, job: str) -> None:
-        for target in self._folders.places(path, job):  # an earlier attach may have put this version there already
-            if self._folders.is_free(target) or self._local.content(target) == (self._local.content(path) or False):
-                break
-        move(self._top / path, self._top / target)
-        self._ledger.forget(path)
-        self._note(target, owner._replace(folder=self._folder_of(target), is_apart=True))
-        self._ledger.moved.add(target)
-        self._merged.moved[path] = target
 
     def _write_apart(self, path: str) -> str:
         """Returns where the job's version is."""
@@ -318,7 +322,7 @@ class Merge:
         owner, status = self._ledger.owner(path), (self._top / path).lstat()
         set_status(self._top / path, mode, None if mtime_ns is None else self._later(status, mtime_ns))
         if owner is not None:
-            self._note(path, owner)
+            self._ledger.note(path, owner)
         self._merged.touched.append(path)
 
     def _later(self, status: os.stat_result | None, mtime_ns: int) -> int:
@@ -334,26 +338,21 @@ class Merge:
 
     def _note_arrival(self, path: str, place: str) -> None:
         run, known = self._run, self._ledger.files.get(place)
-        brought = Brought(0, 0, run.number, run.command, self._folder_of(place), is_apart=place != path)
+        brought = self._brought(place, is_apart=place != path)
         if place == path or run.is_apart:
             self._merged.arrived.append(path)
         if place not in self._changes.uploaded:
-            self._note(place, brought)
+            self._ledger.note(place, brought)
         elif known is not None:
-            self._note(place, known._replace(job=run.number))
+            self._ledger.note(place, known._replace(job=run.number))
         else:
             self._merged.replaced.append(path)
             self._ledger.changed[place] = brought
-            self._note(place, brought)
+            self._ledger.note(place, brought)
 
-    def _note(self, path: str, brought: Brought) -> None:
-        status = (self._top / path).lstat()
-        size = FOLDER if stat.S_ISDIR(status.st_mode) else status.st_size
-        listed = self._ledger.changed if path in self._ledger.changed else self._ledger.files
-        listed[path] = brought._replace(size=size, mtime_ns=status.st_mtime_ns)
-
-    def _folder_of(self, path: str) -> str:
-        return _deepest(folders_above([path]) & self._changes.uploaded_folders)
+    def _brought(self, path: str, *, is_apart: bool) -> Brought:
+        folder = _deepest(folders_above([path]) & self._changes.uploaded_folders)
+        return Brought(0, 0, self._run.number, self._run.command, folder, is_apart)
 
 
 def _database_of(path: str) -> str | None:

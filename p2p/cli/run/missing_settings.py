@@ -46,7 +46,8 @@ def about_entry_point(command: Sequence[str]) -> str | None:
 
 def name_ignored_files(opening: Opening, working: WorkingFolder, named: Collection[str]) -> None:
     """Leaves out the paths that another line has `named`."""
-    if found := [pattern for pattern in working.not_sent.others() if pattern.rstrip("/") not in named]:
+    ignored = working.not_sent.others(with_leftovers=opening.verbose)
+    if found := [pattern for pattern in ignored if pattern.rstrip("/") not in named]:
         patterns = opening.new_first("ignored", found)
         fix = f"to send one, add {as_line(patterns[0])} to {OWN}"
         opening.problem(f"ignored, so the job does not get: {_listed(opening, patterns)} ({fix})", f"ignored {found}")

@@ -26,7 +26,8 @@ class RunFolders:
 
     def place(self, path: str, folder: str) -> str:
         """Where the version of a path goes in this folder of `RUNS`."""
-        if self._start and not path.startswith(f"{self._start}/"):
+        is_above = self._start and not path.startswith(f"{self._start}/")
+        if is_above or LocalProject(self._top).obstacle_above(f"{self._beside}/{RUNS}"):
             return f"{RUNS}/{folder}/{path}"
         return posixpath.join(self._beside, RUNS, folder, path.removeprefix(f"{self._start}/"))
 

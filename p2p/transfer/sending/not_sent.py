@@ -99,14 +99,18 @@ class NotSent:
             if omitted.rule not in (ENVIRONMENT, STEP_OUTPUT) and not omitted.rule.partition(":")[0].endswith(OWN)
         ]
 
-    def others(self) -> list[str]:
-        """The ignored patterns that are neither `large` nor caches, with files before folders."""
+    def others(self, *, with_leftovers: bool = False) -> list[str]:
+        """The ignored patterns that are neither `large` nor caches, with files before folders. `with_leftovers` adds
+        logs and the files of editors."""
         large = {one.pattern for one in self.large()}
         found = [one.pattern for one in self._unintended if one.pattern not in large and not self._is_cache(one)]
+        if with_leftovers:
+            rest = (one.pattern for one in self._unintended if _CACHES.isdisjoint(one.pattern.split("/")))
+            found += [pattern for pattern in rest if pattern not in large and _is_leftover(pattern)]
         return sorted(found, key=lambda pattern: pattern.endswith("/"))
 
     def _is_cache(self, omitted: Omitted) -> bool:
-        if any(name in _CACHES or _LEFTOVERS.fullmatch(name) for name in omitted.pattern.split("/")):
+        if _is_leftover(omitted.pattern) or not _CACHES.isdisjoint(omitted.pattern.split("/")):
             return True
         if not omitted.pattern.endswith("/"):
             return False
@@ -159,6 +163,10 @@ class NotSent:
         is_partly_sent = prefix.endswith(b"/") and any(path.startswith(prefix) for path in self._chosen.sizes)
         amount = size_of(large.size) if large.size >= LARGE_BYTES else f"{large.files:,} files"
         return f"{'the rest of ' * is_partly_sent}{large.pattern} {'over ' * (not large.is_complete)}{amount}"
+
+
+def _is_leftover(pattern: str) -> bool:
+    return any(map(_LEFTOVERS.fullmatch, pattern.split("/")))
 
 
 def _first_names(directory: Path, limit: int) -> list[str]:

@@ -21,11 +21,12 @@ from p2p.transfer.tree import MAX_BYTES, BadTree, Tree
 from p2p.worker.folder_scan import Stamp
 from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import opened, write_new
-from p2p.worker.snapshots.places import DECLARED, Listing, Places
+from p2p.worker.snapshots.places import DECLARED, Listing, Places, keeps_project
 
 FILE = "project.manifest"  # in the attempt's folder: that of the upload
 LINKED = "project.linked"  # likewise: the store may have linked the files, which makes them read-only
 _REPLACED = (FileNotFoundError, NotADirectoryError)  # by the job's setup or sources
+_REPOSITORIES = (b".git", b".hg", b".svn", b".jj", b".bzr")
 COARSEST_NS = 2_000_000_000  # a file system may round a time down by this much
 
 
@@ -78,8 +79,9 @@ def describe(places: Places, listing: Listing, outside_links: Collection[bytes])
     usual = {0o777 & ~umask, 0o777 & ~USUAL_UMASK}
     links = [in_project(path, start) for path in outside_links if path.startswith((DECLARED, ABOVE))]
     inside = scan(job.work, links, lenient=True).tree.entries if links else ()
+    times = {path: time for path, time in times.items() if not _is_rounded(uploaded.times.get(path), time)}
     return ProjectManifest(
-        times={path: time for path, time in times.items() if not _is_rounded(uploaded.times.get(path), time)},
+        times=times,
         paths=[*map(os.fsencode, job.seen_paths())],
         folder_modes={
             path: mode for path, mode in modes.items() if mode not in ({given[path]} if path in given else usual)
@@ -88,6 +90,7 @@ def describe(places: Places, listing: Listing, outside_links: Collection[bytes])
         links={entry.path: entry.content for entry in inside if stat.S_ISLNK(entry.mode)},
         deleted=sorted(_deleted(places, uploaded.times, present)),
         has_modes=not (job.folder / LINKED).exists(),
+        skipped=sorted(_skipped(job, [b"", *(modes.keys() & times.keys())], present)) if job.ended else (),
         umask=umask,
         clock_ns=max((stamp.ctime_ns for stamp in listing.values()), default=0),
     )
@@ -130,6 +133,23 @@ def _deleted(places: Places, uploaded: Mapping[bytes, int], present: Collection[
                 yield path
             except (OSError, ValueError):
                 continue
+
+
+def _skipped(job: LocalJob, folders: Collection[bytes], present: Collection[bytes]) -> Iterator[bytes]:
+    """What a listing leaves out of these changed directories, without the environments and caches of every project."""
+    top, since_ns = os.fsencode(job.work) + b"/", (job.started_ms or 0) * 1_000_000 - COARSEST_NS
+    inputs = {os.fsencode(posixpath.normpath(path)) for path in job.spec.inputs}
+    for folder in folders if keeps_project(job) else ():
+        with suppress(OSError), os.scandir(top + folder) as entries:
+            for entry in entries:
+                path = posixpath.join(folder, entry.name)
+                if path in present or path in inputs or not entry.is_dir(follow_symlinks=False):
+                    continue
+                is_cache = os.path.lexists(entry.path + b"/CACHEDIR.TAG") and not entry.name.startswith(b".")
+                is_environment = os.path.lexists(entry.path + b"/pyvenv.cfg")
+                is_notable = entry.name in _REPOSITORIES or (is_cache and not is_environment)
+                if is_notable and entry.stat(follow_symlinks=False).st_ctime_ns >= since_ns:
+                    yield path
 
 
 def _is_within(path: bytes, folders: Collection[bytes]) -> bool:

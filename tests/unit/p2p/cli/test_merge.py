@@ -100,6 +100,19 @@ def test_database_does_not_land_beside_a_log_that_the_job_never_saw(project):
     assert project.files() == local | {"p2p-runs/1/a.db": b"2"}
 
 
+@pytest.mark.parametrize("changed", ["a.db", "a.db-wal"])
+def test_log_of_the_job_does_not_land_beside_a_database_that_has_changed(project, changed):
+    local = project.write({"a.db": b"1", changed: b"mine"})
+    project.bring({"a.db": b"1"}, {"a.db": b"1", "a.db-wal": b"log"})
+    assert project.files() == local | {"p2p-runs/1/a.db": b"1", "p2p-runs/1/a.db-wal": b"log"}
+
+
+def test_checkpoint_that_moves_keeps_the_files_that_both_runs_wrote_alike(project):
+    for model in (b"1", b"1", b"3"):
+        project.bring({}, {"config": b"same", "model": model})
+    assert project.files() == {"config": b"same", "model": b"3", "p2p-runs/2/config": b"same", "p2p-runs/2/model": b"1"}
+
+
 def test_read_only_folder_protects_its_names_but_not_their_contents(project, monkeypatch):
     uploaded = project.write({"data/a": b"old", "data/b": b"old"})
     (project.top / "data").chmod(0o555)
@@ -142,6 +155,19 @@ def test_users_ignored_files_among_those_of_a_run_are_named(project):
     chosen = choose(project.top)
     list(earlier_runs.revise(chosen, Ledger(project.top), ["eval"], "", continues=False))
     assert [omitted.pattern for omitted in chosen.omitted] == ["out/trial"]
+
+
+def test_ignored_folder_of_a_run_is_uploaded_after_it_has_become_empty(project):
+    project.write({".gitignore": b"out/"})
+    project.bring({}, {"out/version_0/model": b"1"})
+    (project.top / "out/version_0/model").unlink()
+    assert project.upload(continues=True) == [".gitignore", "out/version_0"]
+
+
+def test_files_go_to_the_top_if_the_start_has_become_a_file(project):
+    project.write({"sub": b"mine"})
+    project.bring({"sub/script": b"1"}, {"model": b"1"}, fields={"cwd": "sub"})
+    assert project.files() == {"sub": b"mine", "p2p-runs/1/sub/model": b"1"}
 
 
 def test_results_that_moved_behind_a_link_are_not_uploaded(project, tmp_path):

@@ -57,11 +57,14 @@ async def test_result_has_only_what_changed_even_if_the_start_is_empty(node, sta
     assert (sorted(manifest.times), manifest.is_complete) == ([b"data", b"data/new", b"src"], True)
 
 
-async def test_path_that_is_only_missing_from_the_listing_is_not_deleted(node, start):  # noqa: F811
+async def test_path_that_is_only_missing_from_the_listing_is_named_but_not_deleted(node, start):  # noqa: F811
     job = await start(inputs={"src/old": {"root": "2" * 64}})
     (job.work / "src/old").unlink()
-    (job.work / "data/CACHEDIR.TAG").touch()
-    assert (await result(node, job))[0].deleted == []
+    for path in ("data/CACHEDIR.TAG", "src/.ruff_cache/CACHEDIR.TAG", "src/clone/.git/HEAD"):
+        (job.work / path).parent.mkdir(parents=True, exist_ok=True)
+        (job.work / path).touch()
+    manifest, _ = await result(node, job)
+    assert (manifest.deleted, manifest.skipped) == ([], [b"data", b"src/clone/.git"])
 
 
 async def test_only_declared_outputs_have_deletions(node, start):  # noqa: F811
