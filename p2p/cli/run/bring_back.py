@@ -30,7 +30,8 @@ from p2p.transfer.fetching.landing import Landed, Wanted
 from p2p.transfer.fetching.results import Choice, Left, conflicts, deletion, left_by
 from p2p.transfer.fetching.selection import Selection
 from p2p.transfer.fetching.staging import Begin
-from p2p.transfer.sending.choose import folders_above
+from p2p.transfer.sending.choose import OWN, folders_above
+from p2p.transfer.sending.omitted import as_line
 from p2p.transfer.tree import Entry
 
 _PLAIN = re.compile(r"[\w./=+,@-]+")  # as a pattern, such a path matches only itself
@@ -97,7 +98,11 @@ class Destination:
             yield "no files came back: the job changed nothing in " + _kept_part(record, changes)
         for folder, paths in _by_folder(merged.kept).items():
             is_unseen = changes.uploaded.keys().isdisjoint(paths)
-            how = " (the job was not given yours; delete it to get the job's here)" if is_unseen else ""
+            how = (
+                f" (the job was not given yours; to send an ignored file, add {as_line(paths[0])} to {OWN})"
+                if is_unseen
+                else ""
+            )
             yield f"kept your {self._named(paths)}; the job's version is in {self._shown(folder)}{how}"
         yield from self._other_runs(changes, merged, has_completed=record["state"] == "completed")
         if changes.skipped:
@@ -117,13 +122,14 @@ class Destination:
             why = "because this job had not seen that version (--continue gives a job all that is here at its start)"
             if not changes.is_complete and changes.uploaded.keys() >= set(paths):
                 why = "to make room for this job's files"
-            yield f"moved another run's {self._named(paths)} to {self._shown(folder)}, {why}"
+            yield f"moved the previous {self._named(paths)} to {self._shown(folder)}, {why}"
         if merged.moved:
             yield from moved_versions.trim(self._ledger, merged.moved.values(), self._stored_by, self._named)
         withheld = earlier_runs.withheld(self._ledger, self._job["command"], changes.uploaded, self._number)
         if not has_completed and (withheld := [*withheld, *(merged.moved.keys() - changes.uploaded.keys())]):
             yield f"the job was not given {self._named(withheld)} of an earlier run; if it needs them, add --continue"
         elif withheld:
+            withheld = withheld if self._is_verbose else _by_outermost(withheld, changes)
             yield f"still here from an earlier run, and not given to this job (see --continue): {self._named(withheld)}"
 
     def _arrivals(self, changes: JobChanges, merged: Merged) -> Iterator[str]:
@@ -214,6 +220,12 @@ def _why_nothing(record: AnyRecord, left: Left | None, number: str) -> str:
 def _kept_part(record: AnyRecord, changes: JobChanges) -> str:
     outputs = record.get("output_paths") or []
     return "the project" if "." in outputs and (changes.is_described or not changes.start) else first_of(outputs)
+
+
+def _by_outermost(paths: Iterable[str], changes: JobChanges) -> list[str]:
+    """A folder stands for its contents if the job has neither got nor written anything in it."""
+    used = changes.folders | changes.uploaded_folders
+    return list({min((f"{up}/" for up in folders_above([path]) - used), key=len, default=path) for path in paths})
 
 
 def _by_folder(places: Mapping[str, str]) -> dict[str, list[str]]:

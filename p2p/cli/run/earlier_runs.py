@@ -169,7 +169,7 @@ def _run_folder(ledger: Ledger, path: str) -> str:
 
 
 def _files(ledger: Ledger, paths: list[str], *, verbose: bool) -> str:
-    jobs = sorted({ledger.files[path].job for path in paths})
+    jobs = sorted({ledger.files[path].job for path in paths}, key=lambda job: (len(job), job))
     named = ", ".join(sorted(paths)) if verbose else first_of(sorted(paths))
     return f"the files of job{'s' * (len(jobs) > 1)} {first_of(jobs)}: {named}"
 
@@ -212,7 +212,10 @@ def _add(chosen: Chosen, ledger: Ledger, paths: list[str]) -> None:
 
 def _forget_omissions(chosen: Chosen, ledger: Ledger, paths: list[str]) -> None:
     """The upload would otherwise report these files as ignored. It still reports the user's own files among them."""
-    local, files, folders = LocalProject(ledger.top), set(paths), {*paths, *folders_above(paths)}
+    if not paths:
+        return
+    local, files = LocalProject(ledger.top), {*paths, *map(os.fsdecode, chosen.sizes)}
+    folders = files | folders_above(files)
 
     def rest_of(omitted: Omitted) -> list[Omitted]:
         if not all(path in files or path.removesuffix("/") in folders for path in omitted.paths):

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from p2p.cli import state_folder
 from p2p.system.disk import write_atomically
 
-MOST_RESULTS = 1_000
+MOST_RESULTS, MOST_FORMER = 1_000, 10_000
 FOLDER = -1  # as the size of a folder, which counts only while it is empty
 
 
@@ -32,6 +32,7 @@ class Brought(NamedTuple):
 class Ledger:
     """Paths are relative to the project's `top`, with slashes. `files` are those that jobs have created, and `changed`
     the user's own files that they have changed. `moved` are the `files` that a later run has displaced.
+    `former` are `files` that a merge has removed. They count again if they return, as after an undo.
     `continued` are those that the user has edited and then continued with, by their modification times.
     `results` are the latest attempts whose deletions were applied.
     `attempt_folders` has, by job, the paths at which it saw its folder on the node.
@@ -46,6 +47,9 @@ class Ledger:
     def _read(self) -> None:
         rest = _load(self._second_file)
         self.files = {path: Brought(*row) for path, row in _load(self._file).items()}
+        self.former = {path: Brought(*row) for path, row in rest.get("former", {}).items()}
+        for path in [path for path in self.former if os.path.lexists(f"{self.top}/{path}")]:
+            self.files.setdefault(path, self.former.pop(path))
         self.changed = {path: Brought(*row) for path, row in rest.get("changed", {}).items() if path not in self.files}
         self.moved: set[str] = self.files.keys() & rest.get("moved", ())
         self.continued: dict[str, int] = rest.get("continued", {})
@@ -78,7 +82,13 @@ class Ledger:
         status = os.lstat(f"{self.top}/{path}")
         size = FOLDER if stat.S_ISDIR(status.st_mode) else status.st_size
         listed = self.changed if path in self.changed else self.files
+        self.former.pop(path, None)
         listed[path] = brought._replace(size=size, mtime_ns=status.st_mtime_ns)
+
+    def note_removal(self, path: str) -> None:
+        if path in self.files and not self.files[path].is_apart:
+            self.former[path] = self.files[path]
+        self.forget(path)
 
     def forget(self, path: str) -> None:
         self.files.pop(path, None)
@@ -103,6 +113,7 @@ class Ledger:
         jobs = {brought.job for brought in (*self.files.values(), *self.changed.values())}
         folders = {job: paths for job, paths in self.attempt_folders.items() if job in jobs}
         rest = {"changed": self.changed, "moved": sorted(self.moved), "continued": self.continued}
+        rest["former"] = dict(list(self.former.items())[-MOST_FORMER:])
         rest |= {"results": self.results[-MOST_RESULTS:], "attempt_folders": folders}
         for file, content in ((self._file, self.files), (self._second_file, rest)):
             write_atomically(file, json.dumps(content).encode())

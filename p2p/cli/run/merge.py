@@ -201,7 +201,7 @@ class Merge:
         elif self._may_delete(path):
             (self._top / path).unlink()
         if self._local.status(path) is None:
-            self._ledger.forget(path)
+            self._ledger.note_removal(path)
             self._merged.deleted.append(path)
         else:
             self._merged.not_deleted.append(path)
@@ -272,7 +272,7 @@ class Merge:
         for name in sorted(seen):
             (self._top / name).unlink()
             if name != path:
-                self._ledger.forget(name)
+                self._ledger.note_removal(name)
                 self._merged.deleted.append(name)
         for name in sorted(owners):
             parts = {part: owner for end in ("", *SIDE_FILES) if (owner := self._ledger.owner(part := name + end))}
@@ -337,7 +337,7 @@ class Merge:
             set_status(self._top / path, None, self._later(before, time_ns))
 
     def _note_arrival(self, path: str, place: str) -> None:
-        run, known = self._run, self._ledger.files.get(place)
+        run, known = self._run, self._ledger.files.get(place) or self._ledger.former.get(place)
         brought = self._brought(place, is_apart=place != path)
         if place == path or run.is_apart:
             self._merged.arrived.append(path)

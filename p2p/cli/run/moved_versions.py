@@ -33,7 +33,7 @@ class MovedVersions:
     def move(self, path: str, owner: Brought, job: str) -> None:
         place = self._place(path, job)
         move(self._ledger.top / path, self._ledger.top / place)
-        self._ledger.forget(path)
+        self._ledger.note_removal(path)
         self._note(path, place, owner)
 
     def needed_twins(self) -> list[str]:

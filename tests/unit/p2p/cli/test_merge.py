@@ -152,6 +152,7 @@ def test_outputs_of_a_source_do_not_revert_the_users_files(project):
 def test_users_ignored_files_among_those_of_a_run_are_named(project):
     project.write({".gitignore": b"out/", "out/trial": b"mine"})
     assert project.bring({}, {"out/run/model": b"1"}).unseen == ["out/trial"]
+    project.write({".p2pignore": b"!/out/raw/", "out/raw/data": b"sent"})
     chosen = choose(project.top)
     list(earlier_runs.revise(chosen, Ledger(project.top), ["eval"], "", continues=False))
     assert [omitted.pattern for omitted in chosen.omitted] == ["out/trial"]
@@ -168,6 +169,22 @@ def test_files_go_to_the_top_if_the_start_has_become_a_file(project):
     project.write({"sub": b"mine"})
     project.bring({"sub/script": b"1"}, {"model": b"1"}, fields={"cwd": "sub"})
     assert project.files() == {"sub": b"mine", "p2p-runs/1/sub/model": b"1"}
+
+
+def test_ignored_result_is_still_uploaded_after_concurrent_runs_have_changed_it(project):
+    project.write({".gitignore": b"out/"})
+    project.bring({}, {"out/table": b"a"})
+    for rows in (b"ab", b"ac"):
+        project.bring({"out/table": b"a"}, {"out/table": rows})
+    assert project.upload(continues=True) == [".gitignore", "out/table"]
+
+
+def test_ignored_result_is_uploaded_again_after_its_deletion_was_undone(project):
+    project.write({".gitignore": b"out/"})
+    project.bring({}, shard := {"out/shard": b"1"})
+    project.bring(shard, {}, deleted=[b"out", b"out/shard"])
+    project.write(shard)
+    assert project.upload(continues=True) == [".gitignore", "out/shard"]
 
 
 def test_results_that_moved_behind_a_link_are_not_uploaded(project, tmp_path):
