@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import sys
@@ -84,6 +85,12 @@ def test_commands_in_the_note_about_outside_data_send_it(run, node: NodeProcess,
 def test_none_switches_off_packages_and_outputs_without_an_upload(run, project: Path) -> None:
     said = run("--json", "--working-dir", "none", "--environment", "none", "--output", "none", "true")
     assert said.code == 0 and not said.json["jobs"][0].get("output_paths"), said.err
+
+
+def test_repeated_idempotency_key_finds_its_job_after_a_new_checkout(run, project: Path) -> None:
+    first = run("-d", "--idempotency-key", "nightly", "true")
+    os.utime(project / "train.sh", (1, 1))
+    assert (again := run("-d", "--idempotency-key", "nightly", "true")).out == first.out, again.err
 
 
 @pytest.mark.parametrize("command", [[], ["lr=0.1"]])

@@ -7,6 +7,7 @@ invalid job stops the parsing.
 from __future__ import annotations
 
 import hashlib
+import heapq
 import re
 from collections.abc import Iterator
 from typing import Any
@@ -25,20 +26,34 @@ _BATCH_HEAD = re.compile(r'\s*\{\s*"jobs"\s*:\s*\[\s*')
 _COMMA = re.compile(r"\s*,\s*")
 _CLOSE = re.compile(r"\s*\]\s*")
 _END = re.compile(r"\s*\}\s*$")
-# Clients add this field automatically, so a submission that is repeated after a commit or an edit is still the same.
 _GIT = re.compile(rb'"git": ?\{(?:"(?:commit|branch|dirty)": ?(?:"(?:[^"\\]|\\.){0,3000}+"|true|false),? ?){1,3}\}')
+# Clients add these fields automatically, so a submission that is repeated after a commit, an edit or a new checkout is
+# still the same.
+_AUTOMATIC = {
+    b'"git":': _GIT,
+    b'"project":': re.compile(rb'"project": ?"[0-9a-f]{64}"'),
+    b'"long_logs":': re.compile(rb'"long_logs": ?true'),
+}
 
 
 def digest_of(raw: bytes) -> str:
-    """Hashes a body without its fields `git`, to detect an idempotency key that is reused with a different body."""
-    digest, view, hashed, at = hashlib.sha256(), memoryview(raw), 0, 0
-    while (at := raw.find(b'"git":', at + 1)) > 0:
-        comma = at - 2 if raw[at - 1 : at] == b" " else at - 1
-        if comma >= hashed and raw[comma : comma + 1] == b"," and (field := _GIT.match(raw, at)):
-            digest.update(view[hashed:comma])
-            hashed = field.end()
+    """Hashes a body without its automatic fields, to detect an idempotency key that is reused with a different body."""
+    digest, view, hashed = hashlib.sha256(), memoryview(raw), 0
+    for start, end in heapq.merge(*(_spans(raw, key, pattern) for key, pattern in _AUTOMATIC.items())):
+        if start >= hashed:
+            digest.update(view[hashed:start])
+            hashed = end
     digest.update(view[hashed:])
     return digest.hexdigest()[:32]
+
+
+def _spans(raw: bytes, key: bytes, pattern: re.Pattern[bytes]) -> Iterator[tuple[int, int]]:
+    """Where a field occurs, from the comma before it."""
+    at = 0
+    while (at := raw.find(key, at + 1)) > 0:
+        comma = at - 2 if raw[at - 1 : at] == b" " else at - 1
+        if raw[comma : comma + 1] == b"," and (field := pattern.match(raw, at)):
+            yield comma, field.end()
 
 
 async def read_jobs(request: web.Request) -> tuple[bool, Any]:
