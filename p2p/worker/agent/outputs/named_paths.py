@@ -21,6 +21,7 @@ from p2p.worker.snapshots.names import is_weights
 
 # Each of these limits is multiplied by the effort.
 MOST_ENTRIES, MOST_FILES, MOST_BYTES, OUTPUT_BYTES, MOST_IN_TEXT = 300, 40, 256 << 10, 8 << 10, 20
+MOST_DEPTH = 40  # text with more slashes is encoded data, and resolving it takes quadratic time
 SOURCES = (".py", ".sh", ".bash", ".yaml", ".yml", ".toml", ".cfg", ".ini", ".gin", ".R", ".jl", "Makefile")
 _MEDIA = (".png", ".jpg", ".jpeg", ".gif", ".wav", ".flac", ".mp3", ".mp4", ".pdf", ".gz", ".parquet", ".lock", ".md")
 _LETTER = r"[\w.@+=/\udc80-\udcff-]"
@@ -60,7 +61,7 @@ def find(job: LocalJob, home: str, temporary: str, effort: int) -> Named:
     whole = [  # these may have spaces, or lead through a link
         argument.rpartition("=")[2]
         for before, argument in pairwise(arguments)
-        if "cache" not in f"{before} {argument}".lower()
+        if argument.count("/") <= MOST_DEPTH and "cache" not in f"{before} {argument}".lower()
     ]
     whole = [home + path[1:] if path.partition("/")[0] == "~" else path for path in whole[: MOST_IN_TEXT * effort]]
     links = [str(job.work / path) for path in job.spec.links]
@@ -71,7 +72,7 @@ def _paths(text: str, home: str, temporary: str) -> Iterator[str]:
     text = re.sub(":///+", " /", text)
     for pattern in (_BELOW_VARIABLE, _ABSOLUTE, _ABOVE):
         for found in pattern.finditer(text):
-            if _OF_CACHE.search(text, max(found.start() - 40, 0), found.start()):
+            if found[0].count("/") > MOST_DEPTH or _OF_CACHE.search(text, max(found.start() - 40, 0), found.start()):
                 continue
             if pattern is _BELOW_VARIABLE:
                 top = temporary if found[1] in ("TMPDIR", "gettempdir()") else home

@@ -20,7 +20,7 @@ from coordination.leader.monitoring import snapshot_warnings
 from p2p.runner.client import ActivitySample
 from p2p.runner.containers import unkept
 from p2p.worker.agent.activity import changed_progress
-from p2p.worker.agent.outputs import image_notes, outside_files, outside_search
+from p2p.worker.agent.outputs import image_notes, named_paths, outside_files, outside_search
 from p2p.worker.agent.outputs.outside_files import OutsideFiles
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.job_spec import ClaimedSpec
@@ -194,3 +194,9 @@ def test_small_files_that_were_deleted_with_the_container_are_named(host):
     (job.folder / unkept.FILE).write_text(json.dumps({"lost": lost, "rescued": {}}))
     [warning] = image_notes.warnings(job, has_failed=False)
     assert "container: '/tmp/demo/scores.json' (to keep" in warning["message"]
+
+
+def test_encoded_picture_is_not_taken_for_a_path(host: Host) -> None:
+    """Resolving a path takes quadratic time, so a notebook with a picture would keep the node busy for minutes."""
+    job = host.start(files={"work/plot.py": f"'/9j/{'4AAQ/' * 2_000}', '/data/out'"})
+    assert named_paths.find(job, "/home/user", "/tmp", 1).others == ["/data/out"]
