@@ -1,11 +1,13 @@
 """The paths of this machine in a job's arguments and variables.
 
 An absolute path inside the project is redirected to the job's copy (`coordination.jobs.values.start_paths`). A path to
-data that is not uploaded stays as it is, because the node may have it, and a note explains how to send that data.
+data that is not uploaded stays as it is, because the node may have it, and a note explains how to send that data. So
+does a path that no output covers if a node has the project's folder, because its copy would not come back.
 """
 
 from __future__ import annotations
 
+import glob
 import os
 import posixpath
 import re
@@ -13,6 +15,7 @@ import shlex
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from functools import cached_property
+from itertools import takewhile
 from pathlib import Path
 
 from coordination.jobs.values import start_paths
@@ -25,8 +28,8 @@ from p2p.transfer.sending.omitted import ENVIRONMENT
 MAX_PATH_CHARS, MAX_PATHS = 4_096, 10_000  # beyond the second limit, the disk is no longer examined for notes
 _ROOT = r"[A-Za-z]:[\\/]" if portable.WINDOWS else "/(?!/)"
 _REST = r"""[^\s'";|&<>()`,:\]]*"""
-# A colon is no boundary, because HOST:/path is a path on another machine.
-_BEFORE = r"""(?P<url>\bfile:(?://)?)|(?<=sqlite:///)|(?<=^-[A-Za-z])|(?<![^\s='",;|&<>(\[@])"""
+# A colon is a boundary only after another path, because HOST:/path is a path on another machine.
+_BEFORE = r"""(?P<url>\bfile:(?://)?)|(?P<colon>(?<=:))|(?<=sqlite:///)|(?<=^-[A-Za-z])|(?<![^\s='",;|&<>(\[@])"""
 _WORD = re.compile(r"""[^\s'";|&<>()`=,\[\]]+""")
 _PATTERN = re.compile(r"[*?{\[]")
 _OF_EVERY_MACHINE = re.compile(r"/((usr|s?bin|lib(32|64)?|etc|proc|sys|dev(?!/shm/))(/.*)?|(var/)?tmp|opt|home)?")
@@ -34,7 +37,8 @@ _OF_EVERY_MACHINE = re.compile(r"/((usr|s?bin|lib(32|64)?|etc|proc|sys|dev(?!/sh
 
 class LocalPaths:
     """For a job that starts at `place` in the upload. Paths without a root are relative to the upload's top, as are the
-    files that earlier runs `brought` and the job's `inputs`. `is_on_a_node` tells whether a node may have a folder."""
+    files that earlier runs `brought` and the job's `inputs`. `outputs` are as in ``--output``. `is_on_a_node` tells
+    whether a node may have a folder."""
 
     def __init__(
         self,
@@ -43,10 +47,13 @@ class LocalPaths:
         *,
         brought: Collection[str],
         inputs: Collection[str],
+        outputs: Collection[str] = (".",),
         is_on_a_node: Callable[[Path], bool],
     ) -> None:
         self._working, self._top, self._place = working, working.top, place
         self._brought, self._inputs, self._is_on_a_node = brought, inputs, is_on_a_node
+        self._outputs = outputs
+        self._not_kept: dict[str, None] = {}  # as written
         self.redirected: dict[str, str] = {}  # as written -> relative to the start
         self.unsent: dict[Path, str] = {}  # -> as written
         self._examined = 0
@@ -54,14 +61,16 @@ class LocalPaths:
     def revised(self, text: str, *, is_program: bool = False, is_search_path: bool = False) -> str:
         """An argument or a variable's value as the job should get it."""
         if is_search_path:
-            return ":".join(self._absolute.sub(self._replace, entry) for entry in text.split(os.pathsep))
-        text = self._absolute.sub(self._replace, text)
+            return ":".join(map(self._redirect, text.split(os.pathsep)))
+        text = self._redirect(text)
         if not is_program:
             self._note_relative(text)
         return text
 
     def notes(self, p2pctl: str) -> Iterator[str]:
-        """One line for each path that is not uploaded. `p2pctl` is how suggested commands start."""
+        """One line for each path that does not lead to the copy. `p2pctl` is how suggested commands start."""
+        for written in self._not_kept:
+            yield f"{written} is in no --output, so the job uses the node's own; a relative path leads to its copy"
         for path, written in self.unsent.items():
             if _is_in_environment(path):
                 if path.is_relative_to(self._top):
@@ -69,7 +78,7 @@ class LocalPaths:
                         f"{written} is in a Python environment, which is not uploaded, so the node must have it; "
                         "a program that is named without its path comes from the job's own packages"
                     )
-            elif not (path.is_file() and os.access(path, os.X_OK) and path.parent.name == "bin"):
+            elif not _is_program(path) and not _is_login(path):
                 yield f"{written} is not uploaded, so the node must have it; {self._how_to_send(path, written, p2pctl)}"
 
     def _how_to_send(self, path: Path, written: str, p2pctl: str) -> str:
@@ -109,6 +118,14 @@ class LocalPaths:
                 return (real / path.relative_to(above)).relative_to(self._top).as_posix()
         return None
 
+    def _redirect(self, text: str) -> str:
+        pieces, end = list[str](), 0
+        for found in self._absolute.finditer(text):
+            if found["colon"] is None or (pieces and found.start() == end + 1):
+                pieces += [text[end : found.start()], self._replace(found)]
+                end = found.end()
+        return "".join([*pieces, text[end:]])
+
     def _replace(self, found: re.Match[str]) -> str:
         written = found["path"]
         if len(written) > MAX_PATH_CHARS:
@@ -118,9 +135,13 @@ class LocalPaths:
         inside = self._inside(Path(os.path.normpath(written)))
         if not self._will_have(Path(os.path.normpath(whole)), whole, is_absolute=True) or inside is None:
             return found[0]
+        if not self._is_kept(inside) and not self._is_input(inside) and self._is_on_a_node(self._top):
+            self._not_kept[written] = None
+            return found[0]
         relative = posixpath.relpath(f"/{inside}", f"/{self._place}")
         self.redirected[written] = relative
-        return ("file:" if found["url"] else "") + start_paths.marked(relative) + ("/" if written[-1] == "/" else "")
+        ending = next((one for one in ("/", "/.") if written.endswith(one)), "")  # they matter to cp and rsync
+        return ("file:" if found["url"] else "") + start_paths.marked(relative) + ending
 
     def _note_relative(self, text: str) -> None:
         value = text.partition("=")[2] or text
@@ -146,8 +167,10 @@ class LocalPaths:
             if not is_common and path != Path.home() and _has_data(path):
                 self.unsent.setdefault(path, written)
             return False
-        if self._is_provided(inside) or not os.path.lexists(path):
+        if self._is_provided(inside):
             return True
+        if not os.path.lexists(path):
+            return not is_absolute or self._has_place_for(inside)
         if self._is_uploaded(inside):
             if not (is_absolute and self._has_ignored_part(inside) and self._is_on_a_node(path)):
                 return True
@@ -159,9 +182,42 @@ class LocalPaths:
             self.unsent.setdefault(self._top / inside, written)
         return False
 
+    def _has_place_for(self, inside: str) -> bool:
+        """For a path that does not exist. If its folder is ignored, the job gets that folder empty, unless the path
+        leads to other data: through a link, or as the common start of file names."""
+        path = self._top / inside
+        folder = next(above for above in path.parents if os.path.lexists(above))
+        name = folder.relative_to(self._top).as_posix()
+        if name == "." or self._is_input(name) or self._is_uploaded(name):
+            return True
+        is_prefix = folder == path.parent and any(folder.glob(f"{glob.escape(path.name)}[._]*"))
+        is_data = is_prefix and name not in self._brought_folders and self._is_on_a_node(folder)
+        if is_data or Path(os.path.realpath(folder)) != folder or not os.path.isdir(folder):  # noqa: PTH112 - never raises
+            self.unsent.setdefault(folder, str(folder))
+            return False
+        self._working.chosen.sizes[os.fsencode(name)] = 0
+        return True
+
     def _is_provided(self, inside: str) -> bool:
-        is_input = any(f"{inside}/".startswith(f"{path}/") for path in self._inputs)
-        return inside == "." or is_input or inside in self._brought or inside in self._brought_folders
+        return inside == "." or self._is_input(inside) or inside in self._brought or inside in self._brought_folders
+
+    def _is_input(self, inside: str) -> bool:
+        return any(f"{inside}/".startswith(f"{path}/") for path in self._inputs)
+
+    def _is_kept(self, inside: str) -> bool:
+        """Whether an output may have this path, or files below it."""
+        path = self._top / inside
+        return any(path.is_relative_to(kept) or kept.is_relative_to(path) for kept in self._kept)
+
+    @cached_property
+    def _kept(self) -> list[Path]:
+        """The outputs, up to their first wildcard or placeholder. ``.`` is the whole project."""
+        start, kept = self._top / self._place, []
+        for output in self._outputs:
+            path = Path(os.path.normpath(start / output))
+            inside = Path("." if path == start else self._inside(path) or ".")
+            kept.append(self._top.joinpath(*takewhile(lambda name: not _PATTERN.search(name), inside.parts)))
+        return kept
 
     def _is_uploaded(self, inside: str) -> bool:
         chosen = self._working.chosen
@@ -206,6 +262,18 @@ def _has_data(path: Path) -> bool:
             return path.is_file()
         with os.scandir(path) as entries:
             return any(entries)
+    return False
+
+
+def _is_program(path: Path) -> bool:
+    return path.parent.name == "bin" and path.is_file() and os.access(path, os.X_OK)
+
+
+def _is_login(path: Path) -> bool:
+    """Nobody should be advised to store such a file in the cluster."""
+    with suppress(OSError):
+        name = os.fsencode(path.relative_to(path.anchor).as_posix())
+        return path.is_file() and bool(credentials.find(Path(path.anchor), {name: path.stat().st_size}, None))
     return False
 
 

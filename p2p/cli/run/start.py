@@ -166,7 +166,12 @@ class _Upload:
             working = WorkingFolder(top, summarize=opening.detail, warn=opening.problem)
         brought = ledger.Ledger(top)
         paths = LocalPaths(
-            working, self._place, brought=brought.files, inputs=self._inputs(), is_on_a_node=cache(self._is_on_a_node)
+            working,
+            self._place,
+            brought=brought.files,
+            inputs=self._inputs(),
+            outputs=["."] if flags["image"] else flags["output"] or [],  # a container does not see the node's disk
+            is_on_a_node=cache(self._is_on_a_node),
         )
         command = _under_engine(self._redirect(paths), options)
         revise = partial(earlier_runs.revise, continues=continues, verbose=opening.verbose)

@@ -14,6 +14,7 @@ FILES = {
     ".gitignore": "data/\nout/\nempty/\n*.bin\n",
     "sub/train.py": "",
     "data/a b": "1",
+    "data/shard.bin": "1",
     "out/model": "1",
     "partly/README": "",
     "partly/train.bin": "1",
@@ -21,6 +22,7 @@ FILES = {
     ".venv/bin/python": "",
     ".netrc": "login",
     "../other/set/a": "1",
+    "../other/.aws/credentials": "login",
 }
 
 
@@ -30,6 +32,7 @@ def top(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
     for name, text in FILES.items():
         (top.parent / name).parent.mkdir(parents=True, exist_ok=True)
         (top.parent / name).write_text(text)
+    (top.parent / "disk.bin").symlink_to("../other")
     return top.parent
 
 
@@ -50,6 +53,8 @@ def paths_of(top: Path, *, inputs=(), is_shared: bool = True) -> LocalPaths:
         "sqlite:///@/study.db",
         "file://@/mlruns",
         "@/empty",
+        "@/sub/.",
+        "PYTHONPATH=@/sub:/usr/lib:@",
         "cd /; python '@/sub/train.py' >@/log",
     ],
 )
@@ -61,7 +66,18 @@ def test_path_inside_the_project_becomes_the_same_path_in_the_copy(top: Path, wo
 
 
 @pytest.mark.parametrize(
-    "word", ["@2/a", "host:@/sub", "https://host@/sub", "/usr/bin", "/tmp", "..", "@/.netrc", "a/b"]
+    "word",
+    [
+        "@2/a",
+        "host:@/sub",
+        "https://host@/sub",
+        "/usr/bin",
+        "/tmp",
+        "..",
+        "@/.netrc",
+        "a/b",
+        "@/../other/.aws/credentials",
+    ],
 )
 def test_other_words_stay_and_get_no_note(top: Path, word: str) -> None:
     paths, word = paths_of(top), word.replace("@", str(top))
@@ -74,6 +90,8 @@ def test_other_words_stay_and_get_no_note(top: Path, word: str) -> None:
         ("@/data", "--input data` and write data in"),
         ("--set=@/data/a b", "--input a-b`"),
         ("@/data/*/train/*.jpg", "--input data`"),
+        ("@/data/shard", "--input data`"),
+        ("@/disk.bin/new/model", "disk.bin is not uploaded"),
         ("@/partly", "--input partly`"),
         ("@/../other/set", "other/set set`"),
         ("data=../../other/set", "in place of ../../other/set"),
@@ -91,6 +109,24 @@ def test_data_that_is_not_uploaded_keeps_its_path_and_gets_a_note(top: Path, wor
 def test_inputs_and_partly_uploaded_folders_that_no_node_has_are_in_the_copy(top: Path) -> None:
     paths = paths_of(top, inputs=["data"], is_shared=False)
     assert [paths.revised(f"{top}/{name}") for name in ("data", "partly")] == [f"{START}/../data", f"{START}/../partly"]
+
+
+def test_ignored_folder_of_a_new_file_is_created_in_the_copy(top: Path) -> None:
+    working = WorkingFolder(top)
+    paths = LocalPaths(working, "", brought=[], inputs=[], is_on_a_node=lambda _: True)
+    assert paths.revised(f"{top}/data/new") == f"{START}/data/new"
+    assert working.has("data") and not working.has("data/a b")
+
+
+@pytest.mark.parametrize("is_shared", [True, False])
+def test_path_that_would_not_come_back_stays_on_a_shared_disk(top: Path, is_shared: bool) -> None:
+    outputs = [f"{top}/sub/a", "b/*.pt"]
+    paths = LocalPaths(
+        WorkingFolder(top), "sub", brought=[], inputs=[], outputs=outputs, is_on_a_node=lambda _: is_shared
+    )
+    assert all(paths.revised(f"{top}/sub/{name}").startswith(START) for name in ("a/model", "b", "b/1.pt"))
+    assert paths.revised(f"{top}/sub/model") == (f"{top}/sub/model" if is_shared else f"{START}/model")
+    assert ["--output" in note for note in paths.notes("p2pctl")] == ([True] if is_shared else [])
 
 
 def test_line_of_shell_keeps_relative_paths_if_the_copy_needs_quotes() -> None:
