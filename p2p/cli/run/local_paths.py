@@ -270,7 +270,7 @@ def _is_program(path: Path) -> bool:
 
 
 def _is_login(path: Path) -> bool:
-    """Nobody should be advised to store such a file in the cluster."""
+    """A note must not advise storing such a file in the cluster."""
     with suppress(OSError):
         name = os.fsencode(path.relative_to(path.anchor).as_posix())
         return path.is_file() and bool(credentials.find(Path(path.anchor), {name: path.stat().st_size}, None))

@@ -22,20 +22,26 @@ class Stream(Protocol):
 
 
 class Frame:
-    """The markers of one command. `started` is True once the first has been read."""
+    """The markers of one command. Each stream has its own, because a start-up file may join the two."""
 
     def __init__(self) -> None:
-        self._marker = f"p2p-{secrets.token_hex(8)}"
-        self.started = False
+        self.stdout, self.stderr = Marker(), Marker()
 
     def around(self, command: str) -> str:
         """Only sh parses the redirections, because the login shell may be csh or fish."""
-        mark = f"echo {self._marker}; echo {self._marker} >&2"
-        return f"sh -c {shlex.quote(f'{mark}; {command}; code=$?; {mark}; exit $code')}"
+        out, err = f"echo {self.stdout.text}", f"echo {self.stderr.text} >&2"
+        return f"sh -c {shlex.quote(f'{err}; {out}; {command}; code=$?; {out}; {err}; exit $code')}"
+
+
+class Marker:
+    """Encloses a command's output on one stream. `started` is True once it has been read."""
+
+    def __init__(self) -> None:
+        self.text, self.started = f"p2p-{secrets.token_hex(8)}", False
 
     async def inside(self, stream: Stream) -> AsyncIterator[bytes]:
         """Yields the command's output. If the command never starts, yields the shell's output, which may say why."""
-        marker, pending = f"{self._marker}\n".encode(), b""
+        marker, pending = f"{self.text}\n".encode(), b""
         while marker not in pending:
             if not (chunk := await stream.read(CHUNK)):
                 yield pending
@@ -55,10 +61,10 @@ class Frame:
             pass
 
 
-async def read(stream: Stream, on_line: OnLine | None, frame: Frame | None) -> str:
+async def read(stream: Stream, on_line: OnLine | None, marker: Marker | None) -> str:
     """Reads to the end. Returns the last LINE_LIMIT bytes, or nothing if `on_line` gets the lines."""
     kept, rest = bytearray(), b""
-    async for chunk in _chunks(stream) if frame is None else frame.inside(stream):
+    async for chunk in _chunks(stream) if marker is None else marker.inside(stream):
         if on_line is None:
             kept += chunk
             if len(kept) > LINE_LIMIT:

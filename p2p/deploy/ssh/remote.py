@@ -118,8 +118,8 @@ class Remote:
                 process = await self._start(command if frame is None else frame.around(command))
                 tasks = [
                     asyncio.create_task(_send(process, stdin, beats=beats)),
-                    asyncio.create_task(read(process.stdout, on_line, frame)),
-                    asyncio.create_task(read(process.stderr, on_error_line, frame)),
+                    asyncio.create_task(read(process.stdout, on_line, frame.stdout if frame else None)),
+                    asyncio.create_task(read(process.stderr, on_error_line, frame.stderr if frame else None)),
                 ]
                 try:
                     await asyncio.gather(*tasks[1:])
@@ -133,7 +133,7 @@ class Remote:
         code, out, err = process.returncode, tasks[1].result() or "", tasks[2].result() or ""
         if code is None:
             raise self.broken(_failure_of(process, err))
-        return Done(code, out, err, started=frame is None or frame.started)
+        return Done(code, out, err, started=frame is None or frame.stdout.started)
 
     async def converse(self, command: str, first: bytes) -> Conversation:
         """Starts a long-lived command that reads `first` and then serves requests until the connection closes."""
@@ -389,13 +389,13 @@ class Conversation:
     def __init__(self, remote: Remote, process: Process, frame: Frame) -> None:
         self._remote, self._process, self._frame = remote, process, frame
         self._lines: asyncio.Queue[str | None] = asyncio.Queue()  # None marks the end
-        self._errors = asyncio.create_task(read(process.stderr, None, frame))
+        self._errors = asyncio.create_task(read(process.stderr, None, frame.stderr))
         self._tasks = [asyncio.create_task(self._read_lines()), asyncio.create_task(_send(process, None, beats=True))]
         self.over = False
 
     async def _read_lines(self) -> None:
         try:
-            await read(self._process.stdout, self._lines.put_nowait, self._frame)
+            await read(self._process.stdout, self._lines.put_nowait, self._frame.stdout)
         except (OSError, asyncssh.Error):
             pass  # `ended` detects the missing exit code
         finally:

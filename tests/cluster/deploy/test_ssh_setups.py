@@ -255,3 +255,9 @@ async def test_output_of_start_up_files_is_ignored(box: Box, script: str) -> Non
 async def test_start_up_file_that_prevents_commands_is_named(box: Box, script: str, cause: str) -> None:
     box.start_up_with(script)
     assert cause in (await box.error()).sentence
+
+
+async def test_start_up_file_may_send_errors_to_standard_output(box: Box) -> None:
+    box.start_up_with("exec 2>&1")
+    async with box.host() as host:
+        assert await host.order("pulse") == NO_NODE

@@ -23,4 +23,4 @@ async def test_markers_are_found_however_the_stream_is_split(size: int) -> None:
     frame, text = Frame(), "first\n" + "no newline " * 5
     command = frame.around(f"printf '{text}'; (exit 3)")
     done = subprocess.run(["sh", "-c", f"printf hello; trap 'printf bye' EXIT; {command}"], capture_output=True)
-    assert (await read(Pieces(done.stdout, size), None, frame), done.returncode) == (text, 3)
+    assert (await read(Pieces(done.stdout, size), None, frame.stdout), done.returncode) == (text, 3)
