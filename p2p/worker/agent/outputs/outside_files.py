@@ -163,7 +163,8 @@ async def _unless_hung(job: LocalJob, search: Callable[[], T]) -> T | None:
 
     threading.Thread(target=work, name="outside-files", daemon=True).start()
     with suppress(TimeoutError):
-        return await asyncio.wait_for(asyncio.wrap_future(result), HUNG_SECONDS)
+        async with asyncio.timeout(HUNG_SECONDS):
+            return await asyncio.wrap_future(result)
     log.warning("job %s, attempt %d: the search for files outside its project hangs", *job.key)
     job.outside.has_hung = True
     return None
