@@ -1,0 +1,1 @@
+"""Compares ``p2pctl run`` with a shell."""
