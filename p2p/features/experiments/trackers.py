@@ -17,7 +17,9 @@ WANDB_NAME_BYTES = 128  # the server rejects a longer run name, and the program 
 class Trackers(AttemptHook):
     def variables(self, job: LocalJob) -> dict[str, str]:
         name, gang, array = job.spec.name, job.spec.gang, job.spec.array and job.spec.array["id"]
+        git = job.spec.git if job.spec.git and job.spec.working_dir else {}  # an upload has no .git for MLflow to read
         tags = {
+            **{f"mlflow.source.git.{key}": value for key in ("commit", "branch") if (value := git.get(key))},
             "p2p.job": job.id,
             "p2p.attempt": str(job.attempt),
             **({"p2p.name": name} if name else {}),

@@ -18,6 +18,7 @@ from p2p.worker.local_job import LocalJob
 from p2p.worker.start_specs import StartSpecs
 
 GANG = {"rank": 1, "members": ["a", "b"], "master_addr": "a", "master_port": 20_000}
+GIT = {"commit": "c0ffee", "dirty": False}
 ARRAY = {"id": "1m85", "index": 7, "size": 9}
 
 
@@ -29,8 +30,18 @@ ARRAY = {"id": "1m85", "index": 7, "size": 9}
         ({"name": 65 * "ü"}, {}, {"p2p.name": 65 * "ü"}),
         ({"array": ARRAY}, {"WANDB_RUN_GROUP": "1m85"}, {"p2p.array": "1m85"}),
         ({"gang": GANG}, {"WANDB_RUN_GROUP": "1m85.7"}, {"p2p.rank": "1"}),
+        ({"git": GIT, "working_dir": "0" * 64}, {}, {"mlflow.source.git.commit": "c0ffee"}),
+        ({"git": GIT}, {}, {}),
     ],
-    ids=["a bare job", "a name is text", "a name too long for W&B", "of an array", "of a gang"],
+    ids=[
+        "a bare job",
+        "a name is text",
+        "a name too long for W&B",
+        "of an array",
+        "of a gang",
+        "an upload",
+        "in a checkout",
+    ],
 )
 def test_runs_are_named_tagged_and_grouped(more: dict[str, Any], found: dict[str, str], tags: dict[str, str]) -> None:
     told = Trackers().variables(LocalJob(id="1m85.7", attempt=2, spec=ClaimedSpec(more), directory=""))
