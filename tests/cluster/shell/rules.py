@@ -137,10 +137,13 @@ def is_merged(
     """
     by_job, by_others = changed(shown, left), {*changed(shown, here), *protected}
     kept = set(map(_content, after.values()))
+    not_replaced = [path for path in by_job if path in left and left[path].kind != FOLDER and _is_folder(path, after)]
     arrived = []
     for path in sorted({*left, *here, *after}):
         if is_apart(path):
             continue
+        if any(is_below(path, folder) for folder in not_replaced) and after.get(path) == here.get(path):
+            continue  # the folder is kept whole, and is judged itself
         if not _affected(path, by_job, shown, left):
             if path in changed(here, after) and not _is_needed(path, after):
                 yield f"{path!a} was not touched by the job, but went from {here.get(path)!a} to {after.get(path)!a}"
@@ -152,7 +155,7 @@ def is_merged(
             is_new = path in left and (path not in shown or _content(shown[path]) != _content(left[path]))
             if path in left and not is_new and (path not in here or here[path][:2] != shown[path][:2]):
                 continue  # the job set its mode, and a later deletion or change of mode wins in a shell too
-            if not messages.names(path) and not _is_folder_with_contents(path, left, after):
+            if not messages.names(path) and (path in not_replaced or not _is_folder_with_contents(path, left, after)):
                 yield f"{path!a} is {version(left, path)!a} in the shell, {version(after, path)!a} here, and not named"
             if is_new and left[path].kind != FOLDER and _content(left[path]) not in kept:
                 yield f"{path!a} got {left[path].content!a} from the job, which did not come back"
@@ -175,6 +178,10 @@ def _affected(path: str, changes: Collection[str], before: State, after: State) 
         other == path or is_below(other, path) or (is_below(path, other) and not stays_folder(other))
         for other in changes
     )
+
+
+def _is_folder(path: str, state: State) -> bool:
+    return path in state and state[path].kind == FOLDER
 
 
 def _is_needed(path: str, after: State) -> bool:
