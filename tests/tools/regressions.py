@@ -176,6 +176,13 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/features/environments/test_late_bytecode.py::"
         "test_next_job_reuses_the_bytecode_of_unpatched_modules_while_the_compiler_runs",
     ),
+    "MLflow's runs lack their commit": Fault(
+        "2647751b",
+        "p2p/features/experiments/trackers.py",
+        'for key in ("commit", "branch")',
+        "for key in ()",
+        "tests/unit/p2p/features/experiments/test_trackers.py::test_runs_are_named_tagged_and_grouped",
+    ),
     # Names, retries and hangs
     "a folder with a temporary name loses its checkpoint": Fault(
         "e363039e",

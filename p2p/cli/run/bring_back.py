@@ -97,9 +97,9 @@ class Destination:
         if not any((merged.arrived, merged.kept, merged.deleted, merged.not_deleted, merged.touched, merged.failed)):
             yield "no files came back: the job changed nothing in " + _kept_part(record, changes)
         for folder, paths in _by_folder(merged.kept).items():
-            is_unseen = changes.uploaded.keys().isdisjoint(paths)
+            is_unseen = changes.uploaded.keys().isdisjoint(paths) and changes.uploaded_folders.isdisjoint(paths)
             how = (
-                f" (the job was not given yours; to send an ignored file, add {as_line(paths[0])} to {OWN})"
+                f" (the job was not given yours; if it is ignored, add {as_line(paths[0])} to {OWN})"
                 if is_unseen
                 else ""
             )

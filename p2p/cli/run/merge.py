@@ -16,6 +16,7 @@ import os
 import posixpath
 import shutil
 import stat
+import time
 import unicodedata
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -327,8 +328,9 @@ class Merge:
 
     def _later(self, status: os.stat_result | None, mtime_ns: int) -> int:
         """The job's time, unless the user has changed the path since the job was submitted, and later than it did."""
-        is_later = status is not None and status.st_mtime_ns > max(mtime_ns, self._run.submitted_ns)
-        return status.st_mtime_ns if status is not None and is_later else mtime_ns
+        if status is not None and max(mtime_ns, self._run.submitted_ns) < status.st_mtime_ns <= time.time_ns():
+            return status.st_mtime_ns
+        return mtime_ns
 
     def _set_folder_time(self, path: str, before: os.stat_result | None) -> None:
         """Replacing a file by a rename changes the time of its folder, which the job's own write may not have."""

@@ -115,7 +115,7 @@ class NotSent:
         if not omitted.pattern.endswith("/"):
             return False
         names = set(_first_names(self._top / omitted.pattern, MAX_PEEKED))
-        return names <= _CACHES or not _NOT_DATA.isdisjoint(names)
+        return bool(names and names <= _CACHES) or not _NOT_DATA.isdisjoint(names)
 
     def large(self) -> list[Large]:
         """The largest first."""

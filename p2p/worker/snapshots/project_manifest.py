@@ -23,7 +23,7 @@ from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import opened, write_new
 from p2p.worker.snapshots.places import DECLARED, Listing, Places, keeps_project
 
-FILE = "project.manifest"  # in the attempt's folder: that of the upload
+FILE = "project.manifest"  # in the attempt's folder: that of the upload, with the times as they are on this disk
 LINKED = "project.linked"  # likewise: the store may have linked the files, which makes them read-only
 _REPLACED = (FileNotFoundError, NotADirectoryError)  # by the job's setup or sources
 _REPOSITORIES = (b".git", b".hg", b".svn", b".jj", b".bzr")
@@ -33,7 +33,7 @@ COARSEST_NS = 2_000_000_000  # a file system may round a time down by this much
 def apply(job: LocalJob, tree: Tree, raw: bytes) -> None:
     """Gives the unpacked `tree` its times and modes. Call it on the job's behalf. Raises BadTree."""
     top, manifest, entries = os.fsencode(job.work) + b"/", ProjectManifest.unpacked(raw), tree.by_path()
-    times = manifest.times
+    times = dict(manifest.times)
     for path, mode in _given_modes(job, manifest).items():
         if path and path in entries and entries[path] is None:
             with suppress(*_REPLACED):
@@ -42,7 +42,8 @@ def apply(job: LocalJob, tree: Tree, raw: bytes) -> None:
     for path in entries.keys() & times.keys() - {b""}:
         with suppress(OverflowError, *_REPLACED):
             os.utime(top + path, ns=(times[path], times[path]), follow_symlinks=False)
-    write_new(job.folder / FILE, raw)
+            times[path] = os.lstat(top + path).st_mtime_ns  # the file system may have rounded it
+    write_new(job.folder / FILE, manifest._replace(times=times).packed())
 
 
 def _given_modes(job: LocalJob, uploaded: ProjectManifest) -> dict[bytes, int]:
@@ -79,7 +80,7 @@ def describe(places: Places, listing: Listing, outside_links: Collection[bytes])
     usual = {0o777 & ~umask, 0o777 & ~USUAL_UMASK}
     links = [in_project(path, start) for path in outside_links if path.startswith((DECLARED, ABOVE))]
     inside = scan(job.work, links, lenient=True).tree.entries if links else ()
-    times = {path: time for path, time in times.items() if not _is_rounded(uploaded.times.get(path), time)}
+    times = {path: time for path, time in times.items() if uploaded.times.get(path) != time}
     return ProjectManifest(
         times=times,
         paths=[*map(os.fsencode, job.seen_paths())],
@@ -110,11 +111,6 @@ def in_project(path: bytes, start: bytes) -> bytes:
 
 def _from_top(job: LocalJob, path: Path) -> bytes:
     return b"" if path == job.work else os.fsencode(path.relative_to(job.work))
-
-
-def _is_rounded(uploaded: int | None, found: int) -> bool:
-    """Whether a time is the uploaded one, as far as the node's file system can store that."""
-    return uploaded is not None and (found == uploaded or (found % 100 == 0 and 0 < uploaded - found < COARSEST_NS))
 
 
 def _deleted(places: Places, uploaded: Mapping[bytes, int], present: Collection[bytes]) -> Iterator[bytes]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 
 import pytest
@@ -55,6 +56,11 @@ async def test_result_has_only_what_changed_even_if_the_start_is_empty(node, sta
     manifest, above = await result(node, job)
     assert (manifest.deleted, above) == ([b"data/gone", b"src/old", b"src/train.py"], [b"above/data/new"])
     assert (sorted(manifest.times), manifest.is_complete) == ([b"data", b"data/new", b"src"], True)
+
+
+async def test_time_shortly_before_the_uploaded_one_is_a_change(node, start):  # noqa: F811
+    os.utime((await start()).work / "src/old", ns=(10**18, 10**18))
+    assert (await result(node, node.allocations.jobs["a", 1]))[0].times == {b"src/old": 10**18}
 
 
 async def test_path_that_is_only_missing_from_the_listing_is_named_but_not_deleted(node, start):  # noqa: F811
