@@ -98,6 +98,27 @@ def test_training_survives_a_power_cut_and_resumes_on_another_untrusted_node(sit
     assert own.status()["loops"]["FileCopiesLoop"]["stats"]["copies_refused"] == 0
 
 
+def test_run_resumes_from_a_checkpoint_above_its_start_and_its_deletions_come_back(
+    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    own, top = site.own, tmp_path / "project"
+    site.rent(2)
+    (top / "src").mkdir(parents=True)
+    (top / "shard").write_text("step;")
+    (top / "src/train.sh").write_text("cd ..; test -e last.ckpt && exec rm old; mv shard last.ckpt; exec sleep 600")
+    (top / "old").touch()
+    written_ns = (top / "shard").stat().st_mtime_ns
+    job = site.p2pctl("run", "-d", "--working-dir", top, "--cwd", "src", "--", "sh", "train.sh")
+
+    first = site.rented[wait_until(lambda: (record := own.job(job))["snapshot"] and record["worker"])]
+    first.destroy()
+    assert own.wait_for(job, "completed", "failed")["attempt"] == 2
+    site.p2pctl("run", "--attach", job)
+    assert sorted(path.name for path in top.iterdir()) == ["last.ckpt", "src"]
+    assert (top / "last.ckpt").stat().st_mtime_ns == written_ns
+
+
 def test_gang_runs_on_untrusted_nodes_and_its_results_outlast_the_leaders_restart(site: Site, tmp_path: Path) -> None:
     site.rent(2)
     own, go = site.own, tmp_path / "go"
