@@ -96,11 +96,15 @@ class Destination:
         yield from self._deletions(changes, merged)
         if not any((merged.arrived, merged.kept, merged.deleted, merged.not_deleted, merged.touched, merged.failed)):
             yield "no files came back: the job changed nothing in " + _kept_part(record, changes)
-        for folder, paths in _by_folder(merged.kept).items():
+        if merged.not_moved:
+            causes = ", ".join(sorted(set(merged.not_moved.values())))
+            named = self._named(merged.not_moved)
+            yield f"warning: cannot move the previous {named} to {self._ledger.earlier}: {causes}"
+        for folder, paths in _by_folder(merged.kept, folder_of).items():
             is_unseen = changes.uploaded.keys().isdisjoint(paths) and changes.uploaded_folders.isdisjoint(paths)
             how = (
                 f" (the job was not given yours; if it is ignored, add {as_line(paths[0])} to {OWN})"
-                if is_unseen
+                if is_unseen and not merged.not_moved
                 else ""
             )
             yield f"kept your {self._named(paths)}; the job's version is in {self._shown(folder)}{how}"
@@ -118,11 +122,11 @@ class Destination:
         yield from self._warnings(changes)
 
     def _other_runs(self, changes: JobChanges, merged: Merged, *, has_completed: bool) -> Iterator[str]:
-        for folder, paths in _by_folder(merged.moved).items():
+        for folder, paths in _by_folder(merged.moved, lambda place: place.partition("/")[0]).items():
             why = "because this job had not seen that version (--continue gives a job all that is here at its start)"
             if not changes.is_complete and changes.uploaded.keys() >= set(paths):
                 why = "to make room for this job's files"
-            yield f"moved the previous {self._named(paths)} to {self._shown(folder)}, {why}"
+            yield f"moved the previous {self._named(paths)} to {shown(self._ledger.earlier / folder)}, {why}"
         if merged.moved:
             yield from moved_versions.trim(self._ledger, merged.moved.values(), self._stored_by, self._named)
         withheld = earlier_runs.withheld(self._ledger, self._job["command"], changes.uploaded, self._number)
@@ -228,11 +232,11 @@ def _by_outermost(paths: Iterable[str], changes: JobChanges) -> list[str]:
     return list({min((f"{up}/" for up in folders_above([path]) - used), key=len, default=path) for path in paths})
 
 
-def _by_folder(places: Mapping[str, str]) -> dict[str, list[str]]:
+def _by_folder(places: Mapping[str, str], run_folder: Callable[[str], str]) -> dict[str, list[str]]:
     """The paths, by the folder of the run that has their other version."""
     found: dict[str, list[str]] = {}
     for path, place in places.items():
-        found.setdefault(folder_of(place), []).append(path)
+        found.setdefault(run_folder(place), []).append(path)
     return found
 
 

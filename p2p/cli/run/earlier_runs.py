@@ -102,14 +102,16 @@ def revise(
         if names := asks & {path, *folders_above([path])}:
             asked.add(path)
             continues |= is_same and max(map(len, names)) > len(brought.folder)  # not just a folder of the user's
-    asked_runs = {_run_folder(ledger, path) for path in asked if present[path].is_apart}
+    asked_runs = {folder_of(path, of_member=True) for path in asked if present[path].is_apart}
     sent, own, apart = list[str](), list[str](), list[str]()
     for path, brought in present.items():
         if not brought.is_apart and _is_lock(path):
             continue
         if path in asked:
             sent.append(path)
-        elif not wanted.has(os.fsencode(path)) or (brought.is_apart and _run_folder(ledger, path) not in asked_runs):
+        elif not wanted.has(os.fsencode(path)) or (
+            brought.is_apart and folder_of(path, of_member=True) not in asked_runs
+        ):
             apart.append(path)
         else:
             (own if compared(brought.command)[0] and not (continues or brought.is_apart) else sent).append(path)
@@ -161,11 +163,6 @@ def _present(ledger: Ledger) -> dict[str, Brought]:
 
 def _is_lock(path: str) -> bool:
     return posixpath.basename(path) in LOCKS.values()
-
-
-def _run_folder(ledger: Ledger, path: str) -> str:
-    """The folder in ``p2p-runs`` that has this path: that of its job, or of its member of a grid."""
-    return folder_of(path, of_member=path not in ledger.moved)
 
 
 def _files(ledger: Ledger, paths: list[str], *, verbose: bool) -> str:

@@ -31,7 +31,8 @@ class Brought(NamedTuple):
 
 class Ledger:
     """Paths are relative to the project's `top`, with slashes. `files` are those that jobs have created, and `changed`
-    the user's own files that they have changed. `moved` are the `files` that a later run has displaced.
+    the user's own files that they have changed. `moved` are the versions that later runs have displaced, by their
+    paths in the folder `earlier`.
     `former` are `files` that a merge has removed. They count again if they return, as after an undo.
     `continued` are those that the user has edited and then continued with, by their modification times.
     `results` are the latest attempts whose deletions were applied.
@@ -42,6 +43,7 @@ class Ledger:
     def __init__(self, top: Path) -> None:
         self.top = top
         self._file, self._second_file = memory_of(top) / "brought.json", memory_of(top) / "merges.json"
+        self.earlier = memory_of(top) / "runs"
         self._read()
 
     def _read(self) -> None:
@@ -51,7 +53,7 @@ class Ledger:
         for path in [path for path in self.former if os.path.lexists(f"{self.top}/{path}")]:
             self.files.setdefault(path, self.former.pop(path))
         self.changed = {path: Brought(*row) for path, row in rest.get("changed", {}).items() if path not in self.files}
-        self.moved: set[str] = self.files.keys() & rest.get("moved", ())
+        self.moved = {place: Brought(*row) for place, row in rest.get("moved", {}).items()}
         self.continued: dict[str, int] = rest.get("continued", {})
         self.results: list[str] = rest.get("results", [])
         self.attempt_folders: dict[str, list[str]] = rest.get("attempt_folders", {})
@@ -93,7 +95,6 @@ class Ledger:
     def forget(self, path: str) -> None:
         self.files.pop(path, None)
         self.changed.pop(path, None)
-        self.moved.discard(path)
         self.continued.pop(path, None)
 
     @contextmanager
@@ -112,7 +113,7 @@ class Ledger:
     def _write(self) -> None:
         jobs = {brought.job for brought in (*self.files.values(), *self.changed.values())}
         folders = {job: paths for job, paths in self.attempt_folders.items() if job in jobs}
-        rest = {"changed": self.changed, "moved": sorted(self.moved), "continued": self.continued}
+        rest: dict[str, Any] = {"changed": self.changed, "moved": self.moved, "continued": self.continued}
         rest["former"] = dict(list(self.former.items())[-MOST_FORMER:])
         rest |= {"results": self.results[-MOST_RESULTS:], "attempt_folders": folders}
         for file, content in ((self._file, self.files), (self._second_file, rest)):

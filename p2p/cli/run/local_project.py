@@ -44,6 +44,9 @@ class LocalProject:
             at = path.find("/", at + 1)
         return None
 
+    def is_free(self, path: str) -> bool:
+        return self.obstacle_above(path) is None and self._lstat(path) is None
+
     def is_folder(self, path: str) -> bool:
         return (status := self.status(path)) is not None and stat.S_ISDIR(status.st_mode)
 
@@ -92,9 +95,12 @@ def move(source: Path, target: Path) -> None:
     except OSError as error:
         if error.errno != errno.EXDEV:
             raise
-        draft = target.with_name(STAGING)  # the project spans file systems
-        shutil.copy2(source, draft, follow_symlinks=False)
-        draft.replace(target)
+        draft = target.with_name(STAGING)  # on another file system
+        try:
+            shutil.copy2(source, draft, follow_symlinks=False)
+            draft.replace(target)
+        finally:
+            draft.unlink(missing_ok=True)
         source.unlink()
 
 

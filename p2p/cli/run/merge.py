@@ -65,6 +65,7 @@ class Merged:
     not_deleted: list[str] = field(default_factory=list)
     unseen: list[str] = field(default_factory=list)  # the user's files in folders that the job has created
     failed: dict[str, str] = field(default_factory=dict)  # with the cause
+    not_moved: dict[str, str] = field(default_factory=dict)  # likewise; these are among `kept`
     moved: dict[str, str] = field(default_factory=dict)  # versions of other runs
     kept: dict[str, str] = field(default_factory=dict)  # versions of the user
 
@@ -85,7 +86,7 @@ class Merge:
             self._want_if_changed_here(database)
         self._locked: dict[str, int] = {}  # read-only folders, with their permissions
         self._in_use: set[str] = set()  # databases whose log the job has not seen
-        self._others = MovedVersions(ledger, self._local, self._folders)
+        self._others = MovedVersions(ledger, self._local)
         self._merged = Merged(moved=self._others.moved)
 
     def _want_if_changed_here(self, database: str | None) -> None:
@@ -270,15 +271,19 @@ class Merge:
         owners = {name: self._ledger.owner(name) for name in obstacles if name not in seen}
         if None in owners.values():
             return False
+        try:
+            for name in sorted(owners):
+                parts = {part: owner for end in ("", *SIDE_FILES) if (owner := self._ledger.owner(part := name + end))}
+                for part, owner in parts.items():
+                    self._others.move(part, owner, max(parts.values(), key=lambda owner: owner.mtime_ns).job)
+        except OSError as error:
+            self._merged.not_moved[path] = error.strerror or str(error)
+            return False
         for name in sorted(seen):
             (self._top / name).unlink()
             if name != path:
                 self._ledger.note_removal(name)
                 self._merged.deleted.append(name)
-        for name in sorted(owners):
-            parts = {part: owner for end in ("", *SIDE_FILES) if (owner := self._ledger.owner(part := name + end))}
-            for part, owner in parts.items():
-                self._others.move(part, owner, max(parts.values(), key=lambda owner: owner.mtime_ns).job)
         if is_folder:
             for folder, _, _ in os.walk(self._top / path, topdown=False):
                 Path(folder).rmdir()
@@ -298,7 +303,7 @@ class Merge:
     def _is_of_earlier_attempt(self, place: str) -> bool:
         owner = self._ledger.owner(place)
         is_own = owner is not None and (owner.job, owner.command) == (self._run.number, self._run.command)
-        return is_own and place not in self._ledger.moved and not self._local.is_folder(place)
+        return is_own and not self._local.is_folder(place)
 
     def _write(self, path: str, place: str, mode: int | None, mtime_ns: int | None) -> None:
         """Puts the job's version of `path` at `place`. `mtime_ns` applies if the job has reported no new time."""

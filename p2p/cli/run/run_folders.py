@@ -38,8 +38,7 @@ class RunFolders:
     def is_free(self, place: str) -> bool:
         """The user may have made `RUNS` a link to a larger disk."""
         above, _, below = place.partition(f"{RUNS}/")
-        runs = LocalProject(self._top / above / RUNS)
-        return runs.obstacle_above(below) is None and runs.status(below) is None
+        return LocalProject(self._top / above / RUNS).is_free(below)
 
 
 def folder_of(place: str, *, of_member: bool = False) -> str:

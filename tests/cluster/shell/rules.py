@@ -8,9 +8,10 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Collection, Iterator, Mapping
+from pathlib import Path
 
 from tests.cluster.shell.generator import SET_TIMES
-from tests.cluster.shell.operations import FILE, FOLDER, RUNS, Entry, is_program_data
+from tests.cluster.shell.operations import FILE, FOLDER, RUNS, Entry, is_program_data, survey
 
 State = Mapping[str, Entry]
 
@@ -108,9 +109,10 @@ def withheld_is_named(project: State, shown: State, messages: Messages) -> Itera
             yield f"{path!a} was withheld from the job, and is not named"
 
 
-def nothing_is_lost(shown: State, here: State, after: State) -> Iterator[str]:
-    """Only a version that the job was given may disappear."""
-    kept = set(map(_content, after.values()))
+def nothing_is_lost(shown: State, here: State, after: State, output: str) -> Iterator[str]:
+    """Only a version that the job was given may disappear. Any other is in the project, or where the `output` says."""
+    folders = map(Path, re.findall(r"^p2pctl: moved .* to (/.*/), ", output, re.MULTILINE))
+    kept = {_content(entry) for state in (after, *map(survey, folders)) for entry in state.values()}
     for path, entry in here.items():
         was_shown = path in shown and shown[path].content == entry.content
         if entry.kind != FOLDER and not was_shown and _content(entry) not in kept:

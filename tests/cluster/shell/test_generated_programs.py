@@ -91,7 +91,7 @@ def test_no_content_is_lost_and_every_difference_is_named(node: NodeProcess, hom
                 rules.withheld_is_named(
                     survey(submitted), replay.shown, Messages(job.messages + outcome.err, job.program.start)
                 ),
-                rules.nothing_is_lost(replay.shown, here, after),
+                rules.nothing_is_lost(replay.shown, here, after, outcome.err),
                 rules.changes_are_named(here, after, messages),
                 rules.is_merged(replay.shown, replay.left, here, after, messages, protected),
             )

@@ -32,7 +32,10 @@ class Project:
         return files
 
     def files(self):
-        return {str(path.relative_to(self.top)): path.read_bytes() for path in self.top.rglob("*") if path.is_file()}
+        """The versions that were moved aside are below ``moved/``."""
+        tops = {"": self.top, "moved/": Ledger(self.top).earlier}
+        found = ((prefix, top, path) for prefix, top in tops.items() for path in top.rglob("*") if path.is_file())
+        return {f"{prefix}{path.relative_to(top)}": path.read_bytes() for prefix, top, path in found}
 
     def bring(self, uploaded, *ranks, state="completed", raw=None, is_described=True, fields=None, **described):
         """Merges the result of a new job, whose members have left these files."""
@@ -78,7 +81,7 @@ def project(tmp_path, monkeypatch):
 def test_version_that_the_job_never_saw_moves_to_its_run_with_its_sqlite_log(project):
     project.bring({}, {"a.db": b"1", "a.db-wal": b"log", "old": b"1"})
     project.bring({}, {"a.db": b"2"})
-    assert project.files() == {"a.db": b"2", "old": b"1", "p2p-runs/1/a.db": b"1", "p2p-runs/1/a.db-wal": b"log"}
+    assert project.files() == {"a.db": b"2", "old": b"1", "moved/1/a.db": b"1", "moved/1/a.db-wal": b"log"}
 
 
 def test_sqlite_log_follows_its_database_away_from_the_users(project):
@@ -91,7 +94,7 @@ def test_database_and_a_later_runs_log_move_together(project):
     project.bring({}, {"a.db": b"1"}, times={b"a.db": 10**9})
     project.bring({"a.db": b"1"}, {"a.db": b"1", "a.db-wal": b"log"})
     project.bring({}, {"a.db": b"3"})
-    assert project.files() == {"a.db": b"3", "p2p-runs/2/a.db": b"1", "p2p-runs/2/a.db-wal": b"log"}
+    assert project.files() == {"a.db": b"3", "moved/2/a.db": b"1", "moved/2/a.db-wal": b"log"}
 
 
 def test_database_does_not_land_beside_a_log_that_the_job_never_saw(project):
@@ -110,7 +113,7 @@ def test_log_of_the_job_does_not_land_beside_a_database_that_has_changed(project
 def test_checkpoint_that_moves_keeps_the_files_that_both_runs_wrote_alike(project):
     for model in (b"1", b"1", b"3"):
         project.bring({}, {"config": b"same", "model": model})
-    assert project.files() == {"config": b"same", "model": b"3", "p2p-runs/2/config": b"same", "p2p-runs/2/model": b"1"}
+    assert project.files() == {"config": b"same", "model": b"3", "moved/2/config": b"same", "moved/2/model": b"1"}
 
 
 def test_read_only_folder_protects_its_names_but_not_their_contents(project, monkeypatch):
@@ -196,9 +199,16 @@ def test_results_that_moved_behind_a_link_are_not_uploaded(project, tmp_path):
 
 def test_folder_of_another_clusters_job_is_not_overwritten(project):
     project.bring({}, {"model": b"1"})
-    project.write({"p2p-runs/1/model": b"other"})
+    project.write({Ledger(project.top).earlier / "1/model": b"other"})
     project.bring({}, {"model": b"2"})
-    assert project.files() == {"model": b"2", "p2p-runs/1/model": b"other", "p2p-runs/1~2/model": b"1"}
+    assert project.files() == {"model": b"2", "moved/1/model": b"other", "moved/1~2/model": b"1"}
+
+
+def test_version_that_cannot_be_moved_stays_and_the_jobs_goes_beside_it(project):
+    project.bring({}, {"model": b"1"})
+    Ledger(project.top).earlier.touch()
+    assert [*project.bring({}, {"model": b"2"}).not_moved] == ["model"]
+    assert project.files() == {"model": b"1", "p2p-runs/2/model": b"2"}
 
 
 @pytest.mark.parametrize("how", [{"is_complete": False}, {"is_described": False}])
@@ -272,8 +282,9 @@ def test_naming_a_file_continues_its_run_but_naming_a_folder_of_the_users_does_n
     project.bring(uploaded, {**uploaded, "data/cache": b"1", "out/last": b"1", "out/best": b"1", "log": b"1"})
     assert project.upload("--data", "data") == ["data/cache", "data/raw"]
     assert project.upload("--resume", "out/last") == ["data/cache", "data/raw", "log", "out/best", "out/last"]
-    project.bring({}, {"out/last": b"2", "out/best": b"2"})
-    assert project.upload("p2p-runs/1/out/last") == ["data/raw", "p2p-runs/1/out/best", "p2p-runs/1/out/last"]
+    project.write({"a": b"mine", "b": b"mine"})
+    project.bring({}, {"a": b"2", "b": b"2"})
+    assert project.upload("p2p-runs/2/a") == ["a", "b", "data/raw", "p2p-runs/2/a", "p2p-runs/2/b"]
 
 
 @pytest.mark.parametrize("argument", ["{}", "--ckpt={}", "ckpt='{}'", "--set=ckpt={}", "ckpt=out/epoch\\=1.ckpt"])
@@ -283,12 +294,12 @@ def test_checkpoint_is_recognized_with_equals_signs_in_its_name(project, argumen
 
 
 def test_moved_versions_beyond_the_limit_are_deleted_only_if_the_cluster_has_them(project, monkeypatch):
-    monkeypatch.setattr(moved_versions, "LIMIT_BYTES", 8)
+    monkeypatch.setattr(moved_versions, "LIMIT_BYTES", 12)
     for number in range(1, 7):
         merged = project.bring({}, {"model": b"run%d" % number}, times={b"model": number * 10**9})
     del project.stored["1"]
-    project.write({"p2p-runs/2/model": b"mine"})
+    project.write({Ledger(project.top).earlier / "2/model": b"mine"})
     with (ledger := Ledger(project.top)).updated():
         (line,) = moved_versions.trim(ledger, merged.moved.values(), lambda job: project.stored.get(job, ()), str)
-    assert "p2p-runs/3/model" in line
+    assert "job 3's" in line
     assert sorted(Path(path).parent.name for path in project.files()) == ["", "1", "2", "4", "5"]
