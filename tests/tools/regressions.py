@@ -23,14 +23,14 @@ FAULTS: dict[str, Fault] = {
     "a second run replaces the first one's model": Fault(
         "4c2cfd8a",
         "p2p/cli/run/merge.py",
-        "self._others.move(part, owner, max(parts.values(), key=lambda owner: owner.mtime_ns).job)",
+        "self._others.move(parts)",
         "pass",
         "tests/unit/p2p/cli/test_merge.py::test_version_that_the_job_never_saw_moves_to_its_run_with_its_sqlite_log",
     ),
     "incomplete outputs delete files": Fault(
         "4c2cfd8a",
         "p2p/cli/run/merge.py",
-        "return self._changes.is_complete and self._is_as_uploaded(path)",
+        "return is_certain and self._is_as_uploaded(path)",
         "return self._is_as_uploaded(path)",
         "tests/unit/p2p/cli/test_merge.py::test_incomplete_outputs_delete_nothing",
     ),

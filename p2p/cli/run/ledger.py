@@ -8,6 +8,7 @@ import os
 import stat
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -43,8 +44,14 @@ class Ledger:
     def __init__(self, top: Path) -> None:
         self.top = top
         self._file, self._second_file = memory_of(top) / "brought.json", memory_of(top) / "merges.json"
-        self.earlier = memory_of(top) / "runs"
         self._read()
+
+    @cached_property
+    def earlier(self) -> Path:
+        """Outside the project if a rename can reach that place. The home directory may be too small for a copy."""
+        memory = self._file.parent
+        existing = next(folder for folder in (memory, *memory.parents) if folder.exists())
+        return memory / "runs" if existing.stat().st_dev == self.top.stat().st_dev else self.top / "p2p-runs/earlier"
 
     def _read(self) -> None:
         rest = _load(self._second_file)
@@ -53,7 +60,7 @@ class Ledger:
         for path in [path for path in self.former if os.path.lexists(f"{self.top}/{path}")]:
             self.files.setdefault(path, self.former.pop(path))
         self.changed = {path: Brought(*row) for path, row in rest.get("changed", {}).items() if path not in self.files}
-        self.moved = {place: Brought(*row) for place, row in rest.get("moved", {}).items()}
+        self.moved = {place: Brought(*row) for place, row in rest.get("earlier", {}).items()}
         self.continued: dict[str, int] = rest.get("continued", {})
         self.results: list[str] = rest.get("results", [])
         self.attempt_folders: dict[str, list[str]] = rest.get("attempt_folders", {})
@@ -113,7 +120,7 @@ class Ledger:
     def _write(self) -> None:
         jobs = {brought.job for brought in (*self.files.values(), *self.changed.values())}
         folders = {job: paths for job, paths in self.attempt_folders.items() if job in jobs}
-        rest: dict[str, Any] = {"changed": self.changed, "moved": self.moved, "continued": self.continued}
+        rest: dict[str, Any] = {"changed": self.changed, "earlier": self.moved, "continued": self.continued}
         rest["former"] = dict(list(self.former.items())[-MOST_FORMER:])
         rest |= {"results": self.results[-MOST_RESULTS:], "attempt_folders": folders}
         for file, content in ((self._file, self.files), (self._second_file, rest)):

@@ -95,13 +95,19 @@ def move(source: Path, target: Path) -> None:
     except OSError as error:
         if error.errno != errno.EXDEV:
             raise
-        draft = target.with_name(STAGING)  # on another file system
-        try:
-            shutil.copy2(source, draft, follow_symlinks=False)
-            draft.replace(target)
-        finally:
-            draft.unlink(missing_ok=True)
+        copy(source, target)  # the project spans file systems
         source.unlink()
+
+
+def copy(source: Path, target: Path) -> None:
+    """The target appears only when it is complete."""
+    target.parent.mkdir(parents=True, exist_ok=True)
+    draft = target.with_name(STAGING)
+    try:
+        shutil.copy2(source, draft, follow_symlinks=False)
+        draft.replace(target)
+    finally:
+        draft.unlink(missing_ok=True)
 
 
 def set_status(path: Path, mode: int | None, mtime_ns: int | None) -> None:

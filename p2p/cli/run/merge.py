@@ -6,6 +6,8 @@
 | as another run left it | It moves to the folder of that run, and is replaced. | It stays. |
 | the user's own | It stays, and the job's version goes to the job's folder. | It stays. |
 
+A version that cannot be moved is treated like the user's own.
+
 A database counts as one version together with its `SIDE_FILES`. Everything is downloaded before anything is decided,
 and a merge that was interrupted can be repeated.
 """
@@ -65,9 +67,9 @@ class Merged:
     not_deleted: list[str] = field(default_factory=list)
     unseen: list[str] = field(default_factory=list)  # the user's files in folders that the job has created
     failed: dict[str, str] = field(default_factory=dict)  # with the cause
-    not_moved: dict[str, str] = field(default_factory=dict)  # likewise; these are among `kept`
+    not_moved: dict[str, str] = field(default_factory=dict)  # likewise: versions of other runs
     moved: dict[str, str] = field(default_factory=dict)  # versions of other runs
-    kept: dict[str, str] = field(default_factory=dict)  # versions of the user
+    kept: dict[str, str] = field(default_factory=dict)  # versions of the user, and those that could not be moved
 
 
 class Merge:
@@ -84,6 +86,7 @@ class Merge:
         self._wanted = {path for path in self._written if _folded(path) in gone or not self._is_here(path)}
         for database in () if run.is_apart else set(map(_database_of, self._wanted)) - self._wanted:
             self._want_if_changed_here(database)
+        self._wanted |= {path for path in self._written if not run.is_apart and _database_of(path) in self._wanted}
         self._locked: dict[str, int] = {}  # read-only folders, with their permissions
         self._in_use: set[str] = set()  # databases whose log the job has not seen
         self._others = MovedVersions(ledger, self._local)
@@ -134,13 +137,15 @@ class Merge:
             shutil.rmtree(self._top / STAGING, ignore_errors=True)
         return self._merged
 
-    def _each(self, apply: Callable[[str], object], paths: Iterable[str]) -> None:
+    def _each(
+        self, apply: Callable[[str], object], paths: Iterable[str], failures: dict[str, str] | None = None
+    ) -> None:
         """One path that cannot be written must not keep the others from coming back."""
         for path in paths:
             try:
                 apply(path)
             except OSError as error:
-                self._merged.failed[path] = error.strerror or str(error)
+                (self._merged.failed if failures is None else failures)[path] = error.strerror or str(error)
 
     def _apply_in_place(self) -> None:
         changes = self._changes
@@ -151,7 +156,7 @@ class Merge:
             self._unlock(before)
             self._each(self._delete, () if self._run.result in self._ledger.results else changes.deleted)
             self._each(self._bring, sorted(self._written))
-            self._each(self._others.copy_twin, self._others.needed_twins())
+            self._each(self._others.copy_twin, self._others.needed_twins(), self._merged.not_moved)
         finally:
             for path, mode in sorted(self._locked.items(), reverse=True):
                 if self._local.is_folder(path):
@@ -211,7 +216,8 @@ class Merge:
     def _may_delete(self, path: str) -> bool:
         if (database := _database_of(path)) and self._local.status(database) and not self._is_as_uploaded(database):
             return False
-        return self._changes.is_complete and self._is_as_uploaded(path) and not self._is_locked(path)
+        is_certain = self._changes.is_complete or database in self._wanted  # a stale log would corrupt the new version
+        return is_certain and self._is_as_uploaded(path) and not self._is_locked(path)
 
     def _is_as_uploaded(self, path: str) -> bool:
         is_equal = path not in self._in_use and self._local.has(path, self._changes.uploaded.get(path))
@@ -236,6 +242,8 @@ class Merge:
             self._merged.kept[path] = self._write_apart(path)
         elif self._local.has(path, new.entry):
             self._adopt(path)
+        elif path not in self._wanted and self._has_new_content(path):
+            self._merged.failed[path] = "it changed here during the download"
         elif path not in self._wanted:  # it has changed here, and the job has changed only its permissions
             if old is not None and (here := self._local.status(path)) is not None and here.st_mode == old.mode:
                 self._touch(path, new.entry.mode, None)
@@ -274,8 +282,8 @@ class Merge:
         try:
             for name in sorted(owners):
                 parts = {part: owner for end in ("", *SIDE_FILES) if (owner := self._ledger.owner(part := name + end))}
-                for part, owner in parts.items():
-                    self._others.move(part, owner, max(parts.values(), key=lambda owner: owner.mtime_ns).job)
+                if parts:  # none are left of a side file that has moved with its database
+                    self._others.move(parts)
         except OSError as error:
             self._merged.not_moved[path] = error.strerror or str(error)
             return False

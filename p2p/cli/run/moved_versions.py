@@ -1,7 +1,7 @@
 """Keeps the versions that a job displaces, each in the folder of its own run, and bounds their space. Blocks.
 
-These folders are in the project's state folder. Inside the project, a model that git ignores would become a file that
-``git add`` commits and ``submit`` uploads.
+These folders are in `Ledger.earlier`, which git ignores. Otherwise a model from an ignored folder would become a file
+that ``git add`` commits and ``submit`` uploads.
 
 Beyond the limit the oldest are deleted, large files before small ones. A version stays if it was moved only just now,
 or unless the cluster is seen to have it.
@@ -9,15 +9,14 @@ or unless the cluster is seen to have it.
 
 from __future__ import annotations
 
-import shutil
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from functools import cache
 from itertools import count
 
 from coordination.wording import size_of
 from p2p.cli.run.ledger import Brought, Ledger
-from p2p.cli.run.local_project import LocalProject, move, set_status
+from p2p.cli.run.local_project import LocalProject, copy, move, set_status
 from p2p.transfer.tree import Entry
 
 LIMIT_BYTES = 10 * 10**9
@@ -33,11 +32,13 @@ class MovedVersions:
         self.moved: dict[str, str] = {}
         self.twins: dict[str, Brought] = {}
 
-    def move(self, path: str, owner: Brought, job: str) -> None:
-        place = self._place(path, job)
-        move(self._ledger.top / path, self._earlier.top / place)
-        self._ledger.note_removal(path)
-        self._ledger.moved[place], self.moved[path] = owner, place
+    def move(self, parts: Mapping[str, Brought]) -> None:
+        """Moves a file, or a database with its side files, to the run that wrote the newest part."""
+        folder = self._folder_for(parts, max(parts.values(), key=lambda owner: owner.mtime_ns).job)
+        for path, owner in parts.items():
+            move(self._ledger.top / path, self._earlier.top / folder / path)
+            self._ledger.note_removal(path)
+            self._note(path, folder, owner)
 
     def needed_twins(self) -> list[str]:
         """A checkpoint that has moved also needs the files that every run writes alike, such as its configuration."""
@@ -46,20 +47,26 @@ class MovedVersions:
 
     def copy_twin(self, path: str) -> None:
         owner = self.twins[path]
-        target = self._earlier.top / (place := self._place(path, owner.job))
-        if not target.exists():
-            target.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(self._ledger.top / path, target)
-            set_status(target, None, owner.mtime_ns)
-        self._ledger.moved[place], self.moved[path] = owner, place
+        folder = self._folder_for([path], owner.job)
+        copy(self._ledger.top / path, target := self._earlier.top / folder / path)
+        set_status(target, None, owner.mtime_ns)
+        self._note(path, folder, owner)
 
-    def _place(self, path: str, job: str) -> str:
+    def _folder_for(self, paths: Collection[str], job: str) -> str:
         """Another cluster may have had a job of the same number, and an earlier attach may have moved this version."""
 
-        def fits(place: str) -> bool:
+        def fits(path: str, place: str) -> bool:
             return self._earlier.is_free(place) or self._earlier.content(place) == (self._local.content(path) or False)
 
-        return next(filter(fits, (f"{job}~{number}/{path}" if number > 1 else f"{job}/{path}" for number in count(1))))
+        if not self.moved:
+            self._earlier.top.mkdir(parents=True, exist_ok=True)
+            (self._earlier.top / ".gitignore").write_text("*\n")
+        folders = (f"{job}~{number}" if number > 1 else job for number in count(1))
+        return next(folder for folder in folders if all(fits(path, f"{folder}/{path}") for path in paths))
+
+    def _note(self, path: str, folder: str, owner: Brought) -> None:
+        self.moved[path] = place = f"{folder}/{path}"
+        self._ledger.moved[place] = owner
 
 
 def trim(
@@ -84,4 +91,4 @@ def trim(
     for job, paths in deleted.items():
         yield f"{limit}, so job {job}'s {name(paths)} was deleted there (the cluster has it: p2pctl run --attach {job})"
     if excess > 0:
-        yield f"{limit}, and the cluster no longer has them; delete those that you do not need"
+        yield f"{limit}, and the cluster was not seen to have the rest; delete those that you do not need"

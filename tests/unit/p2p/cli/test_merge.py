@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import tempfile
 import time
 from pathlib import Path
 
@@ -35,6 +36,7 @@ class Project:
         """The versions that were moved aside are below ``moved/``."""
         tops = {"": self.top, "moved/": Ledger(self.top).earlier}
         found = ((prefix, top, path) for prefix, top in tops.items() for path in top.rglob("*") if path.is_file())
+        found = (item for item in found if item[0] + item[2].name != "moved/.gitignore")
         return {f"{prefix}{path.relative_to(top)}": path.read_bytes() for prefix, top, path in found}
 
     def bring(self, uploaded, *ranks, state="completed", raw=None, is_described=True, fields=None, **described):
@@ -202,6 +204,35 @@ def test_folder_of_another_clusters_job_is_not_overwritten(project):
     project.write({Ledger(project.top).earlier / "1/model": b"other"})
     project.bring({}, {"model": b"2"})
     assert project.files() == {"model": b"2", "moved/1/model": b"other", "moved/1~2/model": b"1"}
+
+
+def test_versions_of_a_project_on_another_disk_stay_in_it_and_are_not_uploaded(project):
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as top:
+        if Path(top).stat().st_dev == project.top.stat().st_dev:
+            pytest.skip("the tests' temporary directory is in /dev/shm too")
+        project.top = Path(top)
+        for model in (b"1", b"2"):
+            project.bring({}, {"model": model})
+        assert (project.top / "p2p-runs/earlier/1/model").read_bytes() == b"1"
+        assert choose(project.top).files == 1
+
+
+def test_stale_log_goes_with_its_database_even_if_the_outputs_are_incomplete(project):
+    uploaded = project.write({"a.db": b"1", "a.db-wal": b"log"})
+    project.bring(uploaded, {"a.db": b"2"}, deleted=[b"a.db-wal"], is_complete=False)
+    assert project.files() == {"a.db": b"2"}
+
+
+def test_log_that_equals_the_previous_one_comes_back_with_its_database(project):
+    for content in (b"1", b"2"):
+        project.bring({}, {"a.db": content, "a.db-wal": b"log"})
+    assert project.files() == {"a.db": b"2", "a.db-wal": b"log", "moved/1/a.db": b"1", "moved/1/a.db-wal": b"log"}
+
+
+def test_edit_during_the_download_of_a_file_that_was_equal_is_reported(project):
+    project.bring({}, {"config": b"same"})
+    project.between = lambda: project.write({"config": b"my edit"})
+    assert [*project.bring({}, {"config": b"same"}).failed] == ["config"]
 
 
 def test_version_that_cannot_be_moved_stays_and_the_jobs_goes_beside_it(project):
