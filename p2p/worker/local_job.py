@@ -26,6 +26,7 @@ from p2p.worker.gpu.accounting import CpuWork, GpuGrant
 from p2p.worker.gpu.devices import Fault
 from p2p.worker.job_spec import ClaimedSpec, Shape
 from p2p.worker.phases import EDGES, ENDING, FINISHED, STARTED, Phase
+from p2p.worker.protection import Protection
 from p2p.worker.reports.pace import Pace
 
 T = TypeVar("T")
@@ -181,6 +182,7 @@ class LocalJob:
     gpu_use: GpuUse = field(default_factory=GpuUse)
     heartbeat: Heartbeat = field(default_factory=Heartbeat)
     progress: Progress = field(default_factory=Progress)
+    protection: Protection = field(default_factory=Protection)
     resumption: Resumption = field(default_factory=Resumption)
     outside: Outside = field(default_factory=Outside)
     pace: Pace | None = None  # once its metrics have been read
