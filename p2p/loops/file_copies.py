@@ -4,6 +4,9 @@ Only the leader does this, based on the nodes' reports. A *survey* compares ever
 builds a backlog of trees to copy, fewest copies first, and records missing and surplus trees in `FileHolders`. The
 leader only chooses the destination (`p2p.filestore.copy_targets`), which then fetches the tree from its holders. The
 small trees of a long backlog are copied in bundles (`p2p.filestore.bulk_copies`).
+
+Snapshots are large and short-lived, so the older one of a job is not repaired. The host of a running attempt counts as
+a copy of the newer one, and never receives it. A snapshot's copies go to the nodes that are about to restore it.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from typing import NamedTuple
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import AWAY, LOST, UNKNOWN, Absence
+from coordination.reads.files.live_snapshots import LiveTree
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import State
@@ -100,6 +104,7 @@ class FileCopiesLoop(Loop):
         self._bundled: dict[str, tuple[int, str, int]] = {}  # entries of the backlog, by root
         self._refused: dict[tuple[str, str], float] = {}  # when a rejected copy may be retried
         self._unclaimed_since: dict[str, float] = {}  # of needed trees that no node has reported
+        self._live: Mapping[str, LiveTree] = {}
         self._turns_to_skip = 0
         self.short: Set[str] = frozenset()
         self.lost: Set[str] = frozenset()
@@ -168,6 +173,7 @@ class FileCopiesLoop(Loop):
 
     async def _survey(self) -> None:
         survey, after = _Survey(), ""
+        self._live = await self._dispatcher.ask(lambda reader: reader.files.live_trees())
         while page := await self._page(after):
             if not self._leads:
                 return
@@ -177,6 +183,7 @@ class FileCopiesLoop(Loop):
             if len(page) < PAGE:
                 break
         survey.backlog.sort()
+        self._cancel_all_but({root for _, root, _ in survey.backlog})
         self._bulk.plan({root: survey.targets[root] for _, root, _ in survey.backlog if root in survey.targets})
         self._bundled = {entry[1]: entry for entry in survey.backlog if entry[1] in self._bulk}
         self._backlog = deque(entry for entry in survey.backlog if entry[1] not in self._bundled)
@@ -186,16 +193,25 @@ class FileCopiesLoop(Loop):
         self.lost = {root for root, absence in survey.missing.items() if absence.state == LOST}
         self._turns_to_skip = survey.trees // TREES_PER_TURN
 
+    def _cancel_all_but(self, wanted: Set[str]) -> None:
+        for (root, node), task in self._under_way.items():
+            if root not in wanted and node not in self._holders.ever_had(root):
+                task.cancel()
+
     async def _page(self, after: str) -> list[tuple[str, int]]:
         return await self._dispatcher.ask(lambda reader: reader.files.wanted_copies(after, PAGE))
 
     def _look_at(self, root: str, copies: int, survey: _Survey) -> None:
+        live = self._live.get(root)
         if not self._has_source(root):
-            survey.missing[root] = self._absence(root, survey)
+            if not (live and live.host in self._nodes.targets and self._lacking({live.host}, copies) <= 0):
+                survey.missing[root] = self._absence(root, survey)
             return
         has = self._counted(root)
         if copies >= 0 and len(has) > (asked := copies or self._files.settings.copies):
             survey.surplus[root] = asked
+        if live and live.is_fallback:
+            return
         if copies >= 0 and root in self._holders.archived:
             return  # the nodes' copies are only a cache
         if has and self._nodes.unheard:
@@ -205,7 +221,7 @@ class FileCopiesLoop(Loop):
             survey.backlog.append((len(has), root, copies))
             if (key := frozenset(has)) not in survey.best_targets:
                 survey.best_targets[key] = self._best_targets(has, self._nodes.targets - has)
-            if targets := survey.best_targets[key]:
+            if not live and (targets := survey.best_targets[key]):
                 survey.targets[root] = targets[int(root[:8], 16) % len(targets)]
         elif self._more_lasting(self._nodes.targets, has):
             survey.backlog.append((len(has), root, copies))
@@ -231,7 +247,13 @@ class FileCopiesLoop(Loop):
         return bool(self._holders.holders(root))
 
     def _counted(self, root: str) -> Set[str]:
-        return {node for node in self._holders.ever_had(root) if node in self._nodes.counted}
+        """The nodes that count as copies. A host has the same or a newer state, even if it has given the tree up. That
+        state is useless once a gang has lost a member, so the host counts only beside a copy outside the gang."""
+        has = {node for node in self._holders.ever_had(root) if node in self._nodes.counted}
+        live = self._live.get(root)
+        if live and live.host in self._nodes.counted and live.host not in self._nodes.away:
+            return has | {live.host} if has.difference(live.hosts.values()) else has
+        return has
 
     def _lacking(self, has: Set[str], copies: int) -> int:
         possible = len(self._nodes.targets) + len(has - self._nodes.targets)
@@ -258,13 +280,15 @@ class FileCopiesLoop(Loop):
         has = self._counted(root)
         coming = {node for other, node in self._under_way if other == root}
         candidates = {node for node in self._nodes.targets - has - coming if (root, node) not in self._refused}
+        if live := self._live.get(root):
+            candidates.discard(live.host)
         lacking = self._lacking(has, copies)
         if lacking <= 0 and (lasting := self._more_lasting(candidates, has)):
             lacking, candidates = 1, lasting
         # The holders serve the new copies, so each is limited to two at a time.
         at_once = min(lacking, 2 * len(self._holders.holders(root)))
         while candidates and len(coming) < at_once:
-            node = self._best(candidates, has | coming)
+            node = self._best(candidates, has | coming, self._near(live) if live else set())
             if node is None or len(self._under_way) >= MOST_AT_ONCE:
                 return False
             candidates.remove(node)
@@ -272,21 +296,30 @@ class FileCopiesLoop(Loop):
             self._begin(root, node)
         return not coming
 
-    def _best(self, candidates: Set[str], has: Set[str]) -> str | None:
+    def _near(self, live: LiveTree) -> Set[str]:
+        """The nodes that get the objects of a snapshot's tree anyway: for another of its trees, or to restore it."""
+        near = {node for root, node in self._under_way if root in live.family}
+        near.update(*map(self._holders.ever_had, live.family))
+        next_hosts = self._dispatcher.rounds.planner.preferred.get(live.seq)
+        return near.union(next_hosts or (() if live.host else live.hosts.values()))
+
+    def _best(self, candidates: Set[str], has: Set[str], near: Set[str]) -> str | None:
         """None if the best candidates are busy. Waiting for them is better than a copy that must be moved later."""
         load = Counter(node for _, node in self._under_way)
-        best = min(self._best_targets(has, candidates), key=lambda node: (load[node], self._holders.count(node), node))
+        targets = self._best_targets(has, candidates, near)
+        best = min(targets, key=lambda node: (load[node], self._holders.count(node), node))
         return best if load[best] < MOST_PER_NODE else None
 
-    def _best_targets(self, has: Set[str], candidates: Set[str]) -> list[str]:
+    def _best_targets(self, has: Set[str], candidates: Set[str], near: Set[str] = frozenset()) -> list[str]:
         """The equally good destinations for a tree that is on the nodes `has`."""
         risks, free_bytes = self._nodes.counted, self._holders.free_bytes
         holders = [CopyTarget(risks[node]) for node in has if node in risks]
         ranks = {
             node: preference(CopyTarget(risks[node], shortage(free_bytes.get(node))), holders) for node in candidates
         }
-        best = min(ranks.values(), default=None)
-        return [node for node, rank in ranks.items() if rank == best]
+        keys = {node: (rank[0], node not in near, rank) for node, rank in ranks.items()}
+        best = min(keys.values(), default=None)
+        return [node for node, key in keys.items() if key == best]
 
     def _note_bundle(self, node: str, taken: Set[str], left_out: Set[str]) -> None:
         for root in taken:
@@ -310,6 +343,9 @@ class FileCopiesLoop(Loop):
         why = "an unexpected error"
         try:
             why = await (self._take(root) if node == self._node else self._files.give(root, node))
+        except asyncio.CancelledError:
+            why = ""
+            raise
         finally:
             if why:
                 self._refused[root, node] = self._monotonic() + self._pause(root, node)

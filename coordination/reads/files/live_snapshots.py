@@ -1,0 +1,57 @@
+"""Describes the trees of unfinished jobs' snapshots, for the repair of copies (`p2p.loops.file_copies`)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
+from coordination.queue.tables.snapshots import recorded
+
+
+class LiveTree(NamedTuple):
+    """A tree of the member `rank` of job number `seq`. `family` are the trees with which it shares its objects.
+
+    `hosts` are the nodes of the current attempt by rank. `host` is the member's, if it runs from the state in this tree
+    or a newer one, and nothing else needs the tree. `is_fallback`: only the older of the job's snapshots needs it."""
+
+    seq: int
+    rank: int
+    family: tuple[str, ...]
+    hosts: Mapping[int, str]
+    host: str | None
+    is_fallback: bool
+
+
+_JOBS = "SELECT seq, attempt, state, worker FROM jobs WHERE finished_ms IS NULL AND seq IN (SELECT seq FROM snapshots)"
+_MEMBERS = "SELECT rank, worker, state FROM members WHERE seq = ? AND attempt = ?"
+# The last snapshot of an earlier attempt is a result in its own right, once the job (?2) has a newer one (?3).
+_HAS_OTHER_OWNER = (
+    "SELECT 1 FROM files WHERE root = ?1 UNION ALL SELECT 1 FROM outputs WHERE root = ?1 "  # noqa: S608 - constants
+    "UNION ALL SELECT 1 FROM needed_files WHERE root = ?1 UNION ALL SELECT 1 FROM saved_files WHERE root = ?1 "
+    "UNION ALL SELECT 1 FROM snapshot_trees WHERE root = ?1 AND seq <> ?2 "
+    f"UNION ALL SELECT 1 FROM {EARLIER_TREES} WHERE t.root = ?1 AND (t.seq <> ?2 OR ?3) LIMIT 1"
+)
+
+
+def live_trees(run: Callable[..., Any]) -> dict[str, LiveTree]:
+    """By root. `run` executes a statement."""
+    return dict(tree for job in run(_JOBS, ()).fetchall() for tree in _of_job(run, *job))
+
+
+def _of_job(run: Callable[..., Any], seq: int, attempt: int, state: str, worker: str) -> Iterator[tuple[str, LiveTree]]:
+    is_placed = state in ("claimed", "running")
+    members = (run(_MEMBERS, (seq, attempt)).fetchall() or [(0, worker, state)]) if is_placed else []
+    hosts = {rank: node for rank, node, _ in members}
+    running = {rank: node for rank, node, its_state in members if its_state == "running"}
+    seen = Counter[str]()
+    for age, snapshot in enumerate(recorded(run, seq)):
+        families = {rank: {tree.root for tree in one.trees.values()} for rank, one in snapshot.members.items()}
+        newer, is_continued = set(seen), snapshot.attempt == attempt or snapshot.resumes
+        seen.update(root for family in families.values() for root in family)
+        for rank, family in families.items():
+            for root in family - newer:
+                is_alone = not run(_HAS_OTHER_OWNER, (root, seq, age)).fetchall()
+                host = running.get(rank) if is_alone and is_continued and not age and seen[root] == 1 else None
+                yield root, LiveTree(seq, rank, tuple(family), hosts, host, is_alone and age > 0)

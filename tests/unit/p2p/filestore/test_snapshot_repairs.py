@@ -1,0 +1,122 @@
+"""The repair of snapshots' copies sends no byte that a job does not need."""
+
+from __future__ import annotations
+
+import pytest
+
+from coordination.queue import commands as c
+from p2p.cluster.membership.member import State
+from tests.unit.coordination.queue.test_snapshots import snapshot
+from tests.unit.p2p.filestore.test_file_copies import A, B, C, replicator  # noqa: F401 - a fixture
+
+
+class Training:
+    """The job ``a`` in a cluster of the nodes n1 to n5."""
+
+    def __init__(self, replicator):  # noqa: F811
+        self.replicator, self.leader, self.turn, self.attempt = replicator, replicator.leader, replicator.turn, 0
+
+    def place(self, *hosts, is_started=True):
+        now, self.attempt = self.leader.clock.now, self.attempt + 1
+        if self.attempt == 1:
+            self.leader.submit("a", requires=f'{{"nodes":{len(hosts)}}}' if hosts[1:] else "{}")
+        places = tuple(c.Place(host, None) for host in hosts)
+        self.leader.apply(c.ClaimGang(now, 1, places) if hosts[1:] else c.Claim(now, hosts[0], (c.Pick(1, None),)))
+        for host in hosts if is_started else ():
+            self.leader.apply(c.Begin(now, host, (c.Began("a", self.attempt, now),)))
+
+    def save(self, *members):
+        now = self.leader.clock.now
+        self.leader.apply(c.KeepSnapshots(now, (c.JobSnapshot("a", self.attempt, now, members),), by_attempt=True))
+
+    def release(self):
+        self.leader.apply(c.Release(self.leader.clock.now, ("a",), "asked"))
+
+    def hold(self, **trees):
+        for node in ("n1", "n2", "n3", "n4", "n5"):
+            self.replicator.join(node, *trees.get(node, ()))
+
+
+@pytest.fixture
+def job(replicator):  # noqa: F811
+    return Training(replicator)
+
+
+async def test_older_snapshot_is_repaired_only_if_something_else_needs_it(job):
+    job.place("n1")
+    job.save(snapshot(A))
+    job.save(snapshot(B))
+    job.hold(n1=[B], n2=[A, B])
+    assert (await job.turn(), job.replicator.loop.short) == ([], set())
+    job.replicator.name(A)
+    assert [root for root, _ in await job.turn()] == [A]
+
+
+@pytest.mark.parametrize("event", ["released", "dead"])
+async def test_host_counts_as_a_copy_while_its_attempt_runs(job, event):
+    job.place("n1")
+    job.save(snapshot(A))
+    job.hold(n2=[A])
+    assert (await job.turn(), job.replicator.loop.short) == ([], set())
+    job.release() if event == "released" else job.replicator.cluster.put("n1", State.DEAD)
+    assert [root for root, _ in await job.turn()] == [A]
+
+
+async def test_host_never_receives_its_own_snapshot(job):
+    job.replicator.settings.copies = 5
+    job.place("n1")
+    job.save(snapshot(A))
+    job.hold(n2=[A])
+    assert await job.turn() == [(A, "n3"), (A, "n4"), (A, "n5")]
+
+
+@pytest.mark.parametrize(("copies", "missing"), [(1, set()), (2, {A})])
+async def test_snapshot_that_the_host_gave_up_is_missing_if_another_node_should_have_it(job, copies, missing):
+    job.replicator.settings.copies = copies
+    job.place("n1")
+    job.save(snapshot(A))
+    job.hold()
+    await job.turn()
+    assert set(job.leader.dispatcher.files.missing) == missing
+
+
+async def test_shard_whose_only_copy_is_on_another_member_is_repaired(job):
+    job.place("n1", "n2")
+    job.save(snapshot(A), snapshot(B))
+    job.hold(n2=[A], n3=[B])
+    ((root, node),) = await job.turn()
+    assert (root, node != "n1") == (A, True)
+
+
+async def test_repair_is_cancelled_when_a_newer_snapshot_is_recorded(job):
+    job.place("n1")
+    job.save(snapshot(A))
+    job.hold(n1=[A, B], n2=[B])
+    job.replicator.gate.clear()
+    assert len(await job.turn()) == 1
+    job.save(snapshot(B))
+    await job.turn()
+    job.replicator.gate.set()
+    await job.turn()
+    assert job.leader.dispatcher.files.holders(A) == {"n1"}
+
+
+@pytest.mark.parametrize("is_claimed", [False, True])
+async def test_repair_goes_to_the_node_that_restores_the_snapshot(job, is_claimed):
+    job.place("n1")
+    job.save(snapshot(A, checkpoints=C))
+    job.hold(n2=[A, C], n4=[B])
+    job.release()
+    if is_claimed:
+        job.place("n4", is_started=False)
+    else:
+        job.leader.dispatcher.rounds.planner.preferred[1] = ["n4"]
+    assert await job.turn() == [(A, "n4"), (C, "n4")]
+
+
+async def test_trees_of_one_snapshot_are_repaired_on_the_same_node(job):
+    job.place("n1")
+    job.save(snapshot(A, checkpoints=C))
+    job.hold(n1=[A, C])
+    (_, first), (_, second) = await job.turn()
+    assert first == second
