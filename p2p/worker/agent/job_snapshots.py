@@ -271,8 +271,16 @@ class JobSnapshots:
         if looks := [self._spawn(look(job), job) for job in jobs if job.started_ms is not None]:
             await asyncio.wait(looks, timeout=STOP_SECONDS)
 
-    async def finish(self, job: LocalJob, report: AttemptReport, *, completed: bool) -> Final:
-        """Takes and records the final snapshot of an attempt. Raises the errors of `Watcher.finish`."""
+    async def finish(
+        self,
+        job: LocalJob,
+        report: AttemptReport,
+        *,
+        completed: bool,
+        on_stored: Callable[[Final], None] = lambda final: None,
+    ) -> Final:
+        """Takes and records the final snapshot of an attempt. `on_stored` is called before anything waits for another
+        node. Raises the errors of `Watcher.finish`."""
         attempt = await self._attempt(job)
         if attempt.watching is not None:
             attempt.watching.cancel()
@@ -289,6 +297,7 @@ class JobSnapshots:
         try:
             final = await self._files.run(attempt.watcher.finish, end, ending)
             attempt.results = {final.outputs.root, final.checkpoints.root, (final.project or final.outputs).root}
+            on_stored(final)
             await self._record_last(attempt, final.taken)
         except Exception:
             await self._record_last(attempt, None)
@@ -307,6 +316,10 @@ class JobSnapshots:
             except NO_ANSWER as error:
                 log.info("the last snapshot of job %s is offered again: %s", attempt.job.id, error)
             await asyncio.sleep(AGAIN_SECONDS)
+
+    def copied_to(self, job: LocalJob) -> list[str]:
+        """The nodes that have the attempt's newest snapshot, and therefore most of its outputs."""
+        return attempt.copies.nodes if (attempt := self._attempts.get(job.key)) is not None else []
 
     def reported(self, job: LocalJob) -> None:
         """Cleans up after the leader has accepted the result."""

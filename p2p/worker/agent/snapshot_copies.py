@@ -40,7 +40,7 @@ class SnapshotCopies:
         self._copied: list[_Copied] = []  # starting with the newest recorded one
         self._newest: Snapshot | None = None  # the next capture reuses its files
         self._recorded = 0
-        self._nodes: list[str] = []  # that have the newest copy
+        self.nodes: list[str] = []  # that have the newest copy
         self._made = {saved["root"] for saved in job.spec.checkpoints}
         for snapshot in job.spec.snapshots:
             self._made.update(root for one in snapshot["members"] if one["rank"] == job.rank for root in one["trees"])
@@ -79,7 +79,7 @@ class SnapshotCopies:
             if len(nodes) < copies and self._files.others() and not is_final:
                 reasons = f" ({first_of(refusals)})" if refusals else ""
                 raise Unavailable(f"no other node accepts a copy{reasons}")
-            self._nodes = nodes
+            self.nodes = nodes
 
     async def _rescue(self, snapshot: Snapshot) -> None:
         """Gets a snapshot off a leaving node. It waits for one copy only, because two would share the bandwidth.
@@ -89,10 +89,10 @@ class SnapshotCopies:
         roots = list(dict.fromkeys(tree.root for tree in snapshot.trees.values()))
         for together in (roots[:1], roots[1:]) if snapshot.whole.size > SMALL_BYTES else (roots,):
             made = await asyncio.gather(*(self._copy(root, 1) for root in together))
-            self._nodes = sorted({node for copies in made for node in copies.nodes}) or self._nodes
+            self.nodes = sorted({node for copies in made for node in copies.nodes}) or self.nodes
 
     async def _copy(self, root: str, copies: int) -> Copies:
-        return await self._files.replicate(root, copies, near=self._nodes, of=[self._job.key])
+        return await self._files.replicate(root, copies, near=self.nodes, of=[self._job.key])
 
     def offer(self, now: float) -> SnapshotOffer:
         def age(at: float) -> int:
@@ -128,4 +128,4 @@ class SnapshotCopies:
         """Deletes unrecorded trees on all nodes. The leader may still record the offers of a finished gang member."""
         old = self._made if is_over and self._job.nodes == 1 else self._made - self.in_use()
         self._made = self._made - old
-        self._made |= await self._files.old.discard(old, self._nodes)
+        self._made |= await self._files.old.discard(old, self.nodes)
