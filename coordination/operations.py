@@ -475,6 +475,8 @@ class Operations:
             record["progress"] = json.loads(lease.progress) if lease.progress else None
             record["how_far"] = _how_far(lease, record["progress"], self._dispatcher.mono_ms())
             record["last_sign_of_life_seconds"] = max((self._dispatcher.mono_ms() - lease.alive_at) / 1000, 0.0)
+            if exits := self._dispatcher.rounds.exits_of(record["id"]):
+                record["storing"] = [one.shown(worker) for worker, one in exits.items()]
             add_warnings(record, snapshot_warnings.of_job(self._dispatcher.leases, record["id"]))
         if record.get("service") and self._dispatcher.leads:
             port, problem = (

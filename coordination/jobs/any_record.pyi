@@ -16,6 +16,7 @@ from coordination.jobs.records import ReceivedSource
 from coordination.jobs.records import Rung
 from coordination.jobs.records import SavedFiles
 from coordination.jobs.records import StateCounts
+from coordination.jobs.records import StoringMember
 from coordination.jobs.records import Transition
 from coordination.jobs.records import WarningDetails
 from coordination.responses import AsOf
@@ -72,6 +73,7 @@ class AnyRecord(_Sources, total=False):
     progress: Any
     how_far: HowFar | None
     last_sign_of_life_seconds: float
+    storing: list[StoringMember]
     ready: bool
     ready_port: int | None
     why_not_ready: str | None

@@ -157,6 +157,16 @@ class LeftFiles(TypedDict):
     project: NotRequired[Annotated[FileTree, says(_PROJECT)]]
 
 
+class StoringMember(TypedDict):
+    """A job, or a member of a gang, whose process has exited and whose files are not safe yet."""
+
+    rank: Annotated[int, says("rank of the gang member; otherwise 0")]
+    worker: str
+    holds_resources: Annotated[bool, says("whether its resources stay reserved, because earlier results wait there")]
+    outputs: Annotated[FileTree | None, says("its probable outputs, once they can be downloaded")]
+    project: Annotated[FileTree | None, says(_PROJECT)]
+
+
 class SavedTree(FileTree):
     """A checkpoint that consists of files, such as model weights."""
 
@@ -348,6 +358,7 @@ class _QueuedJob(TypedDict):
         Annotated[HowFar | None, says("estimate while the job is in progress; null if its reports allow none")]
     ]
     last_sign_of_life_seconds: NotRequired[Annotated[float, says("time since the last activity of a job in progress")]]
+    storing: NotRequired[Annotated[list[StoringMember], says("only while a job that has exited copies its files")]]
     ready: NotRequired[Annotated[bool, says("only for a service, from the leader: whether it takes connections")]]
     ready_port: NotRequired[Annotated[int | None, says("with `ready`: the port to which connections go")]]
     why_not_ready: NotRequired[Annotated[str | None, says("with `ready`: the result of a failed probe, or its state")]]

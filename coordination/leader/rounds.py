@@ -26,6 +26,7 @@ from coordination.jobs.fields import ALWAYS_SENT, SENT
 from coordination.jobs.lane import ONE_CPU, Head, lane_key, with_features
 from coordination.leader import trust_rules
 from coordination.leader.endings import Endings
+from coordination.leader.exits import Exit
 from coordination.leader.leases import Lease, LeaseTable
 from coordination.leader.route_checks import RouteChecks
 from coordination.queue import commands as c
@@ -49,7 +50,8 @@ HUNG_UP = "its worker disconnected before it received the job"
 class WorkerCapacity(NamedTuple):
     """A worker's last reported capacity. `total` is its capacity when idle, if it reports that. `ports` are free ports
     for the rendezvous of gangs, and `host` is where the other members reach a worker that has no address.
-    `leaves_in_ms` is the time from this report until the worker starts to leave (`work.ends_at`)."""
+    `leaves_in_ms` is the time from this report until the worker starts to leave (`work.ends_at`). `exits` are its
+    attempts that only store their files."""
 
     free: Offer
     total: Offer | None
@@ -58,6 +60,7 @@ class WorkerCapacity(NamedTuple):
     pool: str = ""
     host: str = ""
     leaves_in_ms: int | None = None
+    exits: tuple[Exit, ...] = ()
 
 
 @dataclass(slots=True, eq=False)
@@ -138,8 +141,29 @@ class PlacementRounds:
             self._leaves_ms.pop(worker, None)
         self._heads = min(max(self._heads, capacity.max_jobs), MOST_HEADS)
         self._stale.add(worker)
-        if worker in self._parked:
+        if self._release_exited(worker) or worker in self._parked:
             self.wake()
+
+    def _release_exited(self, worker: str) -> bool:
+        """Frees the resources of a worker's exited attempts. Returns whether there were any, because a freed quota also
+        concerns other workers."""
+        has_released = False
+        for one in self.capacities[worker].exits if worker in self.capacities else ():
+            running = self.planner.running.get(worker, {}).get(one.job)
+            if running is not None and running.attempt == one.attempt and not one.holds_resources:
+                self.planner.ended(one.job, worker, self._mono_ms())
+                has_released = True
+        return has_released
+
+    def exits_of(self, job: str) -> dict[str, Exit]:
+        """The members of the job's attempt in progress that only store their files, by worker."""
+        return {
+            lease.worker: one
+            for lease in self._leases.members(job)
+            if (capacity := self.capacities.get(lease.worker)) is not None
+            for one in capacity.exits
+            if (one.job, one.attempt) == (job, lease.attempt)
+        }
 
     @property
     def wanted(self) -> tuple[int, int] | None:
@@ -235,6 +259,7 @@ class PlacementRounds:
             grace_ms=grace_ms,
         )
         self.planner.began(attempt, self._mono_ms())
+        self._release_exited(row.worker)  # a worker that returns may have reported the exit already
 
     def _dropped(self, lease: Lease) -> None:
         self.planner.ended(lease.job, lease.worker, self._mono_ms())

@@ -35,6 +35,7 @@ from p2p.worker.agent.capacity import CapacityReporter, Site
 from p2p.worker.agent.checkpoints import Checkpoints
 from p2p.worker.agent.confinement_watch import ConfinementWatch
 from p2p.worker.agent.dispatcher_client import NO_ANSWER, DispatcherClient
+from p2p.worker.agent.exits import Exits
 from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.agent.gpu_faults import GpuFaults, with_cause
 from p2p.worker.agent.heartbeats import Heartbeats
@@ -109,6 +110,7 @@ class WorkerPullLoop(Loop):
         )
         self._ports = GangPorts()
         self._capacity = CapacityReporter(dispatcher, allocations, self._ports, site)
+        self._exits = Exits(allocations, files.expected if files is not None else {})
         self.files, self._logs = files, logs
         self.gpu_faults = files.snapshots.gpu_faults if files is not None else GpuFaults()
         self._secrets = JobSecrets(allocations.node, dispatcher, self.runner, self.until_answered)
@@ -239,6 +241,7 @@ class WorkerPullLoop(Loop):
             ("notes", self._notes.run),
             ("faults", lambda: self.gpu_faults.run(self._on_report)),
             ("report", self._report),
+            ("exits", lambda: self._capacity.report_exits(self._exits)),
             *([("logs", logs.run)] if logs is not None else []),
             ("tidy", self._prune_folders),
             *([("routes", self.route_checks.run)] if self.route_checks is not None else []),

@@ -209,7 +209,7 @@ class ResultOutbox:
         self.ended.update(["completed" if item.ok else item.cause for item in items])
         for key in keys:
             if files is not None:
-                files.snapshots.reported(self._allocations.jobs[key])
+                files.reported(self._allocations.jobs[key])
             self._hooks.metrics.forget(key)
             self._logs_seen.discard(key)
             del self._reports[key]

@@ -1,20 +1,26 @@
-"""Reports this node's capacity to the leader: free resources, features and gang ports."""
+"""Reports this node's capacity to the leader: free resources, features, gang ports and exited attempts."""
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
+from coordination.errors import Refused
 from coordination.jobs import features
+from coordination.leader.exits import Exit
 from coordination.leader.rounds import WorkerCapacity
 from coordination.scheduling.fit import GpuOffer
 from p2p.worker.agent.dispatcher_client import DispatcherClient
+from p2p.worker.agent.exits import Exits
 from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.allocations import Allocations
 
 CLAIM_BATCH = 256
+EXITS_SECONDS = 0.5  # between checks for exited attempts
 LITTLE_GPU_MEMORY_MB = 256  # smaller changes are not worth waking the leader for
 
 
@@ -33,6 +39,7 @@ class CapacityReporter:
         self._dispatcher, self._allocations, self._ports, self._site = dispatcher, allocations, ports, site or Site()
         self._reported_gpus: tuple[GpuOffer, ...] = ()
         self._features = features.of_node(())
+        self._exits: tuple[Exit, ...] = ()
 
     def set_features(self, start_fields: Collection[str], more: Iterable[frozenset[str]]) -> None:
         """Advertises the features that a runner with these `StartSpec` fields supports, and `more`."""
@@ -42,11 +49,20 @@ class CapacityReporter:
         free, total = self._allocations.free(), self._allocations.total
         if free.features != self._features:
             free = replace(free, features=self._features)
-        max_jobs = min(self._allocations.free_slots(), CLAIM_BATCH)
+        slots = self._allocations.free_slots() - sum(one.holds_resources for one in self._exits)
         self._reported_gpus = free.gpus
         pool, host, leaves_at = self._site
         left_ms = None if leaves_at is None else round((leaves_at - time.monotonic()) * 1000)
-        self._dispatcher.update_capacity(WorkerCapacity(free, total, max_jobs, self._ports.free, pool, host, left_ms))
+        max_jobs, ports = min(max(slots, 0), CLAIM_BATCH), self._ports.free
+        self._dispatcher.update_capacity(WorkerCapacity(free, total, max_jobs, ports, pool, host, left_ms, self._exits))
+
+    async def report_exits(self, exits: Exits) -> None:
+        while True:
+            if (found := exits.look(time.monotonic())) != self._exits:
+                self._exits = found
+                with suppress(Refused):  # there is no leader; the next claim reports the change
+                    self.report()
+            await asyncio.sleep(EXITS_SECONDS)
 
     def report_changed_gpus(self) -> None:
         if _differ(self._allocations.free().gpus, self._reported_gpus):

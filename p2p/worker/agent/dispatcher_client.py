@@ -21,6 +21,7 @@ from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.exits import Exit
 from coordination.leader.files.cached_trees import CacheOffer, CacheReport, Listing, Request, Turn
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
@@ -595,6 +596,8 @@ def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
         message["unhealthy"] = unhealthy
     if capacity.pool or capacity.host or capacity.leaves_in_ms is not None:
         message |= {"pool": capacity.pool, "host": capacity.host, "leaves_in_ms": capacity.leaves_in_ms}
+    if capacity.exits:
+        message["exits"] = capacity.exits
     return message
 
 
@@ -619,7 +622,8 @@ def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
     total = marked(capacity.total) if capacity.total is not None else None
     pool, host, left = str(body.get("pool", "")), str(body.get("host", "")), body.get("leaves_in_ms")
     leaves_in_ms = None if left is None else int(left)
-    return WorkerCapacity(free, total, capacity.max_jobs, ports, pool, host, leaves_in_ms)
+    exits = tuple(map(Exit.of, body.get("exits", ())))
+    return WorkerCapacity(free, total, capacity.max_jobs, ports, pool, host, leaves_in_ms, exits)
 
 
 def pack_capacity(capacity: WorkerCapacity) -> Any:

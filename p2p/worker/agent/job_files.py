@@ -27,6 +27,7 @@ from p2p.transfer.download import Unavailable
 from p2p.transfer.sending import outside_links
 from p2p.transfer.tree import BadTree
 from p2p.worker.agent import reach_checks
+from p2p.worker.agent.exits import Trees
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
 from p2p.worker.agent.job_snapshots import STOPPED_FOR, JobSnapshots
 from p2p.worker.agent.outputs.job_outputs import outputs_of
@@ -62,6 +63,7 @@ class JobFiles:
         self._files, self.snapshots, self.work, self._hooks = files, snapshots, work, hooks
         self.outside = OutsideFiles(self.undeclared, lambda: snapshots.runner_pid())  # noqa: PLW0108 - it is set later
         self._tasks: dict[Key, asyncio.Task[None]] = {}
+        self.expected: dict[Key, Trees] = {}  # clients may download these while they are copied
         self.fetch_secrets: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `JobSecrets.fetch`
         self.record_resume: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `resuming.record`
 
@@ -144,12 +146,24 @@ class JobFiles:
         except Exception as error:  # the job must not stay running
             log.exception("the outputs of job %s", job.id)
             outputs, warnings = None, self._give_up(job, report, f"{type(error).__name__}: {error}")
+        self._expect(job, report, (outputs, job.outcome.project))
         few_copies, outside = await asyncio.gather(
             self._replicate(job, outputs), self.outside.warnings(job, report.ended_ms)
         )
         job.outcome.warn(*warnings, *few_copies, *outside)
         job.outcome.outputs = outputs.packed(job.outcome.project) if outputs is not None else b""
         saved()
+
+    def _expect(self, job: LocalJob, report: AttemptReport, trees: Trees) -> None:
+        """The files of an attempt that was stopped or lost are seldom the job's result."""
+        if report.reason in ("exit", "timeout", STOPPED_EARLY):
+            self.expected[job.key] = trees
+            self._files.on_change()
+
+    def reported(self, job: LocalJob) -> None:
+        """Cleans up after the leader has accepted the result."""
+        self.expected.pop(job.key, None)
+        self.snapshots.reported(job)
 
     async def _replicate(self, job: LocalJob, outputs: Outputs | None) -> list[JobWarning]:
         if outputs is None:

@@ -1,0 +1,52 @@
+"""Which exited attempts a worker releases while their files are copied."""
+
+from __future__ import annotations
+
+import pytest
+
+from p2p.worker.agent.exits import SLOW_SECONDS, Exits
+from p2p.worker.allocations import Allocations
+from p2p.worker.phases import Phase
+from tests.unit.coordination.scheduling.virtual_cluster import box
+
+
+@pytest.fixture
+def allocations(tmp_path):
+    return Allocations("w", box("w", cpus=8, gpus=2, memory_mb=1_000), tmp_path, 4)
+
+
+def add(allocations, name, phase=Phase.STORING, gpus=(), **requires):
+    allocations.add({"id": name, "attempt": 1, "requires": requires, "gpus": gpus}).phase = phase
+
+
+def held(exits, now):
+    return {one.job: one.holds_resources for one in exits.look(now)}
+
+
+def test_only_attempts_that_store_for_a_while_are_reported(allocations):
+    exits = Exits(allocations, {})
+    add(allocations, "running", Phase.RUNNING)
+    add(allocations, "preparing", Phase.PREPARING)
+    add(allocations, "storing")
+    assert held(exits, 0) == {}
+    assert held(exits, SLOW_SECONDS) == {"storing": False}
+
+
+@pytest.mark.parametrize(
+    ("shape", "fitting"),
+    [
+        ({"gpus": ["w-0"]}, 2),
+        ({"gpus": ["w-0"], "gpu_share": 0.6}, 3),
+        ({"cpus": 8}, 1),
+        ({"memory_mb": 400}, 2),
+        ({"cpus": 0}, 4),
+    ],
+)
+def test_attempts_beyond_one_full_node_keep_their_resources_until_an_earlier_one_is_safe(allocations, shape, fitting):
+    exits, names = Exits(allocations, {}), "abcdef"
+    for name in names:
+        add(allocations, name, **shape)
+    exits.look(0)
+    assert held(exits, SLOW_SECONDS) == {name: n >= fitting for n, name in enumerate(names)}
+    del allocations.jobs["a", 1]
+    assert held(exits, SLOW_SECONDS) == {name: n >= fitting for n, name in enumerate(names[1:])}
