@@ -37,7 +37,7 @@ from p2p.worker.hooks import CannotStart, Hooks
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.phases import Phase
 from p2p.worker.snapshots.capture import Changed
-from p2p.worker.snapshots.watcher import Final
+from p2p.worker.snapshots.watcher import Final, summary
 
 log = logging.getLogger(__name__)
 
@@ -169,8 +169,8 @@ class JobFiles:
         if outputs is None:
             return []
         self._files.on_change()
-        trees = filter(None, (outputs, job.outcome.project))
-        copied = await asyncio.gather(*(self._files.replicate(tree.root, of=[job.key]) for tree in trees))
+        trees, near = filter(None, (outputs, job.outcome.project)), self.snapshots.copied_to(job)
+        copied = await asyncio.gather(*(self._files.replicate(tree.root, near=near, of=[job.key]) for tree in trees))
         return [_too_few_copies(copies) for copies in copied if copies.refusals][:1]
 
     async def _await_upgrade(self, job: LocalJob) -> None:
@@ -216,9 +216,14 @@ class JobFiles:
 
     async def _take(self, job: LocalJob, report: AttemptReport) -> tuple[Outputs | None, list[JobWarning]]:
         """Records the last snapshot, and returns the outputs and the warnings."""
+
+        def expect(final: Final) -> None:
+            if not final.interruption:
+                self._expect(job, report, (summary(final.outputs), final.project and summary(final.project)))
+
         final, warnings = None, []
         if await self._files.run(self.snapshots.has_files, job):
-            final = await self.snapshots.finish(job, report, completed=completed(report))
+            final = await self.snapshots.finish(job, report, completed=completed(report), on_stored=expect)
             if final.interruption and report.reason == STOPPED_EARLY:
                 warnings.append(job_warnings.STOPPED_IN_SAVE(final.interruption))
             elif final.interruption and (final.resumes or report.reason in STOPPED_FOR) and not job.is_session:
