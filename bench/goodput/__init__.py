@@ -7,8 +7,13 @@ of a run without the cluster.
 
 With ``--large``, two jobs get one power cut each. One has a 2 GB checkpoint, and packages that the next host lacks.
 
+With ``--slow-link``, the jobs and faults are the usual ones, but every host downloads at 100 Mbit/s. Each job saves
+120 MB into a new folder every 30 s and keeps the last two, so a copy takes a third of the time between saves. Each
+member of the gang saves one half.
+
 `schedule` plans the faults, `cluster` runs the jobs of ``project/``, and `faults` injects the faults. All of them write
 to the `record`, from which `account` computes the figures.
 
-Usage: python -m bench.goodput [--minutes N] [--every MINUTES] [--seed N] [--release COMMIT] [--large] [--report FILE]
+Usage: python -m bench.goodput [--minutes N] [--every MINUTES] [--seed N] [--release COMMIT] [--large | --slow-link]
+                               [--report FILE]
 """

@@ -31,11 +31,13 @@ def main() -> None:
     if not options.report:
         if reason := why_not():
             sys.exit(reason)
-        seconds = 60 * (options.minutes or (5 if options.large else 60))
-        plan = schedule.large(seconds) if options.large else schedule.mixed(seconds, 60 * options.every, options.seed)
+        seconds = 60 * (options.minutes or (5 if options.large else 20 if options.megabits else 60))
+        jobs = schedule.SLOW_LINK_JOBS if options.megabits else schedule.JOBS
+        mixed = schedule.mixed(seconds, 60 * options.every, options.seed, jobs)
+        plan = schedule.large(seconds) if options.large else mixed
         options.raw.parent.mkdir(exist_ok=True)
         print(f"raw data: {options.raw}", flush=True)
-        with cluster(plan, options.release) as lab:
+        with cluster(plan, options.release, options.megabits) as lab:
             run(lab, plan, seconds, options)
     sys.exit(0 if summarize(read(options.report or options.raw)) else 1)
 
@@ -45,14 +47,14 @@ def run(lab: Lab, plan: schedule.Schedule, seconds: float, options: argparse.Nam
     steps = round((seconds + HEAD_START_SECONDS) / STEP_SECONDS)  # no job finishes during the measurement
     trainings: list[Training] = []
     for job in sorted(plan, key=lambda job: not job.installs_packages):  # the slowest to start comes first
-        trainings.append(Training(lab, job, steps, options.release))
+        trainings.append(Training(lab, job, steps))
         eventually(lambda: record.newest("step", trainings[-1].job.name)["at"])
 
     undisturbed: dict[Training, str] = {}
     reference = _in_background(lambda: undisturbed.update((one, one.undisturbed_weights()) for one in trainings))
     begin = record.add("begin", release=options.release, seed=options.seed, jobs=[job._asdict() for job in plan])
     record.say(f"all jobs are working; measuring for {seconds / 60:g} min")
-    faults = Faults(lab, record, begin, begin + seconds)
+    faults = Faults(lab, record, begin, begin + seconds, options.megabits)
     injectors = [_in_background(faults.inject, one, plan[one.job]) for one in trainings]
     record.add("end", cores=_keep_house(lab, record, trainings, begin, seconds))
 
@@ -97,11 +99,21 @@ def _in_background(function: Callable[..., None], *arguments: Any) -> threading.
 
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=goodput.__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--minutes", type=float, help="length of the measurement (default: 60, or 5 with --large)")
+    parser.add_argument(
+        "--minutes", type=float, help="length of the measurement (default: 60, 20 with --slow-link, 5 with --large)"
+    )
     parser.add_argument("--every", type=float, default=10, help="minutes between a job's faults (default: 10)")
     parser.add_argument("--seed", type=int, default=1, help="seed of the faults (default: 1)")
     parser.add_argument("--release", help="commit to install instead of this checkout")
-    parser.add_argument("--large", action="store_true", help="compare a plain power cut with a 2 GB job's")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--large", action="store_true", help="compare a plain power cut with a 2 GB job's")
+    mode.add_argument(
+        "--slow-link",
+        dest="megabits",
+        action="store_const",
+        const=schedule.SLOW_MEGABITS,
+        help="make a copy take a third of the time between saves (target: 85 %%)",
+    )
     raw = ROOT / "data" / time.strftime("goodput-%Y%m%d-%H%M%S.jsonl")
     parser.add_argument("--raw", type=Path, default=raw, help="file for the raw data (default: a new one in data/)")
     parser.add_argument("--report", type=Path, help="raw data of an earlier run to summarize, instead of a new run")

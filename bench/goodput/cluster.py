@@ -19,29 +19,32 @@ from tests.support.platforms.builds import unpack
 from tests.support.platforms.fake_driver import A100
 
 SPARE_HOSTS = 3  # a job does not return to the last three hosts on which it failed
-SOURCES = {name: Path(gpu.__file__).with_name(name).read_text() for name in ("train.py", "gpu.py")}
+SOURCES = {name: Path(gpu.__file__).with_name(name).read_text() for name in ("train.py", "train_sharded.py", "gpu.py")}
 WEIGHTS = "out/weights.pt"
 
 
 @contextmanager
-def cluster(jobs: Collection[Job], release: str | None) -> Iterator[Lab]:
+def cluster(jobs: Collection[Job], release: str | None, megabits: int | None) -> Iterator[Lab]:
     """A cluster of this checkout or of a release. Each host has one GPU, so no two jobs share a host."""
     count = sum(job.nodes for job in jobs) + SPARE_HOSTS
     hosts = [Spec(name=f"box-{number}", number=10 + number, gpus=(A100,)) for number in range(1, count + 1)]
     packages.frameworks()
     with Lab(hosts, shared_folder=True, preinstalled=True) as lab:
-        if release:
-            _install(lab, release)
-        else:
-            lab.install()
+        install(lab, release)
         lab.up()
+        for host in lab.hosts.values() if megabits else ():
+            host.limit_download(megabits=megabits)
         events = lab.laptop.path(str(gpu.EVENTS))
         events.touch()
         events.chmod(0o666)
         yield lab
 
 
-def _install(lab: Lab, release: str) -> None:
+def install(lab: Lab, release: str | None) -> None:
+    """Install a release on the laptop, or else this checkout."""
+    if not release:
+        lab.install()
+        return
     with tempfile.TemporaryDirectory() as folder:
         wheel = packages.build_wheel(Path(folder), unpack(release, Path(folder, "source")))
         lab.laptop.write({wheel.name: wheel.read_bytes()})
@@ -50,29 +53,30 @@ def _install(lab: Lab, release: str) -> None:
 
 
 class Training:
-    """A submitted job. A release has no ``p2pctl run``, so it gets the equivalent options of ``submit``.
+    """A submitted job. A release that has no ``p2pctl run`` gets the equivalent options of ``submit``.
 
     Under ``use-gpu``, the driver shows the program at full utilization until it exits, even while it hangs.
     """
 
-    def __init__(self, lab: Lab, job: Job, steps: int, release: str | None) -> None:
-        self.job, self._laptop, self._release = job, lab.laptop, release
-        self._arguments = f"train.py {job.name} {steps} {job.megabytes} {job.seconds_per_save}"
+    def __init__(self, lab: Lab, job: Job, steps: int) -> None:
+        self.job, self._laptop = job, lab.laptop
+        self._has_run = lab.laptop.attempt("p2pctl run --help").returncode == 0
+        self._arguments = f"{job.program} {job.name} {steps} {job.megabytes} {job.seconds_per_save}"
         self._project = Folder(lab.laptop, job.name)
         self._project.write(SOURCES)
-        submit = "submit --working-dir . --output out --gpus 1 --max-attempts 100" if release else "run -d"
+        submit = "run -d" if self._has_run else "submit --working-dir . --output out --gpus 1 --max-attempts 100"
         python = f"{packages.frameworks()}/bin/python"
         if job.nodes > 1:
             submit += f" --nodes {job.nodes}"
         if job.installs_packages:
             packages.download(*packages.PYTORCH)
             self._project.write({"requirements.txt": "\n".join(packages.PYTORCH)})
-            submit, python = submit + (" --environment requirements.txt" if release else ""), "python"
+            submit, python = submit + ("" if self._has_run else " --environment requirements.txt"), "python"
         self.id = self._project.run(f"p2pctl {submit} -- use-gpu {python} {self._arguments}").strip()
 
     def fetched_weights(self) -> str:
         """The hash of the weights that the user gets from the completed job."""
-        self._project.run(f"p2pctl fetch {self.id} ." if self._release else f"p2pctl run --attach {self.id}")
+        self._project.run(f"p2pctl run --attach {self.id}" if self._has_run else f"p2pctl fetch {self.id} .")
         return _hash(self._project.path(WEIGHTS))
 
     def undisturbed_weights(self) -> str:

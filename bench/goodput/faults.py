@@ -23,8 +23,9 @@ SETTLE_SECONDS = 10  # after a recovery and after a repair, so that the next eve
 class Faults:
     """Each job calls `inject` from its own thread. Nothing new is injected after `deadline`."""
 
-    def __init__(self, lab: Lab, record: Record, begin: float, deadline: float) -> None:
+    def __init__(self, lab: Lab, record: Record, begin: float, deadline: float, megabits: int | None) -> None:
         self._lab, self._record, self._begin, self._deadline = lab, record, begin, deadline
+        self._megabits = megabits
         self._one_node_down = threading.Lock()  # so that the voters keep a majority
 
     def inject(self, training: Training, faults: list[Fault]) -> None:
@@ -72,6 +73,8 @@ class Faults:
     def _repair(self, host: Machine, fault: Fault) -> None:
         if fault.kind == POWER_CUT:
             host.power_on()
+            if self._megabits:
+                host.limit_download(megabits=self._megabits)
             host.start_node()
             time.sleep(SETTLE_SECONDS)
         elif fault.kind == LOST_GPU:

@@ -16,6 +16,7 @@ class Job(NamedTuple):
     megabytes: int = 50
     seconds_per_save: int = 10
     installs_packages: bool = False  # otherwise every host already has PyTorch
+    program: str = "train.py"
 
 
 class Fault(NamedTuple):
@@ -26,16 +27,20 @@ class Fault(NamedTuple):
 
 
 Schedule = dict[Job, list[Fault]]
+JOBS = (Job("first"), Job("second"), Job("gang", nodes=2))
+# On such a link, one copy of a checkpoint takes 10 s.
+SLOW_MEGABITS = 100
+SLOW_LINK_JOBS = tuple(job._replace(megabytes=120, seconds_per_save=30, program="train_sharded.py") for job in JOBS)
 
 
-def mixed(seconds: float, period: float, seed: int) -> Schedule:
+def mixed(seconds: float, period: float, seed: int, jobs: tuple[Job, ...] = JOBS) -> Schedule:
     """One fault per job and period. The seed selects their order, moments and ranks, but not how many each kind has.
 
     The jobs take turns in the first 60% of a period, so that the last fault's cost falls within the run.
     """
     rng, kinds, blocks = random.Random(seed), itertools.cycle(TARGET_SECONDS), itertools.cycle((True, False))
     schedule: Schedule = {}
-    for turn, job in enumerate((Job("first"), Job("second"), Job("gang", nodes=2))):
+    for turn, job in enumerate(jobs):
         dealt = list(itertools.islice(kinds, round(seconds / period)))
         rng.shuffle(dealt)
         schedule[job] = [

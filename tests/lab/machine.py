@@ -115,6 +115,11 @@ class Machine:
         """Slow down the packets that the machine receives, until the next boot or a call with None."""
         self._switch.limit_download(self.spec, megabits)
 
+    def received_bytes(self) -> int:
+        """The bytes that its network interface has received since it booted, with the packets' headers."""
+        counters = Path(f"/proc/{self._init}/net/dev").read_text()
+        return int(counters.partition(f"{self.spec.interface}:")[2].split()[0])
+
     def block_inbound(self) -> None:
         """Accept no connections, including ssh, until the next boot."""
         block_inbound(self._init)
