@@ -7,21 +7,24 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Sequence
+import math
+import time
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
 from coordination.http.link import Address, Links
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.priorities import HEADER, Downlink, Priority
+from p2p.filestore.store import Incoming, Missing, Store
 from p2p.system.tasks import cancel_all
-from p2p.transfer.download import Download, Pace, Unavailable, fetch_tree
+from p2p.transfer.content import CHUNK_BYTES
+from p2p.transfer.download import Download, Pace, Turns, Unavailable, fetch_tree
 
 log = logging.getLogger(__name__)
 
-THREADS = 32  # concurrent downloads
+THREADS = 32  # concurrent downloads of each priority
 AGAIN_SECONDS = 2.0
 PATIENCE_SECONDS = 60.0  # a fetch fails after this long without progress
-UNWANTED_SECONDS = 30.0  # a fetch without waiters is cancelled after this long
 
 
 class Fetch:
@@ -30,11 +33,37 @@ class Fetch:
     def __init__(self, root: str) -> None:
         self.root, self.links = root, Links()
         self.hints: dict[str, None] = {}  # nodes that may have it
-        self.left = self.took = 0  # bytes remaining, and bytes received
+        self.arrival: Incoming | None = None
+        self.took, self.moved_at = 0, -math.inf  # bytes received, and when the last ones came
         self.waiting = 0  # callers
+        self.wishes: list[Priority] = []  # of the callers, and of those that are about to poll again
+
+    @property
+    def left(self) -> int:
+        return self.arrival.missing_bytes if self.arrival is not None else 0
+
+    @property
+    def priority(self) -> Priority:
+        return max(self.wishes, default=Priority.REPAIR)
 
     def count(self, size: int) -> None:
-        self.left, self.took = self.left - size, self.took + size
+        self.took, self.moved_at = self.took + size, time.monotonic()
+
+
+class _Turns(Turns):
+    def __init__(self, fetch: Fetch, arrival: Incoming, admits: Callable[[Priority], bool]) -> None:
+        self._fetch, self._arrival, self._admits = fetch, arrival, admits
+
+    def may_request(self) -> bool:
+        if self._arrival.missing_bytes > CHUNK_BYTES and not self._admits(self._fetch.priority):
+            self._arrival.touched_at = self._arrival.written_at = time.time()  # it keeps its parts and its space
+            return False
+        if self._fetch.moved_at == -math.inf:
+            self._fetch.count(0)  # lower ones would delay its first part
+        return True
+
+    def headers(self) -> dict[str, str]:
+        return {HEADER: self._fetch.priority.text}
 
 
 class Fetches:
@@ -52,13 +81,15 @@ class Fetches:
         self._store, self._pace, self._sources = store, pace, sources
         self._make_room, self._on_arrival = make_room, on_arrival
         # Separate from the threads that serve other nodes, or two nodes fetching from each other could deadlock.
-        self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="files-come")
+        self._threads = {one: ThreadPoolExecutor(THREADS, thread_name_prefix="files-come") for one in Priority}
+        self._downlink = Downlink()
         self._under_way: dict[str, Fetch] = {}
         self._bytes = 0  # of finished fetches
 
     async def stop(self) -> None:
         await cancel_all([fetch.task for fetch in self._under_way.values()])
-        await asyncio.to_thread(self._threads.shutdown, cancel_futures=True)
+        for pool in self._threads.values():
+            await asyncio.to_thread(pool.shutdown, cancel_futures=True)
 
     @property
     def left(self) -> dict[str, int]:
@@ -89,15 +120,28 @@ class Fetches:
             del self._under_way[fetch.root]
             self._bytes += fetch.took
 
-    async def wait(self, fetch: Fetch) -> None:
-        """Waits for the tree. Raises Unavailable or OSError. The fetch briefly outlives its last waiter."""
-        fetch.waiting += 1
-        try:
+    async def wait(self, fetch: Fetch, priority: Priority = Priority.AWAITED) -> None:
+        """Waits for the tree. Raises Unavailable or OSError."""
+        with self.wanted(fetch, priority):
             await asyncio.shield(fetch.task)
+
+    @contextmanager
+    def wanted(self, fetch: Fetch, priority: Priority, *, linger_seconds: float = 0.0) -> Iterator[None]:
+        """Keeps the fetch running with at least this priority, until `linger_seconds` after the block."""
+
+        def withdraw() -> None:
+            fetch.wishes.remove(priority)
+            if not fetch.wishes:
+                self._end_unwanted(fetch)
+
+        fetch.waiting += 1
+        fetch.wishes.append(priority)
+        try:
+            yield
         finally:
             fetch.waiting -= 1
-            if not fetch.waiting and not fetch.task.done():
-                asyncio.get_running_loop().call_later(UNWANTED_SECONDS, self._end_unwanted, fetch)
+            if not fetch.task.done():
+                asyncio.get_running_loop().call_later(linger_seconds, withdraw)
 
     def end_unwanted(self, root: str) -> None:
         """Cancels the fetch of this tree now, unless a caller waits for it."""
@@ -116,8 +160,7 @@ class Fetches:
             while True:
                 sources, took = await self._sources(fetch), fetch.took
                 try:
-                    await loop.run_in_executor(self._threads, self._download, fetch, sources)
-                    self._on_arrival()
+                    await loop.run_in_executor(self._threads[fetch.priority], self._download, fetch, sources, loop)
                     return
                 except Unavailable as error:
                     if fetch.took > took:
@@ -129,7 +172,7 @@ class Fetches:
         finally:
             fetch.links.end()  # the thread may still be running
 
-    def _download(self, fetch: Fetch, sources: Sequence[Address]) -> None:
+    def _download(self, fetch: Fetch, sources: Sequence[Address], loop: asyncio.AbstractEventLoop) -> None:
         begun = self._store.arriving(fetch.root)
         arrival = self._store.receive(begun.tree if begun is not None else fetch_tree(fetch.root, sources, fetch.links))
         touched_at = arrival.touched_at
@@ -139,10 +182,14 @@ class Fetches:
             if begun is None:
                 self._store.withdraw(arrival, untouched_since=touched_at)
             raise
+        fetch.arrival, turns = arrival, _Turns(fetch, arrival, self._admits)
         while True:
-            fetch.left = arrival.missing_bytes
-            Download(arrival, links=fetch.links, pace=self._pace, done=fetch.count).run(sources)
+            Download(arrival, links=fetch.links, pace=self._pace, done=fetch.count, turns=turns).run(sources)
             with suppress(Missing):
                 arrival.finish()
                 break
         self._store.restore()
+        loop.call_soon_threadsafe(self._on_arrival)  # also if the fetch was cancelled too late
+
+    def _admits(self, priority: Priority) -> bool:
+        return self._downlink.admits(priority, [one for one in self._under_way.copy().values() if one.left])

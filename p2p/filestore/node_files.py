@@ -16,7 +16,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Protocol, TypeVar
-from urllib.parse import quote
+from urllib.parse import urlencode
 
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
@@ -40,6 +40,7 @@ from p2p.filestore.copy_targets import Copies, CopyTarget, preference
 from p2p.filestore.fetches import Fetch, Fetches
 from p2p.filestore.old_trees import OldTrees
 from p2p.filestore.peer_addresses import PeerAddresses
+from p2p.filestore.priorities import Priority, Uplink
 from p2p.filestore.store import Missing, Store
 from p2p.filestore.untrusted.depositor import Depositor
 from p2p.filestore.untrusted.deposits import Deposits
@@ -54,6 +55,8 @@ T = TypeVar("T")
 
 THREADS = 16  # for serving reads and hashing
 HOLD_SECONDS = 4.0  # a slower request gets a progress response, since tunnels time out after five seconds
+LOOK_SECONDS = 0.25  # how soon a transfer notices that its caller or its tree has gone
+NODE_POLL_SECONDS, CLIENT_POLL_SECONDS = 5.0, 30.0  # a fetch waits this long for the next poll of its caller
 HEARD_SECONDS = 60.0  # how long a verification result is kept for its caller
 HOLDERS_SECONDS = 3.0  # a transfer does not wait for a slow leader, because it can try the other nodes instead
 BRIEF_SECONDS = 0.3  # the same when the source is known, or this node is leaving
@@ -140,6 +143,7 @@ class NodeFiles:
             make_room=lambda size: self.make_room(size),  # noqa: PLW0108 - the loops set these two later
             on_arrival=lambda: self.on_change(),  # noqa: PLW0108
         )
+        self.uplink = Uplink()
         self._soon: set[asyncio.Task[Any]] = set()
         self._spreading: dict[tuple[str, int], asyncio.Task[list[str]]] = {}  # by root and number of copies
         self._checks: dict[str, asyncio.Task[bool]] = {}  # verifications that are running or whose result is unclaimed
@@ -238,11 +242,11 @@ class NodeFiles:
 
     # -- downloading ---------------------------------------------------------------------------------------------------
 
-    async def ensure(self, root: str, *, hints: Collection[str] = ()) -> None:
+    async def ensure(self, root: str, *, hints: Collection[str] = (), priority: Priority = Priority.AWAITED) -> None:
         """Waits until this node has the tree. `hints` are nodes that may have it. Raises Unavailable or OSError."""
         if not self.store.has(root):
             async with self._explained(root):
-                await self.fetches.wait(self.fetches.begin(root, hints))
+                await self.fetches.wait(self.fetches.begin(root, hints), priority)
 
     async def _sources(self, fetch: Fetch) -> Sequence[Address]:
         """The sources for one try of a fetch. The archive is one only if no node is known to have the tree."""
@@ -304,7 +308,7 @@ class NodeFiles:
 
         async def fetch() -> None:
             try:
-                await self.ensure(root)
+                await self.ensure(root, priority=Priority.REPAIR)
             except (Unavailable, OSError) as error:
                 log.warning("files %s: %s", root[:12], error)
 
@@ -339,22 +343,27 @@ class NodeFiles:
 
     # -- replicating ---------------------------------------------------------------------------------------------------
 
-    async def hold(self, root: str, source: str | None) -> dict[str, Any]:
-        """Takes a copy for another node, which polls this. The response reports progress in bytes."""
-        return {**await self._hold(root, source), "free_bytes": await self.free_bytes()}
-
-    async def _hold(self, root: str, source: str | None) -> dict[str, Any]:
+    async def hold(
+        self, root: str, source: str | None, priority: Priority | None = None, is_gone: Callable[[], bool] = bool
+    ) -> dict[str, Any]:
+        """Takes a copy for another node, which polls this. The response reports progress in bytes. A caller that names
+        a `priority` polls without a pause, and the fetch stops when that caller `is_gone`."""
         if self.store.has(root):
-            return {"has": True, "left": 0, "took": 0, "why": ""}
+            return {"has": True, "left": 0, "took": 0, "why": "", "free_bytes": await self.free_bytes()}
         why, fetch = "", self.fetches.begin(root, [source] if source else ())
-        try:
+        wish, linger = (Priority.NEW, CLIENT_POLL_SECONDS) if priority is None else (priority, NODE_POLL_SECONDS)
+        with self.fetches.wanted(fetch, wish, linger_seconds=linger), suppress(TimeoutError):
             async with asyncio.timeout(HOLD_SECONDS):
-                await self.fetches.wait(fetch)
-        except TimeoutError:
-            pass  # the fetch continues
-        except (Unavailable, OSError) as error:
-            why = str(error)
-        return {"has": self.store.has(root), "left": fetch.left, "took": fetch.took, "why": why}
+                await _wait_unless(fetch.task, is_gone)
+        if fetch.task.done():
+            try:
+                fetch.task.result()
+            except (Unavailable, OSError) as error:
+                why = str(error)
+        elif priority is not None and is_gone():
+            self.fetches.end_unwanted(root)
+        progress = {"has": self.store.has(root), "left": fetch.left, "took": fetch.took, "why": why}
+        return {**progress, "free_bytes": await self.free_bytes()}
 
     async def hold_bundle(self, roots: Sequence[str]) -> dict[str, Any]:
         """As `hold`, for the small trees among these: ``{"has", "done"}``, with the roots that this node has now."""
@@ -415,7 +424,8 @@ class NodeFiles:
         self, root: str, copies: int = 0, near: Collection[str] = (), *, of: Collection[tuple[str, int]] = ()
     ) -> Copies:
         """As `spread`, with the reasons for missing copies. A copy on a leaving node is listed but does not count, and
-        so is one on an untrusted node. Such a node must name the attempts that the tree is `of`."""
+        so is one on an untrusted node. Such a node must name the attempts that the tree is `of`. Gives up as soon as
+        this node no longer has the tree."""
         if self.peers.is_untrusted:
             return await self._depositor.deposit(root, copies, of)
         risks = self.peers.staying()
@@ -432,22 +442,34 @@ class NodeFiles:
             ranks = {node: preference(CopyTarget(risks[node], self._shortage(node)), holders) for node in candidates}
             candidates.sort(key=lambda node: (ranks[node][:2], node not in near, ranks[node]))
             asked, candidates = candidates[:lacking], candidates[lacking:]
-            taken = await asyncio.gather(*(self.give(root, node) for node in asked))
+            taken = await asyncio.gather(*(self._give_own(root, node) for node in asked))
             has.update(node for node, why in zip(asked, taken, strict=True) if not why)
             refusals += filter(None, taken)
+            if not self.store.has(root):
+                return Copies(sorted(has - {self.node}), wanted, list(dict.fromkeys(refusals)))
         return Copies(sorted(has), wanted, refusals if lacking > 0 else [])
+
+    async def _give_own(self, root: str, node: str) -> str:
+        giving = asyncio.create_task(self.give(root, node), name=f"give-{root[:12]}")
+        try:
+            await _wait_unless(giving, lambda: not self.store.has(root))
+            return giving.result() if giving.done() else f"{self.node} no longer has these files"
+        finally:
+            await cancel_all([giving])
 
     def _shortage(self, node: str) -> int:
         free_bytes, at = self._free_on.get(node, (None, 0.0))
         return shortage(free_bytes) if time.monotonic() - at < SPACE_SECONDS else 0
 
-    async def give(self, root: str, node: str) -> str:
-        """Asks a node to take a copy. Returns the reason for a failure, or ""."""
-        source = f"?source={quote(self.node, safe='')}" if self.store.has(root) else ""
+    async def give(self, root: str, node: str, *, priority: Priority = Priority.NEW) -> str:
+        """Asks a node to take a copy. Returns the reason for a failure, or "". Cancelling this stops the transfer."""
+        query = {"priority": priority.text} | ({"source": self.node} if self.store.has(root) else {})
         while True:
             try:
-                answer = await self.ask(node, f"/trees/{root}/hold{source}")
+                answer = await self.ask(node, f"/trees/{root}/hold?{urlencode(query)}")
             except (LinkBroken, LinkRefused) as error:
+                if isinstance(error, LinkRefused) and error.status == 400 and query.pop("priority", None):
+                    continue  # an older release
                 return str(error)
             self._free_on[node] = answer.get("free_bytes"), time.monotonic()
             if answer.get("has"):
@@ -458,23 +480,29 @@ class NodeFiles:
     async def ask(self, node: str, path: str, body: bytes = b"") -> dict[str, Any]:
         """As `_post`. Gives up when the node is declared dead, which is sooner than its connection times out."""
         if addresses := self.addresses([node]):
-            answer = asyncio.get_running_loop().run_in_executor(self._ask_threads, self._post, addresses, path, body)
+            loop, links = asyncio.get_running_loop(), Links()
+            answer = loop.run_in_executor(self._ask_threads, self._post, links, addresses, path, body)
             try:
-                while self.addresses([node]):
-                    await asyncio.wait([answer], timeout=1.0)
-                    if answer.done():
-                        return answer.result()
+                await _wait_unless(answer, lambda: self._asking.ended or not self.addresses([node]))
+                if answer.done():
+                    return answer.result()
             finally:
                 answer.cancel()
+                links.end()  # the other node sees that the caller has gone
         raise LinkBroken(f"{node} cannot be reached")
 
-    def _post(self, addresses: Sequence[Address], path: str, body: bytes) -> dict[str, Any]:
+    def _post(self, links: Links, addresses: Sequence[Address], path: str, body: bytes) -> dict[str, Any]:
         """Posts to the first address that works. Raises the last one's LinkBroken or LinkRefused."""
         for address in addresses:
             try:
-                with self._asking.to(address) as link:
+                with links.to(address) as link:
                     return link.post(path, body)
             except (LinkBroken, LinkRefused):
-                if address is addresses[-1]:
+                if address is addresses[-1] or links.ended:
                     raise
         raise LinkBroken("there is no route to the node")
+
+
+async def _wait_unless(work: asyncio.Future[Any], is_pointless: Callable[[], bool]) -> None:
+    while not work.done() and not is_pointless():
+        await asyncio.wait([work], timeout=LOOK_SECONDS)

@@ -27,6 +27,7 @@ MOST_SOURCES = 4
 TRIES = 4  # consecutive failures before a source is dropped
 PAUSE_SECONDS = 0.2
 LATE_SECONDS = 3.0  # a slower batch may also be requested from another node
+LOOK_SECONDS = 0.1  # how often a paused download checks whether it may continue
 
 
 class Unavailable(Exception):
@@ -86,6 +87,17 @@ def fetch_tree(root: str, sources: Sequence[Address], links: Links | None = None
     raise Unavailable("; ".join(dict.fromkeys(said)) or f"no node that can be reached has the files {root[:12]}")
 
 
+class Turns:
+    """How a download shares a node's link with other downloads. This default is for one that is alone."""
+
+    def may_request(self) -> bool:
+        """Must not block."""
+        return True
+
+    def headers(self) -> dict[str, str]:
+        return {}
+
+
 @dataclass(slots=True)
 class _Batch:
     """The parts of one request."""
@@ -105,9 +117,11 @@ class Download:
         links: Links | None = None,
         pace: Pace | None = None,
         done: Callable[[int], None] = lambda size: None,
+        turns: Turns | None = None,
     ) -> None:
         """`done` is called with the size of new parts, by one thread at a time. Ending `links` cancels the download."""
         self._arrival, self._links, self._pace, self._done = arrival, links or Links(), pace or Pace(), done
+        self._turns = turns or Turns()
         self._changed = threading.Condition()  # guards all that follows
         self._missing: set[int] = set()
         self._left: deque[int] = deque()  # missing parts that are not requested now
@@ -182,18 +196,19 @@ class Download:
             while not self._is_over():
                 now = time.monotonic()
                 late = [one for one in self._asked.values() if not one.doubled]
-                if self._left:
+                first = min(late, key=lambda one: one.late_at, default=None)
+                if not self._left and not self._asked:
+                    return None
+                if not (self._left or (first and first.late_at <= now)) or not self._turns.may_request():
+                    self._changed.wait(LOOK_SECONDS)
+                    continue
+                if self._left or first is None:
                     found = next(batches(self._arrival.parts, self._left, size=size, spans=BATCH_SPANS))
                     for _ in found:
                         self._left.popleft()
                     found.sort()  # returned parts are queued out of order
-                elif late and (first := min(late, key=lambda one: one.late_at)).late_at <= now:
-                    first.doubled, found = True, [number for number in first.parts if number in self._missing]
-                elif self._asked:
-                    self._changed.wait(max(min((one.late_at for one in late), default=now + 1) - now, 0.01))
-                    continue
                 else:
-                    return None
+                    first.doubled, found = True, [number for number in first.parts if number in self._missing]
                 batch = self._asked[link] = _Batch(deque(found), now + LATE_SECONDS)
                 return batch
             return None
@@ -212,7 +227,9 @@ class Download:
     def _fetch(self, link: Link, batch: _Batch, buffer: memoryview) -> None:
         """Requests a batch, and removes its parts as they arrive."""
         arrival = self._arrival
-        with link.get(f"/trees/{arrival.tree.root}/parts?parts={ranges(batch.parts)}") as response:
+        with link.get(
+            f"/trees/{arrival.tree.root}/parts?parts={ranges(batch.parts)}", self._turns.headers()
+        ) as response:
             while batch.parts:
                 numbers, size = _first_group(batch.parts, arrival.parts.lengths)
                 read_into(response, buffer[:size])

@@ -35,7 +35,7 @@ from p2p.api.server.file_body import Piece, send
 from p2p.api.server.policy import ADMIN, LOCAL, MEMBER, NODE, Policy, Routes
 from p2p.api.server.relay import DIRECT, NO_HEADERS, NOT_HERE, elsewhere, relay
 from p2p.cluster.releases import voters_below
-from p2p.filestore import bundles, handover
+from p2p.filestore import bundles, handover, priorities
 from p2p.filestore.backup.archive import Archive
 from p2p.filestore.cache_entries import CacheEntry
 from p2p.filestore.store import Incoming, Missing
@@ -147,11 +147,14 @@ async def keep(request: web.Request) -> web.Response:
 @routes.post("/trees/{root}/hold", Policy(ADMIN, LOCAL, held=True))
 async def hold(request: web.Request) -> web.StreamResponse:
     """Makes this node, or ?node=, fetch a copy from ?source= or any holder. Responds within seconds with ``{"has",
-    "left", "took", "why"}``, and the client polls until `has`."""
-    check_query(request, "source", "node")
+    "left", "took", "why"}``, and the client polls until `has`. With ?priority= (awaited, new or repair), the fetch
+    stops as soon as the client disconnects or pauses."""
+    check_query(request, "source", "node", "priority")
+    priority = priorities.BY_TEXT.get(query_text(request, "priority", tuple(priorities.BY_TEXT)) or "")
     if (other := elsewhere(request, query_text(request, "node"))) is not None:
         return await relay(request, other, request.rel_url.raw_path_qs)
-    return answer(request, await context(request).files.hold(root_of(request), query_text(request, "source")))
+    files, source = context(request).files, query_text(request, "source")
+    return answer(request, await files.hold(root_of(request), source, priority, lambda: request.transport is None))
 
 
 @routes.post("/trees/hold", Policy(NODE, LOCAL, held=True))
@@ -243,6 +246,7 @@ async def parts(request: web.Request) -> web.StreamResponse:
         return await from_elsewhere(request, root, request.rel_url.raw_path_qs, partial(_archived_parts, request))
     with parts_errors():
         pieces, size = await files.run(_pieces, numbered, query_text(request, "parts") or "")
+    await files.uplink.admit(priorities.BY_TEXT.get(request.headers.get(priorities.HEADER, "")))
     response = web.StreamResponse(headers={"Content-Type": BYTES, "Content-Length": str(size)})
     await response.prepare(request)
     if request.method != "HEAD":

@@ -76,8 +76,7 @@ async def test_fetch_continues_while_it_makes_progress(node: FetchingNode, monke
     assert -9 in source.sent
 
 
-async def test_fetch_is_cancelled_with_its_last_waiter(node: FetchingNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fetches, "UNWANTED_SECONDS", 0.0)
+async def test_fetch_is_cancelled_with_its_last_waiter(node: FetchingNode) -> None:
     source = node.others[0]
     source.send, node.ways = Source.hang, [source.address]
     fetch = node.fetches.begin(node.root, ())

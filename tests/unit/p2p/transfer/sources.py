@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 import urllib.parse
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -134,7 +134,24 @@ class _Handler(BaseHTTPRequestHandler):
 @contextmanager
 def sources(folder: Path, *names: str, chunks: int = 6, small: int = 1) -> Iterator[list[Source]]:
     """Yield nodes that all hold the same tree."""
-    scanned = scan(folder_of(folder / "folder", chunks, small))
+    folder_of(folder / "folder", chunks, small)
+    with _serving(folder, names) as made:
+        yield made
+
+
+@contextmanager
+def serving(folder: Path, files: dict[str, bytes]) -> Iterator[Source]:
+    """Yield a node that holds a tree of these files."""
+    (folder / "folder").mkdir(parents=True)
+    for name, content in files.items():
+        (folder / "folder" / name).write_bytes(content)
+    with _serving(folder, [folder.name]) as (source,):
+        yield source
+
+
+@contextmanager
+def _serving(folder: Path, names: Sequence[str]) -> Iterator[list[Source]]:
+    scanned = scan(folder / "folder")
     store = Store(folder / "theirs")
     store.add(scanned.tree, scanned.files, link=False)
     made = [Source(store, scanned.tree, name) for name in names]

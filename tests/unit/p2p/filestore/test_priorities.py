@@ -1,0 +1,138 @@
+"""Which of a node's transfers uses its link, and how a transfer stops when its caller or its tree has gone."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from contextlib import ExitStack
+
+import pytest
+
+from coordination.http.link import LinkRefused
+from p2p.filestore import fetches, node_files, priorities
+from p2p.filestore.fetches import Fetches
+from p2p.filestore.priorities import Downlink, Priority, Uplink
+from p2p.filestore.store import Store
+from p2p.transfer.content import CHUNK_BYTES
+from p2p.transfer.download import Pace
+from tests.support.patience import HUNG
+from tests.unit.p2p.filestore.test_node_files import here  # noqa: F401
+from tests.unit.p2p.transfer.sources import serving
+
+
+class Receiver:
+    """Fetches `urgent`, whose source stops after one part until `go_on` is set, and `other`."""
+
+    def __init__(self, folder, urgent, other, monkeypatch):
+        self.urgent, self.other, self.go_on, self.paused = urgent, other, threading.Event(), threading.Event()
+        self.store = Store(folder / "ours")
+        self.fetches = Fetches(self.store, Pace(), sources=self._sources, make_room=int, on_arrival=int)
+        is_asked, admits = threading.Event(), Downlink.admits
+
+        def send(source, number, data):
+            is_asked.set()
+            assert not number or self.go_on.wait(HUNG)
+            return data
+
+        urgent.send, self.is_asked = send, is_asked
+        monkeypatch.setattr(Downlink, "admits", lambda *asked: admits(*asked) or bool(self.paused.set()))
+
+    async def _sources(self, fetch):
+        return [source.address for source in (self.urgent, self.other) if source.tree.root == fetch.root]
+
+    def fetch(self, source, priority):
+        return asyncio.create_task(self.fetches.wait(self.fetches.begin(source.tree.root, ()), priority))
+
+    async def pause_other(self, priority):
+        waiting = [self.fetch(self.urgent, Priority.AWAITED)]
+        assert await asyncio.to_thread(self.is_asked.wait, HUNG)
+        waiting.append(self.fetch(self.other, priority))
+        assert await asyncio.to_thread(self.paused.wait, HUNG)
+        return waiting
+
+
+@pytest.fixture
+async def node(tmp_path, monkeypatch):
+    monkeypatch.setattr(priorities, "ACTIVE_SECONDS", 10 * HUNG)
+    monkeypatch.setattr(priorities, "TURN_SECONDS", 10 * HUNG)
+    monkeypatch.setattr(fetches, "PATIENCE_SECONDS", 0.0)
+    with ExitStack() as stack:
+        two = [
+            stack.enter_context(serving(tmp_path / name, {"a": a * CHUNK_BYTES + b * CHUNK_BYTES}))
+            for name, a, b in (("urgent", b"a", b"b"), ("other", b"c", b"d"))
+        ]
+        made = Receiver(tmp_path, *two, monkeypatch)
+        yield made
+        made.go_on.set()
+        await made.fetches.stop()
+
+
+@pytest.mark.parametrize("priority", [Priority.REPAIR, Priority.NEW])
+async def test_lower_fetch_pauses_until_the_restore_is_complete(node, priority):
+    waiting = await node.pause_other(priority)
+    assert not any("parts" in path for path in node.other.asked)
+    node.go_on.set()
+    await asyncio.gather(*waiting)
+    assert sorted(node.other.sent) == [0, 1]
+
+
+async def test_joined_fetch_takes_the_highest_priority(node):
+    restore, repair = await node.pause_other(Priority.REPAIR)
+    await asyncio.gather(repair, node.fetch(node.other, Priority.AWAITED))
+    assert not restore.done()
+
+
+@pytest.mark.parametrize("limit", ["ACTIVE_SECONDS", "TURN_SECONDS"])
+async def test_repair_continues_beside_a_stalled_or_endless_restore(node, monkeypatch, limit):
+    restore, repair = await node.pause_other(Priority.REPAIR)
+    monkeypatch.setattr(priorities, limit, 0.01)
+    await repair
+    assert not restore.done()
+
+
+async def test_source_delays_only_repairs_for_a_restore(monkeypatch):
+    monkeypatch.setattr(priorities, "SERVING_SECONDS", 10 * HUNG)
+    uplink = Uplink()
+    order = [Priority.REPAIR, Priority.AWAITED, Priority.REPAIR, Priority.NEW, None]
+    requests = [asyncio.create_task(uplink.admit(priority)) for priority in order]
+    await requests[-1]
+    assert [request.done() for request in requests] == [True, True, False, True, True]
+    requests[2].cancel()
+    monkeypatch.setattr(priorities, "DELAY_SECONDS", 0.01)
+    await asyncio.wait_for(uplink.admit(Priority.REPAIR), HUNG)
+
+
+@pytest.mark.parametrize(("priority", "continues"), [(Priority.NEW, False), (None, True)])
+async def test_fetch_stops_when_the_polling_node_disconnects(here, priority, continues):  # noqa: F811
+    """A client of an earlier release may disconnect between its polls."""
+    here.files.fetches._sources = lambda fetch: asyncio.Event().wait()
+    await here.files.hold("0" * 64, None, priority, lambda: True)
+    assert bool(here.files.fetches.left) == continues
+
+
+async def test_replicate_returns_when_the_tree_is_given_up(here, monkeypatch):  # noqa: F811
+    del here.files.give
+    asked = []
+
+    def post(links, addresses, path, body):
+        asked.append(links)
+        here.files.store.drop(here.root)
+        links.wait(2 * HUNG)
+
+    monkeypatch.setattr(node_files, "LOOK_SECONDS", 0.01)
+    here.files._post = post
+    copies = await asyncio.wait_for(here.files.replicate(here.root), HUNG)
+    assert copies == ([], 2, ["n1 no longer has these files"])
+    assert [links.ended for links in asked] == [True]
+
+
+async def test_older_release_is_asked_without_a_priority(here):  # noqa: F811
+    del here.files.give
+
+    def post(links, addresses, path, body):
+        if "priority" in path:
+            raise LinkRefused(400, "priority: there is no such parameter")
+        return {"has": path.endswith("?source=n1"), "why": "no source"}
+
+    here.files._post = post
+    assert await here.files.give(here.root, "n3", priority=Priority.REPAIR) == ""
