@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from coordination.jobs.records import StoringMember
+from coordination.jobs.records import FileTree, StoringMember
 from coordination.queue.tables.files import Outputs
 
 
@@ -32,7 +32,9 @@ class Exit(NamedTuple):
         return Exit(job, attempt, rank, tuple(gpus), holds_resources, *trees)
 
     def shown(self, worker: str) -> StoringMember:
-        outputs, project = (tree and tree._asdict() for tree in (self.outputs, self.project))
+        outputs, project = (
+            tree and FileTree(root=tree.root, size=tree.size, files=tree.files) for tree in (self.outputs, self.project)
+        )
         return StoringMember(
             rank=self.rank, worker=worker, holds_resources=self.holds_resources, outputs=outputs, project=project
         )

@@ -96,7 +96,7 @@ def fetch_all(
     """Downloads trees concurrently, and calls `came` for each on this thread, in the order of `wanted`. A node may be
     unreachable for `patience` seconds. Ctrl-C stops the downloads, and the next call resumes them. When a download
     fails, its thread calls `is_superseded` with its position in `wanted`."""
-    source = _Source(client.address())
+    source = Source(client.address())
     todo: queue.SimpleQueue[int] = queue.SimpleQueue()
     ended: queue.SimpleQueue[tuple[int, Landed | CliError | BaseException]] = queue.SimpleQueue()
     for number in range(len(wanted)):
@@ -143,7 +143,7 @@ def fetch_all(
 
 
 def _fetch(
-    source: _Source, wanted: Wanted, download: Land, bar: Bytes, patience: float, is_superseded: Callable[[], bool]
+    source: Source, wanted: Wanted, download: Land, bar: Bytes, patience: float, is_superseded: Callable[[], bool]
 ) -> Landed | CliError:
     """Retries for `patience` seconds while the node does not respond."""
 
@@ -176,7 +176,7 @@ def _fetch(
             return CliError(f"{error.filename or wanted.into}: {error.strerror or error}")
 
 
-class _Source:
+class Source:
     """The address of a node, whose connections can all be closed together."""
 
     def __init__(self, address: Address) -> None:

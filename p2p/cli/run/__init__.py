@@ -6,5 +6,6 @@ environment file, `defaults` fills in the flags, and `local_paths` redirects the
 decisions that have changed.
 
 `earlier_runs` decides which results of earlier runs are uploaded. After the submission, `grid` follows an array, and
-`bring_back` has the `job_changes` applied by `merge`, which lists them in the `ledger`.
+`bring_back` has the `job_changes` applied by `merge`, which lists them in the `ledger`. `early_download` fetches them
+while the cluster still copies them.
 """

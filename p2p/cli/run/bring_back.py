@@ -6,6 +6,7 @@ import os
 import posixpath
 import re
 import shlex
+import shutil
 import stat
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -22,11 +23,11 @@ from p2p.cli.job_numbers import array_number_of
 from p2p.cli.run import earlier_runs, moved_versions
 from p2p.cli.run.job_changes import JobChanges, start_of
 from p2p.cli.run.ledger import Ledger
-from p2p.cli.run.merge import Merge, Merged, Run
+from p2p.cli.run.merge import Merge, Merged, Run, Shortcut
 from p2p.cli.run.run_folders import RUNS, folder_of
 from p2p.system.errors import CliError
 from p2p.transfer.fetching.fetch_record import final_result, request_bodies
-from p2p.transfer.fetching.landing import Landed, Wanted
+from p2p.transfer.fetching.landing import STAGING, Landed, Wanted
 from p2p.transfer.fetching.results import Choice, Left, conflicts, deletion, left_by
 from p2p.transfer.fetching.selection import Selection
 from p2p.transfer.fetching.staging import Begin
@@ -56,6 +57,9 @@ class Destination:
         left = left_by(record, self._ledger.top, Choice())
         is_member = "." in record["id"]
         if left is None or not self._job.get("output_paths"):
+            if self._job.get("output_paths") and not is_member and (staging := self._ledger.top / STAGING).exists():
+                with _local_errors(), self._ledger.updated():  # see `stage`
+                    shutil.rmtree(staging, ignore_errors=True)
             if not is_member:
                 self._say(_why_nothing(record, left, self._number))
             return
@@ -72,11 +76,21 @@ class Destination:
                 for body in request_bodies([final], self._client.address):
                     self._client.post("/retention/fetched", body)
 
-    def _merge(self, record: AnyRecord, left: Left) -> tuple[JobChanges, Merged]:
+    def stage(self, expected: AnyRecord, address: Address, begin: Begin, shortcuts: Iterable[Shortcut]) -> None:
+        """Downloads what `bring` would need for this record, and merges nothing. Raises as `Merge.download` does."""
+        if self._job.get("output_paths") and (left := left_by(expected, self._ledger.top, Choice())):
+            with self._ledger.updated():
+                merge = Merge(JobChanges(expected, left, address), self._ledger, self._run_of(expected, left))
+                merge.download(address, begin, shortcuts)
+
+    def _run_of(self, record: AnyRecord, left: Left) -> Run:
         index = record["id"].partition(".")[2]
         folder, command = posixpath.join(self._number, index).rstrip("/"), shlex.join(self._job["command"])
         result, submitted_ns = f"{left.job} {left.attempt}", round(record["created_at"] * 1e9)
-        run = Run(result, self._number, command, submitted_ns, self._start, folder, bool(index))
+        return Run(result, self._number, command, submitted_ns, self._start, folder, bool(index))
+
+    def _merge(self, record: AnyRecord, left: Left) -> tuple[JobChanges, Merged]:
+        run = self._run_of(record, left)
         downloaded: list[tuple[JobChanges, Merge]] = []
 
         def download(address: Address, wanted: Wanted, begin: Begin) -> Landed:
@@ -87,7 +101,7 @@ class Destination:
 
         transfers.fetch(self._client, Wanted({}, self._ledger.top), download)
         changes, merge = downloaded[0]
-        if changes.attempt_folders and not index:
+        if changes.attempt_folders and not run.is_apart:
             self._ledger.attempt_folders[self._number] = changes.attempt_folders
         return changes, merge.apply()
 

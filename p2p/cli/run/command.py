@@ -8,7 +8,7 @@ import re
 import shlex
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Annotated, Any, get_args
 
@@ -28,6 +28,7 @@ from p2p.cli.output import timeline as show_timeline
 from p2p.cli.output.terminal import say
 from p2p.cli.run import grid, ledger, project, streams
 from p2p.cli.run.bring_back import Destination
+from p2p.cli.run.early_download import EarlyDownload
 from p2p.cli.run.opening import Opening
 from p2p.cli.run.start import start
 from p2p.cli.submit import command as submitting
@@ -147,7 +148,10 @@ def _attach(
             code = outcome.exit_code(record) if outcome.is_over(record) else outcome.TOO_LATE
             shown = grid.table(client, id)
         else:
-            followed = streams.follow_job(client, record, tell, until, quiet=call.as_json, p2pctl=_p2pctl(call))
+            with closing(EarlyDownload(client, into)) as early:
+                followed = streams.follow_job(
+                    client, record, tell, until, quiet=call.as_json, p2pctl=_p2pctl(call), on_record=early.update
+                )
             record, closing_lines, code = followed.record, followed.closing_lines, followed.exit_code
             if outcome.is_over(record):
                 into.bring(record)

@@ -34,6 +34,7 @@ from p2p.cli.run.local_project import LocalProject, move, set_status
 from p2p.cli.run.moved_versions import MovedVersions
 from p2p.cli.run.run_folders import RunFolders
 from p2p.transfer.content import CHUNK_BYTES, digests_of
+from p2p.transfer.download import Unavailable, fetch_tree
 from p2p.transfer.fetching.landing import STAGING
 from p2p.transfer.fetching.staging import Begin, Chunks, Staging, locked
 from p2p.transfer.sending.choose import folders_above
@@ -41,6 +42,8 @@ from p2p.transfer.tree import Entry
 
 MOST_UNSEEN = 1_000  # of one folder, which may have a dataset
 SIDE_FILES = ("-wal", "-shm", "-journal")  # SQLite applies them to whichever database is beside them
+
+Shortcut = tuple[str, Address]  # the root of a tree that may have some of the job's files, and where to get it
 
 
 class Run(NamedTuple):
@@ -106,12 +109,15 @@ class Merge:
         place = self._folders.place(path, self._run.folder) if self._run.is_apart else path
         return not self._has_new_content(path) or self._local.has(place, self._written[path].entry)
 
-    def download(self, address: Address, begin: Begin) -> None:
-        """Raises Unavailable and OSError, and may then be repeated."""
+    def download(self, address: Address, begin: Begin, shortcuts: Iterable[Shortcut] = ()) -> None:
+        """First takes what it can from the `shortcuts`. Raises Unavailable and OSError, and may then be repeated."""
         wanted = [self._written[path] for path in self._wanted]
         if wanted:
             with locked(self._top):
                 self._staging, chunks = Staging(self._top / STAGING, (new.entry for new in wanted)), self._chunks()
+                for root, source in shortcuts:
+                    with suppress(Unavailable):
+                        self._staging.download(fetch_tree(root, [source]), source, chunks, begin)
                 for tree in {new.tree.root: new.tree for new in wanted}.values():
                     self._staging.download(tree, address, chunks, begin)
 

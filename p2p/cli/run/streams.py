@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import time
+from collections.abc import Callable
 from typing import NamedTuple
 
 from coordination.jobs import outcome
@@ -18,7 +19,9 @@ from p2p.system.errors import Failed
 
 PREPARING_SECONDS = 1.5  # most jobs start sooner
 PHASES_SECONDS = 5.0  # a shorter preparation gets one line
+STORING_SECONDS = 2.0  # most files are safe sooner
 _WANTED_INPUT = re.compile(r"\bBdbQuit\b|EOFError: EOF when reading a line")
+OnRecord = Callable[[AnyRecord], None]
 
 
 class Followed(NamedTuple):
@@ -34,7 +37,14 @@ def request_long_logs(body: JsonObject) -> None:
 
 
 def follow_job(
-    client: Client, record: AnyRecord, say: follow.Say, until: float | None, *, quiet: bool, p2pctl: str
+    client: Client,
+    record: AnyRecord,
+    say: follow.Say,
+    until: float | None,
+    *,
+    quiet: bool,
+    p2pctl: str,
+    on_record: OnRecord = lambda record: None,
 ) -> Followed:
     """Returns when the job has finished, or at `until`. With `quiet`, its output is not printed. `p2pctl` is how
     suggested commands start."""
@@ -42,7 +52,7 @@ def follow_job(
     redirected = RedirectedOutput(client, record, sinks, say, p2pctl) if sinks and is_redirected() else None
     exact = redirected.sinks if redirected else {}
     output = follow.Output(client, record["id"], sinks | exact, say, follow.Part(), exact=exact)
-    record = output.follow(strict=False, until=until, record=record, notice=_Steps(say))
+    record = output.follow(strict=False, until=until, record=record, notice=_Steps(say, on_record))
     if not outcome.is_over(record):
         return Followed(record, [], outcome.TOO_LATE)
     sentence = outcome.sentence(outcome.without_listed_exit_code(record))
@@ -64,10 +74,11 @@ def _input_hint(record: AnyRecord, p2pctl: str) -> list[str]:
 
 
 class _Steps(follow.WaitNotice):
-    """Also prints what the job's node is preparing, and where each attempt runs."""
+    """Also prints what the job's node is preparing, where each attempt runs, and when it has exited."""
 
-    def __init__(self, say: follow.Say) -> None:
+    def __init__(self, say: follow.Say, on_record: OnRecord) -> None:
         super().__init__(say)
+        self._on_record, self._ran_at = on_record, time.monotonic()
         self._seen: set[tuple[int, str]] = set()
         self._worker, self._queued_at = "", time.monotonic()
 
@@ -83,6 +94,11 @@ class _Steps(follow.WaitNotice):
             has_moved = self._worker not in ("", worker)
             self._say(f"moved from {self._worker} to {worker}" if has_moved else f"running on {worker}")
             self._worker = worker
+        if len(record.get("storing", ())) < record.get("nodes", 1):
+            self._ran_at = time.monotonic()
+        elif time.monotonic() - self._ran_at > STORING_SECONDS:
+            self._once(attempt, "the program has exited, and the job ends when the cluster has stored its files")
+        self._on_record(record)
 
     def _prepares(self, record: AnyRecord, seconds: float) -> None:
         if seconds > PHASES_SECONDS and (phase := self._new_phase(record)):

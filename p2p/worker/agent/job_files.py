@@ -219,7 +219,7 @@ class JobFiles:
 
         def expect(final: Final) -> None:
             if not final.interruption:
-                self._expect(job, report, (summary(final.outputs), final.project and summary(final.project)))
+                self._expect(job, report, (summary(final.outputs), summary(final.project) if final.project else None))
 
         final, warnings = None, []
         if await self._files.run(self.snapshots.has_files, job):

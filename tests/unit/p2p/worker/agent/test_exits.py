@@ -1,13 +1,19 @@
-"""Which exited attempts a worker releases while their files are copied."""
+"""What a worker reports of exited attempts while their files are copied."""
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
+from p2p.runner.client import AttemptReport
 from p2p.worker.agent.exits import SLOW_SECONDS, Exits
+from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.allocations import Allocations
+from p2p.worker.hooks import Hooks
 from p2p.worker.phases import Phase
 from tests.unit.coordination.scheduling.virtual_cluster import box
+from tests.unit.p2p.worker.agent.test_job_snapshots import Node
 
 
 @pytest.fixture
@@ -50,3 +56,24 @@ def test_attempts_beyond_one_full_node_keep_their_resources_until_an_earlier_one
     assert held(exits, SLOW_SECONDS) == {name: n >= fitting for n, name in enumerate(names)}
     del allocations.jobs["a", 1]
     assert held(exits, SLOW_SECONDS) == {name: n >= fitting for n, name in enumerate(names[1:])}
+
+
+async def test_outputs_are_announced_before_any_copy_and_go_to_the_node_that_has_the_snapshot(tmp_path):
+    node, saved, copies = Node(tmp_path), asyncio.Event(), []
+    job, files, replicate = node.add("a"), JobFiles(node, None, node.snapshots, Hooks()), node.replicate
+
+    async def note_copy(root, *arguments, near=(), **more):
+        copies.append((root, list(near), files.expected.get(job.key)))
+        return await replicate(root, *arguments, **more)
+
+    node.replicate, job.phase = note_copy, Phase.ENDED
+    (job.checkpoints_folder / "step").write_text("1")
+    (job.outputs_folder / "model").write_text("2")
+    files.save(job, AttemptReport("a", 1, "exited", reason="exit", exit_code=0, started_ms=5), saved.set)
+    await saved.wait()
+    outputs, _ = copies[0][2]
+    assert outputs.packed() == job.outcome.outputs
+    assert copies[-1][:2] == (outputs.root, ["n1", "n2"])
+    files.reported(job)
+    assert not files.expected
+    await files.stop()

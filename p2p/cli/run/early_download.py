@@ -1,0 +1,99 @@
+"""Downloads the files of a job that has exited, while its node makes their second copy.
+
+The files go only into the staging folder, where each is named by its digest. `bring_back` starts from the job's real
+result, and uses whichever of them that result has. It also reports any error, so errors are ignored here.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+
+from coordination.errors import CoordinationError
+from coordination.http.connection import Connection
+from coordination.http.link import Address
+from coordination.jobs.received import AnyRecord
+from coordination.jobs.records import LeftFiles, StoringMember
+from p2p.cli import transfers
+from p2p.cli.client import Client
+from p2p.cli.output.byte_bar import counting
+from p2p.cli.run.bring_back import Destination
+from p2p.cli.run.merge import Shortcut
+from p2p.system.errors import CliError
+
+LEAST_BYTES = 1 << 20  # smaller outputs are not worth a second look at the project
+
+
+class EarlyDownload:
+    """Pass each new record of a job to `update`, and call `close` before its files are brought back."""
+
+    def __init__(self, client: Client, into: Destination) -> None:
+        self._client, self._into = client, into
+        self._thread: threading.Thread | None = None
+        self._sources: list[transfers.Source] = []
+        self._attempt, self._members = 0, list[StoringMember]()
+
+    def update(self, record: AnyRecord) -> None:
+        if record["attempt"] != self._attempt or record["state"] != "running":
+            self.close()
+        if self._thread is not None and self._thread.is_alive():
+            return
+        members = [one for one in record.get("storing", ()) if one["outputs"] and one["outputs"]["size"] >= LEAST_BYTES]
+        if members and members != self._members:
+            self._sources = [transfers.Source(self._client.address())]
+            self._thread = threading.Thread(target=self._download, args=(record, members), daemon=True, name="early")
+            self._thread.start()
+        self._attempt, self._members = record["attempt"], members
+
+    def close(self) -> None:
+        """A thread that is slow to stop keeps the project's ledger locked, so no merge can overlap with it."""
+        for source in self._sources:
+            source.stop()
+        if self._thread is not None:
+            self._thread.join(transfers.FINISH_SECONDS)
+
+    def _download(self, record: AnyRecord, members: list[StoringMember]) -> None:
+        cluster = self._sources[0]
+
+        def begin(size: int) -> Callable[[int], None]:
+            bar.expect(size)
+            return done
+
+        def done(size: int) -> None:
+            cluster.check()
+            bar.add(size)
+
+        outputs = [*record.get("outputs", ()), *_as_outputs(record["attempt"], members)]
+        expected: AnyRecord = {**record, "state": "completed", "outputs": outputs}
+        ignored = suppress(CliError, CoordinationError, OSError, transfers.Stopped)
+        with ignored, transfers.errors(), counting("fetching", quiet=self._client.quiet) as bar:
+            self._into.stage(expected, cluster.address, begin, list(self._shortcuts(record, members, cluster.address)))
+
+    def _shortcuts(self, record: AnyRecord, members: list[StoringMember], cluster: Address) -> Iterator[Shortcut]:
+        """The client's node may be receiving the second copy, and relayed files would share its link with that. So
+        the job's own node comes first if the client may connect to it, and then the snapshot, which is copied
+        already."""
+        connection, nodes = self._client.connection, self._client.get("/nodes")["nodes"]
+        for member in members:
+            address = nodes.get(member["worker"], {}).get("address")
+            target = connection.target.at(f"{connection.node.scheme}://{address}") if address else None
+            if (
+                target is not None and target.nodes[0] in connection.nodes and member["outputs"]
+            ):  # see `add_other_nodes`
+                self._sources.append(source := transfers.Source(Connection(target, policy=connection.policy).address()))
+                yield member["outputs"]["root"], source.address
+        for saved in snapshot["members"] if (snapshot := record.get("snapshot")) else ():
+            if saved["outputs"]:
+                yield saved["outputs"]["root"], cluster
+
+
+def _as_outputs(attempt: int, members: list[StoringMember]) -> Iterator[LeftFiles]:
+    for member in members:
+        if tree := member["outputs"]:
+            row = LeftFiles(
+                attempt=attempt, rank=member["rank"], ok=True, root=tree["root"], size=tree["size"], files=tree["files"]
+            )
+            if member["project"]:
+                row["project"] = member["project"]
+            yield row
