@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from coordination import job_warnings
 from coordination.causes import IDLE, SERVICE_EXITED, STOPPED_EARLY
-from coordination.job_warnings import JobWarning
+from coordination.job_warnings import JobWarning, Trait, has
 from coordination.jobs import error_text
 from coordination.leader import failure_signs
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone, AttemptLog
@@ -41,7 +41,7 @@ from p2p.worker.folder_layout import CHECKPOINT_FILE
 from p2p.worker.gpu import names as gpu_names
 from p2p.worker.hooks import NOTHING, Collected, Hooks
 from p2p.worker.inspection import python_stack
-from p2p.worker.job_folders import note_end
+from p2p.worker.job_folders import note_end, protect
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.phases import Phase
 from p2p.worker.reports import progress_log
@@ -258,6 +258,8 @@ def result_of(
         details = failure_signs.details_of(job.reportable(ending), warnings)
     if outcome.has_folder:
         note_end(job.directory, failed=not ok and cause not in NO_FAILURE)
+        if outcome.storage_failure or (ok and any(has(warning, Trait.DROPS_RESULTS) for warning in warnings)):
+            protect(job.folder)  # it has the only copy
     code = report.exit_code if report.exit_code is not None else (-report.signal if report.signal else None)
     return AttemptDone(
         id=report.job,
