@@ -7,24 +7,27 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 
 from coordination.http.link import Address, Links
-from p2p.filestore.priorities import HEADER, Downlink, Priority
+from p2p.filestore import local_parts
+from p2p.filestore.priorities import HEADER, Priority
 from p2p.filestore.store import Incoming, Missing, Store
 from p2p.system.tasks import cancel_all
 from p2p.transfer.content import CHUNK_BYTES
-from p2p.transfer.download import Download, Pace, Turns, Unavailable, fetch_tree
+from p2p.transfer.download import Download, Pace, Unavailable, fetch_tree
 
 log = logging.getLogger(__name__)
 
 THREADS = 32  # concurrent downloads of each priority
 AGAIN_SECONDS = 2.0
 PATIENCE_SECONDS = 60.0  # a fetch fails after this long without progress
+ACTIVE_SECONDS = 5.0  # a fetch without data for this long pauses no other one
+TURN_SECONDS = 15.0  # the paused fetches of one priority get one request this often
 
 
 class Fetch:
@@ -34,7 +37,7 @@ class Fetch:
         self.root, self.links = root, Links()
         self.hints: dict[str, None] = {}  # nodes that may have it
         self.arrival: Incoming | None = None
-        self.took, self.moved_at = 0, -math.inf  # bytes received, and when the last ones came
+        self.took, self.moved_at = 0, 0.0  # bytes received, and when the last ones came
         self.waiting = 0  # callers
         self.wishes: list[Priority] = []  # of the callers, and of those that are about to poll again
 
@@ -48,22 +51,6 @@ class Fetch:
 
     def count(self, size: int) -> None:
         self.took, self.moved_at = self.took + size, time.monotonic()
-
-
-class _Turns(Turns):
-    def __init__(self, fetch: Fetch, arrival: Incoming, admits: Callable[[Priority], bool]) -> None:
-        self._fetch, self._arrival, self._admits = fetch, arrival, admits
-
-    def may_request(self) -> bool:
-        if self._arrival.missing_bytes > CHUNK_BYTES and not self._admits(self._fetch.priority):
-            self._arrival.touched_at = self._arrival.written_at = time.time()  # it keeps its parts and its space
-            return False
-        if self._fetch.moved_at == -math.inf:
-            self._fetch.count(0)  # lower ones would delay its first part
-        return True
-
-    def headers(self) -> dict[str, str]:
-        return {HEADER: self._fetch.priority.text}
 
 
 class Fetches:
@@ -82,7 +69,7 @@ class Fetches:
         self._make_room, self._on_arrival = make_room, on_arrival
         # Separate from the threads that serve other nodes, or two nodes fetching from each other could deadlock.
         self._threads = {one: ThreadPoolExecutor(THREADS, thread_name_prefix="files-come") for one in Priority}
-        self._downlink = Downlink()
+        self._turn_at, self._claims = dict.fromkeys(Priority, time.monotonic()), local_parts.Claims(store)
         self._under_way: dict[str, Fetch] = {}
         self._bytes = 0  # of finished fetches
 
@@ -177,19 +164,30 @@ class Fetches:
         arrival = self._store.receive(begun.tree if begun is not None else fetch_tree(fetch.root, sources, fetch.links))
         touched_at = arrival.touched_at
         try:
-            self._make_room(arrival.missing_bytes)
+            local_parts.admit(self._store, arrival, self._make_room)
         except OSError:
             if begun is None:
                 self._store.withdraw(arrival, untouched_since=touched_at)
             raise
-        fetch.arrival, turns = arrival, _Turns(fetch, arrival, self._admits)
+        fetch.arrival, turn = arrival, partial(self._turn, fetch, arrival)
         while True:
-            Download(arrival, links=fetch.links, pace=self._pace, done=fetch.count, turns=turns).run(sources)
+            claim = self._claims.watch(arrival)
+            local_parts.fill(self._store, arrival, lambda: fetch.links.ended)
+            Download(arrival, links=fetch.links, pace=self._pace, done=fetch.count, turn=turn, claim=claim).run(sources)
             with suppress(Missing):
                 arrival.finish()
                 break
         self._store.restore()
         loop.call_soon_threadsafe(self._on_arrival)  # also if the fetch was cancelled too late
 
-    def _admits(self, priority: Priority) -> bool:
-        return self._downlink.admits(priority, [one for one in self._under_way.copy().values() if one.left])
+    def _turn(self, fetch: Fetch, arrival: Incoming) -> dict[str, str] | None:
+        """Pauses a fetch between its requests, which wastes no bytes, while a higher one receives data."""
+        now, priority = time.monotonic(), fetch.priority
+        higher = [one for one in self._under_way.copy().values() if one.priority > priority and one.left]
+        is_outranked = any(now - one.moved_at < ACTIVE_SECONDS for one in higher)
+        if is_outranked and fetch.left > CHUNK_BYTES and now - self._turn_at[priority] < TURN_SECONDS:
+            arrival.touched_at = arrival.written_at = time.time()  # it keeps its parts and its space
+            return None
+        self._turn_at[priority] = now
+        fetch.moved_at = fetch.moved_at or now  # lower ones would delay its first part
+        return {HEADER: priority.name}

@@ -31,7 +31,7 @@ from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.queue.commands import Began, SpareSnapshot
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
-from p2p.filestore import bundles
+from p2p.filestore import bundles, local_parts
 from p2p.filestore.backup.archive import Archive
 from p2p.filestore.bulk_copies import BundleFetches
 from p2p.filestore.cache_limits import CacheLimits
@@ -41,7 +41,7 @@ from p2p.filestore.fetches import Fetch, Fetches
 from p2p.filestore.old_trees import OldTrees
 from p2p.filestore.peer_addresses import PeerAddresses
 from p2p.filestore.priorities import Priority, Uplink
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.store import Incoming, Missing, Store
 from p2p.filestore.untrusted.depositor import Depositor
 from p2p.filestore.untrusted.deposits import Deposits
 from p2p.filestore.untrusted.readers import Readers
@@ -247,6 +247,13 @@ class NodeFiles:
         if not self.store.has(root):
             async with self._explained(root):
                 await self.fetches.wait(self.fetches.begin(root, hints), priority)
+
+    def expect(self, arrival: Incoming, only: Container[bytes] | None = None) -> bool:
+        """Prepares an upload: makes room, and copies the parts that are here, as `local_parts.fill` does. Returns False
+        if the sender should ask again. Blocks for a few seconds at most. Raises OSError."""
+        local_parts.admit(self.store, arrival, self.make_room)
+        until = time.monotonic() + HOLD_SECONDS
+        return local_parts.fill(self.store, arrival, lambda: time.monotonic() > until, only)
 
     async def _sources(self, fetch: Fetch) -> Sequence[Address]:
         """The sources for one try of a fetch. The archive is one only if no node is known to have the tree."""
@@ -463,7 +470,7 @@ class NodeFiles:
 
     async def give(self, root: str, node: str, *, priority: Priority = Priority.NEW) -> str:
         """Asks a node to take a copy. Returns the reason for a failure, or "". Cancelling this stops the transfer."""
-        query = {"priority": priority.text} | ({"source": self.node} if self.store.has(root) else {})
+        query = {"priority": priority.name.lower()} | ({"source": self.node} if self.store.has(root) else {})
         while True:
             try:
                 answer = await self.ask(node, f"/trees/{root}/hold?{urlencode(query)}")

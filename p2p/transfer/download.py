@@ -1,7 +1,8 @@
 """Downloads a tree from several nodes in parallel. Blocks.
 
-Each node is sent one request at a time, sized to take about a second, so faster nodes deliver more. At the end, late
-batches are also requested from another node. Corrupt or missing parts are retried, elsewhere if possible.
+Requests are sized to take about a second, so faster nodes deliver more. Fewer than four nodes get several requests at a
+time, because one connection does not fill a long link. At the end, late batches are also requested from another node.
+Corrupt or missing parts are retried, elsewhere if possible.
 """
 
 from __future__ import annotations
@@ -9,10 +10,11 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
-from itertools import takewhile
+from itertools import filterfalse, takewhile
 
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused, Links, read_into
 from p2p.transfer.content import CHUNK_BYTES, digest_of
@@ -23,7 +25,7 @@ from p2p.transfer.tree import MAX_BYTES, BadTree, Tree, decode
 FIRST_BATCH_BYTES, MOST_BATCH_BYTES = 8 << 20, 32 << 20
 BATCH_SPANS = 300  # ranges in one request: its first line may have 8,000 characters
 GROUP_BYTES, GROUP_PARTS = 1 << 20, 512  # small parts are read, verified and written together
-MOST_SOURCES = 4
+STREAMS = 4  # concurrent requests
 TRIES = 4  # consecutive failures before a source is dropped
 PAUSE_SECONDS = 0.2
 LATE_SECONDS = 3.0  # a slower batch may also be requested from another node
@@ -87,22 +89,12 @@ def fetch_tree(root: str, sources: Sequence[Address], links: Links | None = None
     raise Unavailable("; ".join(dict.fromkeys(said)) or f"no node that can be reached has the files {root[:12]}")
 
 
-class Turns:
-    """How a download shares a node's link with other downloads. This default is for one that is alone."""
-
-    def may_request(self) -> bool:
-        """Must not block."""
-        return True
-
-    def headers(self) -> dict[str, str]:
-        return {}
-
-
 @dataclass(slots=True)
 class _Batch:
     """The parts of one request."""
 
     parts: deque[int]  # not received yet
+    headers: Mapping[str, str]
     late_at: float
     doubled: bool = False  # also requested from another node
 
@@ -117,16 +109,20 @@ class Download:
         links: Links | None = None,
         pace: Pace | None = None,
         done: Callable[[int], None] = lambda size: None,
-        turns: Turns | None = None,
+        turn: Callable[[], Mapping[str, str] | None] = dict,
+        claim: Callable[[list[int]], AbstractContextManager[list[int]]] = nullcontext,
     ) -> None:
-        """`done` is called with the size of new parts, by one thread at a time. Ending `links` cancels the download."""
+        """`done` is called with the size of new parts, by one thread at a time. Ending `links` cancels the download.
+        `turn` returns the headers of the next request, or None to pause. `claim` surrounds a request, and yields the
+        parts to ask for. It has taken the others from elsewhere, or leaves them for later."""
         self._arrival, self._links, self._pace, self._done = arrival, links or Links(), pace or Pace(), done
-        self._turns = turns or Turns()
+        self._turn, self._claim = turn, claim
         self._changed = threading.Condition()  # guards all that follows
         self._missing: set[int] = set()
         self._left: deque[int] = deque()  # missing parts that are not requested now
         self._asked: dict[Link, _Batch] = {}
-        self._sources: deque[list[Address]] = deque()  # the addresses of each untried node
+        self._sources: deque[tuple[list[Address], bool]] = deque()  # a node's addresses, and whether the link is extra
+        self._is_fast: dict[str, bool] = {}  # by node, until it fails. Only a fast one gets requests on extra links.
         self._said: list[str] = []
         self._failure: Exception | None = None
 
@@ -136,9 +132,11 @@ class Download:
         for address in sources:
             by_node.setdefault(address.node, []).append(address)
         while missing := self._arrival.missing():
-            self._missing, self._left, self._sources = set(missing), deque(missing), deque(by_node.values())
-            threads = min(len(by_node), MOST_SOURCES)
-            if threads:
+            self._missing, self._left = set(missing), deque(missing)
+            each = STREAMS // min(len(by_node) or 1, STREAMS) if self._arrival.missing_bytes > MOST_BATCH_BYTES else 1
+            self._sources = deque((addresses, turn > 0) for turn in range(each) for addresses in by_node.values())
+            self._is_fast = dict.fromkeys(by_node, False)
+            if threads := min(len(self._sources), STREAMS):
                 with ThreadPoolExecutor(threads, thread_name_prefix="fetch") as pool:
                     for ended in [pool.submit(self._work) for _ in range(threads)]:
                         ended.result()
@@ -156,22 +154,27 @@ class Download:
             with self._changed:
                 if not self._sources or not self._missing:
                     return
-                addresses = self._sources.popleft()
+                addresses, is_extra = self._sources.popleft()
             for address in addresses:
-                problem = self._fetch_from(address, buffer)
+                problem = self._fetch_from(address, buffer, is_extra=is_extra)
                 if not problem:
                     return
                 with self._changed:
                     self._said.append(problem)
+            if not is_extra:
+                self._is_fast.pop(addresses[0].node)
 
-    def _fetch_from(self, source: Address, buffer: memoryview) -> str:
+    def _fetch_from(self, source: Address, buffer: memoryview, *, is_extra: bool) -> str:
         """Fetches batches until nothing is missing. Returns the reason if it gives up on this source."""
         failures, size = 0, FIRST_BATCH_BYTES
         with self._links.to(source) as link:
-            while (batch := self._next(link, size)) is not None:
+            while (batch := self._next(link, size, is_extra=is_extra)) is not None:
                 began, before = time.monotonic(), len(batch.parts)
                 try:
-                    self._fetch(link, batch, buffer)
+                    with self._claim(list(batch.parts)) as numbers:
+                        if len(numbers) < before:
+                            before = self._narrow(batch, numbers)
+                        self._fetch(link, batch, buffer)
                     failures, taken = 0, time.monotonic() - began
                     size = min(max(int(size / max(taken, 0.001)), CHUNK_BYTES), 2 * size, MOST_BATCH_BYTES)
                 except _Enough:
@@ -190,34 +193,49 @@ class Download:
     def _is_over(self) -> bool:
         return not self._missing or self._links.ended
 
-    def _next(self, link: Link, size: int) -> _Batch | None:
+    def _next(self, link: Link, size: int, *, is_extra: bool) -> _Batch | None:
         """This link's next batch, or None when done. Waits while other links have all remaining parts."""
         with self._changed:
-            while not self._is_over():
+            while not self._is_over() and (is_fast := self._is_fast.get(link.address.node)) is not None:
                 now = time.monotonic()
-                late = [one for one in self._asked.values() if not one.doubled]
+                late = [one for to, one in self._asked.items() if not one.doubled and to.address != link.address]
                 first = min(late, key=lambda one: one.late_at, default=None)
                 if not self._left and not self._asked:
                     return None
-                if not (self._left or (first and first.late_at <= now)) or not self._turns.may_request():
+                is_due = (self._left or (first and first.late_at <= now)) and (is_fast or not is_extra)
+                if not is_due or (headers := self._turn()) is None:
                     self._changed.wait(LOOK_SECONDS)
                     continue
                 if self._left or first is None:
                     found = next(batches(self._arrival.parts, self._left, size=size, spans=BATCH_SPANS))
                     for _ in found:
                         self._left.popleft()
-                    found.sort()  # returned parts are queued out of order
+                    found = sorted(set(found))  # returned parts are queued out of order
                 else:
                     first.doubled, found = True, [number for number in first.parts if number in self._missing]
-                batch = self._asked[link] = _Batch(deque(found), now + LATE_SECONDS)
+                batch = self._asked[link] = _Batch(deque(found), headers, now + LATE_SECONDS)
                 return batch
             return None
+
+    def _narrow(self, batch: _Batch, numbers: list[int]) -> int:
+        """Leaves only these parts in the batch, and returns their number. Raises _Enough if there are none."""
+        with self._changed:
+            others, batch.parts = set(batch.parts).difference(numbers), deque(numbers)
+            self._missing.difference_update(filterfalse(self._arrival.is_missing, others))
+            self._left.extend(sorted(others & self._missing))
+            if not self._missing:
+                self._finish()
+        if not numbers:
+            raise _Enough
+        return len(numbers)
 
     def _give_back(self, link: Link) -> None:
         """Makes the link's unreceived parts available to others."""
         with self._changed:
             batch = self._asked.pop(link, None)
             if batch is not None:
+                if link.address.node in self._is_fast:
+                    self._is_fast[link.address.node] = not batch.parts and time.monotonic() < batch.late_at
                 elsewhere = {number for one in self._asked.values() for number in one.parts}
                 self._left.extend(n for n in batch.parts if n in self._missing and n not in elsewhere)
                 for one in self._asked.values() if batch.parts else ():
@@ -227,9 +245,7 @@ class Download:
     def _fetch(self, link: Link, batch: _Batch, buffer: memoryview) -> None:
         """Requests a batch, and removes its parts as they arrive."""
         arrival = self._arrival
-        with link.get(
-            f"/trees/{arrival.tree.root}/parts?parts={ranges(batch.parts)}", self._turns.headers()
-        ) as response:
+        with link.get(f"/trees/{arrival.tree.root}/parts?parts={ranges(batch.parts)}", batch.headers) as response:
             while batch.parts:
                 numbers, size = _first_group(batch.parts, arrival.parts.lengths)
                 read_into(response, buffer[:size])

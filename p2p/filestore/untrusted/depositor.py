@@ -71,7 +71,9 @@ class Depositor:
     def _send(self, links: Links, address: Address, root: str, attempts: str, copies: int) -> tuple[list[str], int]:
         with self._store.using(root) as tree, links.to(address) as link:
             parts = Parts(tree)
-            missing = _post(link, links, f"/trees/deposit?attempts={attempts}", tree.raw)["missing"]
+            while (answer := _post(link, links, f"/trees/deposit?attempts={attempts}", tree.raw)).get("copying"):
+                pass
+            missing = answer["missing"]
             for batch in batches(parts, parts.parse(missing) if missing else (), size=BATCH_BYTES, spans=BATCH_SPANS):
                 content = self._store.content.read(parts[number][:3] for number in batch)
                 link.post(f"/trees/{root}/deposit?parts={ranges(batch)}", b"".join(content))

@@ -38,7 +38,8 @@ def upload(
     """
     tree = folder.tree
     try:
-        answer = link.post("/trees", tree.raw)
+        while (answer := link.post("/trees", tree.raw)).get("copying"):
+            pass  # the node takes the unchanged parts from earlier versions
     except LinkRefused as error:
         if error.status in NO_SUCH_ROUTE:
             raise LinkRefused(409, f"the node at {link.address.node} {NO_FILES}") from None

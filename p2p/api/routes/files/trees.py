@@ -63,7 +63,8 @@ def _roots_of(request: web.Request) -> list[str]:
 
 @routes.post("/trees", Policy(MEMBER, LOCAL, check=older_releases.check_files, audit="response", accepts_bytes=True))
 async def begin(request: web.Request) -> web.Response:
-    """Accepts the listing of a tree (`p2p.transfer.tree`), and responds with the parts that this node lacks."""
+    """Accepts the listing of a tree (`p2p.transfer.tree`), and responds with the parts that this node lacks. With
+    ``"copying": true``, the node is still taking parts from its other files, and the client may repeat the request."""
     check_query(request)
     files = context(request).files
     root, tree = await read_new_tree(request)
@@ -72,8 +73,8 @@ async def begin(request: web.Request) -> web.Response:
         return answer(request, {"root": root, "missing": ""})
     with disk_errors():
         arrival = await files.run(files.store.receive, tree)
-        await files.run(lambda: files.make_room(arrival.missing_bytes))
-    return await _progress(request, arrival)
+        is_ready = await files.run(files.expect, arrival)
+    return await _progress(request, arrival, **({} if is_ready else {"copying": True}))
 
 
 @routes.post("/trees/{root}/parts", Policy(MEMBER, LOCAL, audit=None, held=True))
@@ -90,14 +91,14 @@ async def take(request: web.Request) -> web.Response:
     return await _progress(request, arrival)
 
 
-async def _progress(request: web.Request, arrival: Incoming) -> web.Response:
+async def _progress(request: web.Request, arrival: Incoming, **more: bool) -> web.Response:
     """Responds with the missing parts, and finishes the tree if there are none."""
     files = context(request).files
     with disk_errors():
         missing = await files.run(_settle, arrival)
     if not missing:
         files.on_change()
-    return answer(request, {"root": arrival.tree.root, "missing": missing})
+    return answer(request, {"root": arrival.tree.root, "missing": missing, **more})
 
 
 def _settle(arrival: Incoming) -> str:
@@ -150,10 +151,11 @@ async def hold(request: web.Request) -> web.StreamResponse:
     "left", "took", "why"}``, and the client polls until `has`. With ?priority= (awaited, new or repair), the fetch
     stops as soon as the client disconnects or pauses."""
     check_query(request, "source", "node", "priority")
-    priority = priorities.BY_TEXT.get(query_text(request, "priority", tuple(priorities.BY_TEXT)) or "")
+    named = query_text(request, "priority", tuple(one.name.lower() for one in priorities.Priority))
     if (other := elsewhere(request, query_text(request, "node"))) is not None:
         return await relay(request, other, request.rel_url.raw_path_qs)
     files, source = context(request).files, query_text(request, "source")
+    priority = priorities.Priority[named.upper()] if named else None
     return answer(request, await files.hold(root_of(request), source, priority, lambda: request.transport is None))
 
 
@@ -246,7 +248,7 @@ async def parts(request: web.Request) -> web.StreamResponse:
         return await from_elsewhere(request, root, request.rel_url.raw_path_qs, partial(_archived_parts, request))
     with parts_errors():
         pieces, size = await files.run(_pieces, numbered, query_text(request, "parts") or "")
-    await files.uplink.admit(priorities.BY_TEXT.get(request.headers.get(priorities.HEADER, "")))
+    await files.uplink.admit(request.headers.get(priorities.HEADER, ""))
     response = web.StreamResponse(headers={"Content-Type": BYTES, "Content-Length": str(size)})
     await response.prepare(request)
     if request.method != "HEAD":

@@ -55,11 +55,10 @@ async def begin(request: web.Request) -> web.Response:
         raise _not_own(node)
     tree = await tree_requests.read_tree(request)
     with tree_requests.disk_errors():
-        deposit = await files.run(Deposit, files.store, tree, files.deposits.proofs(node))
-        if (arrival := deposit.arrival) is not None:
-            await files.run(lambda: files.make_room(arrival.missing_bytes))
+        deposit = await files.run(Deposit, files.store, tree, proofs := files.deposits.proofs(node))
+        is_ready = deposit.arrival is None or await files.run(files.expect, deposit.arrival, proofs)
     files.deposits.open(node, tree.root, deposit)
-    return answer(request, {"missing": await files.run(lambda: ranges(deposit.missing()))})
+    return answer(request, {"missing": await files.run(lambda: ranges(deposit.missing())), "copying": not is_ready})
 
 
 def _deposit_of(request: web.Request) -> Deposit:

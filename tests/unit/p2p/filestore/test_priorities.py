@@ -11,7 +11,7 @@ import pytest
 from coordination.http.link import LinkRefused
 from p2p.filestore import fetches, node_files, priorities
 from p2p.filestore.fetches import Fetches
-from p2p.filestore.priorities import Downlink, Priority, Uplink
+from p2p.filestore.priorities import Priority, Uplink
 from p2p.filestore.store import Store
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.download import Pace
@@ -27,7 +27,7 @@ class Receiver:
         self.urgent, self.other, self.go_on, self.paused = urgent, other, threading.Event(), threading.Event()
         self.store = Store(folder / "ours")
         self.fetches = Fetches(self.store, Pace(), sources=self._sources, make_room=int, on_arrival=int)
-        is_asked, admits = threading.Event(), Downlink.admits
+        is_asked, turn = threading.Event(), Fetches._turn
 
         def send(source, number, data):
             is_asked.set()
@@ -35,7 +35,7 @@ class Receiver:
             return data
 
         urgent.send, self.is_asked = send, is_asked
-        monkeypatch.setattr(Downlink, "admits", lambda *asked: admits(*asked) or bool(self.paused.set()))
+        monkeypatch.setattr(Fetches, "_turn", lambda *asked: turn(*asked) or self.paused.set())
 
     async def _sources(self, fetch):
         return [source.address for source in (self.urgent, self.other) if source.tree.root == fetch.root]
@@ -53,8 +53,8 @@ class Receiver:
 
 @pytest.fixture
 async def node(tmp_path, monkeypatch):
-    monkeypatch.setattr(priorities, "ACTIVE_SECONDS", 10 * HUNG)
-    monkeypatch.setattr(priorities, "TURN_SECONDS", 10 * HUNG)
+    monkeypatch.setattr(fetches, "ACTIVE_SECONDS", 10 * HUNG)
+    monkeypatch.setattr(fetches, "TURN_SECONDS", 10 * HUNG)
     monkeypatch.setattr(fetches, "PATIENCE_SECONDS", 0.0)
     with ExitStack() as stack:
         two = [
@@ -85,7 +85,7 @@ async def test_joined_fetch_takes_the_highest_priority(node):
 @pytest.mark.parametrize("limit", ["ACTIVE_SECONDS", "TURN_SECONDS"])
 async def test_repair_continues_beside_a_stalled_or_endless_restore(node, monkeypatch, limit):
     restore, repair = await node.pause_other(Priority.REPAIR)
-    monkeypatch.setattr(priorities, limit, 0.01)
+    monkeypatch.setattr(fetches, limit, 0.01)
     await repair
     assert not restore.done()
 
@@ -93,13 +93,13 @@ async def test_repair_continues_beside_a_stalled_or_endless_restore(node, monkey
 async def test_source_delays_only_repairs_for_a_restore(monkeypatch):
     monkeypatch.setattr(priorities, "SERVING_SECONDS", 10 * HUNG)
     uplink = Uplink()
-    order = [Priority.REPAIR, Priority.AWAITED, Priority.REPAIR, Priority.NEW, None]
+    order = ["REPAIR", "AWAITED", "REPAIR", "NEW", ""]
     requests = [asyncio.create_task(uplink.admit(priority)) for priority in order]
     await requests[-1]
     assert [request.done() for request in requests] == [True, True, False, True, True]
     requests[2].cancel()
     monkeypatch.setattr(priorities, "DELAY_SECONDS", 0.01)
-    await asyncio.wait_for(uplink.admit(Priority.REPAIR), HUNG)
+    await asyncio.wait_for(uplink.admit("REPAIR"), HUNG)
 
 
 @pytest.mark.parametrize(("priority", "continues"), [(Priority.NEW, False), (None, True)])

@@ -13,6 +13,7 @@ from coordination.http import link
 from coordination.http.link import Links
 from p2p.filestore.store import Incoming, Store
 from p2p.transfer import download
+from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.download import Download, Stopped, Unavailable, fetch_tree
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
@@ -141,3 +142,33 @@ def test_cancelled_download_stops_even_if_its_nodes_hang(two: list[Source], tmp_
     links.end()
     thread.join(HUNG)
     assert ended.is_set()
+
+
+def test_single_source_gets_concurrent_requests_for_different_parts(tmp_path: Path, monkeypatch) -> None:
+    """One connection cannot fill a long link."""
+    monkeypatch.setattr(download, "FIRST_BATCH_BYTES", CHUNK_BYTES)
+    monkeypatch.setattr(download, "MOST_BATCH_BYTES", CHUNK_BYTES)
+    monkeypatch.setattr(download, "LATE_SECONDS", 10 * HUNG)
+    together = threading.Barrier(download.STREAMS, timeout=HUNG)
+
+    def send(source: Source, number: int, data: bytes) -> bytes:
+        if number in (1, 2, 3, 4):
+            together.wait()
+        return data
+
+    with sources(tmp_path, "a", chunks=5) as (source,):
+        source.send, arrival = send, begin(tmp_path, source)
+        Download(arrival).run([source.address])
+    assert not together.broken
+    assert len(source.sent) == len(set(source.sent))
+
+
+def test_failing_source_gets_no_more_tries_for_its_extra_links(two: list[Source], tmp_path: Path, monkeypatch) -> None:
+    """Each try of a silent node takes 20 s."""
+    monkeypatch.setattr(download, "MOST_BATCH_BYTES", CHUNK_BYTES)
+    source = two[0]
+    source.send, arrival = Source.hang, begin(tmp_path, source)
+    source.released.set()
+    with pytest.raises(Unavailable):
+        Download(arrival).run([source.address])
+    assert sum("parts" in path for path in source.asked) == download.TRIES
