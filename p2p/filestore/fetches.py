@@ -183,8 +183,8 @@ class Fetches:
     def _turn(self, fetch: Fetch, arrival: Incoming) -> dict[str, str] | None:
         """Pauses a fetch between its requests, which wastes no bytes, while a higher one receives data."""
         now, priority = time.monotonic(), fetch.priority
-        higher = [one for one in self._under_way.copy().values() if one.priority > priority and one.left]
-        is_outranked = any(now - one.moved_at < ACTIVE_SECONDS for one in higher)
+        higher = [one.moved_at for one in self._under_way.copy().values() if one.priority > priority and one.left]
+        is_outranked = any(now - moved_at < ACTIVE_SECONDS for moved_at in higher)
         if is_outranked and fetch.left > CHUNK_BYTES and now - self._turn_at[priority] < TURN_SECONDS:
             arrival.touched_at = arrival.written_at = time.time()  # it keeps its parts and its space
             return None

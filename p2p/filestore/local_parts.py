@@ -26,7 +26,6 @@ LIKELY_TREES = 16  # so many of the most recently used trees are searched, and s
 SEARCHED_ENTRIES = 5_000  # besides a number in proportion to the arriving tree
 CLAIM_SECONDS = 10.0  # a part that another request has not delivered by then is requested again
 Source = tuple[Part, Path | None]  # a part here, and the folder of the arrival that has received it
-
 _sharing = threading.Lock()  # or two arrivals could each create the other's file
 
 
@@ -117,14 +116,12 @@ class Claims:
 
     @contextmanager
     def _claim(self, arrival: Incoming, found: dict[bytes, Source | None], numbers: list[int]) -> Iterator[list[int]]:
+        def is_free(number: int, digest: bytes) -> bool:
+            return bool(found.get(digest)) or self._requested.get(digest) in (None, (arrival, number))
+
         large = dict(_large(arrival.parts, numbers))
-
-        def is_free(number: int) -> bool:
-            digest, own = large[number].digest, (arrival, number)
-            return bool(found.get(digest)) or self._requested.get(digest, own) == own
-
         with self._changed:
-            self._changed.wait_for(lambda: all(map(is_free, large)), CLAIM_SECONDS)
+            self._changed.wait_for(lambda: all(is_free(n, part.digest) for n, part in large.items()), CLAIM_SECONDS)
             own = {part.digest: number for number, part in reversed(large.items()) if not found.get(part.digest)}
             self._requested.update((digest, (arrival, number)) for digest, number in own.items())
         try:

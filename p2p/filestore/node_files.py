@@ -249,8 +249,7 @@ class NodeFiles:
                 await self.fetches.wait(self.fetches.begin(root, hints), priority)
 
     def expect(self, arrival: Incoming, only: Container[bytes] | None = None) -> bool:
-        """Prepares an upload: makes room, and copies the parts that are here, as `local_parts.fill` does. Returns False
-        if the sender should ask again. Blocks for a few seconds at most. Raises OSError."""
+        """Makes room for an upload, and takes local parts for a few seconds. Returns whether it has taken all."""
         local_parts.admit(self.store, arrival, self.make_room)
         until = time.monotonic() + HOLD_SECONDS
         return local_parts.fill(self.store, arrival, lambda: time.monotonic() > until, only)
@@ -357,17 +356,16 @@ class NodeFiles:
         a `priority` polls without a pause, and the fetch stops when that caller `is_gone`."""
         if self.store.has(root):
             return {"has": True, "left": 0, "took": 0, "why": "", "free_bytes": await self.free_bytes()}
-        why, fetch = "", self.fetches.begin(root, [source] if source else ())
+        why, until, fetch = "", time.monotonic() + HOLD_SECONDS, self.fetches.begin(root, [source] if source else ())
         wish, linger = (Priority.NEW, CLIENT_POLL_SECONDS) if priority is None else (priority, NODE_POLL_SECONDS)
-        with self.fetches.wanted(fetch, wish, linger_seconds=linger), suppress(TimeoutError):
-            async with asyncio.timeout(HOLD_SECONDS):
-                await _wait_unless(fetch.task, is_gone)
-        if fetch.task.done():
-            try:
+        try:
+            with self.fetches.wanted(fetch, wish, linger_seconds=linger):
+                await _wait_unless(fetch.task, lambda: is_gone() or time.monotonic() > until)
+            if fetch.task.done():
                 fetch.task.result()
-            except (Unavailable, OSError) as error:
-                why = str(error)
-        elif priority is not None and is_gone():
+        except (Unavailable, OSError) as error:
+            why = str(error)
+        if priority is not None and is_gone():
             self.fetches.end_unwanted(root)
         progress = {"has": self.store.has(root), "left": fetch.left, "took": fetch.took, "why": why}
         return {**progress, "free_bytes": await self.free_bytes()}
@@ -475,7 +473,7 @@ class NodeFiles:
             try:
                 answer = await self.ask(node, f"/trees/{root}/hold?{urlencode(query)}")
             except (LinkBroken, LinkRefused) as error:
-                if isinstance(error, LinkRefused) and error.status == 400 and query.pop("priority", None):
+                if isinstance(error, LinkRefused) and error.status == 422 and query.pop("priority", None):
                     continue  # an older release
                 return str(error)
             self._free_on[node] = answer.get("free_bytes"), time.monotonic()

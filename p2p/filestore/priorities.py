@@ -18,8 +18,7 @@ class Priority(IntEnum):
 
 
 class Uplink:
-    """Delays only repairs. The receiver of an awaited tree may be too slow to fill this link, and new work must not
-    stay unprotected for that."""
+    """Delays only repairs, because an awaited tree may not fill this link, and new work would stay unprotected."""
 
     _awaited_until = 0.0  # monotonic
 

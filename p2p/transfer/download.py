@@ -172,8 +172,7 @@ class Download:
                 began, before = time.monotonic(), len(batch.parts)
                 try:
                     with self._claim(list(batch.parts)) as numbers:
-                        if len(numbers) < before:
-                            before = self._narrow(batch, numbers)
+                        before = self._narrow(batch, numbers) if len(numbers) < before else before
                         self._fetch(link, batch, buffer)
                     failures, taken = 0, time.monotonic() - began
                     size = min(max(int(size / max(taken, 0.001)), CHUNK_BYTES), 2 * size, MOST_BATCH_BYTES)

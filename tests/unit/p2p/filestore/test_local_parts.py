@@ -156,3 +156,11 @@ async def test_untrusted_node_gets_no_part_by_its_digest(node):
     deposit.write([2], content("x"))
     with pytest.raises(Missing):
         deposit.finish()
+
+
+async def test_copying_that_is_stopped_early_continues_with_the_next_call(node):
+    """A client's request must be answered within seconds, however large the file is."""
+    await node.fetch(node.source(step1="ab"))
+    arrival = node.begin(node.source(step2="abc"))
+    assert [local_parts.fill(node.store, arrival, lambda: True) for _ in range(3)] == [False, False, True]
+    assert arrival.missing() == [2]

@@ -131,7 +131,7 @@ async def test_older_release_is_asked_without_a_priority(here):  # noqa: F811
 
     def post(links, addresses, path, body):
         if "priority" in path:
-            raise LinkRefused(400, "priority: there is no such parameter")
+            raise LinkRefused(422, "there is no such parameter")
         return {"has": path.endswith("?source=n1"), "why": "no source"}
 
     here.files._post = post
