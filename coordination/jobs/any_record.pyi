@@ -111,6 +111,7 @@ class AnyRecord(_Sources, total=False):
     publish: str | None
     output_paths: list[str]
     resume_with: list[str]
+    restore: Literal["all", "own"]
     metrics: dict[str, str]
     stdin: str | None
     folder: bool

@@ -460,6 +460,13 @@ class DeclaredFields(StrictModel, defer_build=True):
         "its arguments",
         in_array=True,
     )
+    restore: Literal["all", "own"] = job_field(
+        "the files that each node of a gang gets before a retry; all: those of all nodes; own: only those that its "
+        "rank wrote, which is faster for programs whose ranks read no others",
+        "all",
+        feature=Feature("own_restores", "restores of a rank's own files", level=22),
+        affects=Affects.RUN,
+    )
     metrics: Annotated[
         dict[str, Annotated[Text, Field(max_length=metric_patterns.LONGEST_PATTERN)]],
         BeforeValidator(metric_patterns.by_name),

@@ -33,6 +33,7 @@ class SentFields:
     git: GitState | None
     output_paths: Sequence[str]
     resume_with: Sequence[str]
+    restore: Literal["all", "own"]
     metrics: Mapping[str, str]
     stdin: str | None
     folder: bool
@@ -75,6 +76,7 @@ class SpecFields(TypedDict, total=False):
     publish: str
     output_paths: list[str]
     resume_with: list[str]
+    restore: Literal["all", "own"]
     metrics: dict[str, str]
     stdin: str
     folder: bool
@@ -119,6 +121,7 @@ class RecordFields(TypedDict):
     publish: str | None
     output_paths: list[str]
     resume_with: list[str]
+    restore: Literal["all", "own"]
     metrics: dict[str, str]
     stdin: str | None
     folder: bool
@@ -174,6 +177,7 @@ class ClaimedFields(TypedDict):
     git: NotRequired[GitState]
     output_paths: NotRequired[list[str]]
     resume_with: NotRequired[list[str]]
+    restore: NotRequired[Literal["all", "own"]]
     metrics: NotRequired[dict[str, str]]
     stdin: str | None
     folder: NotRequired[bool]

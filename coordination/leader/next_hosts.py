@@ -24,7 +24,7 @@ from coordination.leader.leases import Lease
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.rounds import for_worker
 from coordination.queue.state_machine import Claimed
-from coordination.queue.tables.snapshots import Snapshot
+from coordination.queue.tables.snapshots import Recorded, Snapshot
 from coordination.scheduling.fit import Need, Node, need_of
 
 log = logging.getLogger(__name__)
@@ -33,6 +33,7 @@ MOST_JOBS, MOST_PER_HOST = 64, 8  # with hints at the same time
 MOST_LOOKED = 100  # candidates for one job, beyond those that it needs
 DRAIN_LEAD_MS = 120_000  # hints for a drain begin this long before its deadline
 KEPT_MS = 120_000  # how long a job that is between two attempts keeps its hints and its preferred hosts
+RANKS_KEPT_MS = 3_600_000  # a gang may wait much longer for a new node, and its survivors keep their ranks
 LARGE_BYTES = 16 << 20  # a smaller snapshot does not affect placement
 _FILE_FIELDS = ("working_dir", "inputs", "from", "image", "snapshots")
 
@@ -48,12 +49,14 @@ class Hint(NamedTuple):
 
 @dataclass(slots=True)
 class _Next:
-    """Where a job should run next, in the order of a gang's ranks. Without a `hint`, the hosts have its files."""
+    """Where a job should run next, in the order of a gang's ranks, with "" for a rank that has no host yet. Without a
+    `hint`, the hosts have its files."""
 
     seq: int
     hosts: list[str]
     until: int
     hint: Hint | None = None
+    is_gang: bool = False
 
 
 class NextHosts:
@@ -92,7 +95,9 @@ class NextHosts:
         large = [one.whole.root for one in self._snapshots.get(job, ()) if one.whole.size >= LARGE_BYTES]
         if leases and job not in self._next and (large or leases[0].gang):
             hosts = dict.fromkeys([*(lease.worker for lease in leases), *self._holders(large)])
-            self._prefer(job, _Next(leases[0].seq, list(hosts), self._leader.mono_ms() + KEPT_MS))
+            self._prefer(
+                job, _Next(leases[0].seq, list(hosts), self._leader.mono_ms() + KEPT_MS, is_gang=leases[0].gang)
+            )
 
     def _prefer(self, job: str, one: _Next) -> None:
         self._next[job] = one
@@ -114,7 +119,7 @@ class NextHosts:
         leaving = suspected | self._draining()
         at_risk = self._at_risk(leaving)
         self._forget_settled(at_risk)
-        between = [job for job, one in self._next.items() if one.hint is not None and job not in at_risk]
+        between = [job for job, one in self._next.items() if (one.hint or one.is_gang) and job not in at_risk]
         spare = self._next_spare(at_risk)
         if wanted := [*at_risk, *between, *spare]:
             jobs = {job.id: job for job in await leader.ask(lambda reader: reader.next_attempts(wanted))}
@@ -151,8 +156,10 @@ class NextHosts:
     def _forget_settled(self, at_risk: Collection[str]) -> None:
         running, now = self._leader.leases.by_job, self._leader.mono_ms()
         for job, one in list(self._next.items()):
-            if job not in at_risk and (job in running or now >= one.until):
+            if job not in at_risk and (job in running or now >= one.until + one.is_gang * RANKS_KEPT_MS):
                 self._forget(job)
+            elif job not in at_risk and now >= one.until:
+                one.hint = None
         for job in [job for job in self._snapshots if job not in running]:
             del self._snapshots[job]
             self._spared.discard(job)
@@ -162,8 +169,9 @@ class NextHosts:
         hints: defaultdict[str, list[Hint]] = defaultdict(list)
         for one in self._next.values():
             if one.hint is not None:
-                for host in one.hosts:
-                    hints[host].append(one.hint)
+                for rank, host in enumerate(one.hosts):
+                    if host:
+                        hints[host].append(_for_rank(one.hint, rank))
         new, self._hints = hints.keys() - self._hints.keys(), dict(hints)
         self.uninformed = set(filter(self.has_hints, self.uninformed | new))
         for worker in self.uninformed:
@@ -187,13 +195,16 @@ class NextHosts:
             count = sum(member in leaving for member in members)
             routes = self._leader.rounds.planner.gangs.routes
             apart = [name for member in members if member not in leaving for name in routes.apart.get(member, ())]
+            if job.get("restore") == "own":  # a new host needs only the files of a member that it replaces
+                lost = {rank for rank, member in enumerate(members) if member in leaving}
+                claimed = claimed._replace(snapshots=tuple(_of_ranks(one, lost) for one in claimed.snapshots))  # noqa: PLW2901
             free = iter(self._free_hosts(claimed, count, {*leaving, *members, *full, *apart}, later))
-            hosts = list(filter(None, (next(free, "") if member in leaving else member for member in members)))
-            counts.update(hosts)
-            if hosts and (known is None or known.hosts != hosts):
-                log.info("job %s may have to move, so its files are fetched on %s", claimed.id, ", ".join(hosts))
-            hint = Hint(job, sorted(suspected))
-            self._prefer(claimed.id, _Next(claimed.seq, hosts, self._leader.mono_ms() + KEPT_MS, hint))
+            hosts = [next(free, "") if member in leaving else member for member in members]
+            counts.update(found := list(filter(None, hosts)))
+            if found and (known is None or known.hosts != hosts):
+                log.info("job %s may have to move, so its files are fetched on %s", claimed.id, ", ".join(found))
+            hint, until = Hint(job, sorted(suspected)), self._leader.mono_ms() + KEPT_MS
+            self._prefer(claimed.id, _Next(claimed.seq, hosts if found else [], until, hint, is_gang=len(members) > 1))
 
     def _free_hosts(self, job: Claimed, count: int, excluded: Collection[str], later: dict[str, Node]) -> list[str]:
         """Up to `count` nodes that placement would choose now. A host that is fetching already stays while it fits."""
@@ -246,3 +257,18 @@ class NextHosts:
         for host in islice(chain(self._free_hosts(claimed, 1, excluded, {}), filter(self._may_fetch, busy)), 1):
             self._spares[host] = Hint(job, is_spare=True)
             self.uninformed.add(host)
+
+
+def _of_ranks(snapshot: Recorded, ranks: Collection[int]) -> Recorded:
+    return snapshot._replace(members={rank: one for rank, one in snapshot.members.items() if rank in ranks})
+
+
+def _for_rank(hint: Hint, rank: int) -> Hint:
+    """The hint without the trees that this member will not restore."""
+    if hint.job.get("restore") != "own":
+        return hint
+    snapshots = [
+        {**snapshot, "members": [member for member in snapshot["members"] if member["rank"] == rank]}
+        for snapshot in hint.job.get("snapshots", ())
+    ]
+    return hint._replace(job={**hint.job, "snapshots": snapshots})

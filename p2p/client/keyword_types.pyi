@@ -46,6 +46,7 @@ class Fields(TypedDict, total=False):
     publish: str
     outputs: Sequence[str | PathLike[str]] | str | PathLike[str]
     resume_with: Sequence[str | float | bool] | str
+    restore: str
     metrics: Mapping[str, str] | Sequence[str] | str
     folder: bool
     preemptible: bool

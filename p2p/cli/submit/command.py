@@ -424,6 +424,15 @@ def submit(
             PLACE,
         ),
     ] = None,
+    restore: Annotated[
+        str | None,
+        _flag(
+            "restore",
+            "FILES",
+            "Files that each of the --nodes gets before a retry: those of `all` nodes (default), or only its `own`.",
+            PLACE,
+        ),
+    ] = None,
     metric: Annotated[
         list[str] | None,
         _flag(

@@ -25,7 +25,7 @@ from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.download import Unavailable
 from p2p.transfer.tree import Tree
 from p2p.worker import overlays
-from p2p.worker.agent import mount_rules
+from p2p.worker.agent import member_trees, mount_rules
 from p2p.worker.agent.dispatcher_client import NO_ANSWER, DispatcherClient
 from p2p.worker.agent.inputs.copies import LARGE_BYTES, REUSED_BYTES, disk_bytes
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
@@ -67,7 +67,7 @@ class Prefetch:
     def is_spare(self) -> bool:
         return self.hint.is_spare
 
-    async def bring(self, root: str) -> None:
+    async def bring(self, root: str, *, is_snapshot: bool = False) -> None:
         if self.files.store.has(root):
             return
         if not set((await self.files.leader.holders([root])).get(root, ())).difference(self.hint.suspected):
@@ -78,7 +78,7 @@ class Prefetch:
         await self._promise(size)
         self.roots.add(root)
         try:
-            await self.files.ensure(root)
+            await (member_trees.bring(self.files, self.job, root) if is_snapshot else self.files.ensure(root))
         finally:
             self.space.promised -= size
 
@@ -190,8 +190,17 @@ class Prefetcher(AttemptHook):
 
     async def _snapshot(self, one: Prefetch) -> None:
         roots = [member["root"] for snapshot in one.job.spec.snapshots for member in snapshot["members"]]
-        for root in roots:
-            await one.bring(root)
+        failures: list[Exception] = []
+
+        async def bring(root: str) -> None:
+            try:
+                await one.bring(root, is_snapshot=True)
+            except _EXPECTED as error:
+                failures.append(error)  # the other trees are still needed
+
+        await member_trees.for_each(roots, bring)
+        if failures:
+            raise failures[0]
         for root in roots:
             await one.copy(await self._files.run(self._files.listed, root))
 

@@ -56,7 +56,7 @@ def set_arguments(job: LocalJob, contents: Contents, initial: Mapping[bytes, byt
     saved = _saved_files(job, contents, initial)
     spec = job.spec
     job.launch.resume_arguments, lacks = choose(spec.resume_with, spec.output_paths, program_folder(spec), saved)
-    if lacks and not job.rank:
+    if lacks and (not job.rank or spec.restore == "own"):
         warning = job_warnings.NOT_RESUMED_WITH(f"the restored snapshot has {lacks}", attempt=job.attempt)
         job.outcome.restore_warnings.append(warning)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Set
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -21,6 +21,7 @@ from p2p.system.job_user import acting
 from p2p.transfer.download import Unavailable
 from p2p.transfer.project_manifest import ABOVE
 from p2p.transfer.tree import BadTree
+from p2p.worker.agent import member_trees, own_restore
 from p2p.worker.folder_scan import read_manifest
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.activity import Borrowed
@@ -33,10 +34,12 @@ BORROWED_FILE = "borrowed"  # in the attempt's folder, so that it outlasts a res
 
 
 class _Source(NamedTuple):
-    """`roots` are keyed by rank. `is_checkpoint`: a node that predates snapshots recorded it."""
+    """`roots` are keyed by rank. `is_checkpoint`: a node that predates snapshots recorded it. `of_gang` is set if
+    `roots` has only this member's tree, and has the paths of all members."""
 
     roots: Mapping[int, str]
     is_checkpoint: bool = False
+    of_gang: Set[bytes] | None = None
 
 
 def _sources(job: LocalJob) -> Iterator[_Source]:
@@ -52,11 +55,15 @@ async def restore(files: NodeFiles, job: LocalJob, others: Collection[LocalJob])
     contents, sources = Contents(), list(_sources(job))
     await files.run(_make_folders, job)
     for n, source in enumerate(sources):
+        own = None
         try:
-            contents, warnings = await _bring(files, job, source, others)
+            if job.nodes > 1 and job.spec.restore == "own" and not source.is_checkpoint:
+                of_gang = await own_restore.paths_in(files, source.roots.values())
+                own = _Source({rank: root for rank, root in source.roots.items() if rank == job.rank}, of_gang=of_gang)
+            contents, warnings = await _bring(files, job, own or source, others)
         except (Unavailable, Missing, BadTree) as error:
             log.warning("job %s, attempt %d: a snapshot cannot be restored: %s", *job.key, error)
-            if job.nodes > 1 and await _is_held(files, source):
+            if job.nodes > 1 and (own or await _is_held(files, source)):
                 raise Unavailable(f"other members of the gang may have its newest snapshot: {error}") from None
             continue
         older = job_warnings.OLDER_SNAPSHOT(
@@ -89,8 +96,7 @@ async def _is_held(files: NodeFiles, source: _Source) -> bool:
 async def _bring(
     files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob]
 ) -> tuple[Contents, list[JobWarning]]:
-    for root in source.roots.values():
-        await files.ensure(root)
+    await member_trees.for_each(source.roots.values(), partial(member_trees.bring, files, job))
     with suppress(Missing):
         return await files.run(_lay_out, files, job, source, others)
     for root in source.roots.values():
@@ -106,6 +112,9 @@ def _lay_out(
     places, warnings = Places(job), []
     in_use = [place for other in others for place in Places(other).declared]
     writer = Restore(places, files.store, job.folder.name)
+    if source.of_gang is not None:
+        writer = own_restore.OwnRestore(places, files.store, job.folder.name)
+        writer.of_gang = source.of_gang
     with ExitStack() as stack:
         trees = {rank: stack.enter_context(files.store.using(root)) for rank, root in source.roots.items()}
         contents = (

@@ -50,6 +50,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "job_sources": {"from": "source"},
     "publish_outputs": {"publish": "models/best"},
     "hang_restarts": {"on_hang": "restart"},
+    "own_restores": {"restore": "own"},
     "notify": {"notify": ["end"]},
     "images": {"image": "python:3.12"},
     "image_modes": {"image": "python:3.12", "image_mode": "docker"},

@@ -1,0 +1,93 @@
+"""Gets the trees of a snapshot onto this node, without downloading what an earlier attempt has left here.
+
+The folder of that attempt has files that the store may lack: those that a gang's member got from the other members,
+and those of a snapshot that the node has given up. Their parts are verified like downloaded ones.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import stat
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from p2p.filestore.node_files import NodeFiles
+from p2p.system.job_user import acting
+from p2p.system.tasks import cancel_all
+from p2p.transfer.content import read_fully
+from p2p.transfer.download import Unavailable
+from p2p.transfer.incoming import BadPart, Incoming
+from p2p.transfer.tree import Entry, Tree
+from p2p.worker.allocations import attempt_folder
+from p2p.worker.local_job import LocalJob
+from p2p.worker.snapshots.places import Places
+
+AT_ONCE = 8  # trees
+EARLIER_ATTEMPTS = 3  # whose folders are searched; an attempt that never started has no files
+LEAST_BYTES = 1 << 20  # a smaller file is downloaded
+
+
+async def for_each(roots: Iterable[str], work: Callable[[str], Awaitable[None]]) -> None:
+    """Works on several trees at the same time, because they come from different nodes. Stops at the first error."""
+    turns = asyncio.Semaphore(AT_ONCE)
+
+    async def one(root: str) -> None:
+        async with turns:
+            await work(root)
+
+    tasks = [asyncio.create_task(one(root), name=f"restore-{root[:12]}") for root in dict.fromkeys(roots)]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        await cancel_all(tasks)
+
+
+async def bring(files: NodeFiles, job: LocalJob, root: str) -> None:
+    """Like `NodeFiles.ensure`, for a tree of the snapshot from which `job` starts."""
+    if not files.store.has(root) and (folders := await files.run(_earlier_folders, job)):
+        with suppress(Unavailable, OSError):  # the download waits for nodes that are away, and reports any problem
+            await files.run(_take_files, files, job, await files.listed_anywhere(root), folders)
+    await files.ensure(root)
+
+
+def _earlier_folders(job: LocalJob) -> list[Path]:
+    attempts = range(job.attempt - 1, max(job.attempt - 1 - EARLIER_ATTEMPTS, 0), -1)
+    return list(filter(os.path.isdir, (attempt_folder(job.folder.parent, job.id, attempt) for attempt in attempts)))
+
+
+def _take_files(files: NodeFiles, job: LocalJob, tree: Tree, folders: Iterable[Path]) -> None:
+    places = Places(job)
+    large = [entry for entry in tree.entries if entry.is_file and entry.size >= LEAST_BYTES and places.of(entry.path)]
+    if not large:
+        return
+    arrival = files.store.receive(tree)
+    files.make_room(arrival.missing_bytes)
+    for entry in large:
+        location = Path(os.fsdecode(places.locate(entry.path)))
+        is_private = location.is_relative_to(job.folder)
+        for path in [folder / location.relative_to(job.folder) for folder in folders] if is_private else [location]:
+            with suppress(OSError, BadPart):
+                _take_file(arrival, entry, path, job)
+
+
+def _take_file(arrival: Incoming, entry: Entry, path: Path, job: LocalJob) -> None:
+    if numbers := list(filter(arrival.is_missing, arrival.parts.of_objects([entry.object]))):
+        with _opened(path, entry.size, job) as handle:
+            for number in numbers:
+                part = arrival.parts[number]
+                arrival.write(number, read_fully(handle, part.length, part.offset))
+
+
+@contextmanager
+def _opened(path: Path, size: int, job: LocalJob) -> Iterator[int]:
+    """The job controls the path, so nothing but a regular file is opened for reading. Raises OSError."""
+    with ExitStack() as stack:
+        with acting(job.user):
+            stack.callback(os.close, found := os.open(path, os.O_PATH | os.O_NOFOLLOW))
+            status = os.fstat(found)
+            if not stat.S_ISREG(status.st_mode) or status.st_size != size:
+                raise FileNotFoundError(path)
+            stack.callback(os.close, handle := os.open(f"/proc/self/fd/{found}", os.O_RDONLY))
+        yield handle
