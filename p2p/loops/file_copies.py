@@ -31,6 +31,7 @@ from p2p.cluster.state_durations import is_leaving
 from p2p.filestore.bulk_copies import BulkCopies
 from p2p.filestore.copy_targets import SPOT, CopyTarget, preference, risk_of, transience
 from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.priorities import Priority
 from p2p.loops.base import Loop
 from p2p.system.ids import NodeId
 from p2p.system.tasks import cancel_all
@@ -342,7 +343,9 @@ class FileCopiesLoop(Loop):
     async def _copy(self, root: str, node: str) -> None:
         why = "an unexpected error"
         try:
-            why = await (self._take(root) if node == self._node else self._files.give(root, node))
+            why = await (
+                self._take(root) if node == self._node else self._files.give(root, node, priority=Priority.REPAIR)
+            )
         except asyncio.CancelledError:
             why = ""
             raise
@@ -364,7 +367,7 @@ class FileCopiesLoop(Loop):
     async def _take(self, root: str) -> str:
         """Like `NodeFiles.give`, with this node as the destination."""
         try:
-            await self._files.ensure(root)
+            await self._files.ensure(root, priority=Priority.REPAIR)
         except (Unavailable, OSError) as error:
             return str(error)
         return ""

@@ -370,7 +370,8 @@ def submit(
         _flag(
             "input",
             "NAME[:PATH]",
-            "Named file (see `p2pctl files`) to place in the job's folder, or PATH=URL to download. Repeatable.",
+            "Named file (see `p2pctl files`) to place in the job's folder, PATH=URL to download, or hf://ORG/MODEL. "
+            "Repeatable.",
             PLACE,
             a_file,
         ),

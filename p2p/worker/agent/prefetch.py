@@ -20,6 +20,7 @@ from coordination.errors import Refused, in_words
 from coordination.leader.next_hosts import MOST_PER_HOST, Hint
 from p2p.filestore.keeper import NoRoom, size_text
 from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.priorities import Priority
 from p2p.filestore.store import Missing
 from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.download import Unavailable
@@ -78,7 +79,10 @@ class Prefetch:
         await self._promise(size)
         self.roots.add(root)
         try:
-            await (member_trees.bring(self.files, self.job, root) if is_snapshot else self.files.ensure(root))
+            if is_snapshot:
+                await member_trees.bring(self.files, self.job, root)
+            else:
+                await self.files.ensure(root, priority=Priority.REPAIR if self.is_spare else Priority.AWAITED)
         finally:
             self.space.promised -= size
 

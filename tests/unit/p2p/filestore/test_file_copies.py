@@ -13,6 +13,7 @@ from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.reports import surplus_on
 from coordination.queue import commands as c
 from p2p.cluster.membership.member import State
+from p2p.filestore.priorities import Priority
 from p2p.loops.file_copies import LOST_AFTER, MOST_PER_NODE, REPORT_SECONDS, FileCopiesLoop
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 from tests.unit.p2p.monitoring.alerting.test_dead_nodes import Gossip
@@ -45,7 +46,8 @@ class Replicator:
         self.now = 0.0
         self.loop = FileCopiesLoop(self, leader.dispatcher, self.cluster, "n1", monotonic=lambda: self.now)  # type: ignore[arg-type]
 
-    async def give(self, root: str, node: str) -> str:
+    async def give(self, root: str, node: str, *, priority: Priority) -> str:
+        assert priority is Priority.REPAIR
         self.asked.append((root, node))
         await self.gate.wait()
         return self.answers.get(node, "")
@@ -54,8 +56,8 @@ class Replicator:
         self.bundles.append(list(roots))
         return self.small.intersection(roots)
 
-    async def ensure(self, root: str) -> None:
-        await self.give(root, "n1")
+    async def ensure(self, root: str, *, priority: Priority) -> None:
+        await self.give(root, "n1", priority=priority)
 
     def name(self, root: str, copies: int = 0) -> None:
         made = c.PutFiles(self.leader.clock.now, f"name-{root[:4]}", root, 1, 1, "model", (), copies, 0)
