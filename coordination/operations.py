@@ -48,7 +48,7 @@ from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.reports import missing_of_job, single_log_copies
 from coordination.leader.leases import Lease, Verdict
-from coordination.leader.monitoring import snapshot_warnings
+from coordination.leader.monitoring import snapshot_warnings, work_at_risk
 from coordination.leader.monitoring.leader_events import LeaderEvents
 from coordination.leader.monitoring.queue_stats import MINUTES, History, QueueStats, history
 from coordination.leader.monitoring.stalls import Stalls
@@ -326,6 +326,8 @@ class Operations:
             return record
         if sent:
             record["notifications"] = sent
+        if job is not None and "counts" not in record and (risk := await work_at_risk.of_job(self._dispatcher, job)):
+            record["at_risk"] = risk
         if missing := await missing_of_job(self._dispatcher, id):
             record["missing_files"] = [one.as_json() for one in missing]
             add_warnings(record, map(FILES_MISSING, dict.fromkeys(one.warning() for one in missing)))

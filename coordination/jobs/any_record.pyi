@@ -2,6 +2,7 @@
 # ruff: noqa: I001
 from coordination.jobs.compound_fields import GitState
 from coordination.jobs.experiments.timeline import Timeline
+from coordination.jobs.records import AtRisk
 from coordination.jobs.records import DroppedSnapshot
 from coordination.jobs.records import FilesDeleted
 from coordination.jobs.records import HowFar
@@ -74,6 +75,7 @@ class AnyRecord(_Sources, total=False):
     how_far: HowFar | None
     last_sign_of_life_seconds: float
     storing: list[StoringMember]
+    at_risk: AtRisk
     ready: bool
     ready_port: int | None
     why_not_ready: str | None

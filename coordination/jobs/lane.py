@@ -20,7 +20,7 @@ from config import json_text
 ONE_CPU = "one_cpu"  # in a job's spec: it has asked for the default number of CPUs, which its lane omits
 HINTS = ("avoid", "last_resort", "gpu_memory_above_mb")
 # The keys that are not submitted requirements.
-_OWN = ("lane", "user", "nodes", "prefer", "files", "features", "secrets", *HINTS)
+_OWN = ("lane", "user", "nodes", "prefer", "files", "features", "secrets", "lacks_room", *HINTS)
 
 
 class LaneKey(NamedTuple):

@@ -224,6 +224,15 @@ class HowFar(TypedDict):
     seconds_left: Annotated[float | None, says("estimated remaining time at the current rate; null if unknown")]
 
 
+class AtRisk(TypedDict):
+    """The work that a running job would lose if its node, or one node of its gang, vanished now."""
+
+    seconds: Annotated[float, says("running time of this attempt since its newest checkpoint that another node has")]
+    saves: Annotated[int | None, says("number of saves that would be lost; null until its node reports a save")]
+    is_protected: Annotated[bool, says("whether another node has a checkpoint of this attempt")]
+    says: Annotated[str, says("human-readable form, such as `3 min of work and 2 saves`")]
+
+
 class MissingTree(TypedDict):
     """Needed files that no live node has."""
 
@@ -359,6 +368,7 @@ class _QueuedJob(TypedDict):
     ]
     last_sign_of_life_seconds: NotRequired[Annotated[float, says("time since the last activity of a job in progress")]]
     storing: NotRequired[Annotated[list[StoringMember], says("only while a job that has exited copies its files")]]
+    at_risk: NotRequired[Annotated[AtRisk, says("while it runs, unless it is a service or session; omitted in lists")]]
     ready: NotRequired[Annotated[bool, says("only for a service, from the leader: whether it takes connections")]]
     ready_port: NotRequired[Annotated[int | None, says("with `ready`: the port to which connections go")]]
     why_not_ready: NotRequired[Annotated[str | None, says("with `ready`: the result of a failed probe, or its state")]]

@@ -33,6 +33,7 @@ from coordination.leader.retention import Retention
 from coordination.leader.snapshots.recorder import SnapshotRecorder
 from coordination.leader.submitting.submitter import Submitter
 from coordination.leader.waiting_jobs import WaitingJobs
+from coordination.queue.tables.snapshots import Snapshot
 from coordination.scheduling.planner import PlanPolicy
 
 NODES_FAULT = frozenset({"exit", "spawn_failed"})  # failure causes that may be the node's fault
@@ -53,8 +54,8 @@ class Dispatcher(LeaderCore):
         super().__post_init__()
         self.maintenance = NodeMaintenance(self, self.on_trouble)
         self.submitter = Submitter(self, self.max_unfinished)
-        self.waiting = WaitingJobs(self, self.maintenance)
         self.placement = Placement(self, self.maintenance, self.policy, self.group_weights)
+        self.waiting = WaitingJobs(self, self.maintenance, self.placement)
         self.attempts = Attempts(self)
         self.hangs = Hangs(self)
         self.results = Results(self, self.attempts, self.hangs)
@@ -73,7 +74,12 @@ class Dispatcher(LeaderCore):
         self.rounds = self.placement.new_rounds()
         self.files = FileHolders(self.hooks.missing_files_changed)
         self.grants = Grants(self)
-        self.snapshots = SnapshotRecorder(self, self.placement.next_hosts.note_snapshot)
+        self.snapshots = SnapshotRecorder(self, self._note_snapshot)
+
+    def _note_snapshot(self, job: str, members: list[Snapshot]) -> None:
+        self.placement.next_hosts.note_snapshot(job, members)
+        if job not in self.leases.by_job:  # the last one of a released attempt
+            self.placement.restores.unread.add(job)
 
     async def begin_term(self) -> None:
         """Starts leading: subscribes to events and gives every attempt in progress a full lease."""
@@ -82,6 +88,7 @@ class Dispatcher(LeaderCore):
         self.steady_offset = self.clock.now_ms() - self.clock.mono_ms()
         self.took_over_ms = self.state.now_ms
         self._unsubscribe = self.bus.subscribe(self.on_events, joined=True)
+        await self.placement.restores.read_jobs(None)
         rows, marks, quotas, trust = await self.ask(
             lambda reader: (reader.held(), reader.nodes(), quota_rules.stored(reader), trust_rules.stored(reader))
         )
@@ -118,7 +125,10 @@ class Dispatcher(LeaderCore):
                 wake = True
                 if fields["state"] == "waiting":
                     self._job_waits()
+                if "reason" in fields:  # a manual retry
+                    self.placement.restores.unread.add(fields["job"])
             elif type is E.WORK_CLAIMED:
+                self.placement.restores.forget(event.jobs)
                 self.attempts.grant(event, now, steady)
             elif type is E.WORK_STARTED:
                 for job in event.jobs:
@@ -136,6 +146,7 @@ class Dispatcher(LeaderCore):
                     self.maintenance.ended(fields["worker"], fields["job"], well=False)
                 if type is E.WORK_RETRIED:
                     self.placement.next_hosts.note_end(fields["job"])
+                    self.placement.restores.unread.add(fields["job"])
                 self.attempts.give_up(fields["job"], tell=must_end)
                 if fields.get("backoff_seconds"):
                     self._job_waits()
@@ -143,9 +154,11 @@ class Dispatcher(LeaderCore):
                 else:
                     wake = True
             elif type is E.WORK_CANCELLED or type is E.WORK_RELEASED:
+                self.placement.restores.forget(event.jobs)
                 for job in event.jobs:
                     if type is E.WORK_RELEASED:
                         self.placement.next_hosts.note_end(job)
+                        self.placement.restores.unread.add(job)
                     self.attempts.give_up(job, tell=type is E.WORK_CANCELLED or not self.leases.take_unconfirmed(job))
                 wake = True
         if wake:

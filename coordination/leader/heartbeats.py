@@ -11,7 +11,7 @@ from coordination.jobs import error_text
 from coordination.leader.attempts import Attempts
 from coordination.leader.core import LeaderCore
 from coordination.leader.endings import Ending
-from coordination.leader.leases import ActivityReport, AttemptId, Lease
+from coordination.leader.leases import ActivityReport, AttemptId, Lease, SaveReport
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.proposals import entry_slices
 from coordination.leader.results import Results, check_trees
@@ -52,6 +52,7 @@ class Heartbeats:
         whole: bool = False,
         moving: Collection[AttemptId] = (),
         warnings: Collection[LiveWarning] = (),
+        saves: Collection[SaveReport] = (),
     ) -> tuple[list[AttemptId], list[AttemptId]]:
         """Renews leases and records starts. Returns the attempts that the worker must kill, as (stale, cancelled).
 
@@ -72,6 +73,9 @@ class Heartbeats:
         for warning in warnings:
             if lease := leader.leases.of_attempt(worker, warning.job, warning.attempt):
                 lease.warning = error_text.received([warning.text], warning.details)[0] if warning.text else None
+        for report in saves:
+            if lease := leader.leases.of_attempt(worker, report.job, report.attempt):
+                lease.save_report = report
         if first or whole:
             leader.leases.note_moving(worker, moving)
             for attempt in moving:

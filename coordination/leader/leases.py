@@ -47,6 +47,21 @@ class HangReport(NamedTuple):
         return bool(self.evidence) and not self.doubt
 
 
+class SaveReport(NamedTuple):
+    """A worker's report on the saves of an attempt (`p2p.worker.protection`). A time of 0 is unknown."""
+
+    job: str
+    attempt: int
+    saves: int
+    unrecorded: int  # saves that are in no snapshot of the journal
+    size: int  # of a usual save, in bytes
+    every_seconds: float
+    copy_seconds: float
+    is_copying: bool  # `copy_seconds` is how long the current copy has taken so far
+    notice_seconds: float
+    short_of_disk: str
+
+
 @dataclass(slots=True, kw_only=True)
 class Lease:
     """The leader's record of an attempt in progress. Times are in milliseconds. `*_at` is monotonic, and `*_ms` is unix
@@ -82,6 +97,7 @@ class Lease:
     metrics: bytes | None = None  # its summary so far, see `attempt_reports`
     metric_warnings: Sequence[JobWarning] = ()
     warning: JobWarning | None = None  # see `heartbeats.LiveWarning`
+    save_report: SaveReport | None = None
     hang_report: HangReport | None = None
     hang_reported_at: int = 0
     hang_warning: str = ""  # in a gang, only the first member has it

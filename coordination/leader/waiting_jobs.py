@@ -10,13 +10,19 @@ from coordination.jobs.records import JobRecord
 from coordination.leader import awaited_files
 from coordination.leader.core import LeaderCore
 from coordination.leader.node_maintenance import NodeMaintenance
+from coordination.leader.placement import Placement
 from coordination.queue import commands as c
 from coordination.scheduling.pending_reasons import AbsentNode, PendingReasons, nobody_asks
+from coordination.scheduling.reasons import Miss
+from coordination.wording import count, span
+
+ASKS_WITHIN_MS = 5_000  # a healthy worker claims again immediately
 
 
 class WaitingJobs:
-    def __init__(self, leader: LeaderCore, maintenance: NodeMaintenance) -> None:
+    def __init__(self, leader: LeaderCore, maintenance: NodeMaintenance, placement: Placement) -> None:
         self._leader, self._clock, self._state, self._maintenance = leader, leader.clock, leader.state, maintenance
+        self._placement = placement
 
     @property
     def anything_waits(self) -> bool:
@@ -66,9 +72,22 @@ class WaitingJobs:
             return nobody_asks(marked, len(known), any(map(leader.is_present, known)))
         excluded = sum(not self._maintenance.removal_ms(mark.node) for mark in marked)
         reasons = PendingReasons(
-            planner, present, excluded, leader.mono_ms(), leader.rounds.more_features, self._absent
+            planner, present, excluded, leader.mono_ms(), leader.rounds.more_features, self._absent, self._closed
         )
-        return reasons.why(record, ahead, cache)
+        return reasons.why(record, ahead, cache, self._placement.restores.misses(record["id"]))
+
+    def _closed(self, name: str) -> Miss | None:
+        """Why a node takes no job at all."""
+        leader, now = self._leader, self._clock.mono_ms()
+        if leader.rounds.planner.places.get(name, 1) <= 0:
+            disk, running = self._placement.restores.disks.get(name), len(leader.leases.by_worker.get(name, ()))
+            if disk is not None and disk.is_full:
+                return Miss("needs a disk with free space", 0, "the disk of {} is full (see p2pctl files usage)", name)
+            has = f"runs {count(running, 'job')} (work.max_jobs)" if running else "offers none, so its disk may be full"
+            return Miss("needs a free job slot", running, f"{name} {has}")
+        if not leader.rounds.parked(name) and (ms := now - self._placement.asked_at.get(name, now)) > ASKS_WITHIN_MS:
+            return Miss("needs a node that asks for work", -ms, f"{name} has not asked for {span(ms / 1000)}")
+        return None
 
     def _absent(self) -> Iterator[AbsentNode]:
         """The known nodes that are currently excluded from placement, except those that are drained for removal and

@@ -12,12 +12,14 @@ _JOB = (
     "SELECT seq, id, kind, attempt, spec, (SELECT requires FROM shapes s WHERE s.shape = j.shape), "
     "checkpoint IS NOT NULL FROM jobs j WHERE id = ? AND finished_ms IS NULL"
 )
+_QUEUED = "SELECT id FROM jobs WHERE seq IN (SELECT seq FROM snapshots) AND +state IN ('pending', 'waiting')"
 
 
-def next_attempts(run: Callable[..., Any], job_ids: Iterable[str]) -> list[Claimed]:
-    """Only the fields that decide which files an attempt needs are set. `run` executes a statement."""
+def next_attempts(run: Callable[..., Any], job_ids: Iterable[str] | None) -> list[Claimed]:
+    """Only the fields that decide which files an attempt needs are set. `run` executes a statement. None stands for
+    all queued jobs that have a snapshot."""
     found = []
-    for job_id in job_ids:
+    for job_id in [id for (id,) in run(_QUEUED, ()).fetchall()] if job_ids is None else job_ids:
         for seq, id, kind, attempt, spec, requires, has_checkpoint in run(_JOB, (job_id,)).fetchall():
             snapshots = SnapshotTable(run).to_restore(seq, has_checkpoint=has_checkpoint)[:1]
             found.append(Claimed(id, kind, attempt + 1, 0, 0, None, spec, requires, None, seq, 0, 0, (), snapshots))

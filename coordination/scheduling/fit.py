@@ -137,7 +137,7 @@ def compile_need(shape: Mapping[str, Any]) -> Need:
         not_labels=tuple(sorted(shape.get("not_labels", {}).items())),
         features=frozenset(shape.get("features", ())),
         node=shape.get("node"),
-        not_nodes=frozenset(shape.get("not_nodes", ())),
+        not_nodes=frozenset((*shape.get("not_nodes", ()), *shape.get("lacks_room", ()))),  # see `leader.restores`
         anti_affinity=shape.get("anti_affinity"),
         nodes=shape.get("nodes", 1),
         routes=shape.get("routes", "prefer"),

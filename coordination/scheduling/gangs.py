@@ -164,7 +164,7 @@ class Gangs:
 
 
 def _asked(need: Need) -> Shape:
-    return {key: value for key, value in need.shape.items() if key not in ("features", "files", "prefer")}
+    return {key: value for key, value in need.shape.items() if key not in ("features", "files", "prefer", "lacks_room")}
 
 
 def new_node_of(pool: str) -> str:

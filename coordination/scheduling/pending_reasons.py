@@ -4,7 +4,8 @@ and its reservation. Only reads the leader's planner. `reasons` explains why a n
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Sequence, Set
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from functools import partial
 from typing import Any, NamedTuple
 
 from coordination.jobs.features import needed_by
@@ -14,7 +15,7 @@ from coordination.reads.reader import NodeMark
 from coordination.scheduling.fit import Need, Node, Offer, need_of, without_hints
 from coordination.scheduling.gangs import Wait
 from coordination.scheduling.planner import SPARED_AFTER, Planner
-from coordination.scheduling.reasons import tally
+from coordination.scheduling.reasons import Miss, tally
 from coordination.scheduling.running_usage import NEVER
 from coordination.scheduling.wall_time import bound_ms_of, may_run
 from coordination.wording import count, span
@@ -52,9 +53,12 @@ class PendingReasons(NamedTuple):
     now_ms: int
     more_features: Callable[[JobRecord], Set[str]]  # those that a job needs although its fields do not say so
     absent: Callable[[], Iterable[AbsentNode]]
+    closed: Callable[[str], Miss | None] = lambda name: None  # why a node takes no job at all
 
-    def why(self, record: JobRecord, ahead: int | None, cache: dict[str, list[Any]]) -> str:
-        """The reason for one job; see `WaitingJobs.why_pending`."""
+    def why(
+        self, record: JobRecord, ahead: int | None, cache: dict[str, list[Any]], no_room: Mapping[str, Miss] = {}
+    ) -> str:
+        """The reason for one job; see `WaitingJobs.why_pending`. The nodes in `no_room` cannot restore its snapshot."""
         text = shape_of(record, self.more_features(record))
         need = need_of(text)  # interned, because nodes cache `admits` by identity
         candidates, bound_ms, now = self.planner.candidates, 0, self.now_ms
@@ -64,9 +68,13 @@ class PendingReasons(NamedTuple):
             text += f" {bound_ms}"
             if need.has_hints:
                 could = candidates.could_among(need, lambda node: may_run(bound_ms, node, now))
+        if no_room:
+            text += f" {record['id']}"
+            could = candidates.could_among(need, lambda node: node.name not in no_room and may_run(bound_ms, node, now))
         need = could or without_hints(need)[-1]
         if text not in cache:
-            cache[text] = [tally(need, self.nodes, idle=idle, bound_ms=bound_ms, now_ms=now) for idle in (True, False)]
+            of_nodes = partial(tally, need, self.nodes, lambda name: self.closed(name) or no_room.get(name))
+            cache[text] = [of_nodes(idle=idle, bound_ms=bound_ms, now_ms=now) for idle in (True, False)]
         excluded = f"; {count(self.excluded, 'node')} {'is' if self.excluded == 1 else 'are'} cordoned or draining"
         excluded = excluded if self.excluded else ""
         words, failed, total = cache[text][0]

@@ -38,6 +38,7 @@ WAIT_NOTICE_SECONDS = 4.0  # delay before showing why a job has not started
 PROGRESS_SECONDS = 10.0  # between reports of the same phase of a preparation
 AGAIN_SECONDS = 0.3
 LAST_WORDS_SECONDS = 15.0
+SHORT_JOB_SECONDS, MUCH_AT_RISK_SECONDS = 30.0, 900.0
 NOT_FOUND = 404
 
 _NUMBER = re.compile(r"[0-9.]+")
@@ -126,6 +127,24 @@ class WarningNotice:
             self._say(f"{record['id']} continues, and is no longer suspected to hang")
         self._attempts[record["id"]] = record.get("attempt")
         self._shown = (self._shown - withdrawn) | urgent.keys()
+
+
+class RiskNotice:
+    """Prints the work at risk when a save of a longer job is first protected, and whenever it reaches a new high."""
+
+    def __init__(self, say: Say) -> None:
+        self._say, self._limit, self._is_protected = say, MUCH_AT_RISK_SECONDS, False
+        self._since = time.monotonic()
+
+    def update(self, record: AnyRecord) -> None:
+        if not (risk := record.get("at_risk")):
+            return
+        if risk["seconds"] >= self._limit:
+            self._limit = 4 * risk["seconds"]
+            self._say(f"at risk if its machine is lost: {risk['says']}")
+        elif risk["is_protected"] and not self._is_protected and time.monotonic() - self._since >= SHORT_JOB_SECONDS:
+            self._is_protected = True
+            self._say(f"its checkpoints are copied to another node; at risk now: {risk['says']}")
 
 
 class LaterJobs:
@@ -332,8 +351,10 @@ class Output:
     def _watch(self, threads: list[threading.Thread], notice: WaitNotice, *, strict: bool, until: float | None) -> None:
         """Poll the record until the job finishes, or until `until`."""
         began, resumed, soon = time.monotonic(), WarningNotice(self._say), FIRST_LOOK_SECONDS
+        risks = RiskNotice(self._say)
         while not outcome.is_over(self._record):
             notice.update(self._record)
+            risks.update(self._record)
             resumed.update(self._record)
             with self._changed:
                 number = self._record["attempt"]

@@ -21,12 +21,14 @@ from p2p.loops.gpu_recorder import GpuRecorderLoop
 from p2p.loops.gpu_watch import GpuWatchLoop
 from p2p.loops.hang_watch import HangWatchLoop
 from p2p.loops.process_watch import ProcessWatchLoop
+from p2p.loops.spot_notices import PROVIDERS
 from p2p.loops.tls_watch import TlsWatchLoop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.node.parts import NodeParts, log
 from p2p.worker import gang_interface, job_site, log_limits, user_processes
 from p2p.worker.agent.capacity import Site
 from p2p.worker.agent.confinement_watch import ConfinementWatch
+from p2p.worker.agent.disk_room import DiskRoom
 from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.agent.inputs.work_folder import WorkFolders
 from p2p.worker.agent.job_files import JobFiles
@@ -107,6 +109,8 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
     start_specs.traces = settings.tracing.otlp_endpoint is not None
     files = _make_job_files(node, allocations, start_specs.hooks)
     start_specs.hooks.attempts.append(Prefetcher(leader, node.files, files.work, allocations, start_specs.hooks))
+    recent = log_limits.recent_bytes(settings.work.log_cap_mb)
+    logs = JobLogs(node.files, allocations, leader.keep_logs, lambda: not voters_below(node.cluster, KEEPING), recent)
     worker = WorkerPullLoop(
         leader,
         allocations,
@@ -117,15 +121,11 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
         lease_seconds=settings.queue.lease_seconds,
         pause=node.leadership.change,
         files=files,
-        logs=JobLogs(
-            node.files,
-            allocations,
-            leader.keep_logs,
-            lambda: not voters_below(node.cluster, KEEPING),
-            log_limits.recent_bytes(settings.work.log_cap_mb),
-        ),
+        logs=logs,
         site=site,
     )
+    worker.hooks.attempts.append(DiskRoom(node.files, allocations, leader, logs))
+    leader.notice_seconds = _notice_seconds(node)
     if node.job_site.confinement is not None:
         watch = ConfinementWatch(node.job_site.confinement, lambda: worker.runner.start_fields, worker.report_features)
         worker.confinement = watch
@@ -140,6 +140,14 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
     _add_gpu_watch(node, worker)
     _limit_caches(node, worker)
     return worker
+
+
+def _notice_seconds(node: NodeParts) -> float:
+    """How long the notice lasts that this node may get, or 0."""
+    work, provider = node.settings.work, node.settings.spot_notices.provider
+    if provider is not None:
+        return PROVIDERS[provider].usual_seconds
+    return work.notice_seconds if work.drain_on_sigterm or work.ends_at is not None else 0.0
 
 
 def _route_checks(node: NodeParts, worker: WorkerPullLoop, site: Site) -> RouteChecks | None:

@@ -24,6 +24,7 @@ from p2p.worker import folder_paths
 INPUT_COPIES = ".input-copies"  # not an attempt: see `p2p.worker.agent.inputs.copies`
 _NO_ATTEMPTS = (INPUT_COPIES, folder_paths.OF_CONFINED)
 YOUNGEST_SECONDS = 60.0  # the job of a younger folder may be about to start
+LARGE_BYTES = 1 << 20
 PROTECTED_FAILURES = 20  # newest failed attempts, whose folders are deleted last when the disk is short
 SHORT_DISK_SHARE = 0.25  # while more of the disk is free, folders with results are exempt from the disk share
 
@@ -83,6 +84,21 @@ class JobFolders:
         found = self._ended(busy, youngest_seconds=0.0)
         return self._keep_only(found, self._without(found, free_bytes - disk.f_bavail * disk.f_frsize))
 
+    def disposable_bytes(self, busy: Collection[str]) -> int:
+        """The space that `dispose` can free. Files that the store also has do not count."""
+        large = [ended for ended, size in self._measure(self._disposable(busy)).items() if size >= LARGE_BYTES]
+        return sum(_own_bytes(self._root / ended.name) for ended in large)
+
+    def dispose(self, busy: Collection[str], lacking: int, others: int) -> int:
+        """Like `make_room`, but spares the only copies of results. Deletes nothing if that would not be enough,
+        together with the `others` bytes that the caller can free."""
+        found = self._disposable(busy)
+        is_enough = sum(self._measure(found).values()) + others >= lacking
+        return self._keep_only(found, self._without(found, lacking)) if is_enough else 0
+
+    def _disposable(self, busy: Collection[str]) -> list[Ended]:
+        return [ended for ended in self._ended(busy, youngest_seconds=0.0) if not ended.has_results]
+
     def _keep_only(self, found: list[Ended], kept: Collection[Ended]) -> int:
         doomed = [ended.name for ended in found if ended not in kept]
         for name in doomed:
@@ -141,9 +157,13 @@ def delete_attempts(root: Path, may_go: Callable[[str, int], bool]) -> int:
     for folder in list(root.iterdir()) if root.is_dir() else ():
         job, _, attempt = folder.name.rpartition(".")
         if attempt.isdecimal() and may_go(job, int(attempt)):
-            freed += sum(min(one.st_size, one.st_blocks * 512) for one in _statuses(folder) if one.st_nlink == 1)
+            freed += _own_bytes(folder)
             _delete(folder)
     return freed
+
+
+def _own_bytes(folder: Path) -> int:
+    return sum(min(one.st_size, one.st_blocks * 512) for one in _statuses(folder) if one.st_nlink == 1)
 
 
 def _delete(folder: Path) -> None:

@@ -18,6 +18,7 @@ from coordination.job_warnings import (
     about,
 )
 from coordination.leader.leases import Lease, LeaseTable
+from coordination.leader.monitoring import work_at_risk
 
 FAILING = "snapshots_failing"  # a flag beside the error: a snapshot cannot be stored, or gets no second copy
 OUTSIDE = "writes_outside"  # likewise: the job writes files outside its project, which will not come back
@@ -31,7 +32,7 @@ def of_job(leases: LeaseTable, job: str) -> list[JobWarning]:
     of_members = [
         about(f"on {lease.worker}", warning, node=lease.worker) if lease.gang else warning
         for lease in leases.members(job)
-        for warning in (_snapshot_warning(lease), lease.warning)
+        for warning in (_snapshot_warning(lease), lease.warning, *work_at_risk.warnings(lease.save_report))
         if warning
     ]
     hangs = [JobWarning(code=MAY_HANG.code, fields={}, message=first.hang_warning)] if first.hang_warning else []

@@ -20,7 +20,7 @@ from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.hangs import HangAnswer
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
-from coordination.leader.leases import AttemptId, HangReport
+from coordination.leader.leases import AttemptId, HangReport, SaveReport
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.route_checks import Listener, Probe, ProbeResult
 from coordination.leader.snapshots.offers import SnapshotOffer
@@ -101,13 +101,15 @@ class UntrustedCalls(FileCalls):
         whole: bool = False,
         moving: Collection[AttemptId] = (),
         warnings: Collection[LiveWarning] = (),
+        saves: Collection[SaveReport] = (),
     ) -> tuple[list[AttemptId], list[AttemptId]]:
         self.check_own(worker)
         given = await self._given(beat.activity for beat in beats)
         own = await asyncio.to_thread(lambda: [_checked_beat(beat) for beat in beats if beat.activity[:2] in given])
         warnings = [warning._replace(text=warning.text[:MOST_CHARS]) for warning in warnings]
+        saves = [report._replace(short_of_disk=report.short_of_disk[:MOST_CHARS]) for report in saves]
         stale, cancelled = await self.leader.heartbeats.receive(
-            worker, own, first=first, whole=whole, moving=moving, warnings=warnings
+            worker, own, first=first, whole=whole, moving=moving, warnings=warnings, saves=saves
         )
         return [*stale, *(AttemptId(*one.activity[:2]) for one in beats if one.activity[:2] not in given)], cancelled
 

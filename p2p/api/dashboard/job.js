@@ -313,6 +313,8 @@ function factsOf(job) {
     ["Started", job.started_at ? clock(job.started_at) : ""],
     ["Finished", job.finished_at ? clock(job.finished_at) : ""],
     ["Ran for", ranFor(job, now()) === null ? "" : duration(ranFor(job, now()))],
+    ["Storing", job.storing?.length ? `its process has exited on ${job.storing.map((one) => one.worker).join(", ")}, and its files are being copied` : ""],
+    ["At risk", job.at_risk?.says ?? ""],
     ["Last activity", Number.isFinite(job.last_sign_of_life_seconds) ? `${duration(job.last_sign_of_life_seconds)} ago` : ""],
     ["Exit code", job.exit_code ?? ""],
     ["Timeout", job.timeout_seconds ? duration(job.timeout_seconds) : ""],

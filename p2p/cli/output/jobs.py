@@ -16,6 +16,7 @@ from coordination.jobs import outcome, provenance
 from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.names import shortened_list
 from coordination.jobs.received import AnyRecord
+from coordination.jobs.storing import storing_text
 from coordination.jobs.values.sources import is_in_place
 from coordination.reads.progress import PREPARING, WAITS_FOR_UPGRADE
 from coordination.wording import clock, few, files_of, last_line, size_of, span
@@ -133,8 +134,10 @@ def _interactive(record: AnyRecord) -> str:
 
 
 def _held(record: AnyRecord) -> str:
-    """What the node of a job does before it starts, or why its result waits for an upgrade. Otherwise empty."""
+    """What the node of a job does before it starts, or what its result waits for. Otherwise empty."""
     progress = record.get("progress")
+    if record.get("storing") and WAITS_FOR_UPGRADE not in str(progress):
+        return storing_text(record)
     if not isinstance(progress, dict):
         return ""
     if record.get("state") == "claimed" and PREPARING in progress:
@@ -204,6 +207,8 @@ def job(record: AnyRecord, now: float, node_trouble: str = "") -> list[str | Tab
             lines.append(_fact(name, json.dumps(record[name])))
     if snapshot := _snapshot(record, now):
         lines.append(_fact("snapshot", snapshot))
+    if risk := record.get("at_risk"):
+        lines.append(_fact("at risk", risk["says"]))
     lines += (_fact("earlier", text) for text in _earlier_snapshots(record))
     if deleted := record.get("files_deleted"):
         lines.append(_fact("files", deletion(deleted) + ", including its logs" * deleted["logs"]))
@@ -277,6 +282,7 @@ def _facts(record: AnyRecord, now: float) -> list[str]:
         ("members", f"{record['count']}: {outcome.counts(record)}" if "counts" in record else None),
         ("how far", details(record) if "counts" in record else far(record)),
         ("node", record.get("worker")),
+        ("now", _held(record) if record.get("storing") else None),
         ("gpus", " ".join(record.get("gpus") or ())),
         ("attempt", _attempt_details(record) if "number" in record else None),
         ("time limit", span(limit) if (limit := record.get("timeout_seconds")) else None),

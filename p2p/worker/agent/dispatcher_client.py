@@ -30,8 +30,9 @@ from coordination.leader.grants import Rights
 from coordination.leader.hangs import HangAnswer
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
-from coordination.leader.leases import ActivityReport, AttemptId, HangReport, Notice
+from coordination.leader.leases import ActivityReport, AttemptId, HangReport, Notice, SaveReport
 from coordination.leader.next_hosts import Hint
+from coordination.leader.restores import Disk
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.route_checks import Listener, Probe, ProbeResult
 from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
@@ -176,9 +177,11 @@ def _encode_beats(
     whole: bool = False,
     moving: Collection[AttemptId] = (),
     warnings: Collection[LiveWarning] = (),
+    saves: Collection[SaveReport] = (),
 ) -> Body:
     rows = [(*beat.activity, beat.started_ms) for beat in beats]
     body = {"worker": worker, "first": first, "whole": whole, "beats": rows, "moving": list(moving)}
+    body |= {"saves": saves} if saves else {}
     return {**body, "warnings": [warning[:-1] for warning in warnings], **_details_of(warnings)} if warnings else body
 
 
@@ -301,6 +304,7 @@ class DispatcherClient:
                 whole=bool,
                 moving=_each(_ATTEMPT, set),
                 warnings=_each(_row(LiveWarning, str, int, str)),
+                saves=_each(lambda row: SaveReport(*row[: len(SaveReport._fields)])),
             ),
         ),
         _Response(_encode_kills, _decode_kills, ("stale", "cancelled")),
@@ -452,6 +456,8 @@ class DispatcherClient:
         self._mark = ""
         self.has_hints = asyncio.Event()  # set by the response to a claim; see `hints`
         self.summoned = asyncio.Event()  # set when the leader wants this node to measure routes
+        self.disk: Callable[[], Disk | None] = lambda: None  # sent with each capacity; see `disk_room`
+        self.notice_seconds = 0.0  # for heartbeats: how long before its end the machine gets a notice, if it gets one
         self.has_strict_jobs = False  # their fence needs a heartbeat to fail in time, however slow the leader is
 
     @property
@@ -471,7 +477,7 @@ class DispatcherClient:
         """Sets the capacity for the next claim, and sends it to a leader where a claim is already waiting."""
         self._capacity = capacity
         if self._local.leads:
-            self._local.placement.update_capacity(capacity)
+            self._local.placement.update_capacity(capacity, self.disk())
         elif self._claiming and (self._capacity_task is None or self._capacity_task.done()):
             self._capacity_task = asyncio.ensure_future(self._send_capacity())
 
@@ -480,14 +486,14 @@ class DispatcherClient:
         while self._claiming and self._capacity is not None and self._capacity is not sent:
             sent = self._capacity
             try:
-                await self._call("room", capacity_message(sent), CALL_SECONDS)
+                await self._call("room", capacity_message(sent, self.disk()), CALL_SECONDS)
             except (Refused, OutcomeUnknown):
                 return  # the waiting claim will notice that itself
 
     async def claim(self, worker: str, *, wait_seconds: float) -> tuple[list[dict[str, Any]], list[Notice]]:
         if self._local.leads:
             if self._capacity is not None:
-                self._local.placement.update_capacity(self._capacity)
+                self._local.placement.update_capacity(self._capacity, self.disk())
             self._mark = self.mark  # used from the loss of leadership until the next leader responds
             claimed = await self._local.placement.claim(worker, wait_seconds=wait_seconds)
             if self._local.placement.next_hosts.has_hints(worker):
@@ -498,7 +504,7 @@ class DispatcherClient:
         assert self._capacity is not None, "a worker must report its capacity before it claims"
         self._claiming = True
         try:
-            body = {"worker": worker, **capacity_message(self._capacity), "wait_seconds": wait_seconds}
+            body = {"worker": worker, **capacity_message(self._capacity, self.disk()), "wait_seconds": wait_seconds}
             response = await self._call("claim", body, wait_seconds + CALL_SECONDS, "jobs", "doomed")
         finally:
             self._claiming = False
@@ -567,7 +573,7 @@ async def serve(
     capacity = capacity_of(body)
     if limited is not None:
         capacity = limited.capacity(capacity, worker=str(body.get("worker", untrusted)))
-    dispatcher.placement.update_capacity(capacity)
+    dispatcher.placement.update_capacity(capacity, _row(Disk, int, bool)(body["disk"][:2]) if "disk" in body else None)
     if name == "room":
         return {}
     worker, seconds = str(body["worker"]), min(max(0.0, float(body["wait_seconds"])), MAX_WAIT_SECONDS)
@@ -584,7 +590,7 @@ async def serve(
 # -- capacities --------------------------------------------------------------------------------------------------------
 
 
-def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
+def capacity_message(capacity: WorkerCapacity, disk: Disk | None = None) -> dict[str, Any]:
     """Encodes a capacity. New fields go beside ``room``, because older leaders reject unknown fields inside it."""
     offers = [offer for offer in (capacity.free, capacity.total) if offer is not None]
     alone = sorted({gpu.uuid for offer in offers for gpu in offer.gpus if gpu.alone})
@@ -598,7 +604,7 @@ def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
         message |= {"pool": capacity.pool, "host": capacity.host, "leaves_in_ms": capacity.leaves_in_ms}
     if capacity.exits:
         message["exits"] = capacity.exits
-    return message
+    return message if disk is None else {**message, "disk": disk}
 
 
 def capacity_of(body: dict[str, Any]) -> WorkerCapacity:

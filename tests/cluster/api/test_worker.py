@@ -245,7 +245,7 @@ def test_an_old_attempt_gets_409_and_changes_nothing(worker: Worker) -> None:
         assert (status, told["field"]) == (409, "attempt")
         after = worker.node.job(old["id"])
         for record in (before, after):
-            for moving in ("as_of", "last_sign_of_life_seconds", "timeline"):
+            for moving in ("as_of", "last_sign_of_life_seconds", "at_risk", "timeline"):
                 record.pop(moving, None)
         assert after == before
     assert worker.report("complete", new, result="fresh")[0] == 200

@@ -1,0 +1,71 @@
+"""What the loss of its host would cost a running job, and the warnings when its saves are not protected in time.
+
+The time follows from the journal and the locations of files, so it is right after a change of leader or a restart of
+the node. The number of saves and the duration of copies come from heartbeats (`SaveReport`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from coordination.job_warnings import DISKS_BEHIND, LINK_BEHIND, NOTICE_TOO_SHORT, JobWarning
+from coordination.jobs.records import AtRisk, JobRecord
+from coordination.leader.core import LeaderCore
+from coordination.leader.leases import Lease, SaveReport
+from coordination.wording import count, size_of, span
+
+SLOW_SECONDS, LARGE_BYTES = 10.0, 1_000_000  # a quicker copy or a smaller save is not limited by the link
+
+
+async def of_job(leader: LeaderCore, record: JobRecord) -> AtRisk | None:
+    id, started_at = record["id"], record["started_at"]
+    leases = leader.leases.members(id)
+    if record["state"] != "running" or not (leases and started_at) or leases[0].interactive or leases[0].probe:
+        return None
+    standing = (await leader.ask(lambda reader: reader.standings([id]))).get(id)
+    if standing is None or standing.attempt != record["attempt"]:
+        return None
+    saved = standing.new_work
+    is_exposed = _is_exposed(leader, leases, saved.roots if saved else ())
+    safe_ms = saved.after_ms if saved and not is_exposed else 0
+    seconds = round(max((leader.now_ms() - safe_ms) / 1000 - started_at, 0.0), 1)
+    reports = [lease.save_report for lease in leases if lease.save_report]
+    saves = max((report.saves if is_exposed else report.unrecorded for report in reports), default=None)
+    says = f"{span(seconds)} of work" + (f" and {count(saves, 'save')}" if saves else "")
+    if is_exposed:
+        says += f"{', and the earlier attempts' * (standing.attempt > 1)}: no other node has its files"
+    elif standing.started_over:
+        says += ": it does not resume from its checkpoints"
+    elif not saved:
+        says += f": no checkpoint{' of this attempt' * (standing.attempt > 1)} is on another node yet"
+    return {"seconds": seconds, "saves": saves, "is_protected": bool(saved) and not is_exposed, "says": says}
+
+
+def _is_exposed(leader: LeaderCore, leases: list[Lease], roots: tuple[str, ...]) -> bool:
+    """Whether one host has the only copy of these trees. A new leader first waits for the nodes' reports."""
+    nodes, hosts = set(leader.nodes()), {lease.worker for lease in leases}
+    is_known = nodes <= leader.files.reported or leader.led_for_seconds() * 1000 >= leader.lease_ms
+    holders = map(leader.files.holders, roots if is_known else ())
+    return len(nodes) == 1 or any(len(some) <= 1 and some <= hosts for some in holders)
+
+
+def warnings(report: SaveReport | None) -> Iterator[JobWarning]:
+    if report is None:
+        return
+    saves = f"{count(report.unrecorded, 'save')} {'is' if report.unrecorded == 1 else 'are'} at risk"
+    if report.short_of_disk:
+        advice = "Free space; to see what uses it: p2pctl files usage"
+        text = f"the disks cannot keep up with its saves: {report.short_of_disk}, and {saves}. {advice}"
+        yield DISKS_BEHIND(text, saves=report.unrecorded, save_bytes=report.size)
+    if report.size < LARGE_BYTES:
+        return
+    fields = {"save_bytes": report.size, "copy_seconds": round(report.copy_seconds)}
+    copy = f"copying a save of {size_of(report.size)} takes {'over ' * report.is_copying}{span(report.copy_seconds)}"
+    if report.copy_seconds > max(report.every_seconds, SLOW_SECONDS) and report.every_seconds:
+        text = f"the link cannot keep up with its saves: it saves every {span(report.every_seconds)}, but {copy}"
+        advice = "Make the saves smaller, or use a faster link"
+        yield LINK_BEHIND(f"{text}, and {saves}. {advice}", **fields, every_seconds=round(report.every_seconds))
+    if report.copy_seconds > report.notice_seconds > 0:
+        text = f"a save after a spot notice would be lost: the notice lasts {span(report.notice_seconds)}, but {copy}"
+        advice = "Save regularly, and not only on SIGTERM"
+        yield NOTICE_TOO_SHORT(f"{text}. {advice}", **fields, notice_seconds=round(report.notice_seconds))

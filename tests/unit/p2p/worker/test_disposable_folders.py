@@ -1,0 +1,36 @@
+"""A node that is short of space deletes the folders of finished attempts, unless they have the only copy of results."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from p2p.worker.job_folders import JobFolders, note_end, protect
+
+MB = 1 << 20
+
+
+@pytest.fixture
+def root(tmp_path: Path) -> Path:
+    for name in ("failed.1", "only-copy.1", "running.1", "stored.1"):
+        (folder := tmp_path / "jobs" / name).mkdir(parents=True)
+        (folder / "model.pt").write_bytes(os.urandom(2 * MB))
+        note_end(folder, failed=name == "failed.1")
+    protect(tmp_path / "jobs/only-copy.1")
+    os.link(tmp_path / "jobs/stored.1/model.pt", tmp_path / "object")
+    return tmp_path / "jobs"
+
+
+def test_only_space_that_deleting_would_free_counts(root: Path) -> None:
+    folders = JobFolders(root)
+    assert folders.disposable_bytes({"running.1"}) == 2 * MB
+    (root.parent / "object").unlink()
+    assert folders.disposable_bytes({"running.1"}) == 4 * MB
+
+
+@pytest.mark.parametrize(("others", "left"), [(0, ["failed.1", "stored.1"]), (99 * MB, [])])
+def test_folders_are_not_deleted_in_vain_and_only_copies_stay(root: Path, others: int, left: list[str]) -> None:
+    JobFolders(root).dispose({"running.1"}, 50 * MB, others)
+    assert {one.name for one in root.iterdir()} == {"only-copy.1", "running.1", *left}
