@@ -3,6 +3,8 @@
 An object is *loose*, a file of its own, or is in a pack (`p2p.transfer.packs`). Both are durable. A pack never changes,
 and lasts only until it is *loosened*: its objects get their own files, and it is deleted. That happens in the
 background after a few minutes, or as soon as one of its objects is deleted. The index in memory thus stays small.
+
+An object that is only lent (`loans`) can be read, but is neither listed nor has a size here.
 """
 
 # ruff: noqa: PTH105, PTH108, PTH116 - a Path for each of thousands of files takes longer than the work on them
@@ -23,6 +25,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2p.filestore.flush import sync_all
+from p2p.filestore.loans import Loans
 from p2p.system.portable import READ_NO_FOLLOW
 from p2p.transfer.content import digest_of, read_chunks, read_fully
 from p2p.transfer.durable import delete
@@ -49,6 +52,7 @@ class ObjectFiles:
         for part in (self._loose, self._folder):
             part.mkdir(mode=0o700, exist_ok=True)
         delete(self._drafts)
+        self.loans = Loans(folder / "loans")
         self._packs: dict[str, _Pack] = {}  # by path
         self._packed: dict[str, Place] = {}  # by id; an object that is deleted leaves this table before its pack
         self.loosening = threading.RLock()  # no pack is deleted while it is held
@@ -129,6 +133,9 @@ class ObjectFiles:
         if (place := self._packed.get(id)) is not None:
             with suppress(FileNotFoundError):  # it has just been loosened
                 return os.open(place.pack, _READ), place
+        if id in self.loans:
+            with suppress(FileNotFoundError):  # it has just become an object of its own
+                return self.loans.open(id), None
         return os.open(self.name(id), _READ), None
 
     def read(self, pieces: Iterable[tuple[str, int, int]]) -> list[bytes]:
@@ -136,7 +143,7 @@ class ObjectFiles:
         found, handle, pack = [], -1, ""
         try:
             for id, offset, length in pieces:
-                place = self._packed.get(id)
+                place, loan = self._packed.get(id), self.loans.get(id)
                 if place is None or place.pack != pack:
                     if handle >= 0:
                         os.close(handle)
@@ -145,6 +152,8 @@ class ObjectFiles:
                     pack = place.pack if place is not None else ""
                 if place is None:
                     found.append(read_fully(handle, length, offset))
+                    if loan is not None and not loan.matches(handle) and self.size(id) is None:
+                        raise FileNotFoundError(f"the content {id[:12]} has changed")
                 else:
                     found.append(read_fully(handle, max(min(length, place.length - offset), 0), place.offset + offset))
         finally:

@@ -4,6 +4,7 @@
 
     objects/ab/cdef…         a file's immutable content, by id
     packs/NAME               thousands of small objects that have just arrived (`objects`)
+    loans/ID                 the record of a job's own file that serves as an object (`loans`)
     trees/ROOT.BYTES.FILES   a tree whose objects are all present; its mtime is its last use
     incoming/ROOT/           an arriving tree, and its complete or partial objects
     folders/ROOT/            a tree as a folder, the lower layer of overlays (`shared_folder`)
@@ -26,7 +27,7 @@ import secrets
 import threading
 import time
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from itertools import islice
 from pathlib import Path
@@ -34,6 +35,7 @@ from typing import NamedTuple
 
 from p2p.filestore.cache_entries import CacheEntries
 from p2p.filestore.flush import sync_all
+from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.objects import ObjectFiles
 from p2p.filestore.ready_copies import ReadyCopies
 from p2p.filestore.shared_folder import SharedFolders
@@ -79,6 +81,7 @@ class Store:
         self._lock = threading.RLock()  # held only briefly, and never while reading files
         self._sweeping = threading.Lock()
         self.content = ObjectFiles(folder)
+        self.loans = self.content.loans
         self._folders = SharedFolders(self.folders, self)
         self.cached = CacheEntries(folder / "cache")
         self.ready = ReadyCopies(folder / "ready", self._write_object)
@@ -100,6 +103,8 @@ class Store:
                 self._held[root] = Held(root, int(size), int(files), entry.stat().st_mtime)
         if self.content.unreadable:
             self._lose_unreadable_packs()
+        if self.loans or self.loans.lapsed:
+            self._resume_loans()
 
     # -- lookup --------------------------------------------------------------------------------------------------------
 
@@ -167,10 +172,12 @@ class Store:
         return self._trees / f"{held.root}.{held.size}.{held.files}"
 
     def has_object(self, id: str, size: int) -> bool:
-        return self.content.size(id) == size
+        return self.content.size(id) == size or id in self.loans
 
-    def lacking(self, sizes: Mapping[str, int]) -> list[str]:
-        return self.content.lacking(sizes)
+    def lacking(self, sizes: Mapping[str, int], root: str = "") -> list[str]:
+        """A loan counts only if the tree `root` relies on it."""
+        lent = self.loans.of(root)
+        return [id for id in self.content.lacking(sizes) if id not in lent]
 
     def objects(self, after: str = "") -> Iterator[tuple[str, int]]:
         """Yields (id, size) for the objects after `after`, in order of id."""
@@ -199,14 +206,23 @@ class Store:
     def add(self, tree: Tree, files: Mapping[str, Path], *, link: bool) -> None:
         """Adds a tree from local `files`, by object id. Raises BadPart if one has changed since it was hashed.
 
-        With `link` the files are hard-linked instead of copied, so they become read-only and must not change.
+        With `link` the files are hard-linked instead of copied, so they become read-only and must not change. The tree
+        relies on the loans of objects that are not among the `files`.
         """
-        while not self.has(tree.root):
-            arrival = self.receive(tree)
-            for id in arrival.missing_objects():
-                arrival.take(id, files[id], link=link)
-            with suppress(Missing):  # an object was just found corrupt
-                arrival.finish()
+        for entry in self._lent(tree):
+            if entry.object in files:
+                self.own(entry, files[entry.object] if link else None)
+        try:
+            while not self.has(tree.root):
+                self.loans.rely(tree.root, (entry.object for entry in self._lent(tree)))
+                arrival = self.receive(tree)
+                for id in arrival.missing_objects():
+                    arrival.take(id, files[id], link=link)
+                with suppress(Missing):  # an object was just found corrupt
+                    arrival.finish()
+        finally:
+            if not self.has(tree.root):
+                self.loans.release([tree.root])
         self.touch(tree.root)
 
     def complete(self, arrivals: Mapping[Incoming, Collection[str]], losses: int) -> bool:
@@ -311,7 +327,7 @@ class Store:
             test.unlink(missing_ok=True)
 
     def _clone_file_of(self, entry: Entry, target: Path) -> bool:
-        if not self._clones or not by_node(self.has_object, entry.object, entry.size):
+        if not self._clones or entry.object in self.loans or not by_node(self.has_object, entry.object, entry.size):
             return False
         source = os.fdopen(by_node(self.content.open, entry.object)[0], "rb")
         with source, target.open("xb") as into:
@@ -338,7 +354,53 @@ class Store:
     def shared_folder(self, tree: Tree) -> Path:
         """The tree as a folder of hard links to the objects. Jobs must see it only through an overlay. Entries that
         have changed are made again. Raises Missing if an object is gone or damaged."""
+        for entry in self._lent(tree):
+            self.own(entry)
         return self._folders.get(tree)
+
+    # -- loans ---------------------------------------------------------------------------------------------------------
+
+    def _lent(self, tree: Tree) -> list[Entry]:
+        large = (entry for entry in tree.entries if entry.size >= LARGE_BYTES) if self.loans else ()
+        return [entry for entry in large if entry.object in self.loans]
+
+    def own(self, entry: Entry, hashed: Path | None = None) -> None:
+        """Replaces a loan by a hard link to a file that was just `hashed`, or by a copy. Raises Missing and OSError."""
+        id, draft = entry.object, self.downloads / secrets.token_hex(8)
+        try:
+            with self._sweeping:
+                if self.content.size(id) == entry.size:
+                    self.loans.end([id])
+                    return
+            os.link(hashed, draft) if hashed is not None else self._write_object(entry, draft)
+            draft.chmod(0o555 if entry.mode & 0o111 else 0o444)
+            sync_all([draft], self.folder)
+            with self._sweeping:
+                self.content.add({id: str(draft)})
+                self.used_bytes += entry.size
+                self.loans.end([id])
+        finally:
+            draft.unlink(missing_ok=True)
+
+    def recall(self, ids: Collection[str]) -> None:
+        """Ends these loans, and drops the trees that rely on them."""
+        if not ids:
+            return
+        with self._lock:
+            self.losses += 1
+            self._forget({root for id, loan in self.loans.all().items() if id in ids for root in loan.roots})
+            self.loans.end(ids)
+
+    def _resume_loans(self) -> None:
+        """Finds the trees that relied on loans before a restart."""
+        lapsed, broken = {id for id in self.loans.lapsed if self.content.size(id) is None}, []
+        for held in (held for held in self.held() if held.size >= LARGE_BYTES):
+            with suppress(Missing):
+                objects = _objects_of(self.tree(held.root))
+                self.loans.rely(held.root, [id for id in objects if id in self.loans and self.content.size(id) is None])
+                broken += [held.root] if lapsed & objects else []
+        self._forget(broken)
+        self.loans.end(self.loans.lapsed)
 
     # -- packs ---------------------------------------------------------------------------------------------------------
 
@@ -397,7 +459,9 @@ class Store:
 
     def lose(self, ids: Collection[str]) -> None:
         """Deletes corrupt objects, and turns the trees that contain them back into arrivals."""
-        if not ids:
+        if lent := [id for id in ids if id in self.loans]:
+            self.recall(lent)  # the program has moved on, so nothing is fetched again
+        if not (ids := [id for id in ids if id not in lent]):
             return
         looked: dict[str, Tree | None] = {}
         while True:
@@ -434,7 +498,7 @@ class Store:
             root, lacking = arrival.tree.root, arrival.missing_objects()
             if self.arriving(root) is not arrival:  # it is complete, or was abandoned
                 self._damaged.discard(arrival)
-            elif all(self.has_object(id, arrival.sizes[id]) for id in lacking):
+            elif not self.lacking({id: arrival.sizes[id] for id in lacking}):
                 try:
                     for id in lacking:
                         arrival.take(id, self.object_path(id), link=True)
@@ -455,7 +519,22 @@ class Store:
             self._forget([root])
             return True
 
-    def _forget(self, roots: Iterable[str]) -> None:
+    def drop_if(self, root: str, is_elsewhere: Callable[[], bool]) -> bool:
+        """As `drop`, if another node has the tree. That is asked while this node denies having it, so of two nodes that
+        do this concurrently, at least one keeps it."""
+        with self._sweeping:
+            with self._lock:
+                if root in self._busy or self.cached.has_root(root) or (held := self._held.pop(root, None)) is None:
+                    return False
+            try:
+                may_go = is_elsewhere()
+            finally:
+                self._held[root] = held
+            if may_go:
+                self._forget([root])
+            return may_go
+
+    def _forget(self, roots: Collection[str]) -> None:
         with self._lock:
             for root in roots:
                 held = self._held.pop(root, None)
@@ -464,6 +543,7 @@ class Store:
                     self._file_of(held).unlink(missing_ok=True)
                     self._forgotten += 1
             sync_all([self._trees], self._trees)  # before any of their objects is deleted
+            self.loans.release(roots)
 
     def withdraw(self, arrival: Incoming, *, untouched_since: float) -> None:
         """Forgets an arrival that was rejected before any data came, so that it keeps no objects of other trees."""
@@ -475,22 +555,28 @@ class Store:
                 self._forgotten += 1
 
     @property
+    def drops(self) -> int:
+        """Increases whenever a tree is dropped."""
+        return self._forgotten
+
+    @property
     def has_garbage(self) -> bool:
         """Whether trees were dropped whose objects no sweep has deleted yet."""
         return self._swept < self._forgotten
 
-    def sweep(self, *, abandoned_seconds: float = ABANDONED_SECONDS) -> int:
-        """Deletes unreferenced objects and abandoned arrivals. Returns the bytes of the remaining objects."""
+    def sweep(self, *, abandoned_seconds: float = ABANDONED_SECONDS, keep: Iterable[str] = ()) -> int:
+        """Deletes abandoned arrivals, and objects that no tree needs, other than those to `keep`. Returns the bytes of
+        the remaining objects."""
         with self._sweeping:
             self._abandon(time.time() - abandoned_seconds)
             with self._lock:
                 self._spared = set()
                 roots, arrivals, forgotten = list(self._held), dict(self._arrivals), self._forgotten
             try:
-                named = set[str]()
+                named = set(keep)
                 for root in roots:
                     with suppress(Missing):
-                        named |= _objects_of(self.tree(root))
+                        named |= _objects_of(self.tree(root)) - self.loans.of(root)
                 for arrival in arrivals.values():
                     named.update(arrival.sizes)
                 for entry in os.scandir(self._incoming):

@@ -7,6 +7,8 @@ import sys
 import tempfile
 from pathlib import Path
 
+from p2p.system.portable import READ_NO_FOLLOW
+
 
 def write_atomically(path: Path, content: bytes, *, mode: int | None = None) -> None:
     """Replaces the file without flushing it, so a power failure may undo that. For one writer at a time."""
@@ -30,6 +32,14 @@ def write_private(path: Path, content: bytes, *, syncs_name: bool = True) -> Non
         Path(draft).unlink(missing_ok=True)
     if syncs_name and sys.platform != "win32":  # a directory cannot be opened there
         sync(path.parent)
+
+
+def open_unnoticed(location: bytes) -> int:
+    """A descriptor for reading that leaves the access time to the reads of others. It follows no link. Linux only."""
+    try:
+        return os.open(location, READ_NO_FOLLOW | os.O_NOATIME)
+    except PermissionError:  # only the file's owner may use the flag
+        return os.open(location, READ_NO_FOLLOW)
 
 
 def sync(path: Path) -> None:

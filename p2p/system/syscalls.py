@@ -140,6 +140,16 @@ def sync_file_system(file: int) -> None:
         os.sync()
 
 
+def file_system_type(file: int) -> int:
+    """The magic number of an open file's file system, as in <linux/magic.h>, or 0 if it is not known."""
+    status = (ctypes.c_ulong * 32)()  # struct statfs, which starts with the type
+    try:
+        _call("fstatfs", file, ctypes.addressof(status))
+    except OSError:
+        return 0
+    return int(status[0]) & 0xFFFFFFFF
+
+
 def _call(name: str, *arguments: int) -> int:
     """Calls a function of the C library. Raises OSError, with ENOSYS if the library has no such function."""
     function = getattr(_libc, name, None)

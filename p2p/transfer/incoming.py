@@ -37,7 +37,7 @@ class Objects(Protocol):
 
     losses: int
 
-    def lacking(self, sizes: Mapping[str, int]) -> list[str]: ...
+    def lacking(self, sizes: Mapping[str, int], root: str = "") -> list[str]: ...
 
     def complete(self, arrivals: Mapping[Incoming, Collection[str]], losses: int) -> bool: ...
 
@@ -87,7 +87,7 @@ class Incoming:
             draft = self.folder / "list"
             draft.write_bytes(self.tree.raw)
             draft.replace(self.folder / "tree")
-            gone = self._store.lacking(self.sizes)
+            gone = self._store.lacking(self.sizes, self.tree.root)
             begun = {entry.name for entry in os.scandir(self.folder)}
             if not self._in_place:
                 for id in begun.intersection(self.sizes).difference(gone):
@@ -278,7 +278,7 @@ class Incoming:
         if self.shared:  # the other arrival may have stored them
             here -= self.shared.difference(self._store.lacking({id: self.sizes[id] for id in self.shared.copy()}))
         others = self.sizes.keys() - here - self.packs.ids()
-        if gone := self._store.lacking({id: self.sizes[id] for id in others}):
+        if gone := self._store.lacking({id: self.sizes[id] for id in others}, self.tree.root):
             self._set_missing(self.parts.of_objects(gone))
             raise Missing(f"{len(gone)} files of {self.tree.root[:12]} were damaged on this disk")
         return [id for id in self.sizes if id in here]

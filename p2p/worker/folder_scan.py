@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from p2p.system.portable import READ_NO_FOLLOW
+from p2p.system.disk import open_unnoticed
 from p2p.transfer.content import read_fully
 from p2p.transfer.durable import NFS_PLACEHOLDER
 from p2p.transfer.sending.choose import MARKS, OF_A_NODE
@@ -113,10 +113,7 @@ def read_manifest(path: Path, most_bytes: int = MOST_MANIFEST_BYTES) -> Any:
 @contextmanager
 def open_quietly(location: bytes) -> Iterator[int]:
     """A descriptor for reading that leaves the access time to the job's own reads. Raises OSError."""
-    try:
-        handle = os.open(location, READ_NO_FOLLOW | os.O_NOATIME)
-    except PermissionError:  # only the file's owner may use the flag
-        handle = os.open(location, READ_NO_FOLLOW)
+    handle = open_unnoticed(location)
     try:
         yield handle
     finally:

@@ -87,7 +87,7 @@ class _Body:
             await self._response.write(data)
 
     async def send_large(self, piece: Piece) -> None:
-        if self._request.secure:
+        if self._request.secure or piece.object in self._files.store.loans:  # a read checks that it is unchanged
             for at in range(0, piece.length, SMALL_BYTES):
                 length = min(SMALL_BYTES, piece.length - at)
                 await self.send_small([Piece(piece.object, piece.offset + at, length)])

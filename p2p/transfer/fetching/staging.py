@@ -51,7 +51,7 @@ class Staging:
             if path.name not in self._uses:
                 delete(path)
 
-    def lacking(self, sizes: Mapping[str, int]) -> list[str]:
+    def lacking(self, sizes: Mapping[str, int], root: str = "") -> list[str]:
         """For `Incoming`, which downloads these objects."""
         return [id for id in sizes if id in self._uses and id not in self._downloaded]
 

@@ -1,0 +1,146 @@
+"""Large files of running jobs that serve as objects of the store, without a copy. Blocks; thread-safe.
+
+A *loan* is an open descriptor of the job's own file. It survives a rename or a deletion, but not a write. Unlike a hard
+link, it changes nothing that the program can see, such as the ctime by which many find their newest checkpoint.
+
+Only the trees that were added with a loan rely on it, and the store drops them when it ends. A record of each loan lets
+a restarted node open the file again.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+import msgpack
+
+from p2p.system import syscalls
+from p2p.system.disk import open_unnoticed, write_private
+from p2p.transfer.tree import Entry
+
+LARGE_BYTES = 8 << 20  # smaller files are copied
+MOST = 256  # a process may usually have 1,024 descriptors
+# ext4, XFS, btrfs, ZFS, F2FS, bcachefs and overlayfs. On NFS and FUSE, an open file keeps its directory from being
+# deleted. On tmpfs, it would count towards the job's memory.
+_LOCAL_DISKS = (0xEF53, 0x58465342, 0x9123683E, 0x2FC12FC1, 0xF2F52010, 0xCA451A4E, 0x794C7630)
+
+
+def can_lend(handle: int) -> bool:
+    return syscalls.file_system_type(handle) in _LOCAL_DISKS
+
+
+@dataclass(eq=False)
+class Loan:
+    """`entry` describes the content that the file at `location` had at `mtime_ns`. `lender` is the attempt's folder."""
+
+    entry: Entry
+    location: bytes
+    inode: int
+    mtime_ns: int
+    lender: str
+    handle: int = -1
+    roots: set[str] = field(default_factory=set)  # of the trees that rely on it
+
+    def record(self) -> bytes:
+        return bytes(msgpack.packb([self.entry, self.location, self.inode, self.mtime_ns, os.fsencode(self.lender)]))
+
+    def matches(self, handle: int) -> bool:
+        now = os.fstat(handle)
+        return (now.st_ino, now.st_size, now.st_mtime_ns) == (self.inode, self.entry.size, self.mtime_ns)
+
+
+class Loans:
+    """The loans that are recorded in `folder`. `lapsed` has the ids of those that did not survive a restart."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder, self._lock = folder, threading.RLock()  # no descriptor is closed while the lock is held
+        self._by_id: dict[str, Loan] = {}
+        self.lapsed: list[str] = []
+        folder.mkdir(mode=0o700, exist_ok=True)
+        for record in folder.iterdir():
+            with suppress(OSError, ValueError, TypeError):
+                entry, location, inode, mtime_ns, lender = msgpack.unpackb(record.read_bytes())
+                loan = Loan(Entry(*entry), location, inode, mtime_ns, os.fsdecode(lender))
+                self._by_id[record.name] = replace(loan, handle=open_unnoticed(location))
+            if record.name not in self._by_id:
+                self.lapsed.append(record.name)
+        self.lapsed += self.changed()
+
+    def __contains__(self, id: str) -> bool:
+        return id in self._by_id
+
+    def __len__(self) -> int:
+        return len(self._by_id)
+
+    def get(self, id: str) -> Loan | None:
+        return self._by_id.get(id)
+
+    def all(self) -> dict[str, Loan]:
+        return self._by_id.copy()
+
+    def add(self, loan: Loan, root: str) -> None:
+        """Keeps a duplicate of the loan's descriptor for the tree `root`. It replaces another loan of that content."""
+        id = loan.entry.object
+        with self._lock:
+            if (known := self._by_id.get(id)) is not None and known.record() == loan.record():
+                known.roots.add(root)
+                return
+        os.fsync(loan.handle)
+        write_private(self._folder / id, loan.record())
+        with self._lock:
+            known = self._by_id.get(id)
+            roots = {root, *(known.roots if known is not None else ())}
+            self._by_id[id] = replace(loan, handle=os.dup(loan.handle), roots=roots)
+        if known is not None:
+            os.close(known.handle)
+
+    def rely(self, root: str, ids: Iterable[str]) -> None:
+        """Lets a tree rely on those of these objects that are lent."""
+        with self._lock:
+            for id in self._by_id.keys() & ids if self._by_id else ():
+                self._by_id[id].roots.add(root)
+
+    def of(self, root: str) -> set[str]:
+        return {id for id, loan in self.all().items() if root in loan.roots}
+
+    def open(self, id: str) -> int:
+        """A new descriptor, for use with explicit offsets. Raises FileNotFoundError."""
+        with self._lock:
+            if (loan := self._by_id.get(id)) is None or not loan.matches(loan.handle):
+                raise FileNotFoundError(f"the content {id[:12]} is gone")
+            return os.dup(loan.handle)
+
+    def changed(self) -> list[str]:
+        """The loans whose files the program has written to."""
+        with self._lock:
+            return [id for id, loan in self._by_id.items() if not loan.matches(loan.handle)]
+
+    def deleted(self) -> dict[str, int]:
+        """The loans that alone keep their files on a disk, each with the bytes that are free on that disk."""
+        with self._lock:
+            gone = {id: loan.handle for id, loan in self._by_id.items() if not os.fstat(loan.handle).st_nlink}
+            return {id: (disk := os.fstatvfs(handle)).f_bavail * disk.f_frsize for id, handle in gone.items()}
+
+    def release(self, roots: Collection[str]) -> None:
+        """Ends the loans that only these trees rely on."""
+        with self._lock:
+            for loan in self._by_id.values():
+                loan.roots.difference_update(roots)
+            unused = [id for id, loan in self._by_id.items() if not loan.roots]
+            ended = [self._by_id.pop(id) for id in unused]
+        self._close(unused, ended)
+
+    def end(self, ids: Collection[str]) -> None:
+        with self._lock:
+            ended = [self._by_id.pop(id) for id in ids if id in self._by_id]
+        self._close(ids, ended)
+
+    def _close(self, ids: Iterable[str], loans: Iterable[Loan]) -> None:
+        for id in ids:
+            (self._folder / id).unlink(missing_ok=True)
+        for loan in loans:
+            os.close(loan.handle)  # which takes a while if it frees gigabytes
