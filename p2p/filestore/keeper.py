@@ -9,7 +9,8 @@ space, because a user may have placed it here on purpose. Three rules take prece
 - Nothing is deleted in the first minute after a leader returns, since results may still be unreported.
 
 Old snapshots are exempt from these waits (`snapshot_space`). When files do not fit, superseded snapshots are deleted
-before anything else, and spare ones after everything else.
+before anything else, and spare ones after everything else. Large trees must leave room for the next saves of the jobs
+that run here (`job_room`).
 
 Archived trees are only a cache, and are evicted for space even if they are needed (`eviction`). The entries of
 `tree_cache` keep their trees until `cache_limits` evicts them.
@@ -30,10 +31,12 @@ from itertools import chain
 
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
+from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.snapshot_space import SnapshotSpace
 from p2p.filestore.store import Held, Store
 from p2p.transfer import packs
 from p2p.transfer.download import Pace
+from p2p.transfer.incoming import missing_once
 
 YOUNG_SECONDS = 3600.0
 SETTLED_SECONDS = 60.0  # a leader has received all pending results after this long
@@ -47,6 +50,7 @@ REFUSED_SECONDS = 2 * 86_400.0  # room for a refused tree is requested for longe
 ASK_AT_ONCE = 1_000
 COMING_SECONDS = 60.0  # space is reserved for arrivals that made progress within this time
 PACKED_SECONDS = 120.0  # a new pack stays while its tree is replicated and its first jobs start
+NO_ROOM = "there is no room for"  # in the refusals of all releases
 NO_LEADER = (Refused, OutcomeUnknown, TimeoutError)
 
 
@@ -94,6 +98,7 @@ class Keeper:
         self._to_read = 0.0  # the scrubbing budget in bytes; negative after a large file
         self._place = store.folder / "read"  # names the object that was read last
         self._refused = (0, float("-inf"))  # the size and time of the last tree that did not fit
+        self.for_jobs = 0  # bytes of the disk that running jobs are expected to write
         self.is_stopping = False
 
     # -- deletion ------------------------------------------------------------------------------------------------------
@@ -120,33 +125,53 @@ class Keeper:
 
     def make_room(self, size: int) -> None:
         """Frees space for `size` bytes, or raises NoRoom."""
-        wanted = size + self._coming(but=size)
+        coming = self.coming_bytes(but=size)
+        kept = self._room() - self._room(self.for_jobs) if self.for_jobs and size >= LARGE_BYTES else 0
+        wanted = size + coming + kept
         if size <= 0 or (self._swept_at > float("-inf") and wanted <= self._room()):
             return
         with self._lock:
-            if self._swept_at == float("-inf"):
-                self._sweep()
-            self._free_superseded(wanted)
-            if wanted > self._room():
-                self._store.ready.discard()
-            self._free_disk(wanted + self._reserve)
-            why = "the others are needed, or were used within the last hour"
-            if wanted > self._room():
-                try:
-                    self._free(lambda: wanted - self._room())
-                    if not self._is_settled():
-                        why = "it is not yet known whether others can be deleted"
-                except NO_LEADER:
-                    why = "there is no leader to confirm that others can be deleted"
+            why = self._free_unneeded(wanted)
             self._free_spare(wanted)
             if wanted > (room := self._room()):
-                if size <= (self._store.used_bytes + room) // 2:  # a huge upload must not displace everything else
+                # A huge upload must not displace everything else, and jobs need their room only while they run.
+                if size <= (self._store.used_bytes + room) // 2 and size + coming > room:
                     self._refused = size, self._now()
                 free = size_text(max(room, 0))
-                problem = f"there is no room for {size_text(size)} of files on this node: {free} are free for them"
-                if wanted > size:
-                    problem += f", and {size_text(wanted - size)} are on their way already"
+                problem = f"{NO_ROOM} {size_text(size)} of files on this node: {free} are free for them"
+                problem += f", and {size_text(coming)} are on their way already" if coming else ""
+                problem += f", and running jobs need {size_text(kept)} for their next saves" if kept else ""
                 raise NoRoom(f"{problem}; {why}")
+
+    def free_unneeded(self, size: int) -> None:
+        """Deletes up to `size` bytes of what nobody needs."""
+        with self._lock:
+            wanted, free = self._room() + size, shutil.disk_usage(self._store.folder).free
+            self._free_unneeded(wanted)
+            self._free_disk(free + size)  # the room may be limited by the store's share instead
+
+    def free_spare(self, size: int) -> None:
+        with self._lock:
+            self._free_spare(self._room() + size)
+
+    def _free_unneeded(self, wanted: int) -> str:
+        """Deletes until there is room for `wanted` bytes. Returns why no more can be deleted."""
+        if self._swept_at == float("-inf"):
+            self._sweep()
+        self._free_superseded(wanted)
+        if wanted > self._room():
+            self._store.ready.discard()
+            if any(one.touched_at < time.time() - COMING_SECONDS for one in self._store.arrivals()):
+                self._store.sweep(abandoned_seconds=COMING_SECONDS)
+        self._free_disk(wanted + self._reserve)
+        if wanted > self._room():
+            try:
+                self._free(lambda: wanted - self._room())
+            except NO_LEADER:
+                return "there is no leader to confirm that others can be deleted"
+            if not self._is_settled():
+                return "it is not yet known whether others can be deleted"
+        return "the others are needed, or were used within the last hour"
 
     def _free_superseded(self, wanted: int) -> None:
         """`old_trees` drops most superseded snapshots, but rarely sweeps. That sweep needs no leader."""
@@ -168,7 +193,7 @@ class Keeper:
 
     def free_bytes(self) -> int:
         """How many more bytes fit without deleting anything."""
-        return max(self._room(), 0)
+        return max(self._room(self.for_jobs), 0)
 
     def lacking_bytes(self) -> int:
         """How much space only the deletion of needed trees can free. Raises one of `NO_LEADER`."""
@@ -187,14 +212,14 @@ class Keeper:
             lacking -= sum(one.size for one in page if one.root not in needed)
         return max(lacking, 0)
 
-    def _room(self) -> int:
-        on_disk = shutil.disk_usage(self._store.folder).free - self._reserve
+    def _room(self, kept: int = 0) -> int:
+        on_disk = shutil.disk_usage(self._store.folder).free - self._reserve - kept
         return min(on_disk, self.share_bytes() - self._store.used_bytes)
 
-    def _coming(self, *, but: int) -> int:
+    def coming_bytes(self, *, but: int = 0) -> int:
         """The bytes that other arrivals still need. The caller's own arrival, which lacks `but` bytes, is excluded."""
         since = time.time() - COMING_SECONDS
-        coming = [arrival.missing_bytes for arrival in self._store.arrivals() if arrival.written_at >= since]
+        coming = list(missing_once(arrival for arrival in self._store.arrivals() if arrival.written_at >= since))
         with suppress(ValueError):
             coming.remove(but)
         return sum(coming)

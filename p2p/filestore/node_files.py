@@ -38,6 +38,7 @@ from p2p.filestore.cache_limits import CacheLimits
 from p2p.filestore.cache_reports import CacheReports
 from p2p.filestore.copy_targets import Copies, CopyTarget, preference
 from p2p.filestore.fetches import Fetch, Fetches
+from p2p.filestore.job_room import JobRoom
 from p2p.filestore.old_trees import OldTrees
 from p2p.filestore.peer_addresses import PeerAddresses
 from p2p.filestore.priorities import Priority, Uplink
@@ -157,6 +158,7 @@ class NodeFiles:
         self.on_cached: Callable[[], None] = lambda: None  # called when the cache has a new entry
         self.cache_reports = CacheReports(store, leader, node)
         self.caches: CacheLimits | None = None  # set with the keeper
+        self.room: JobRoom | None = None  # likewise
         self.errands: Errands | None = None
         self.archive: Archive | None = None
         self.old = OldTrees(self, lambda roots: self.leader.needed_files(roots))  # noqa: PLW0108 - late binding

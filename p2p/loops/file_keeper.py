@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from typing import TypeVar
 
 from coordination.errors import Refused, in_words
+from coordination.http.link import Address
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.filestore.cache_limits import CacheLimits
 from p2p.filestore.eviction import evictable
+from p2p.filestore.job_room import JobRoom
 from p2p.filestore.keeper import NO_LEADER, Keeper
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.snapshot_space import SnapshotSpace
@@ -47,6 +49,7 @@ class FileKeeperLoop(Loop):
             ),
         )
         files.make_room, files.measure_space = self.keeper.make_room, self.keeper.free_bytes
+        self._room = files.room = JobRoom(files.store, self.keeper, self._holders, reserve_bytes)
         files.on_cached = self._on_cached
 
     def _on_cached(self) -> None:
@@ -64,6 +67,16 @@ class FileKeeperLoop(Loop):
             return await self._files.leader.needed_files(list(roots)) | set(filter(self._files.old.is_in_use, roots))
 
         return self._from_thread(question)
+
+    def _holders(self, root: str, apart_from: Collection[str]) -> Sequence[Address]:
+        async def question() -> list[Address]:
+            staying = self._files.peers.staying().keys() - apart_from
+            return self._files.addresses(staying.intersection(await self._files.holders(root)))
+
+        try:
+            return self._from_thread(question)
+        except NO_LEADER:
+            return ()
 
     def _surplus(self, roots: Collection[str], named: bool) -> set[str]:
         return self._from_thread(lambda: self._files.surplus(list(roots), named=named))
@@ -103,6 +116,7 @@ class FileKeeperLoop(Loop):
                 self._files.store.lost.discard(root)
                 self._files.fetch_soon(root)
             await self._files.run(self.caches.trim)
+            await self._files.run(self._room.settle_loans)
             try:
                 self.stats["deleted"] += await self._files.run(self.keeper.tidy)
                 await self._report_lack()

@@ -20,18 +20,21 @@ from coordination.causes import IDLE, STOPPED_EARLY
 from coordination.errors import Refused
 from coordination.queue.commands import UNSPENT, Began
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
+from p2p.filestore.keeper import NO_ROOM
+from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.node_files import NodeFiles
 from p2p.runner.client import AttemptReport
 from p2p.runner.linux.processes import Stat
 from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.download import Unavailable
 from p2p.transfer.durable import delete
-from p2p.worker.agent import resuming, same_path, snapshot_restore
+from p2p.worker.agent import disk_guard, resuming, same_path, snapshot_restore
 from p2p.worker.agent.dispatcher_client import NO_ANSWER
 from p2p.worker.agent.gpu_faults import GpuFaults, trusted_until
 from p2p.worker.agent.outputs.session_files import SessionPlaces, SessionWriters
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
-from p2p.worker.agent.snapshot_copies import SnapshotCopies
+from p2p.worker.agent.own_copies import OwnCopies
+from p2p.worker.agent.snapshot_copies import SnapshotCopies, Withdrawn
 from p2p.worker.folder_layout import CHECKPOINTS, OUTPUTS
 from p2p.worker.hooks import Hooks
 from p2p.worker.inspection import processes as job_processes
@@ -44,7 +47,7 @@ from p2p.worker.snapshots.activity import Activity, End
 from p2p.worker.snapshots.capture import STAGING, Capture
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.watcher import Final, Taken, Watcher
+from p2p.worker.snapshots.watcher import Final, Taken, Watcher, large_objects
 from p2p.worker.snapshots.writers import JobWriters
 
 log = logging.getLogger(__name__)
@@ -67,6 +70,7 @@ class _Attempt:
     watcher: Watcher
     copies: SnapshotCopies
     new_work: NewWork
+    own: OwnCopies | None
     watching: asyncio.Task[None] | None = None
     copying: asyncio.Task[None] | None = None
     due_at: float = -math.inf
@@ -82,6 +86,7 @@ class JobSnapshots:
         self._attempts: dict[Key, _Attempt] = {}
         self._running: Collection[LocalJob] = ()
         self._tasks: set[asyncio.Task[None]] = set()
+        self._guard: asyncio.Task[None] | None = None
         self._leader_clock = 0.0  # seconds that the leader's clock is ahead of this node's
         self.runner_pid: Callable[[], int | None] = lambda: None
         self.undeclared = UndeclaredFiles()  # set by `JobFiles`
@@ -101,7 +106,8 @@ class JobSnapshots:
             started = time.monotonic() if job.started_ms is None else _monotonic(job.started_ms)
             is_adopted = started < self._created_at
             activity = Activity(places, writers, started=started, borrowed=borrowed, is_adopted=is_adopted)
-            capture = Capture(places, self._files.store, lambda size: self._files.make_room(size))  # noqa: PLW0108 - it is set later
+            capture = Capture(places, self._files.store, partial(self._make_room, job))
+            own = None if self._files.room is None else OwnCopies(job, capture, self._files.room)
             new_work = NewWork(job, activity, self._reads)
             watcher = Watcher(
                 activity,
@@ -111,8 +117,15 @@ class JobSnapshots:
                 metrics=partial(self._hooks.metrics.for_snapshot, job),
                 work=new_work.in_snapshot,
             )
-            self._attempts.setdefault(job.key, _Attempt(job, watcher, SnapshotCopies(self._files, job), new_work))
+            copies = SnapshotCopies(self._files, job, watcher, own)
+            self._attempts.setdefault(job.key, _Attempt(job, watcher, copies, new_work, own))
         return self._attempts[job.key]
+
+    def _make_room(self, job: LocalJob, size: int) -> None:
+        """For a copy of the job's files. Blocks."""
+        if (own := self._attempts[job.key].own) is not None and size >= LARGE_BYTES and not job.ended:
+            own.trim(coming=size)
+        self._files.make_room(size)
 
     def _processes(self, job: LocalJob) -> list[Stat]:
         if job.pid is None or job.ended:
@@ -146,6 +159,9 @@ class JobSnapshots:
             await self._files.run(self.resume_checks.start, job, contents, store, metrics, attempt.new_work.has_resumed)
             await self._files.run(attempt.new_work.start_from, contents, metrics.is_metric_file)
             await self._files.run(attempt.watcher.start_from, contents)
+            attempt.copies.note_restored(
+                large_objects(one for path, one in contents.entries.items() if path in contents.own)
+            )
 
     async def _keep_path(self, job: LocalJob, contents: Contents) -> None:
         unsaved = [one.job for one in self._attempts.values() if one.job.outcome.outputs is None]
@@ -164,6 +180,7 @@ class JobSnapshots:
         for job in await asyncio.to_thread(list, filter(self.has_files, unknown)) if unknown else ():
             if not job.ended:
                 await self._attempt(job)
+        self._guard_disk(jobs)
         now, due = time.monotonic(), []
         for attempt in filter(None, (self._attempts.get(job.key) for job in running if not job.ended)):
             job, copies = attempt.job, attempt.copies
@@ -174,6 +191,14 @@ class JobSnapshots:
                 due.append(attempt)
         if due:
             await self._offer(due)
+
+    def _guard_disk(self, jobs: Collection[LocalJob]) -> None:
+        if (room := self._files.room) is not None:
+            room.tenants = [one.own for one in self._attempts.values() if one.own is not None and not one.job.ended]
+            room.lenders = {job.directory for job in jobs}
+            if jobs and (self._guard is None or self._guard.done()):
+                guard = disk_guard.guard(self._files, room, lambda: bool(room.lenders))
+                self._guard = spawn(self._tasks, guard, name="disk-guard")
 
     def has_files(self, job: LocalJob) -> bool:
         """Whether a job has something to keep. A member of a gang must also report having nothing. Blocks."""
@@ -198,6 +223,9 @@ class JobSnapshots:
         problem = attempt.copy_problem or attempt.watcher.problem
         if not problem and attempt.job.nodes > 1 and now - attempt.copies.waits_since >= GANG_OVERDUE_SECONDS:
             problem = "the newest files are in no snapshot yet, because the members are not all between two saves"
+        if NO_ROOM in problem:
+            whose = "the other nodes have" if attempt.copy_problem else "its host has"
+            attempt.job.protection.short_of_disk = f"{whose} no room for its snapshot"
         attempt.job.heartbeat.snapshots_fail = bool(attempt.copy_problem or attempt.watcher.error)
         if problem != attempt.job.heartbeat.snapshot_problem:
             attempt.job.heartbeat.snapshot_problem = problem
@@ -208,6 +236,7 @@ class JobSnapshots:
         while not attempt.job.ended:
             is_copying = attempt.copying is not None and not attempt.copying.done()
             due_in = max(attempt.due_at - time.monotonic(), TURN_SECONDS if is_copying else 0.0)
+            attempt.watcher.capture.other_nodes = self._other_nodes()
             delay, taken = await self._files.run(attempt.watcher.step, due_in)
             attempt.job.progress.saved_at = attempt.watcher.saved_at
             if taken is not None:
@@ -217,16 +246,25 @@ class JobSnapshots:
                 self.gpu_faults.note_save(attempt.watcher.saved_at)
             await asyncio.sleep(delay)
 
+    def _other_nodes(self) -> int:
+        """How many could keep a snapshot."""
+        return len(self._files.others()) if self._files.settings.copies > 1 else 0
+
     async def _copy(self, attempt: _Attempt, taken: Taken) -> None:
         if not await self.gpu_faults.trusted([attempt.job]):
+            attempt.copies.note(taken)
             attempt.watcher.is_wanted = True
             return
         try:
             await attempt.copies.add(taken)
-            attempt.copy_problem = ""
+            attempt.copy_problem = attempt.job.protection.short_of_disk = ""
+        except Withdrawn:
+            attempt.watcher.is_wanted = True
+            if self._files.room is not None and self._files.room.gave_way_at >= taken.at:
+                attempt.job.protection.short_of_disk = "its host has no room to keep a save until it is sent"
         except Unavailable as error:
             attempt.copy_problem, attempt.watcher.is_wanted = f"the newest snapshot is not kept: {error}", True
-        if attempt.copy_problem or attempt.job.nodes > 1:  # it may be long until a snapshot is recorded
+        if attempt.watcher.is_wanted or attempt.job.nodes > 1:  # it may be long until a snapshot is recorded
             self._spawn(attempt.copies.discard_old(), attempt.job)
 
     async def _offer(self, attempts: Sequence[_Attempt]) -> None:
@@ -294,10 +332,18 @@ class JobSnapshots:
             trusted_until=trusted_until(job, report),
         )
         ending = COMPLETED if completed else STOPPED if report.reason in STOPPED_FOR else FAILED
+        attempt.watcher.capture.other_nodes = self._other_nodes()
         try:
             final = await self._files.run(attempt.watcher.finish, end, ending)
             attempt.results = {final.outputs.root, final.checkpoints.root, (final.project or final.outputs).root}
             on_stored(final)
+            if (
+                attempt.copying is not None
+                and ending == COMPLETED
+                and job.nodes == 1
+                and final.outputs.size >= LARGE_BYTES
+            ):
+                attempt.copying.cancel()  # the outputs are newer, and reuse what has arrived
             await self._record_last(attempt, final.taken)
         except Exception:
             await self._record_last(attempt, None)

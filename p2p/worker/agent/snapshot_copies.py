@@ -1,14 +1,16 @@
 """Replicates one attempt's snapshots, offers them to the journal, and deletes the older ones.
 
 A snapshot is offered only once another node has it, and the previous one is kept until then. The snapshot in the
-journal therefore survives the loss of any one machine.
+journal therefore survives the loss of any one machine. Its newest save is sent first (`p2p.worker.snapshots.backlog`).
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterable
+import time
+from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import NamedTuple
 
 from coordination.job_warnings import first_of
@@ -17,12 +19,20 @@ from coordination.queue.tables.files import Saved
 from coordination.queue.tables.snapshots import Snapshot
 from p2p.filestore.copy_targets import Copies
 from p2p.filestore.node_files import NodeFiles
+from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable
+from p2p.transfer.tree import Tree
+from p2p.worker.agent.own_copies import OwnCopies
 from p2p.worker.local_job import LocalJob
-from p2p.worker.snapshots.watcher import Taken
+from p2p.worker.snapshots.watcher import Taken, Watcher
 
 OFFERED = 4  # snapshots of a gang's member, among which the leader looks for one that all members share
 SMALL_BYTES = 16 << 20
+SHRINK_SECONDS = 0.5  # between two checks for saves that need not be sent any more
+
+
+class Withdrawn(Unavailable):
+    """The store has dropped a snapshot before it was copied, because the program needed its files or their space."""
 
 
 class _Copied(NamedTuple):
@@ -35,8 +45,10 @@ def _roots(snapshots: Iterable[Snapshot | None]) -> set[str]:
 
 
 class SnapshotCopies:
-    def __init__(self, files: NodeFiles, job: LocalJob) -> None:
-        self._files, self._job = files, job
+    def __init__(self, files: NodeFiles, job: LocalJob, watcher: Watcher, own: OwnCopies | None = None) -> None:
+        self._files, self._job, self._watcher, self._own = files, job, watcher, own
+        self._sent: set[str] = set()  # large objects that `nodes` have
+        self._saves: set[str] = set()  # trees of single saves of the snapshot that is being sent
         self._copied: list[_Copied] = []  # starting with the newest recorded one
         self._newest: Snapshot | None = None  # the next capture reuses its files
         self._recorded = 0
@@ -56,30 +68,95 @@ class SnapshotCopies:
 
     def in_use(self) -> set[str]:
         """The trees that the journal may be about to name."""
-        return _roots([self._newest, *(one.taken.snapshot for one in self._copied)])
+        return _roots([self._newest, *(one.taken.snapshot for one in self._copied)]) | self._saves
 
     async def add(self, taken: Taken, *, is_final: bool = False) -> None:
         """Has another node copy a snapshot. Raises Unavailable if none does. For a final snapshot one copy is better
         than none, and the leader arranges more."""
-        self._newest = taken.snapshot
-        self._made |= _roots([taken.snapshot])
-        self._files.on_change()
-        if taken.snapshot is not None:
-            is_urgent = is_final and self._files.node not in self._files.peers.staying()
-            await (self._rescue(taken.snapshot) if is_urgent else self._replicate(taken.snapshot, is_final=is_final))
+        self.note(taken)
+        if taken.snapshot is not None and is_final and self._files.node not in self._files.peers.staying():
+            await self._rescue(taken.snapshot)
+        elif taken.snapshot is not None:
+            with self._job.protection.sending():
+                taken = await self._send(taken, is_final=is_final)
         serial = self._copied[-1].serial + 1 if self._copied else 1
         others = [one for one in self._copied if one.taken.period is not taken.period] if self._job.nodes > 1 else []
         self._copied = [*others[1 - OFFERED :], _Copied(serial, taken)]
         self.waits_since = min(self.waits_since, taken.at)
 
-    async def _replicate(self, snapshot: Snapshot, *, is_final: bool) -> None:
+    def note(self, taken: Taken) -> None:
+        """The store has a new snapshot, which is deleted again unless it is added and recorded."""
+        self._newest = taken.snapshot
+        self._made |= _roots([taken.snapshot])
+        if self._own is not None:
+            self._own.note(_roots([taken.snapshot]), taken.large)
+        self._files.on_change()
+
+    def note_restored(self, large: Mapping[str, int]) -> None:
+        """The job starts with these large objects of its newest snapshot."""
+        self._sent = set(large)
+        if self._own is not None and self._job.spec.snapshots:
+            members = (one for one in self._job.spec.snapshots[0]["members"] if one["rank"] == self._job.rank)
+            self._own.note({root for one in members for root in one["trees"]}, large)
+
+    async def _send(self, taken: Taken, *, is_final: bool) -> Taken:
+        """Returns the snapshot that another node now has."""
+        began, before, backlog = time.monotonic(), set(self._sent), self._watcher.backlog
+        # An untrusted node must send all files of each tree.
+        saves = backlog.unsent(before) if backlog is not None and not self._files.peers.is_untrusted else []
+        try:
+            for save in saves if len(saves) > 1 else ():
+                taken = await self._send_save(save, taken)
+            for root in dict.fromkeys(tree.root for tree in taken.snapshot.trees.values()) if taken.snapshot else ():
+                await self._replicate(root, is_final=is_final)
+        except BaseException:
+            self._sent = before
+            raise
+        finally:
+            self._saves = set()
+        self._sent = set(taken.large)
+        if len(self.nodes) > 1:
+            size = sum(size for id, size in taken.large.items() if id not in before) or taken.small_bytes
+            self._job.protection.note_copy(size, time.monotonic() - began)
+        return taken
+
+    async def _send_save(self, save: Tree, taken: Taken) -> Taken:
+        """Sends the large files of one save, unless the program replaces it first. Returns what is left to send."""
+        objects = {entry.object for entry in save.entries}
+        if objects <= taken.large.keys():
+            self._saves.add(save.root)
+            self._made.add(save.root)
+            try:
+                await self._files.run(partial(self._files.store.add, save, {}, link=False))
+            except KeyError:
+                raise Withdrawn from None
+            sending = asyncio.create_task(self._replicate(save.root, is_final=False))
+            try:
+                while not sending.done() and objects <= taken.large.keys():
+                    await asyncio.wait([sending], timeout=SHRINK_SECONDS)
+                    if sending.done():
+                        sending.result()
+                        self._sent |= objects
+                    taken = await self._shrink(taken)
+            finally:
+                await cancel_all([sending])
+        return taken
+
+    async def _shrink(self, taken: Taken) -> Taken:
+        if (smaller := await self._files.run(self._watcher.shrink, taken, set(self._sent))) is not taken:
+            self.note(smaller)
+            await self.discard_old()
+        return smaller
+
+    async def _replicate(self, root: str, *, is_final: bool) -> None:
         copies = min(self._files.settings.copies, 2)  # more are made later
-        for tree in dict.fromkeys(snapshot.trees.values()):
-            nodes, _, refusals = await self._copy(tree.root, copies)
-            if len(nodes) < copies and self._files.others() and not is_final:
-                reasons = f" ({first_of(refusals)})" if refusals else ""
-                raise Unavailable(f"no other node accepts a copy{reasons}")
-            self.nodes = nodes
+        nodes, _, refusals = await self._copy(root, copies)
+        if not self._files.store.has(root) and not is_final:
+            raise Withdrawn
+        if len(nodes) < copies and self._files.others() and not is_final:
+            reasons = f" ({first_of(refusals)})" if refusals else ""
+            raise Unavailable(f"no other node accepts a copy{reasons}")
+        self.nodes = nodes
 
     async def _rescue(self, snapshot: Snapshot) -> None:
         """Gets a snapshot off a leaving node. It waits for one copy only, because two would share the bandwidth.
@@ -106,7 +183,7 @@ class SnapshotCopies:
                 age(period.since),
                 age(period.until) if period.until < math.inf else None,
             )
-            for serial, (snapshot, at, period) in self._copied
+            for serial, (snapshot, at, period, *_) in self._copied
         )
         return SnapshotOffer(*self._job.key, self._job.rank, self._job.nodes, self._job.ended, candidates)
 
@@ -121,6 +198,7 @@ class SnapshotCopies:
             return False
         self._recorded = serial
         self._copied = [one for one in self._copied if one.serial >= serial]
+        self._job.protection.note_recorded(self._copied[0].taken.saved_at)
         self.waits_since = next((one.taken.at for one in self._copied if one.serial > serial), math.inf)
         return True
 

@@ -111,9 +111,9 @@ def _lay_out(
 ) -> tuple[Contents, list[JobWarning]]:
     places, warnings = Places(job), []
     in_use = [place for other in others for place in Places(other).declared]
-    writer = Restore(places, files.store, job.folder.name)
+    writer = Restore(places, files.store, job.folder.name, files.room)
     if source.of_gang is not None:
-        writer = own_restore.OwnRestore(places, files.store, job.folder.name)
+        writer = own_restore.OwnRestore(places, files.store, job.folder.name, files.room)
         writer.of_gang = source.of_gang
     with ExitStack() as stack:
         trees = {rank: stack.enter_context(files.store.using(root)) for rank, root in source.roots.items()}
@@ -140,7 +140,8 @@ def _lay_out(
 
 def _about_left_out(contents: Contents, attempt: int) -> list[JobWarning]:
     paths = sorted(contents.left_out)
-    text = f"without what was unfinished or unreadable: {job_warnings.first_of(list(map(user_path, paths)))}"
+    named = job_warnings.first_of(list(map(user_path, paths)))
+    text = f"without what was unfinished, unreadable or replaced by a newer save: {named}"
     return [job_warnings.FILES_LEFT_OUT(text, paths=list(map(plain_path, paths)), attempt=attempt)] if paths else []
 
 

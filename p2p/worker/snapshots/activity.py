@@ -279,9 +279,9 @@ class Activity:
     def before_stop(self) -> None:
         self.look()
         self.writing()
-        self._stop = _Stop(self.looked, self._is_settled(self.looked), self._left_open())
+        self._stop = _Stop(self.looked, self.is_settled(self.looked), self._left_open())
 
-    def _is_settled(self, at: float) -> bool:
+    def is_settled(self, at: float) -> bool:
         status = self.rhythm.status_files()
         return all(series.settles_at <= at or pattern in status for pattern, series in self.rhythm.changed.items())
 
@@ -297,8 +297,8 @@ class Activity:
         if end.trusted_until < math.inf:
             return False
         if stop is None or not stop.was_settled or stop.writing:
-            return end.was_asked and self._is_settled(end.at)
-        return not end.was_killed or end.graceful_from < math.inf or self._is_settled(end.at)
+            return end.was_asked and self.is_settled(end.at)
+        return not end.was_killed or end.graceful_from < math.inf or self.is_settled(end.at)
 
     def interruption(self, end: End, drafts: Collection[bytes]) -> str:
         """Why the remaining files are probably a partial save, or "". Call this after a final `look`."""
@@ -311,7 +311,7 @@ class Activity:
             return ""
         if end.was_killed and (reason := self._killed_while_writing(end, drafts)):
             return reason
-        is_orderly = self.stopped_between_saves(end) and (not end.was_killed or self._is_settled(end.at))
+        is_orderly = self.stopped_between_saves(end) and (not end.was_killed or self.is_settled(end.at))
         signs = self._signs(drafts, after_crash=True)
         return next((sign.reason for sign in signs if sign.is_certain or not is_orderly), "")
 

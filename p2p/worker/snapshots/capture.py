@@ -1,6 +1,7 @@
 """Copies the files of a listing into the node's store, exactly as they were listed, and builds a snapshot's trees.
 
 Only changed files are read. They are staged first, so that a job that is paused for the copy does not wait for hashing.
+Large files are lent instead (`lending`), unless the program rewrites them or no other node could keep the snapshot.
 """
 
 from __future__ import annotations
@@ -10,10 +11,13 @@ import os
 import secrets
 import stat
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
+from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.store import Missing, Store
 from p2p.system.job_user import as_node
 from p2p.system.syscalls import copy_range
@@ -21,15 +25,17 @@ from p2p.transfer import project_manifest
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.durable import delete, write_behind
 from p2p.transfer.project_manifest import ABOVE, ProjectManifest
-from p2p.transfer.sending.scan import scan
+from p2p.transfer.sending.scan import THREADS, scan
 from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
-from p2p.worker.folder_scan import Stamp, open_quietly
-from p2p.worker.snapshots import manifest
+from p2p.worker import job_folders
+from p2p.worker.folder_scan import UNKNOWN, Stamp, open_quietly
+from p2p.worker.snapshots import lending, manifest
 from p2p.worker.snapshots.growth import ends_with
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, HISTORY, OUTPUTS, Listing, Places, user_path
 from p2p.worker.snapshots.project_manifest import describe
+from p2p.worker.snapshots.saves import Saves
 
 STAGING = "staging"  # in the store's folder
 PINNED = 100  # this many of the newest files are opened first, so the job can replace them during the copy
@@ -52,6 +58,8 @@ class Files:
     skipped: dict[bytes, str] = field(default_factory=dict)
     earlier: dict[bytes, tuple[Stamp, Entry]] = field(default_factory=dict)
     staged: list[bytes] = field(default_factory=list)  # each is in `staging` under its index
+    lent: dict[bytes, int] = field(default_factory=dict)  # descriptors, which `opened` closes
+    opened: ExitStack = field(default_factory=ExitStack)
     sources: dict[str, Path] = field(default_factory=dict)  # by object id
     project: ProjectManifest | None = None
 
@@ -107,21 +115,36 @@ class Files:
 
 
 class Capture:
-    """The captures of one attempt. `make_room` raises OSError if the store lacks the space."""
+    """The captures of one attempt. `make_room` raises OSError if the store lacks the space. The caller sets
+    `other_nodes`: how many there are that could keep a snapshot."""
 
     def __init__(self, places: Places, store: Store, make_room: Callable[[int], None]) -> None:
-        self._places, self._store, self._make_room = places, store, make_room
+        self._places, self.store, self._make_room = places, store, make_room
         self.known: dict[bytes, tuple[Stamp, Entry]] = {}  # files whose content is in the store
+        self.reusable: Iterable[Entry] = ()  # those of them that the next snapshot will have too
+        self.saves = Saves(places.job.protection.note_save)
+        self.other_nodes = 0
         self.is_aborted = False
+
+    @property
+    def shares_disk(self) -> bool:
+        """Whether the job saves to the disk of the store."""
+        with suppress(OSError):
+            if (place := self._places.of(self.saves.largest)) is not None and not self._places.is_private(place):
+                return place.path.stat().st_dev == self.store.folder.stat().st_dev
+        return True
 
     @contextmanager
     def of(self, listing: Listing) -> Iterator[Files]:
-        """Within it, call `copy` or `link`, then `read`, then `store` for each tree."""
-        staging = self._store.folder / STAGING / secrets.token_hex(8)
+        """Within it, call `copy` or `link`, then `read`, then `keep` for each tree."""
+        staging = self.store.folder / STAGING / secrets.token_hex(8)
         staging.mkdir(mode=0o700, parents=True)
+        files = Files(listing, staging, self._places.job.seen_paths())
         try:
-            yield Files(listing, staging, self._places.job.seen_paths())
+            yield files
         finally:
+            files.opened.close()
+            self.store.loans.release([staging.name])
             delete(staging)
 
     def _unknown(self, files: Files) -> list[bytes]:
@@ -134,18 +157,56 @@ class Capture:
                 unknown.append(path)
         return sorted(unknown, key=lambda path: -files.listing[path].ctime_ns)
 
-    def reserve(self, listing: Listing) -> None:
-        """Raises OSError if there is no space for the changed files. May query the leader."""
-        changed = (stamp for path, stamp in listing.items() if stamp != self.known.get(path, (None,))[0])
-        self._make_room(sum(stamp.size for stamp in changed if stamp.is_file))
+    def reserve(self, listing: Listing, is_busy: Callable[[bytes], bool]) -> set[bytes]:
+        """Returns the files to lend. Raises OSError if there is no space for the other changed ones. A file `is_busy`
+        if it is open or grows. May query the leader."""
+        self._forget_recalled()
+        unchanged = {path: entry for path, (stamp, entry) in self.known.items() if listing.get(path) == stamp}
+        changed = {path: stamp for path, stamp in listing.items() if stamp.is_file and path not in unchanged}
+        lendable = lending.lendable(self._places, changed, self.store.loans, is_busy)
+        lasting = lendable - self.saves.rewritten
+        # The members of a gang all need their snapshots when one of them is lost.
+        lent = lasting if self.other_nodes >= self._places.job.nodes else set()
+        self.reusable = unchanged.values()
+        return self._make_room_for(changed, lent, lendable if self.other_nodes else lasting)
 
-    def copy(self, files: Files, log_tail: Callable[[bytes], bytes | None]) -> None:
-        """Stages copies while the job runs. `log_tail` gives the last listed bytes of a file that only grows, and None
-        for others. Raises Changed and OSError."""
-        self._places.job.act(self._copy_all, files, log_tail, writes=files.staging)
+    def _make_room_for(self, listing: Listing, lent: set[bytes], lent_if_full: set[bytes]) -> set[bytes]:
+        """Returns the files to lend."""
+        try:
+            self._make_room(sum(stamp.size for path, stamp in listing.items() if path not in lent))
+        except OSError:
+            if lent == lent_if_full:
+                raise
+            return self._make_room_for(listing, lent_if_full, lent_if_full)
+        return lent
 
-    def _copy_all(self, files: Files, log_tail: Callable[[bytes], bytes | None]) -> None:
-        unknown = self._unknown(files)
+    def _forget_recalled(self) -> None:
+        large = ((path, entry) for path, (_, entry) in self.known.items() if entry.size >= LARGE_BYTES)
+        if gone := {path for path, entry in large if not self.store.has_object(entry.object, entry.size)}:
+            self.known = {path: one for path, one in self.known.items() if path not in gone}
+
+    def lend_known(self, roots: Collection[str]) -> bool:
+        """Lets these trees rely on the job's files, in place of the store's copies. Returns whether there were any."""
+        store, rewritten = self.store, self.saves.rewritten
+        large = [one for path, one in self.known.copy().items() if one[1].size >= LARGE_BYTES and path not in rewritten]
+        copied = [(stamp, entry) for stamp, entry in large if store.content.size(entry.object)]
+        return bool(copied) and self._places.job.act(lending.lend, self._places, store, copied, roots)
+
+    def copy(self, files: Files, log_tail: Callable[[bytes], bytes | None], lent: Collection[bytes] = ()) -> None:
+        """Stages copies while the job runs, and opens the files that are `lent`. `log_tail` gives the last listed bytes
+        of a file that only grows, and None for others. Raises Changed and OSError."""
+        self._places.job.act(self._copy_all, files, log_tail, lent, writes=files.staging)
+
+    def _open_lent(self, files: Files, paths: Iterable[bytes]) -> set[bytes]:
+        large = {path for path in paths if files.listing.get(path, UNKNOWN).size >= LARGE_BYTES}
+        for path in large:
+            if (handle := self._open(files, path, files.opened)) is not None:
+                files.lent[path] = handle
+        return large
+
+    def _copy_all(self, files: Files, log_tail: Callable[[bytes], bytes | None], lent: Collection[bytes]) -> None:
+        lent = self._open_lent(files, lent)
+        unknown = [path for path in self._unknown(files) if path not in lent]
         with ExitStack() as stack:
             pinned = {path: self._open(files, path, stack) for path in unknown[:PINNED]}
             self._read_links(files)
@@ -156,19 +217,28 @@ class Capture:
                         self._copy(files, path, handle, log_tail(path))
 
     def link(self, files: Files, is_log: Callable[[bytes], bool]) -> None:
-        """Stages the files of a finished job. Those in its own folder are hard-linked and become read-only. Raises
-        Changed for a concurrent write other than an append to a log, OSError, and BadTree if there is no space for
-        files that stay on the host anyway."""
+        """Stages the files of a finished job. Those in its own folder are hard-linked and become read-only. The
+        others are copied, or lent if they do not fit. Raises Changed for a concurrent write other than an append to a
+        log, OSError, and BadTree if there is no space for files that stay on the host anyway."""
         shared = [place for place in self._places.all if not self._places.is_private(place)]
         self._places.job.act(self._read_links, files)
+        self._forget_recalled()
+        if loans := self.store.loans:
+            self.known = {path: one for path, one in self.known.items() if one[1].object not in loans}
         unknown = self._unknown(files)
         others = [path for path in unknown if any(place.holds(path) for place in shared) or not self._link(files, path)]
+        copied = {path: files.listing[path] for path in others}
         try:
-            self._make_room(sum(files.listing[path].size for path in others))
+            lendable = lending.lendable(self._places, copied, loans, lambda path: not self.other_nodes)
+            lent = self._make_room_for(copied, set(), lendable)
         except OSError as error:
             if shared:
                 raise BadTree(f"they stay in {shared[0].path}, because {error}") from None
             raise
+        if lent:
+            job_folders.protect(self._places.folder)
+            self._places.job.act(self._open_lent, files, lent)
+        others = [path for path in others if path not in lent]
         self._places.job.act(self._copy_each, files, others, is_log, writes=files.staging)
 
     def _copy_each(self, files: Files, paths: Iterable[bytes], is_log: Callable[[bytes], bool]) -> None:
@@ -242,7 +312,10 @@ class Capture:
                     files.outside_links[path] = target
 
     def read(self, files: Files) -> None:
-        """Hashes what is staged. Raises BadTree."""
+        """Hashes what is staged or lent. Raises BadTree and Changed."""
+        if files.lent:
+            with ThreadPoolExecutor(THREADS, thread_name_prefix="hash") as pool:
+                files.entries |= zip(files.lent, pool.map(partial(self._lend, files), files.lent), strict=True)
         scanned = scan(files.staging)
         files.sources |= scanned.files
         for entry in scanned.tree.entries:
@@ -256,11 +329,23 @@ class Capture:
         if self._places.job.spec.project:
             files.project = self._places.job.act(describe, self._places, files.listing, files.outside_links)
 
+    def _lend(self, files: Files, path: bytes) -> Entry:
+        stamp, handle = files.listing[path], files.lent[path]
+        size, digests = lending.hash_lent(handle, lambda: self.is_aborted)
+        entry = Entry(path, stat.S_IFREG | (stamp.mode & 0o777), size, digests)
+        if entry.size != stamp.size or not _is_as_listed(handle, stamp, None):
+            if os.fstat(handle).st_ino == stamp.inode:
+                self.saves.note_rewritten(path)
+            raise Changed(f"{user_path(path)} changed while it was read")
+        if not self.store.content.size(entry.object):
+            self.store.loans.add(lending.loan_of(self._places, entry, stamp, handle), files.staging.name)
+        return entry
+
     def uploaded(self) -> set[Entry]:
         """The entries of the job's working directory, if this node still has its tree."""
         with suppress(Missing):
             if root := self._places.job.spec.working_dir:
-                with self._store.using(root) as tree:
+                with self.store.using(root) as tree:
                     return set(tree.entries)
         return set()
 
@@ -274,11 +359,11 @@ class Capture:
             return error.errno in (errno.EACCES, errno.EIO, errno.ESTALE)
         return False
 
-    def store(self, files: Files, trees: Iterable[Tree], without: Collection[bytes] = ()) -> None:
+    def keep(self, files: Files, trees: Iterable[Tree], without: Collection[bytes] = ()) -> None:
         """`without` are the paths that the trees may lack. Raises Changed, BadPart and OSError."""
         try:
             for tree in trees:
-                self._store.add(tree, files.sources, link=True)
+                self.store.add(tree, files.sources, link=True)
         except KeyError:
             self.known = {}
             raise Changed("an earlier snapshot is not on this node any more") from None

@@ -16,7 +16,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from p2p.filestore.job_room import JobRoom
+from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.store import Store
+from p2p.runner.confinement.behalf import by_node
 from p2p.transfer import project_manifest
 from p2p.transfer.content import hash_file
 from p2p.transfer.durable import delete
@@ -24,6 +27,7 @@ from p2p.transfer.tree import Entry, Tree, check_entry
 from p2p.worker.folder_scan import Stamp
 from p2p.worker.image_layout import DIRECTORY
 from p2p.worker.snapshots import manifest
+from p2p.worker.snapshots.lending import lend
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import CHECKPOINTS, HISTORY, Place, Places, list_place
@@ -117,10 +121,12 @@ def _is_left_out(path: bytes, contents: Contents) -> bool:
 
 
 class Restore:
-    """Restores the places of one attempt. `name` identifies the attempt in `ASIDE`."""
+    """Restores the places of one attempt. `name` identifies the attempt in `ASIDE`. If the disk has no `room` for two
+    copies of the snapshot, the files that are already restored take the place of the store's."""
 
-    def __init__(self, places: Places, store: Store, name: str) -> None:
-        self._places, self._store, self._name = places, store, name
+    def __init__(self, places: Places, store: Store, name: str, room: JobRoom | None = None) -> None:
+        self._places, self._store, self._name, self._room = places, store, name, room
+        self._large: list[Entry] = []  # restored, and not lent
         self.moved_to: set[Path] = set()  # the directories in which files of the host were put aside
 
     def place(self, place: Place, contents: Contents, *, only_missing: bool = False) -> None:
@@ -189,11 +195,21 @@ class Restore:
         if entry.is_link:
             draft.symlink_to(os.fsdecode(entry.content))
         else:
+            if self._room is not None and entry.size >= LARGE_BYTES and aside is None:
+                by_node(self._room.make, entry.size, [self._lend])
+                self._large.append(entry)
             self._store.copy_object(entry._replace(mode=entry.mode | stat.S_IWUSR), draft)
         if mtime_ns is not None:
             os.utime(draft, ns=(mtime_ns, mtime_ns), follow_symlinks=False)
         if draft != target:
             shutil.move(draft, target)
+
+    def _lend(self) -> bool:
+        job, large, self._large = self._places.job, self._large, []
+        members = (member for snapshot in job.spec.snapshots for member in snapshot["members"])
+        roots = [root for member in members for root in member["trees"] if self._store.has(root)]
+        files = ((Stamp.of(self._path(entry.path).lstat()), entry) for entry in large)
+        return job.act(lend, self._places, self._store, files, roots)
 
     def _set_times(self, directories: Collection[bytes], times: Mapping[bytes, int]) -> None:
         for path in directories:

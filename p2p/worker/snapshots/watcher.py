@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Callable, Collection
-from contextlib import ExitStack
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import ExitStack, suppress
 from time import monotonic
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from coordination.job_warnings import first_of
 from coordination.queue.tables.files import Outputs
-from coordination.queue.tables.snapshots import COMPLETED, RUNNING, Snapshot
+from coordination.queue.tables.snapshots import COMPLETED, PARTS, RUNNING, Snapshot
+from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.store import BadPart
 from p2p.runner.confinement.behalf import thread_time
 from p2p.transfer.project_manifest import ABOVE
-from p2p.transfer.tree import BadTree, Tree
+from p2p.transfer.tree import BadTree, Entry, Tree
 from p2p.worker.snapshots.activity import Activity, End, Period
+from p2p.worker.snapshots.backlog import Backlog
 from p2p.worker.snapshots.capture import Capture, Changed, Files
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, Listing, user_path
@@ -35,11 +37,15 @@ ERROR_SECONDS = 10.0
 
 
 class Taken(NamedTuple):
-    """A snapshot in this node's store; None for a member of a gang that has no files."""
+    """A snapshot in this node's store; None for a member of a gang that has no files. `saved_at` is the time of its
+    newest save, and `large` has the sizes of its large objects. `small_bytes` were copied into the store."""
 
     snapshot: Snapshot | None
     at: float
     period: Period
+    saved_at: float = -math.inf
+    large: Mapping[str, int] = {}
+    small_bytes: int = 0
 
 
 class Metrics(NamedTuple):
@@ -103,6 +109,7 @@ class Watcher:
         self.error = self._obstacle = self._unreadable = ""  # `error`: why the last try could not store a snapshot
         self._costs = (0.0, 0.0)  # CPU seconds of the last two scans
         self._failures = 0
+        self.backlog: Backlog | None = None  # of the last snapshot, if it has several large files
         self.saved_at = -math.inf  # the last change that may be part of a save
         self._waits_since = math.inf
         self._logs_at = self._pause_at = self._watch_until = -math.inf
@@ -123,6 +130,7 @@ class Watcher:
         self._is_as_restored = bool(contents.entries) and not self._in_gang
         listing = self._activity.at_start = self._activity.listing
         self._given = None if contents.entries else listing
+        self.capture.saves.start_from(listing, is_restored=bool(contents.entries))
         restored = (entry for path, entry in contents.entries.items() if entry.is_file and path in listing)
         self.capture.known = {
             entry.path: (listing[entry.path], entry._replace(mode=listing[entry.path].mode))
@@ -152,6 +160,7 @@ class Watcher:
             activity.look(is_due=due_in <= 0)
             if activity.changed_at >= activity.looked:
                 self.saved_at = max((series.last for series in activity.rhythm.saves()), default=-math.inf)
+            self._note_save()
             self._costs, now = (self._costs[1], thread_time() - cpu), activity.looked
             if not (activity.rhythm.changed or self.is_wanted or (activity.logs_grew and now >= self._logs_at)):
                 self._waits_since, self._obstacle, self.error = math.inf, "", ""
@@ -174,6 +183,24 @@ class Watcher:
             if not self._failures:
                 self._costs = (self._costs[0], thread_time() - cpu)
             return Step(self._delay())
+
+    def _note_save(self) -> None:
+        activity, saves = self._activity, self.capture.saves
+        is_over = self.saved_at > saves.saved_at and activity.is_settled(activity.looked)
+        if is_over:
+            saves.note_save(activity.listing, self.saved_at, activity.growth.is_log)
+        if is_over or activity.changed_at >= activity.looked:
+            saves.note_progress(activity.listing)
+
+    def shrink(self, taken: Taken, sent: Collection[str]) -> Taken:
+        """The last snapshot, without the saves that were replaced before they were `sent`."""
+        with self._lock, suppress(KeyError, OSError):
+            trees = self.backlog and self.backlog.shrink(sent, self._activity.listing)
+            if trees and taken.snapshot is not None:
+                return taken._replace(
+                    snapshot=taken.snapshot._replace(**_summaries(*trees)), large=large_objects(trees[0].entries)
+                )
+        return taken
 
     def _idle_delay(self, at_most: float = math.inf) -> float:
         if self._activity.period.is_open and self._clock() < self._watch_until:
@@ -209,7 +236,9 @@ class Watcher:
         pauses = bool(restless) or self._failures >= TRIES_UNPAUSED
         if pauses and activity.looked < self._pause_at:
             return restless or "its files change faster than they can be copied"
-        self.capture.reserve(activity.listing)
+        lent = self.capture.reserve(
+            activity.listing, lambda path: path in activity.open or activity.growth.is_log(path)
+        )
         try:
             with ExitStack() as staged:
                 with ExitStack() as held:
@@ -222,7 +251,7 @@ class Watcher:
                     for path in activity.open:  # a write through a memory map may change no timestamp
                         self.capture.known.pop(path, None)
                     files = staged.enter_context(self.capture.of(activity.listing))
-                    self.capture.copy(files, activity.log_tail)
+                    self.capture.copy(files, activity.log_tail, lent - activity.open.keys())
                 self.capture.read(files)
                 snapshot = self._store(files, RUNNING, drafts)
         except Changed as error:
@@ -234,7 +263,9 @@ class Watcher:
         self._unreadable = f"left out of its snapshots: {first_of(unreadable)}" if unreadable else ""
         if self._in_gang and any(series.quiet < IDLE_SECONDS for series in activity.rhythm.changed.values()):
             self._watch_until = self._clock() + LEAD_SECONDS  # the other members need to know how long this lasts
-        return Taken(snapshot, activity.looked, activity.taken(drafts))
+        large = large_objects(entry for path, entry in files.entries.items() if path not in drafts)
+        copied = sum(files.listing[path].size for path in files.staged)
+        return Taken(snapshot, activity.looked, activity.taken(drafts), self.saved_at, large, copied)
 
     def _pause(self, stack: ExitStack) -> None:
         """Pauses the job until the stack is closed, and scans its files again."""
@@ -261,16 +292,16 @@ class Watcher:
         else:
             outputs, checkpoints = complete
         trees = {tree.root: tree for tree in (whole, outputs, checkpoints, *(complete or ())) if tree.entries}
-        self.capture.store(files, trees.values(), without)
+        self.capture.keep(files, trees.values(), without)
+        has_backlog = ending == RUNNING and not self._in_gang and len(large_objects(whole.entries)) > 1
+        self.backlog = Backlog(self.capture, files, without, metrics.history) if has_backlog else None
         newest = max(
             (path for path in files.listing if parent_of(path) == CHECKPOINTS and path not in without),
             key=lambda path: (files.listing[path].mtime_ns, path),
             default=b"",
         )
         return Snapshot(
-            whole=Outputs(whole.root, whole.size, whole.files),
-            outputs=summary(outputs) or summary(checkpoints),
-            checkpoints=summary(checkpoints),
+            **_summaries(whole, outputs, checkpoints),
             name=newest.partition(b"/")[2].decode(errors="backslashreplace"),
             resumes=_resumes(files),
             ending=ending,
@@ -304,9 +335,10 @@ class Watcher:
                     snapshot = self._store(files, ending, drafts, (outputs, checkpoints))
                     is_last_word = ending == COMPLETED or activity.stopped_between_saves(end)
                     period = activity.taken(drafts)
-                    taken = Taken(snapshot, end.at, Period(period.since, math.inf if is_last_word else end.at))
+                    period = Period(period.since, math.inf if is_last_word else end.at)
+                    taken = Taken(snapshot, end.at, period, self.saved_at)
                 elif outputs.entries:
-                    self.capture.store(files, [outputs])
+                    self.capture.keep(files, [outputs])
                 problems, links = _not_kept(files)
                 project = self._store_project(files, is_complete=not (end.is_unsynced or _is_unreadable(files)))
             written = [path for path, stamp in files.listing.items() if (self._given or {}).get(path) != stamp]
@@ -316,7 +348,7 @@ class Watcher:
         if files.project is None:
             return None
         tree = files.project_tree(self.capture.uploaded() if files.project.start else (), is_complete=is_complete)
-        self.capture.store(files, [tree])
+        self.capture.keep(files, [tree])
         return tree
 
     def _needs_last_snapshot(self, files: Files, ending: str) -> bool:
@@ -346,6 +378,17 @@ def _is_unreadable(files: Files) -> bool:
 
 def _resumes(files: Files) -> bool:
     return any(path.startswith((CHECKPOINTS, DECLARED, ABOVE)) for path in files.listing)
+
+
+def _summaries(whole: Tree, outputs: Tree, checkpoints: Tree) -> dict[str, Any]:
+    """The trees of a `Snapshot`."""
+    return dict(
+        zip(PARTS, (summary(whole), summary(outputs) or summary(checkpoints), summary(checkpoints)), strict=True)
+    )
+
+
+def large_objects(entries: Iterable[Entry]) -> dict[str, int]:
+    return {entry.object: entry.size for entry in entries if entry.size >= LARGE_BYTES}
 
 
 def summary(tree: Tree) -> Outputs | None:

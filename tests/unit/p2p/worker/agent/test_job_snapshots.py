@@ -45,7 +45,7 @@ class Node:
         self.allocations = Allocations("n1", Offer(node="n1", cpus=64), folder / "jobs", 64)
         self.snapshots = JobSnapshots(self, "n1", Hooks())
 
-    run, node = staticmethod(asyncio.to_thread), "n1"
+    run, node, room, is_untrusted = staticmethod(asyncio.to_thread), "n1", None, False
 
     def others(self):
         return ["n2", "n3"]

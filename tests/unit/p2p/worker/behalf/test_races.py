@@ -78,7 +78,7 @@ def test_restore_writes_nothing_through_a_link_in_a_shared_folder(host, monkeypa
         write(self, *arguments)
 
     monkeypatch.setattr(Restore, "_write", swap_and_write)
-    files, source = type("Files", (), {"store": store}), snapshot_restore._Source({0: tree.root})
+    files, source = type("Files", (), {"store": store, "room": None}), snapshot_restore._Source({0: tree.root})
     with suppress(PermissionError):
         snapshot_restore._lay_out(files, job, source, ())
     assert (host.private / "key").exists() != host.confines

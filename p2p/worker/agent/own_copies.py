@@ -1,0 +1,78 @@
+"""Limits the disk space that an attempt's snapshots take on its own host. Blocks.
+
+Beyond the program's files, they may take the size of one save. Older snapshots are then left to the nodes that have
+copies. `p2p.filestore.job_room` asks for more when the disk is short.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Collection, Mapping
+from typing import NamedTuple
+
+from p2p.filestore.job_room import JobRoom
+from p2p.filestore.loans import LARGE_BYTES
+from p2p.worker.local_job import LocalJob
+from p2p.worker.snapshots.capture import Capture
+from p2p.worker.snapshots.saves import ALIKE
+
+log = logging.getLogger(__name__)
+
+AGAIN_SECONDS = 2.0  # after no other node had a snapshot
+
+
+class _Local(NamedTuple):
+    roots: frozenset[str]
+    large: Mapping[str, int]  # the sizes of its large objects
+
+
+class OwnCopies:
+    def __init__(self, job: LocalJob, capture: Capture, room: JobRoom) -> None:
+        self._job, self._store, self._capture, self._room = job, capture.store, capture, room
+        self._snapshots: list[_Local] = []  # the oldest first
+        self._retry_at = 0.0
+
+    @property
+    def expected_bytes(self) -> int:
+        return self._capture.saves.expected_bytes if self._capture.shares_disk else 0
+
+    def note(self, roots: Collection[str], large: Mapping[str, int]) -> None:
+        """The store has a new snapshot."""
+        self._snapshots = [*self._held(), _Local(frozenset(roots), large)]
+
+    def _held(self) -> list[_Local]:
+        return [one for one in self._snapshots if any(map(self._store.has, one.roots))]
+
+    def trim(self, coming: int = 0) -> None:
+        """`coming` bytes are about to be copied for a new snapshot. Otherwise the newest one stays."""
+        snapshots, loans, has_dropped = self._held(), self._store.loans, False
+        if not any(one.large for one in snapshots) or (not coming and time.monotonic() < self._retry_at):
+            return
+        deleted, limit = loans.deleted(), self._capture.saves.size * (1 + ALIKE) + LARGE_BYTES
+        gang = self._job.spec.gang["members"] if self._job.spec.gang else ()  # whose loss makes a restore necessary
+        for at, oldest in enumerate(snapshots if coming >= LARGE_BYTES else snapshots[:-1]):
+            sizes = {id: size for one in snapshots[at:] for id, size in one.large.items()}
+            extra = (size for id, size in sizes.items() if id in deleted or self._store.content.size(id))
+            if coming + sum(extra) <= limit:
+                break
+            later = {root for one in snapshots[at + 1 :] for root in one.roots}
+            if not all(self._room.give_up(root, gang) for root in oldest.roots - later):
+                self._retry_at = time.monotonic() + AGAIN_SECONDS
+                break
+            has_dropped = True
+        if has_dropped or (coming >= LARGE_BYTES and self._store.has_garbage):
+            self._store.sweep(keep=(entry.object for entry in self._capture.reusable if coming))
+
+    def lend(self) -> bool:
+        """Lets the job's files stand in for the store's copies of them. Returns whether any do."""
+        older = (root for one in self._job.spec.snapshots for member in one["members"] for root in member["trees"])
+        return self._capture.lend_known({*older, *(root for one in self._held() for root in one.roots)})
+
+    def give_up(self) -> None:
+        """Drops the snapshots that have large copies here, although no other node may have them."""
+        roots = {root for one in self._held() for root in one.roots}
+        if [root for root in roots if self._room.has_own_files(root) and self._store.drop(root)]:
+            self._store.sweep()
+            self._job.protection.short_of_disk = "its snapshot was deleted from its host, whose disk is nearly full"
+            log.warning("job %s, attempt %d: %s", *self._job.key, self._job.protection.short_of_disk)

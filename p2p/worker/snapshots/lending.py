@@ -1,0 +1,84 @@
+"""Lends the large files of a job to the node's store (`p2p.filestore.loans`), instead of copying them. Blocks."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+
+from p2p.filestore.loans import LARGE_BYTES, MOST, Loan, Loans, can_lend
+from p2p.filestore.store import Missing, Store
+from p2p.runner.confinement.behalf import by_node
+from p2p.transfer.content import read_chunks
+from p2p.transfer.durable import write_behind
+from p2p.transfer.tree import Entry
+from p2p.worker.folder_scan import Stamp, open_quietly
+from p2p.worker.snapshots.places import Listing, Places
+
+
+def lendable(places: Places, listing: Listing, loans: Loans, is_busy: Callable[[bytes], bool]) -> set[bytes]:
+    """The largest files on local disks that the store has descriptors left for. A file `is_busy` if it will change."""
+    large = [path for path, stamp in listing.items() if stamp.is_file and stamp.size >= LARGE_BYTES]
+    large = sorted((path for path in large if not is_busy(path)), key=lambda path: -listing[path].size)
+    if not large:
+        return set()
+    candidates = large[: max(MOST - len(loans), 0)]
+    return places.job.act(set[bytes], (path for path in candidates if _is_on_local_disk(places.locate(path))))
+
+
+def _is_on_local_disk(location: bytes) -> bool:
+    with suppress(OSError), open_quietly(location) as handle:
+        return can_lend(handle)
+    return False
+
+
+def loan_of(places: Places, entry: Entry, stamp: Stamp, handle: int) -> Loan:
+    return Loan(entry, places.locate(entry.path), stamp.inode, stamp.mtime_ns, places.job.directory, handle)
+
+
+def lend(places: Places, store: Store, files: Iterable[tuple[Stamp, Entry]], roots: Collection[str]) -> bool:
+    """Lets these trees rely on those of the `files` that are unchanged, so that a sweep deletes the store's copies.
+    Returns whether any tree does so anew. Call it on the job's behalf."""
+    has_lent, objects = False, by_node(_objects_by_root, store, roots)
+    for stamp, entry in files:
+        users = [root for root, ids in objects.items() if entry.object in ids - store.loans.of(root)]
+        with suppress(OSError), open_quietly(places.locate(entry.path)) as handle:
+            loan = loan_of(places, entry, stamp, handle)
+            for root in users if loan.matches(handle) and can_lend(handle) and len(store.loans) < MOST else ():
+                by_node(store.loans.add, loan, root)
+                has_lent = True
+    return has_lent
+
+
+def _objects_by_root(store: Store, roots: Iterable[str]) -> dict[str, set[str]]:
+    """The large objects of the trees that no job has mounted."""
+    found = {}
+    for root in roots:
+        with suppress(Missing):
+            if not (store.folders / root).exists():
+                found[root] = {entry.object for entry in store.tree(root).entries if entry.size >= LARGE_BYTES}
+    return found
+
+
+def hash_lent(handle: int, is_aborted: Callable[[], bool]) -> tuple[int, bytes]:
+    """As `hash_file`. It also writes the file to the disk, in steps that do not delay the journal."""
+    size, digests = 0, []
+    for length, digest in read_chunks(handle):
+        if is_aborted():
+            break
+        write_behind(handle, size, length)
+        size += length
+        digests.append(digest)
+    return size, b"".join(digests)
+
+
+def is_unread(loans: Loans, id: str) -> bool:
+    """Whether a lent file's access time shows that the program has not read it since it was written."""
+    with suppress(OSError):
+        handle = loans.open(id)
+        try:
+            status = os.fstat(handle)
+            return status.st_atime_ns <= status.st_mtime_ns and not os.fstatvfs(handle).f_flag & os.ST_NOATIME
+        finally:
+            os.close(handle)
+    return False

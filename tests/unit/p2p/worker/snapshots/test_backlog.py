@@ -1,0 +1,120 @@
+"""Which saves are sent first, and which are left out, when the program saves faster than the link can carry."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from coordination.queue.tables.snapshots import Snapshot
+from p2p.filestore.copy_targets import Copies
+from p2p.worker.agent import snapshot_copies
+from p2p.worker.agent.snapshot_copies import SnapshotCopies
+from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
+from tests.unit.p2p.worker.snapshots.host import SAVE, Host, copy_tree, weights
+
+
+def behind(host, save):
+    """Return a snapshot with the saves 1 and 2, of which no other node has any."""
+    save(host, 1)
+    host.wait_without_snapshot()
+    save(host, 2)
+    host.attempt._due_at = host.attempt.now
+    return host.snapshot(is_sent=False)
+
+
+def files_after(host, save):
+    """Return the paths that are left of such a snapshot when the program has saved once more."""
+    taken = behind(host, save)
+    host.attempt._due_at += 1e5
+    save(host, 3)
+    host.wait_without_snapshot()
+    smaller = host.attempt.watcher.shrink(taken, set())
+    return {entry.path.decode() for entry in host.store.tree(smaller.snapshot.outputs.root).entries}
+
+
+async def test_newest_save_goes_first_and_the_replaced_one_is_skipped(tmp_path, monkeypatch):
+    host, sent = Host(tmp_path, monkeypatch), []
+    monkeypatch.setattr(snapshot_copies, "SHRINK_SECONDS", 0.001)
+    taken = behind(host, Host.rotate)
+    newest = {path: data for path, data in read(host.attempt.out).items() if path.startswith("checkpoint-2/")}
+
+    async def replicate(root, copies, **_):
+        if not sent:
+            host.attempt._due_at += 1e5
+            host.rotate(3)
+            host.wait_without_snapshot()
+        copy_tree(host.store, host.other, root)
+        sent.append(host.other.used_bytes)
+        return Copies(["n1", "n2"], 2, [])
+
+    async def discard(roots, nodes):
+        return {root for root in roots if not host.store.drop(root)}
+
+    files = SimpleNamespace(store=host.store, run=asyncio.to_thread, replicate=replicate, on_change=lambda: None)
+    files.settings, files.old = SimpleNamespace(copies=2), SimpleNamespace(discard=discard)
+    files.peers, files.others = SimpleNamespace(is_untrusted=False), lambda: ["n2"]
+    copies = SnapshotCopies(files, host.attempt.job, host.attempt.watcher, host.own)
+    await copies.add(taken)
+
+    assert sent[-1] < 1.05 * SAVE
+    assert not host.store.loans.deleted(), "the replaced save still takes space"
+    offered = taken._replace(snapshot=Snapshot.unpacked(copies.offer(0).candidates[-1].packed))
+    attempt = Attempt(tmp_path / "next", store=host.other)
+    attempt.restore(offered)
+    assert read(attempt.out) == newest
+    assert [path.name for path in attempt.out.iterdir()] == ["checkpoint-2"]
+    assert attempt.contents.left_out == {b"declared/out/checkpoint-1"}
+
+
+def keeps_the_best(host, number):
+    host.write(f"step-{number}.bin", weights(number))
+    if number == 3:
+        host.attempt.delete("step-2.bin")
+
+
+def names_the_best(host, number):
+    host.rotate(number)
+    host.attempt.write(f"checkpoint-{number}/state.json", b'{"best": "out/checkpoint-%d"}' % max(number - 1, 1))
+
+
+def links_the_best(host, number):
+    host.rotate(number)
+    if number == 1:
+        (host.attempt.out / "best").symlink_to("checkpoint-1")
+
+
+def averages(host, number):
+    if number == 3:
+        path = host.attempt.out / "checkpoint-1/model.safetensors.bin"
+        os.utime(path, ns=(path.stat().st_mtime_ns + 10**9, path.stat().st_mtime_ns))  # a read, on the simulated clock
+    host.rotate(number)
+
+
+def saves_a_base_and_deltas(host, number):
+    host.write(f"step-{number}.bin", weights(number, SAVE if number == 2 else 2 * SAVE))
+    if number == 3:
+        host.attempt.delete("step-1.bin")
+
+
+def saves_other_things(host, number):
+    host.write(["data.bin", "model-2.bin", "model-3.bin"][number - 1], weights(number))
+    if number == 3:
+        host.attempt.delete("data.bin")
+
+
+def renames(host, number):
+    host.write(f"step-{number}.bin", weights(number))
+    if number == 3:
+        (host.attempt.out / "step-1.bin").rename(host.attempt.out / "best.bin")
+
+
+@pytest.mark.parametrize(
+    "save",
+    [keeps_the_best, names_the_best, links_the_best, averages, saves_a_base_and_deltas, saves_other_things, renames],
+)
+def test_save_that_the_program_may_still_need_is_sent(tmp_path, monkeypatch, save):
+    paths = files_after(Host(tmp_path, monkeypatch), save)
+    assert len([path for path in paths if path.endswith(".bin")]) == 2

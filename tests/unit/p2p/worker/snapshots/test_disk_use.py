@@ -1,0 +1,169 @@
+"""What snapshots of large files take on the job's own disk, and that they stay correct without a copy."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from coordination.queue.tables.snapshots import COMPLETED
+from p2p.filestore.keeper import NoRoom
+from p2p.filestore.store import Store
+from p2p.transfer.sending.scan import scan
+from p2p.worker.local_job import LocalJob
+from p2p.worker.snapshots.restore import Restore, contents_of
+from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
+from tests.unit.p2p.worker.snapshots.host import SAVE, Host, copy_tree, roots_of, used_bytes, weights
+
+MODEL = "checkpoint-{}/model.safetensors.bin"
+
+
+def restored(store, taken, folder):
+    attempt = Attempt(folder, store=store)
+    attempt.restore(taken)
+    return read(attempt.out)
+
+
+def add_tree(store, folder, data):
+    folder.mkdir()
+    (folder / "file").write_bytes(data)
+    store.add((scanned := scan(folder)).tree, scanned.files, link=False)
+    return scanned.tree.root
+
+
+@pytest.mark.parametrize(("room", "peak"), [(100, 4), (5, 4), (3.2, 3)])
+def test_rotating_program_gets_the_disk_and_every_save_is_sent(tmp_path, monkeypatch, room, peak):
+    host = Host(tmp_path, monkeypatch, saves=room)
+    for number in range(1, 6):
+        host.rotate(number)
+        taken = host.snapshot()
+    assert host.peak < peak + 0.05
+    assert restored(host.other, taken, tmp_path / "next") == read(host.attempt.out)
+
+
+def test_lending_changes_nothing_that_the_program_can_see(tmp_path, monkeypatch):
+    host = Host(tmp_path, monkeypatch)
+    host.rotate(1)
+    before = (path := host.attempt.out / MODEL.format(1)).stat()
+    host.snapshot()
+    assert (host.store.used_bytes < SAVE, len(host.store.loans)) == (True, 1)
+    assert (path.stat(), path.stat().st_ctime_ns, path.stat().st_atime_ns) == (
+        before,
+        before.st_ctime_ns,
+        before.st_atime_ns,
+    )
+
+
+def test_file_that_is_rewritten_is_never_served_and_is_copied_from_then_on(tmp_path, monkeypatch):
+    host = Host(tmp_path, monkeypatch)
+    host.write("last.bin", weights(1))
+    first = host.snapshot(is_sent=False)
+    host.attempt.write("last.bin", b"torn", "r+b")
+    with pytest.raises(FileNotFoundError):
+        host.store.read_object(*first.large, 4)
+    host.guard()
+    assert not any(map(host.store.has, roots_of(first)))
+    for number in (2, 3, 4):
+        host.write("last.bin", weights(number))
+        taken = host.snapshot()
+    host.write("last.bin", weights(5, SAVE // 2))
+    assert restored(host.store, taken, tmp_path / "next") == {"last.bin": weights(4)}
+    assert host.peak < 2.05
+
+
+def test_only_node_keeps_real_copies_until_the_program_needs_the_space(tmp_path, monkeypatch):
+    host = Host(tmp_path, monkeypatch, saves=4.5, other_nodes=0)
+    host.rotate(1)
+    host.snapshot()
+    assert (len(host.store.loans), host.store.used_bytes >= SAVE) == (0, True)
+    for number in range(2, 6):
+        host.rotate(number)
+        taken = host.snapshot()
+    assert restored(host.store, taken, tmp_path / "next") == read(host.attempt.out)
+
+
+def test_restarted_node_keeps_the_snapshots_whose_files_are_unchanged(tmp_path, monkeypatch):
+    host = Host(tmp_path, monkeypatch)
+    host.rotate(1, kept=1)
+    first = host.snapshot()
+    host.rotate(2, kept=1)
+    second = host.snapshot()
+    store = Store(host.store.folder)
+    store.sweep()
+    assert {held.root for held in store.held()} == roots_of(second) != roots_of(first)
+    assert restored(store, second, tmp_path / "next") == read(host.attempt.out)
+    host.attempt.write(MODEL.format(2), b"torn", "r+b")
+    assert Store(host.store.folder).held() == []
+
+
+def test_no_other_tree_relies_on_a_jobs_file(tmp_path, monkeypatch):
+    host = Host(tmp_path, monkeypatch)
+    host.write("last.bin", weights(1))
+    host.snapshot()
+    root = add_tree(host.other, tmp_path / "upload", weights(1))
+    copy_tree(host.other, host.store, root)
+    host.write("last.bin", weights(2))
+    host.store.sweep()
+    assert host.store.verify(root)
+
+
+def test_outputs_of_a_finished_job_outlast_its_folder(tmp_path, monkeypatch):
+    host = Host(tmp_path, monkeypatch)
+    host.rotate(1)
+    host.snapshot()
+    final = host.attempt.end(COMPLETED)
+    assert used_bytes(host.folder) < 1.05 * SAVE
+    host.attempt.delete("checkpoint-1")
+    assert Store(host.store.folder).verify(final.outputs.root)
+
+
+def test_outputs_that_cannot_be_linked_or_copied_are_lent_until_there_is_room(tmp_path, monkeypatch):
+    host = Host(tmp_path, monkeypatch, saves=1.5)
+    monkeypatch.setattr(LocalJob, "is_restricted", True)
+    host.rotate(1)
+    root = host.attempt.end(COMPLETED).outputs.root
+    copy_tree(host.store, host.other, root)
+    host.total, host.room.lenders, host.room.tenants = 10 * SAVE, (), ()
+    host.room.settle_loans()
+    host.attempt.write(MODEL.format(1), b"torn", "r+b")
+    assert host.store.verify(root)
+
+
+def test_restore_needs_no_room_for_two_copies(tmp_path, monkeypatch):
+    first = Host(tmp_path, monkeypatch)
+    for number in (1, 2):
+        first.rotate(number)
+    taken = first.snapshot()
+    (tmp_path / "second").mkdir()
+    host = Host(tmp_path / "second", monkeypatch, saves=3.2)
+    for root in roots_of(taken):
+        copy_tree(first.store, host.store, root)
+    attempt, root = host.attempt, taken.snapshot.whole.root
+    attempt.job.spec.snapshots = [{"members": [{"rank": 0, "root": root, "trees": roots_of(taken)}]}]
+    contents = contents_of({0: host.store.tree(root)}, 0, host.store)
+    Restore(attempt.places, host.store, "a.2", host.room).place(attempt.places.declared[0], contents)
+    attempt.watcher.start_from(contents)
+    host.guard()
+    assert read(attempt.out) == read(first.attempt.out)
+    assert host.store.verify(root)
+    host.rotate(3)
+    assert host.peak < 3.05
+
+
+def test_copies_of_other_jobs_leave_room_for_the_next_save(tmp_path, monkeypatch):
+    host = Host(tmp_path, monkeypatch, saves=4.2)
+    replica, only = (add_tree(host.store, tmp_path / str(n), weights(n)) for n in (101, 102))
+    copy_tree(host.store, host.other, replica)
+    for number in (1, 2, 3):
+        host.rotate(number)
+        host.snapshot()
+    assert (host.store.has(replica), host.store.has(only)) == (False, True)
+    with pytest.raises(NoRoom, match="running jobs need"):
+        host.keeper.make_room(SAVE)
+
+
+def test_two_nodes_that_give_up_a_tree_together_do_not_lose_it(tmp_path):
+    one, other = Store(tmp_path / "one"), Store(tmp_path / "other")
+    copy_tree(one, other, root := add_tree(one, tmp_path / "files", os.urandom(10)))
+    one.drop_if(root, lambda: other.has(root) and (other.drop_if(root, lambda: one.has(root)) or True))
+    assert one.has(root) or other.has(root)
