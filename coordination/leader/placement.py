@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -100,7 +101,11 @@ class Placement:
         if worker not in leader.rounds.capacities and len(leader.rounds.capacities) >= MAX_WORKERS:
             raise Refused(429, f"{MAX_WORKERS} workers are known already; clear the inactive ones")
         leader.note_contact(worker)
-        self.restores.note_disk(worker, disk)
+        if disk is not None:
+            self.restores.is_due |= worker not in self.restores.disks
+            self.restores.disks[worker] = disk
+            free_mb = min(capacity.free.disk_mb + disk.folders_mb, (capacity.total or capacity.free).disk_mb)
+            capacity = capacity._replace(free=replace(capacity.free, disk_mb=free_mb))
         leader.rounds.update_capacity(capacity)
 
     async def claim(

@@ -26,6 +26,7 @@ class Disk(NamedTuple):
 
     room: int
     is_full: bool
+    folders_mb: int = 0  # of finished attempts, which it deletes for a job that requests disk space
 
 
 class Restores:
@@ -37,10 +38,6 @@ class Restores:
         self._jobs: dict[str, Claimed] = {}
         self._lacking: dict[int, list[str]] = {}  # nodes, by job number
         self._own_lanes: dict[int, list[int]] = {}  # by the lane from which they were split
-
-    def note_disk(self, worker: str, disk: Disk | None) -> None:
-        if disk is not None:
-            self.is_due, self.disks[worker] = self.is_due or worker not in self.disks, disk
 
     def forget(self, jobs: Iterable[str]) -> None:
         for job in jobs if self._jobs else ():
@@ -54,7 +51,7 @@ class Restores:
         trees = [member.whole for member in job.snapshots[0].members.values()]
         total = min if json.loads(job.spec).get("restore") == "own" else sum  # the ranks are not known yet
         wants = f"needs {size_of(total(tree.size for tree in trees))} of disk to restore its snapshot"
-        for name, (room, is_full) in self.disks.items():
+        for name, (room, is_full, _) in self.disks.items():
             if is_full or room < total(one.size * (name not in leader.files.ever_had(one.root)) for one in trees):
                 found[name] = Miss(wants, room, f"{name} has room for {size_of(room)} (see p2pctl files usage)")
         need, nodes = without_hints(need_of(job.requires))[-1], leader.rounds.planner.candidates
@@ -77,8 +74,7 @@ class Restores:
                 break
         if not (self._lacking or self._own_lanes):
             return changed
-        if changed.whole:
-            self._own_lanes.clear()
+        self._own_lanes = {} if changed.whole else self._own_lanes
         parts = (part for lane in changed.lanes for part in self._split(lane))
         return changed._replace(lanes=sorted(parts, key=lambda part: bool(part.heads)))  # a job may change its lane
 

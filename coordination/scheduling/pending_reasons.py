@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
-from functools import partial
 from typing import Any, NamedTuple
 
 from coordination.jobs.features import needed_by
@@ -55,9 +54,7 @@ class PendingReasons(NamedTuple):
     absent: Callable[[], Iterable[AbsentNode]]
     closed: Callable[[str], Miss | None] = lambda name: None  # why a node takes no job at all
 
-    def why(
-        self, record: JobRecord, ahead: int | None, cache: dict[str, list[Any]], no_room: Mapping[str, Miss] = {}
-    ) -> str:
+    def why(self, record: JobRecord, ahead: int | None, cache: dict[str, Any], no_room: Mapping[str, Miss] = {}) -> str:
         """The reason for one job; see `WaitingJobs.why_pending`. The nodes in `no_room` cannot restore its snapshot."""
         text = shape_of(record, self.more_features(record))
         need = need_of(text)  # interned, because nodes cache `admits` by identity
@@ -73,8 +70,8 @@ class PendingReasons(NamedTuple):
             could = candidates.could_among(need, lambda node: node.name not in no_room and may_run(bound_ms, node, now))
         need = could or without_hints(need)[-1]
         if text not in cache:
-            of_nodes = partial(tally, need, self.nodes, lambda name: self.closed(name) or no_room.get(name))
-            cache[text] = [of_nodes(idle=idle, bound_ms=bound_ms, now_ms=now) for idle in (True, False)]
+            more = {**no_room, **{node.name: miss for node in self.nodes if (miss := self.closed(node.name))}}
+            cache[text] = [tally(need, self.nodes, more, idle=i, bound_ms=bound_ms, now_ms=now) for i in (True, False)]
         excluded = f"; {count(self.excluded, 'node')} {'is' if self.excluded == 1 else 'are'} cordoned or draining"
         excluded = excluded if self.excluded else ""
         words, failed, total = cache[text][0]

@@ -5,7 +5,7 @@ The requirements are those of `Node.admits` and `Node.fitting`, in the same orde
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from coordination.job_warnings import first_of
@@ -182,16 +182,10 @@ def _time_miss(bound_ms: int, node: Node, now_ms: int) -> Miss:
 
 
 def tally(
-    need: Need,
-    nodes: Iterable[Node],
-    obstacle: Callable[[str], Miss | None] = lambda name: None,
-    *,
-    idle: bool,
-    bound_ms: int = 0,
-    now_ms: int = 0,
+    need: Need, nodes: Iterable[Node], more: Mapping[str, Miss] = {}, *, idle: bool, bound_ms: int = 0, now_ms: int = 0
 ) -> tuple[str, int, int]:
     """Returns (the reasons as one message, the number of nodes that fail, the number of all nodes). For `bound_ms` and
-    `now_ms`, see `wall_time`. `obstacle` is what else keeps the job off a node that fits now."""
+    `now_ms`, see `wall_time`. `more` has what else keeps the job off a node that fits now."""
     failing: dict[str, list[Miss]] = {}
     failed = total = 0
     models: set[str] = set()
@@ -203,7 +197,7 @@ def tally(
         found = misses(need, node, idle=idle)
         if not may_run(bound_ms, node, now_ms):
             found["time"] = _time_miss(bound_ms, node, now_ms)
-        if not (found or idle) and (other := obstacle(node.name)):
+        if not (found or idle) and (other := more.get(node.name)):
             found[other.wants] = other
         failed += bool(found)
         for name, miss in found.items():

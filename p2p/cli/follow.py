@@ -133,8 +133,7 @@ class RiskNotice:
     """Prints the work at risk when a save of a longer job is first protected, and whenever it reaches a new high."""
 
     def __init__(self, say: Say) -> None:
-        self._say, self._limit, self._is_protected = say, MUCH_AT_RISK_SECONDS, False
-        self._since = time.monotonic()
+        self._say, self._since, self._limit, self._is_protected = say, time.monotonic(), MUCH_AT_RISK_SECONDS, False
 
     def update(self, record: AnyRecord) -> None:
         if not (risk := record.get("at_risk")):

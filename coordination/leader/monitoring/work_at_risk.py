@@ -54,18 +54,15 @@ def warnings(report: SaveReport | None) -> Iterator[JobWarning]:
         return
     saves = f"{count(report.unrecorded, 'save')} {'is' if report.unrecorded == 1 else 'are'} at risk"
     if report.short_of_disk:
-        advice = "Free space; to see what uses it: p2pctl files usage"
-        text = f"the disks cannot keep up with its saves: {report.short_of_disk}, and {saves}. {advice}"
-        yield DISKS_BEHIND(text, saves=report.unrecorded, save_bytes=report.size)
+        text = f"the disks cannot keep up with its saves: {report.short_of_disk}, and {saves}"
+        yield DISKS_BEHIND(f"{text}. Free space; look with p2pctl files usage", saves=report.unrecorded)
     if report.size < LARGE_BYTES:
         return
     fields = {"save_bytes": report.size, "copy_seconds": round(report.copy_seconds)}
     copy = f"copying a save of {size_of(report.size)} takes {'over ' * report.is_copying}{span(report.copy_seconds)}"
     if report.copy_seconds > max(report.every_seconds, SLOW_SECONDS) and report.every_seconds:
         text = f"the link cannot keep up with its saves: it saves every {span(report.every_seconds)}, but {copy}"
-        advice = "Make the saves smaller, or use a faster link"
-        yield LINK_BEHIND(f"{text}, and {saves}. {advice}", **fields, every_seconds=round(report.every_seconds))
+        yield LINK_BEHIND(f"{text}, and {saves}. Make the saves smaller, or use a faster link", **fields)
     if report.copy_seconds > report.notice_seconds > 0:
         text = f"a save after a spot notice would be lost: the notice lasts {span(report.notice_seconds)}, but {copy}"
-        advice = "Save regularly, and not only on SIGTERM"
-        yield NOTICE_TOO_SHORT(f"{text}. {advice}", **fields, notice_seconds=round(report.notice_seconds))
+        yield NOTICE_TOO_SHORT(f"{text}. Save regularly, and not only on SIGTERM", **fields)

@@ -107,7 +107,7 @@ class UntrustedCalls(FileCalls):
         given = await self._given(beat.activity for beat in beats)
         own = await asyncio.to_thread(lambda: [_checked_beat(beat) for beat in beats if beat.activity[:2] in given])
         warnings = [warning._replace(text=warning.text[:MOST_CHARS]) for warning in warnings]
-        saves = [report._replace(short_of_disk=report.short_of_disk[:MOST_CHARS]) for report in saves]
+        saves = [one for one in saves if abs(one.copy_seconds) <= MOST_SECONDS and len(one.short_of_disk) <= MOST_CHARS]
         stale, cancelled = await self.leader.heartbeats.receive(
             worker, own, first=first, whole=whole, moving=moving, warnings=warnings, saves=saves
         )

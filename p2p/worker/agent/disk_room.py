@@ -1,7 +1,4 @@
-"""Measures how much room this node can make for files, and makes room when its disk is full.
-
-The keeper deletes trees and caches. This module adds the folders of finished attempts, which it deletes first.
-"""
+"""Measures the room that this node can make, and deletes finished attempts' folders before the keeper deletes trees."""
 
 from __future__ import annotations
 
@@ -10,6 +7,7 @@ import logging
 import shutil
 import threading
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 
 from coordination.leader.restores import Disk
@@ -20,6 +18,7 @@ from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.allocations import JOB_BYTES, Allocations
 from p2p.worker.hooks import AttemptHook
 from p2p.worker.job_folders import LARGE_BYTES, JobFolders
+from p2p.worker.local_job import LocalJob
 
 log = logging.getLogger(__name__)
 
@@ -29,10 +28,9 @@ EVERY_SECONDS, BUSY_SHARE = 10.0, 0.01  # between measurements, and the largest 
 class DiskRoom(AttemptHook):
     def __init__(self, files: NodeFiles, allocations: Allocations, leader: DispatcherClient, logs: JobLogs) -> None:
         self._files, self._allocations, self._logs = files, allocations, logs
-        self._room_bytes: int | None = None
-        leader.disk = lambda: None if self._room_bytes is None else Disk(self._room_bytes, allocations.disk_full)
-        self._folders, self._lock = JobFolders(allocations.folder), threading.Lock()
-        self._knows_jobs = False
+        self._disk: Disk | None = None
+        leader.disk = lambda: self._disk and self._disk._replace(is_full=allocations.disk_full)
+        self._folders, self._lock, self._knows_jobs = JobFolders(allocations.folder), threading.Lock(), False
         self._free_copies, files.free_disk = files.free_disk, self._free_disk
 
     async def run(self) -> None:
@@ -46,9 +44,14 @@ class DiskRoom(AttemptHook):
                     with suppress(OSError):
                         await self._files.run(self._files.make_room, JOB_BYTES)
                 trees, began = await self._disposable_trees(), time.monotonic()
-                self._room_bytes = await self._files.run(self._room, trees)
+                self._disk = await self._files.run(self._measure, trees)
                 seconds = time.monotonic() - began
             await asyncio.sleep(max(EVERY_SECONDS, seconds / BUSY_SHARE))
+
+    async def before_start(self, jobs: Sequence[LocalJob]) -> None:
+        if wanted_mb := sum(job.shape["disk_mb"] for job in jobs):
+            with suppress(OSError):
+                await self._files.run(self._free_disk, wanted_mb << 20)
 
     def _free_disk(self, free_bytes: int) -> None:
         self._free_copies(free_bytes)
@@ -65,15 +68,14 @@ class DiskRoom(AttemptHook):
     def _cache_bytes(self) -> int:
         return self._files.caches.used_bytes if self._files.caches is not None else 0
 
-    def _room(self, trees: int) -> int | None:
+    def _measure(self, trees: int) -> Disk:
         """Trees that share files count twice, so this errs towards trying a node. Blocks."""
-        files = self._files
-        if (free := files.measure_space()) is None:
-            return None
+        files, stored = self._files, trees + self._cache_bytes()
         with self._lock:
-            on_disk = free + trees + self._cache_bytes() + self._folders.disposable_bytes(self._busy())
+            folders = self._folders.disposable_bytes(self._busy())
         share = int(shutil.disk_usage(files.store.folder).total * files.settings.disk_share)
-        return max(min(on_disk, share - max(files.store.used_bytes - trees - self._cache_bytes(), 0)), 0)
+        room = min((files.measure_space() or 0) + stored + folders, share - max(files.store.used_bytes - stored, 0))
+        return Disk(max(room, 0), False, folders >> 20)
 
     async def _disposable_trees(self) -> int:
         """The bytes of the large trees that the keeper would delete for space."""
