@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from coordination.leader.leases import AttemptId
+from coordination.leader.snapshots.turns import Turns
 
 GANG_INTERVAL_MS = 4_000  # between two snapshots of a running gang, whose members' logs grow at different times
 FORGET_MS = 3_600_000
@@ -39,6 +40,7 @@ class SnapshotOffer(NamedTuple):
     nodes: int
     ended: bool
     candidates: tuple[Candidate, ...]
+    is_copying: bool = False  # a newer snapshot is on its way to another node
 
 
 class Timed(NamedTuple):
@@ -53,6 +55,7 @@ class Timed(NamedTuple):
 
 @dataclass(slots=True)
 class _Gang:
+    turns: Turns
     members: dict[int, list[Timed]] = field(default_factory=dict)
     recorded: Sequence[Timed] = ()
     recorded_at: float = -math.inf
@@ -73,8 +76,12 @@ class SnapshotOffers:
         key = AttemptId(offer.job, offer.attempt)
         if key not in self._gangs:
             self._gangs = {other: gang for other, gang in self._gangs.items() if now - gang.heard_at < FORGET_MS}
-        gang = self._gangs.setdefault(key, _Gang())
+            self._gangs[key] = _Gang(Turns(offer.nodes))
+        gang = self._gangs[key]
         gang.members[offer.rank], gang.heard_at = timed, now
+        gang.turns.note(
+            offer.rank, timed[-1].serial if timed else 0, now, is_copying=offer.is_copying, ended=offer.ended
+        )
         if len(gang.members) < offer.nodes or (not offer.ended and now - gang.recorded_at < GANG_INTERVAL_MS):
             return ()
         chosen = common_moment([gang.members[rank] for rank in range(offer.nodes)])
@@ -86,6 +93,11 @@ class SnapshotOffers:
     def note_recorded(self, offer: SnapshotOffer, chosen: Sequence[Timed], now: int) -> None:
         if (gang := self._gangs.get(AttemptId(offer.job, offer.attempt))) is not None:
             gang.recorded, gang.recorded_at = chosen, now
+
+    def wait_ms(self, offer: SnapshotOffer, now: int) -> int:
+        """See `Turns.wait_ms`."""
+        gang = self._gangs.get(AttemptId(offer.job, offer.attempt))
+        return 0 if gang is None else gang.turns.wait_ms(offer.rank, now)
 
     def recorded_serial(self, offer: SnapshotOffer) -> int:
         """The serial number of this member's newest recorded candidate, or 0."""

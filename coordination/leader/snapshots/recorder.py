@@ -22,10 +22,12 @@ MAX_LISTED = 1_000  # superseded trees, and spare snapshots, in one response
 
 class SnapshotReceipt(NamedTuple):
     """`serials`: for each offer, its newest recorded candidate. `clock_ms` is the leader's clock, by which the members
-    of a gang take their snapshots at the same time."""
+    of a gang take their snapshots at the same time. `waits_ms`: for each offer, how long no snapshot is to be taken
+    (`turns`); an older leader sends none."""
 
     serials: Sequence[int]
     clock_ms: int
+    waits_ms: Sequence[int] = ()
 
 
 class OldSnapshots(NamedTuple):
@@ -68,7 +70,8 @@ class SnapshotRecorder:
         for offer, members in chosen:
             self._offers.note_recorded(offer, members, now)
             self._on_recorded(offer.job, [Snapshot.unpacked(one.packed) for one in members if one.packed])
-        return SnapshotReceipt([self._offers.recorded_serial(offer) for offer in offers], leader.mono_ms())
+        serials, now = [self._offers.recorded_serial(offer) for offer in offers], leader.mono_ms()
+        return SnapshotReceipt(serials, now, [self._offers.wait_ms(offer, now) for offer in offers])
 
     async def old_on(self, node: str) -> OldSnapshots:
         """A job with missing files keeps its fallback, which may be the only snapshot that it has left."""

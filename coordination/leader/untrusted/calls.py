@@ -199,7 +199,9 @@ class UntrustedCalls(FileCalls):
         if lacking:
             raise NotDeposited(lacking)
         recorded = dict(zip(ready, receipt.serials, strict=True))
-        return receipt._replace(serials=[recorded.get(n, serial) for n, serial in enumerate(serials)])
+        waits = dict(zip(ready, receipt.waits_ms, strict=True))
+        serials = [recorded.get(n, serial) for n, serial in enumerate(serials)]
+        return SnapshotReceipt(serials, receipt.clock_ms, [waits.get(n, 0) for n in range(len(offers))])
 
     async def logs(self, worker: str, root: str, items: Sequence[c.AttemptLog]) -> None:
         self.check_own(worker)

@@ -13,6 +13,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from dataclasses import asdict, dataclass, replace
 from functools import partial
+from itertools import chain, repeat
 from typing import Any, ClassVar, Generic, ParamSpec, TypeVar, cast
 
 from coordination.errors import OutcomeUnknown, Refused
@@ -261,6 +262,20 @@ def _decode_files(body: Body) -> dict[str, FilesReport]:
     return {"report": report._replace(**space)}
 
 
+def _encode_offers(offers: Sequence[SnapshotOffer]) -> Body:
+    """An older leader expects six fields."""
+    return {"offers": [offer[:6] for offer in offers], "copying": [offer.is_copying for offer in offers]}
+
+
+def _decode_offers(body: Body) -> dict[str, list[SnapshotOffer]]:
+    offers = zip(map(_SNAPSHOT_OFFER, body["offers"]), chain(body.get("copying", ()), repeat(False)), strict=False)
+    return {"offers": [offer._replace(is_copying=bool(is_copying)) for offer, is_copying in offers]}
+
+
+def _decode_receipt(response: Body, request: Body) -> SnapshotReceipt:
+    return SnapshotReceipt(response["serials"], response["clock_ms"], response.get("waits_ms", ()))
+
+
 _ATTEMPT, _TEXTS = _row(AttemptId, str, int), _each(str, tuple)
 _SNAPSHOT_OFFER = _row(SnapshotOffer, str, int, int, int, bool, _each(_row(Candidate), tuple))
 _CACHE_REPORT = _row(CacheReport, str, bool, _each(_row(Listing, str, _TEXTS, str, str, bytes), tuple), _TEXTS)
@@ -382,8 +397,8 @@ class DispatcherClient:
     offer_snapshots = SlowCall(
         "snapshots",
         lambda d: d.snapshots.offer,
-        _fields(offers=_each(_SNAPSHOT_OFFER)),
-        _record(SnapshotReceipt, "serials", serials=_same, clock_ms=_same),
+        _Request(_encode_offers, _decode_offers),
+        _Response(SnapshotReceipt._asdict, _decode_receipt, ("serials",)),
     )
     old_snapshots = Call(
         "old_snapshots",

@@ -75,9 +75,14 @@ class _Attempt:
     copying: asyncio.Task[None] | None = None
     due_at: float = -math.inf
     offered_at: float = -math.inf
+    held_until: float = -math.inf  # by the leader, for the other members of its gang
     signalled_at: float = math.inf  # when it was signalled to stop
     copy_problem: str = ""
     results: set[str] = field(default_factory=set)  # trees that its result is about to publish
+
+    @property
+    def is_copying(self) -> bool:
+        return self.copying is not None and not self.copying.done()
 
 
 class JobSnapshots:
@@ -234,8 +239,8 @@ class JobSnapshots:
 
     async def _watch(self, attempt: _Attempt) -> None:
         while not attempt.job.ended:
-            is_copying = attempt.copying is not None and not attempt.copying.done()
-            due_in = max(attempt.due_at - time.monotonic(), TURN_SECONDS if is_copying else 0.0)
+            due_at = max(attempt.due_at, attempt.held_until)
+            due_in = max(due_at - time.monotonic(), TURN_SECONDS if attempt.is_copying else 0.0)
             attempt.watcher.capture.other_nodes = self._other_nodes()
             delay, taken = await self._files.run(attempt.watcher.step, due_in)
             attempt.job.progress.saved_at = attempt.watcher.saved_at
@@ -269,10 +274,12 @@ class JobSnapshots:
 
     async def _offer(self, attempts: Sequence[_Attempt]) -> None:
         now = time.monotonic()
-        offers = [attempt.copies.offer(now) for attempt in attempts]
+        offers = [attempt.copies.offer(now)._replace(is_copying=attempt.is_copying) for attempt in attempts]
         try:
-            serials, clock_ms = await self._files.leader.offer_snapshots(offers)
+            serials, clock_ms, waits_ms = await self._files.leader.offer_snapshots(offers)
             self._leader_clock = clock_ms / 1000 - time.monotonic()
+            for attempt, wait_ms in zip(attempts, waits_ms, strict=False):
+                attempt.held_until = time.monotonic() + wait_ms / 1000
         except Refused as error:
             if error.status not in PREDATES_SNAPSHOTS:
                 raise

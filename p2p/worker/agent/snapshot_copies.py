@@ -22,6 +22,7 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable
 from p2p.transfer.tree import Tree
+from p2p.worker.agent import copy_places
 from p2p.worker.agent.own_copies import OwnCopies
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.watcher import Taken, Watcher
@@ -169,7 +170,9 @@ class SnapshotCopies:
             self.nodes = sorted({node for copies in made for node in copies.nodes}) or self.nodes
 
     async def _copy(self, root: str, copies: int) -> Copies:
-        return await self._files.replicate(root, copies, near=self.nodes, of=[self._job.key])
+        return await self._files.replicate(
+            root, copies, near=await copy_places.near(self._files, self._job, self.nodes), of=[self._job.key]
+        )
 
     def offer(self, now: float) -> SnapshotOffer:
         def age(at: float) -> int:

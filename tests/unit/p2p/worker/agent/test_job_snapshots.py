@@ -82,7 +82,7 @@ class Node:
         if self.refusal is not None:
             raise self.refusal
         self.entries.append({offer.job: Snapshot.unpacked(offer.candidates[-1].packed) for offer in offers})
-        return [offer.candidates[-1].serial for offer in offers], 0
+        return [offer.candidates[-1].serial for offer in offers], 0, ()
 
     async def keep(self, worker, saved):
         self.checkpoints += [Saved.unpacked(item.saved) for item in saved]

@@ -142,9 +142,10 @@ CASES = [
     Case(
         "offer_snapshots",
         "snapshots",
-        {"offers": [SnapshotOffer("j", 1, 0, 1, False, ())]},
-        SnapshotReceipt([3], 5),
-        {"serials": [3], "clock_ms": 5},
+        {"offers": [SnapshotOffer("j", 1, 0, 1, False, (), is_copying=True)]},
+        SnapshotReceipt([3], 5, [7]),
+        {"serials": [3], "clock_ms": 5, "waits_ms": [7]},
+        {"offers": [("j", 1, 0, 1, False, ())], "copying": [True]},
     ),
     Case(
         "old_snapshots",

@@ -55,7 +55,7 @@ async def test_newest_save_goes_first_and_the_replaced_one_is_skipped(tmp_path, 
 
     files = SimpleNamespace(store=host.store, run=asyncio.to_thread, replicate=replicate, on_change=lambda: None)
     files.settings, files.old = SimpleNamespace(copies=2), SimpleNamespace(discard=discard)
-    files.peers, files.others = SimpleNamespace(is_untrusted=False), lambda: ["n2"]
+    files.node, files.peers, files.others = "n1", SimpleNamespace(is_untrusted=False, staying=dict), lambda: ["n2"]
     copies = SnapshotCopies(files, host.attempt.job, host.attempt.watcher, host.own)
     await copies.add(taken)
 
