@@ -44,7 +44,7 @@ class Tenant(Protocol):
 
     def trim(self) -> None: ...
     def lend(self) -> bool: ...
-    def give_up(self) -> None: ...
+    def give_up(self, lacking: int) -> None: ...
 
 
 class JobRoom:
@@ -94,16 +94,12 @@ class JobRoom:
         self._most_free = disk.free
         if not self.make(margin if is_falling else 0, [tenant.lend for tenant in self.tenants]):
             self._retry_at = began + max((time.monotonic() - began) / FUTILE_SHARE, CALM_SECONDS)
-            if is_falling and self._is_nearly_full(margin):
-                self._keeper.free_spare(self._reserve + margin - shutil.disk_usage(self._store.folder).free)
-                for tenant in self.tenants:
-                    if self._is_nearly_full(margin):
-                        tenant.give_up()
-
-    def _is_nearly_full(self, margin: int) -> bool:
-        """Whether the reserve is at stake, and not only for the rest of a save that fits."""
-        free, rest = shutil.disk_usage(self._store.folder).free, self._keeper.for_jobs
-        return free < (self._reserve // 2 + rest if rest else self._reserve + margin)
+            rest = self._keeper.for_jobs  # of a save, which may use half of the reserve
+            least = self._reserve // 2 + rest if rest else self._reserve + margin
+            last_resorts = [self._keeper.free_spare, *(tenant.give_up for tenant in self.tenants)] if is_falling else []
+            for free in last_resorts:
+                if (lacking := least - shutil.disk_usage(self._store.folder).free) > 0:
+                    free(lacking)
 
     def make(self, size: int, lenders: Iterable[Callable[[], bool]] = ()) -> bool:
         """Deletes what no user loses until `size` bytes fit, and the jobs' next saves. Returns whether they do."""

@@ -20,6 +20,7 @@ import msgpack
 
 from p2p.system import syscalls
 from p2p.system.disk import open_unnoticed, write_private
+from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES, count_chunks, digest_of, read_fully
 from p2p.transfer.tree import Entry
 
 LARGE_BYTES = 8 << 20  # smaller files are copied
@@ -76,19 +77,19 @@ class Loans:
     def __len__(self) -> int:
         return len(self._by_id)
 
-    def get(self, id: str) -> Loan | None:
-        return self._by_id.get(id)
-
     def all(self) -> dict[str, Loan]:
         return self._by_id.copy()
 
-    def add(self, loan: Loan, root: str) -> None:
-        """Keeps a duplicate of the loan's descriptor for the tree `root`. It replaces another loan of that content."""
+    def add(self, loan: Loan, root: str) -> bool:
+        """Keeps a duplicate of the loan's descriptor for the tree `root`. Returns False if another attempt has lent the
+        same content, because no job may depend on what another does with its files."""
         id = loan.entry.object
         with self._lock:
-            if (known := self._by_id.get(id)) is not None and known.record() == loan.record():
+            if (known := self._by_id.get(id)) is not None and known.lender != loan.lender:
+                return False
+            if known is not None and known.record() == loan.record():
                 known.roots.add(root)
-                return
+                return True
         os.fsync(loan.handle)
         write_private(self._folder / id, loan.record())
         with self._lock:
@@ -97,6 +98,7 @@ class Loans:
             self._by_id[id] = replace(loan, handle=os.dup(loan.handle), roots=roots)
         if known is not None:
             os.close(known.handle)
+        return True
 
     def rely(self, root: str, ids: Iterable[str]) -> None:
         """Lets a tree rely on those of these objects that are lent."""
@@ -113,6 +115,24 @@ class Loans:
             if (loan := self._by_id.get(id)) is None or not loan.matches(loan.handle):
                 raise FileNotFoundError(f"the content {id[:12]} is gone")
             return os.dup(loan.handle)
+
+    def read(self, id: str, offset: int, length: int) -> bytes | None:
+        """Verified bytes, since a program can write without changing a time. None if the loan has ended. Raises
+        FileNotFoundError if the file has changed."""
+        with self._lock:
+            if (loan := self._by_id.get(id)) is None:
+                return None
+            handle = self.open(id)
+        first, end, chunks = offset // CHUNK_BYTES, min(offset + length, loan.entry.size), []
+        try:
+            for number in range(first, count_chunks(end)):
+                chunks.append(read_fully(handle, CHUNK_BYTES, number * CHUNK_BYTES))
+                if digest_of(chunks[-1]) != loan.entry.content[number * DIGEST_BYTES : (number + 1) * DIGEST_BYTES]:
+                    loan.mtime_ns = -1  # so that it counts as `changed`
+                    raise FileNotFoundError(f"the content {id[:12]} has changed")
+        finally:
+            os.close(handle)
+        return b"".join(chunks)[offset - first * CHUNK_BYTES : end - first * CHUNK_BYTES]
 
     def changed(self) -> list[str]:
         """The loans whose files the program has written to."""

@@ -80,6 +80,9 @@ class ObjectFiles:
     def is_packed(self, id: str) -> bool:
         return id in self._packed
 
+    def is_lent(self, id: str) -> bool:
+        return id in self.loans and self.size(id) is None
+
     def size(self, id: str) -> int | None:
         """None if there is no such object."""
         if (place := self._packed.get(id)) is not None:
@@ -133,7 +136,7 @@ class ObjectFiles:
         if (place := self._packed.get(id)) is not None:
             with suppress(FileNotFoundError):  # it has just been loosened
                 return os.open(place.pack, _READ), place
-        if id in self.loans:
+        if self.is_lent(id):
             with suppress(FileNotFoundError):  # it has just become an object of its own
                 return self.loans.open(id), None
         return os.open(self.name(id), _READ), None
@@ -143,7 +146,10 @@ class ObjectFiles:
         found, handle, pack = [], -1, ""
         try:
             for id, offset, length in pieces:
-                place, loan = self._packed.get(id), self.loans.get(id)
+                if self.is_lent(id) and (data := self.loans.read(id, offset, length)) is not None:
+                    found.append(data)
+                    continue
+                place = self._packed.get(id)
                 if place is None or place.pack != pack:
                     if handle >= 0:
                         os.close(handle)
@@ -152,8 +158,6 @@ class ObjectFiles:
                     pack = place.pack if place is not None else ""
                 if place is None:
                     found.append(read_fully(handle, length, offset))
-                    if loan is not None and not loan.matches(handle) and self.size(id) is None:
-                        raise FileNotFoundError(f"the content {id[:12]} has changed")
                 else:
                     found.append(read_fully(handle, max(min(length, place.length - offset), 0), place.offset + offset))
         finally:

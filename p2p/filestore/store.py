@@ -327,7 +327,7 @@ class Store:
             test.unlink(missing_ok=True)
 
     def _clone_file_of(self, entry: Entry, target: Path) -> bool:
-        if not self._clones or entry.object in self.loans or not by_node(self.has_object, entry.object, entry.size):
+        if not self._clones or by_node(self.content.size, entry.object) != entry.size:
             return False
         source = os.fdopen(by_node(self.content.open, entry.object)[0], "rb")
         with source, target.open("xb") as into:
@@ -397,7 +397,7 @@ class Store:
         for held in (held for held in self.held() if held.size >= LARGE_BYTES):
             with suppress(Missing):
                 objects = _objects_of(self.tree(held.root))
-                self.loans.rely(held.root, [id for id in objects if id in self.loans and self.content.size(id) is None])
+                self.loans.rely(held.root, filter(self.content.is_lent, objects))
                 broken += [held.root] if lapsed & objects else []
         self._forget(broken)
         self.loans.end(self.loans.lapsed)
@@ -459,8 +459,7 @@ class Store:
 
     def lose(self, ids: Collection[str]) -> None:
         """Deletes corrupt objects, and turns the trees that contain them back into arrivals."""
-        if lent := [id for id in ids if id in self.loans]:
-            self.recall(lent)  # the program has moved on, so nothing is fetched again
+        self.recall(lent := list(filter(self.content.is_lent, ids)))  # the program has moved on
         if not (ids := [id for id in ids if id not in lent]):
             return
         looked: dict[str, Tree | None] = {}

@@ -69,10 +69,11 @@ class OwnCopies:
         older = (root for one in self._job.spec.snapshots for member in one["members"] for root in member["trees"])
         return self._capture.lend_known({*older, *(root for one in self._held() for root in one.roots)})
 
-    def give_up(self) -> None:
-        """Drops the snapshots that have large copies here, although no other node may have them."""
-        roots = {root for one in self._held() for root in one.roots}
-        if [root for root in roots if self._room.has_own_files(root) and self._store.drop(root)]:
+    def give_up(self, lacking: int) -> None:
+        """Drops the snapshots that have copies here, although no other node may have them, unless that is futile."""
+        held = filter(None, map(self._store.find, {root for one in self._held() for root in one.roots}))
+        own = [one for one in held if self._room.has_own_files(one.root)]
+        if max((one.size for one in own), default=0) >= lacking and [one for one in own if self._store.drop(one.root)]:
             self._store.sweep()
             self._job.protection.short_of_disk = "its snapshot was deleted from its host, whose disk is nearly full"
             log.warning("job %s, attempt %d: %s", *self._job.key, self._job.protection.short_of_disk)

@@ -337,8 +337,11 @@ class Capture:
             if os.fstat(handle).st_ino == stamp.inode:
                 self.saves.note_rewritten(path)
             raise Changed(f"{user_path(path)} changed while it was read")
-        if not self.store.content.size(entry.object):
-            self.store.loans.add(lending.loan_of(self._places, entry, stamp, handle), files.staging.name)
+        loan = lending.loan_of(self._places, entry, stamp, handle)
+        if not (self.store.content.size(entry.object) or self.store.loans.add(loan, files.staging.name)):
+            self._make_room(entry.size)
+            with suppress(Missing):  # the next try lends this job's file
+                self.store.own(entry)
         return entry
 
     def uploaded(self) -> set[Entry]:

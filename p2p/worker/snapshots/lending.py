@@ -45,8 +45,7 @@ def lend(places: Places, store: Store, files: Iterable[tuple[Stamp, Entry]], roo
         with suppress(OSError), open_quietly(places.locate(entry.path)) as handle:
             loan = loan_of(places, entry, stamp, handle)
             for root in users if loan.matches(handle) and can_lend(handle) and len(store.loans) < MOST else ():
-                by_node(store.loans.add, loan, root)
-                has_lent = True
+                has_lent |= by_node(store.loans.add, loan, root)
     return has_lent
 
 

@@ -71,6 +71,32 @@ def test_file_that_is_rewritten_is_never_served_and_is_copied_from_then_on(tmp_p
     assert host.peak < 2.05
 
 
+def test_write_that_leaves_the_times_alone_is_noticed(tmp_path, monkeypatch):
+    host = Host(tmp_path, monkeypatch)
+    host.write("last.bin", weights(1))
+    taken, before = host.snapshot(), (path := host.attempt.out / "last.bin").stat()
+    assert host.store.read_object(*taken.large, 5 << 20, 3 << 20) == weights(1)[3 << 20 : 8 << 20]
+    host.attempt.write("last.bin", b"torn", "r+b")
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+    with pytest.raises(FileNotFoundError):
+        host.store.read_object(*taken.large, 4, 100)
+    host.guard()
+    assert host.store.held() == []
+
+
+def test_job_does_not_depend_on_another_that_has_saved_the_same(tmp_path, monkeypatch):
+    host = Host(tmp_path, monkeypatch)
+    host.write("last.bin", weights(1))
+    host.snapshot()
+    first = host.attempt
+    host.run(Attempt(host.folder, 2, host.store))
+    host.write("frozen.bin", weights(1))
+    taken = host.snapshot()
+    first.write("last.bin", b"torn", "r+b")
+    host.guard()
+    assert restored(host.store, taken, tmp_path / "next") == {"frozen.bin": weights(1)}
+
+
 def test_only_node_keeps_real_copies_until_the_program_needs_the_space(tmp_path, monkeypatch):
     host = Host(tmp_path, monkeypatch, saves=4.5, other_nodes=0)
     host.rotate(1)
