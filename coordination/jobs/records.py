@@ -228,7 +228,7 @@ class AtRisk(TypedDict):
     """The work that a running job would lose if its node, or one node of its gang, vanished now."""
 
     seconds: Annotated[float, says("running time of this attempt since its newest checkpoint that another node has")]
-    saves: Annotated[int | None, says("number of saves that would be lost; null until its node reports a save")]
+    saves: Annotated[int | None, says("number of saves that would be lost; null if its node has not counted them")]
     is_protected: Annotated[bool, says("whether another node has a checkpoint of this attempt")]
     says: Annotated[str, says("human-readable form, such as `3 min of work and 2 saves`")]
 

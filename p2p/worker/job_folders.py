@@ -97,7 +97,8 @@ class JobFolders:
         return self._keep_only(found, self._without(found, lacking)) if is_enough else 0
 
     def _disposable(self, busy: Collection[str]) -> list[Ended]:
-        return [ended for ended in self._ended(busy, youngest_seconds=0.0) if not ended.has_results]
+        """A folder of the last second may be that of a job which was claimed after `busy` was read."""
+        return [ended for ended in self._ended(busy, youngest_seconds=1.0) if not ended.has_results]
 
     def _keep_only(self, found: list[Ended], kept: Collection[Ended]) -> int:
         doomed = [ended.name for ended in found if ended not in kept]

@@ -30,6 +30,8 @@ async def of_job(leader: LeaderCore, record: JobRecord) -> AtRisk | None:
     safe_ms = saved.after_ms if saved and not is_exposed else 0
     seconds = round(max((leader.now_ms() - safe_ms) / 1000 - started_at, 0.0), 1)
     reports = [lease.save_report for lease in leases if lease.save_report]
+    if safe_ms:  # a node that knows of no recorded save has restarted, and has not counted all
+        reports = [report for report in reports if report.unrecorded < report.saves]
     saves = max((report.saves if is_exposed else report.unrecorded for report in reports), default=None)
     says = f"{span(seconds)} of work" + (f" and {count(saves, 'save')}" if saves else "")
     if is_exposed:

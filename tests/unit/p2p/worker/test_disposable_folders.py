@@ -18,6 +18,7 @@ def root(tmp_path: Path) -> Path:
         (folder := tmp_path / "jobs" / name).mkdir(parents=True)
         (folder / "model.pt").write_bytes(os.urandom(2 * MB))
         note_end(folder, failed=name == "failed.1")
+        os.utime(folder, (1, 1))
     protect(tmp_path / "jobs/only-copy.1")
     os.link(tmp_path / "jobs/stored.1/model.pt", tmp_path / "object")
     return tmp_path / "jobs"

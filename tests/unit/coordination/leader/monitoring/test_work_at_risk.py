@@ -85,8 +85,8 @@ async def test_the_risk_starts_at_the_recorded_save_also_for_a_new_leader(leader
     risk = (await leader.shown(n1=saved(60, 120, 180, 240, recorded=120)))["at_risk"]
     assert risk == {"seconds": 180, "saves": 2, "is_protected": True, "says": "3 min of work and 2 saves"}
     await leader.dispatcher.begin_term()
-    leader.add_workers("n1", "n9")  # they have not reported their files, and the restarted host knows of no save
-    assert (await leader.shown(n1=Protection()))["at_risk"]["says"] == "3 min of work"
+    leader.add_workers("n1", "n9")  # they have not reported their files, and the restarted host has missed saves
+    assert (await leader.shown(n1=saved(240)))["at_risk"]["says"] == "3 min of work"
 
 
 @pytest.mark.parametrize("others", [(), ("n9",)], ids=["one node", "the copy is lost"])
