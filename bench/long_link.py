@@ -102,7 +102,7 @@ def cases(lab: Lab, size_mb: int) -> dict[str, dict[str, float]]:
     with distant(far):
         for count in (1, 4):
             plain = f"python3 plain.py {near.address} {size_mb} {count}"
-            results[f"plain TCP, {count} connections"] = measure(lambda: far.run(plain), size_mb, {})  # noqa: B023
+            results[f"plain TCP x {count}"] = measure(lambda: far.run(plain), size_mb, {})  # noqa: B023
         results["node to node"] = measure(hold, size_mb, source | {"receiver": node_of(far)})
     with distant(laptop):
         results["node to client"] = measure(lambda: laptop.run("p2pctl files get model"), size_mb, source)

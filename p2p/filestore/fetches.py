@@ -32,11 +32,11 @@ TURN_SECONDS = 15.0  # the paused fetches of one priority get one request this o
 
 class Fetch:
     task: asyncio.Task[None]
+    arrival: Incoming | None = None
 
     def __init__(self, root: str) -> None:
         self.root, self.links = root, Links()
         self.hints: dict[str, None] = {}  # nodes that may have it
-        self.arrival: Incoming | None = None
         self.took, self.moved_at = 0, 0.0  # bytes received, and when the last ones came
         self.waiting = 0  # callers
         self.wishes: list[Priority] = []  # of the callers, and of those that are about to poll again

@@ -49,9 +49,9 @@ def fill(store: Store, arrival: Incoming, must_stop: Callable[[], bool], only: C
     """Takes the missing parts that are here, or those with the digests in `only`. Returns False if it has stopped
     early, which it does only after some progress."""
     wanted: dict[bytes, list[int]] = {}
-    several = {id for id, size in arrival.sizes.items() if size > CHUNK_BYTES}
     for number, part in _large(arrival.parts, arrival.missing()):
-        if (only is None or part.digest in only) and (part.object in arrival.shared or part.object in several):
+        is_likely = part.object in arrival.shared or arrival.sizes[part.object] > CHUNK_BYTES
+        if is_likely and (only is None or part.digest in only):
             wanted.setdefault(part.digest, []).append(number)
     for source in _search(store, arrival) if wanted else ():
         numbers = wanted.get(source[0].digest, [])
@@ -63,8 +63,7 @@ def fill(store: Store, arrival: Incoming, must_stop: Callable[[], bool], only: C
 
 
 def _search(store: Store, arrival: Incoming) -> Iterator[Source]:
-    """The parts of the trees that are likely to be earlier versions. An index of all parts would grow with the store,
-    whereas this search is limited by the size of the arrival."""
+    """The parts of likely earlier versions. Unlike an index, this search is limited by the size of the arrival."""
     budget = SEARCHED_ENTRIES + 2 * len(arrival.tree.entries) + arrival.tree.size // SMALL_BYTES
     arrivals, left = store.arrivals(), budget  # before the trees, in case that one of them finishes meanwhile
     held = [one for one in store.held() if one.size > CHUNK_BYTES]

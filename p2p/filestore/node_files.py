@@ -369,8 +369,8 @@ class NodeFiles:
             why = str(error)
         if priority is not None and is_gone():
             self.fetches.end_unwanted(root)
-        progress = {"has": self.store.has(root), "left": fetch.left, "took": fetch.took, "why": why}
-        return {**progress, "free_bytes": await self.free_bytes()}
+        free = await self.free_bytes()
+        return {"has": self.store.has(root), "left": fetch.left, "took": fetch.took, "why": why, "free_bytes": free}
 
     async def hold_bundle(self, roots: Sequence[str]) -> dict[str, Any]:
         """As `hold`, for the small trees among these: ``{"has", "done"}``, with the roots that this node has now."""
@@ -470,12 +470,14 @@ class NodeFiles:
 
     async def give(self, root: str, node: str, *, priority: Priority = Priority.NEW) -> str:
         """Asks a node to take a copy. Returns the reason for a failure, or "". Cancelling this stops the transfer."""
-        query = {"priority": priority.name.lower()} | ({"source": self.node} if self.store.has(root) else {})
+        is_rescue = priority is Priority.NEW and self.node not in self.peers.staying()  # it has a deadline
+        query = {"priority": "awaited" if is_rescue else priority.name.lower()}
+        query |= {"source": self.node} if self.store.has(root) else {}
         while True:
             try:
                 answer = await self.ask(node, f"/trees/{root}/hold?{urlencode(query)}")
             except (LinkBroken, LinkRefused) as error:
-                if isinstance(error, LinkRefused) and error.status == 422 and query.pop("priority", None):
+                if isinstance(error, LinkRefused) and error.status == 422 and query.pop("priority", False):
                     continue  # an older release
                 return str(error)
             self._free_on[node] = answer.get("free_bytes"), time.monotonic()

@@ -224,7 +224,7 @@ class Incoming:
 
     def confirm(self, number: int) -> bool:
         """Whether a part is here, also if another arrival has written it."""
-        id = self.parts[number].object
+        id, self.touched_at = self.parts[number].object, time.time()
         with suppress(OSError), self.path_of(id).open("rb") as file:
             if self.is_missing(number) and self._is_there(number, file.fileno()):
                 self._mark_received({number: id}, self._prefix + id)

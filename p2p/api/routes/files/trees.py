@@ -154,9 +154,8 @@ async def hold(request: web.Request) -> web.StreamResponse:
     named = query_text(request, "priority", tuple(one.name.lower() for one in priorities.Priority))
     if (other := elsewhere(request, query_text(request, "node"))) is not None:
         return await relay(request, other, request.rel_url.raw_path_qs)
-    files, source = context(request).files, query_text(request, "source")
-    priority = priorities.Priority[named.upper()] if named else None
-    return answer(request, await files.hold(root_of(request), source, priority, lambda: request.transport is None))
+    asked = root_of(request), query_text(request, "source"), priorities.Priority[named.upper()] if named else None
+    return answer(request, await context(request).files.hold(*asked, is_gone=lambda: request.transport is None))
 
 
 @routes.post("/trees/hold", Policy(NODE, LOCAL, held=True))

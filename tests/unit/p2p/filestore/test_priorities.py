@@ -136,3 +136,13 @@ async def test_older_release_is_asked_without_a_priority(here):  # noqa: F811
 
     here.files._post = post
     assert await here.files.give(here.root, "n3", priority=Priority.REPAIR) == ""
+
+
+async def test_last_snapshot_of_a_leaving_node_does_not_pause_for_a_prefetch(here):  # noqa: F811
+    del here.files.give
+    paths = []
+    here.files._post = lambda links, addresses, path, body: paths.append(path) or {"has": True}
+    for is_leaving in (False, True):
+        here.cluster.put("n1", leaving=is_leaving)
+        await here.files.replicate(here.root, 1 if is_leaving else 2)
+    assert [path.partition("?")[2] for path in paths] == ["priority=new&source=n1", "priority=awaited&source=n1"]
