@@ -123,3 +123,16 @@ def test_files_of_all_members_of_a_gang_are_staged_and_a_cancelled_job_leaves_no
         assert site.p2pctl("cancel", job).code == 0
         assert run.wait(HUNG) != 0
     assert site.names == []
+
+
+def test_results_do_not_pile_up_behind_a_stalled_link(site):
+    entry, command = site.entry, ["sh", "-c", f'cd "$P2P_OUTPUT_DIR"; {TRAIN}']
+    jobs = [entry.submit(command=command, requires={"gpus": 1, "node": "n1"}) for _ in range(3)]
+
+    def holding():
+        return [one["holds_resources"] for job in jobs for one in entry.job(job).get("storing", ())]
+
+    wait_until(lambda: holding() == [False, True])
+    assert "waits for resources" in entry.job(jobs[2])["why_pending"]
+    site.lift_limits("n2", "n3")
+    assert [entry.wait_for(job, "completed", "failed")["state"] for job in jobs] == ["completed"] * 3
