@@ -20,6 +20,7 @@ from typing_extensions import TypedDict
 from coordination.responses import says
 from p2p.transfer.durable import delete
 from p2p.worker import folder_paths
+from p2p.worker.log_trees import written_in
 
 INPUT_COPIES = ".input-copies"  # not an attempt: see `p2p.worker.agent.inputs.copies`
 _NO_ATTEMPTS = (INPUT_COPIES, folder_paths.OF_CONFINED)
@@ -89,12 +90,16 @@ class JobFolders:
         large = [ended for ended, size in self._measure(self._disposable(busy)).items() if size >= LARGE_BYTES]
         return sum(_own_bytes(self._root / ended.name) for ended in large)
 
-    def dispose(self, busy: Collection[str], lacking: int, others: int) -> int:
-        """Like `make_room`, but spares the only copies of results. Deletes nothing if that would not be enough,
-        together with the `others` bytes that the caller can free."""
+    def dispose(self, busy: Collection[str], lacking: int, others: int, unstored: Collection[Path]) -> int:
+        """Like `make_room`, but spares the only copies of results, and the logs in the `unstored` folders. Deletes
+        nothing if that would not be enough, together with the `others` bytes that the caller can free."""
         found = self._disposable(busy)
-        is_enough = sum(self._measure(found).values()) + others >= lacking
-        return self._keep_only(found, self._without(found, lacking)) if is_enough else 0
+        kept = self._without(found, lacking) if sum(self._measure(found).values()) + others >= lacking else set(found)
+        for folder in (doomed := [self._root / ended.name for ended in found if ended not in kept]):
+            logs = tuple(log.name for log in written_in(str(folder))) if folder in unstored else ()
+            for path in [one for one in folder.iterdir() if not one.name.startswith(logs)] if logs else [folder]:
+                (delete if logs else _delete)(path)
+        return len(doomed)
 
     def _disposable(self, busy: Collection[str]) -> list[Ended]:
         """A folder of the last second may be that of a job which was claimed after `busy` was read."""

@@ -56,14 +56,11 @@ class DiskRoom(AttemptHook):
     def _free_disk(self, free_bytes: int) -> None:
         self._free_copies(free_bytes)
         with self._lock:
-            lacking = free_bytes - shutil.disk_usage(self._files.store.folder).free
-            others = self._files.store.used_bytes + self._cache_bytes()
-            if lacking > 0 and self._knows_jobs and (deleted := self._folders.dispose(self._busy(), lacking, others)):
-                log.warning("the disk is short of space, so %d folders of finished attempts were deleted", deleted)
-
-    def _busy(self) -> set[str]:
-        unstored = list(self._logs.unstored)
-        return self._allocations._busy() | {self._allocations.attempt_folder(*key).name for key in unstored}
+            if self._knows_jobs and (lacking := free_bytes - shutil.disk_usage(self._files.store.folder).free) > 0:
+                busy, others = self._allocations._busy(), self._files.store.used_bytes + self._cache_bytes()
+                unstored = {self._allocations.attempt_folder(*key) for key in list(self._logs.unstored)}
+                if deleted := self._folders.dispose(busy, lacking, others, unstored):
+                    log.warning("the disk is short of space, so %d folders of finished attempts were deleted", deleted)
 
     def _cache_bytes(self) -> int:
         return self._files.caches.used_bytes if self._files.caches is not None else 0
@@ -72,7 +69,7 @@ class DiskRoom(AttemptHook):
         """Trees that share files count twice, so this errs towards trying a node. Blocks."""
         files, stored = self._files, trees + self._cache_bytes()
         with self._lock:
-            folders = self._folders.disposable_bytes(self._busy())
+            folders = self._folders.disposable_bytes(self._allocations._busy())
         share = int(shutil.disk_usage(files.store.folder).total * files.settings.disk_share)
         room = min((files.measure_space() or 0) + stored + folders, share - max(files.store.used_bytes - stored, 0))
         return Disk(max(room, 0), False, folders >> 20)

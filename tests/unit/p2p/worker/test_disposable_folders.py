@@ -33,5 +33,16 @@ def test_only_space_that_deleting_would_free_counts(root: Path) -> None:
 
 @pytest.mark.parametrize(("others", "left"), [(0, ["failed.1", "stored.1"]), (99 * MB, [])])
 def test_folders_are_not_deleted_in_vain_and_only_copies_stay(root: Path, others: int, left: list[str]) -> None:
-    JobFolders(root).dispose({"running.1"}, 50 * MB, others)
+    JobFolders(root).dispose({"running.1"}, 50 * MB, others, ())
     assert {one.name for one in root.iterdir()} == {"only-copy.1", "running.1", *left}
+
+
+def test_a_folder_keeps_only_its_logs_while_the_full_disk_cannot_store_them(root: Path) -> None:
+    folder = root / "failed.1"
+    for name in ("stderr", "stderr.old"):
+        (folder / name).write_text("No space left on device")
+    (folder / "elsewhere").symlink_to(root / "running.1")
+    os.utime(folder, (1, 1))
+    JobFolders(root).dispose({"running.1"}, 4 * MB, 0, {folder})
+    assert {one.name for one in folder.iterdir()} == {"stderr", "stderr.old"}
+    assert (root / "running.1/model.pt").exists()

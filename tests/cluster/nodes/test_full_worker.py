@@ -1,0 +1,28 @@
+"""A worker whose disk is full frees the space of its finished attempts, and keeps their logs."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.support.nodes import QUICK, ClusterProcesses, wait_until
+from tests.support.platforms.mounts import mounted
+
+
+def test_a_job_does_not_wait_for_space_that_its_node_can_free(tmp_path: Path) -> None:
+    (data := tmp_path / "n2" / "data").mkdir(parents=True)
+    settings = {**QUICK, "queue": {**QUICK.get("queue", {}), "min_free_disk_mb": 8}}
+    with mounted(data, "-t", "tmpfs", "-o", "size=96m", "none") as why:
+        if why:
+            pytest.skip(f"needs a file system of its own: {why}")
+        each = {"n1": ["--no-worker"]}
+        with ClusterProcesses(tmp_path, 2, flags=["--no-populate"], settings=settings, each=each) as cluster:
+            leader = cluster.start("n1", "n2")["n1"]
+            filling = "cat /dev/zero > $P2P_JOB_DIR/scratch; exit 1"
+            failed = leader.submit(command=["sh", "-c", f"echo its last words; {filling}"], max_attempts=1)
+            leader.wait_for(failed, "failed")
+            scratch = cluster["n2"].data / "jobs" / f"{failed}.1" / "scratch"
+            wait_until(lambda: not scratch.exists())
+            leader.wait_for(leader.submit(command=["true"]), "completed")
+            wait_until(lambda: "its last words" in leader.exchange("GET", f"/jobs/{failed}/logs")[2])
