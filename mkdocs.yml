@@ -21,6 +21,7 @@ nav:
       - Resume a training: guides/resume.md
       - Common trainers: guides/trainers.md
       - Upload code and data: guides/data.md
+      - Hugging Face models: guides/hugging-face.md
       - Fetch results: guides/fetch.md
       - Install packages: guides/environments.md
       - Containers: guides/containers.md

@@ -26,6 +26,15 @@ def _masked(match: re.Match[str]) -> str:
     return f"{match[1]}***@"
 
 
+def is_of_hub(url: str) -> bool:
+    return url.startswith("hf://") and "::" not in url  # fsspec chains file systems with ::
+
+
+def default_path(url: str) -> str | None:
+    """Where a job gets an ``hf://`` input that has no path. A directory above it would come back with the outputs."""
+    return ".hf-" + url.removeprefix("hf://").strip("/").replace("/", "--") if is_of_hub(url) else None
+
+
 def check_http_url(url: str) -> None:
     """Raises ValueError for an HTTP URL without a valid host and port. The message does not quote the URL: in a
     malformed one, the password cannot be identified. URLs of other schemes are left to their drivers."""

@@ -9,7 +9,7 @@ from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Fie
 
 from config import secret_names
 from config.units import LATEST, listed, mib, moment, seconds
-from config.urls import check_http_url
+from config.urls import check_http_url, default_path
 from coordination.jobs.experiments import halving
 from coordination.jobs.values import grid_syntax, image_paths, output_paths
 from coordination.jobs.values.file_names import split_version
@@ -234,9 +234,9 @@ def inputs_by_path(value: Any) -> Any:
     """Turns a list of names into paths of the same names."""
     if isinstance(value, str | list):
         names = listed(value)
-        if any("://" in str(name) for name in names):
+        if any("://" in str(name) and not default_path(str(name)) for name in names):
             raise ValueError("a URL needs a path: {data/images: https://…}")
-        return {str(name).partition("@")[0]: name for name in names}
+        return {default_path(str(name)) or str(name).partition("@")[0]: name for name in names}
     return value
 
 

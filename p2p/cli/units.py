@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from config import secret_names
 from config.documents import plain
 from config.units import InvalidValue, listed, mib, moment, seconds
-from config.urls import without_passwords
+from config.urls import default_path, without_passwords
 from p2p.system.errors import Usage
 
 __all__ = ["InvalidValue", "environment", "listed", "mib", "moment", "pairs", "scalars", "seconds"]
@@ -28,13 +28,15 @@ def pairs(words: Iterable[str]) -> dict[str, str]:
 
 
 def inputs(words: Iterable[str]) -> dict[str, str]:
-    """``NAME`` and ``NAME:PATH`` as path -> name; for a URL ``PATH=URL``."""
+    """``NAME`` and ``NAME:PATH`` as path -> name; for a URL ``PATH=URL`` or ``hf://…``."""
     found: dict[str, str] = {}
     for word in words:
         path, equals, url = word.partition("=")
         name, colon, place = word.partition(":")
         if equals and "://" in url and "://" not in path:
             place, name = path, url
+        elif default := default_path(word):
+            place, name = default, word
         elif "://" in word:
             shown = without_passwords(word)
             raise InvalidValue(f"{shown!r}: a URL needs a path: data/images={shown}")

@@ -42,12 +42,13 @@ class PackageCaches:
     def __init__(self, of_jobs: Collection[Path], of_builds: Path, build_lock: Path) -> None:
         self._of_jobs, self._of_builds, self._build_lock = of_jobs, of_builds, build_lock
         self.of_members: Callable[[], list[Deletable]] = list  # the caches in the homes of confined users
+        self.of_models: Callable[[], list[Deletable]] = list  # the Hugging Face caches
 
     def measure(self) -> list[Deletable]:
         found = [Deletable(*measure_folder(cache), partial(_empty_uv_cache, cache)) for cache in self._of_jobs]
         for cache in self._of_builds.glob("*"):
             found.append(Deletable(*measure_folder(cache), partial(self._delete_build_cache, cache)))
-        return [one for one in (*found, *self.of_members()) if one.size]
+        return [one for one in (*found, *self.of_members(), *self.of_models()) if one.size]
 
     def _delete_build_cache(self, cache: Path) -> bool:
         with _locked(self._build_lock) as is_idle:
@@ -132,7 +133,7 @@ def measure_folder(folder: Path) -> tuple[float, int]:
                     changed_at = max(changed_at, status.st_mtime)
                     waiting.append(entry.path)
                     continue
-                if entry.name in _MARKERS:
+                if entry.name in _MARKERS or entry.is_symlink():
                     continue
                 links[status.st_ino] += 1
                 if links[status.st_ino] == status.st_nlink:

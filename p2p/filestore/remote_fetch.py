@@ -34,6 +34,7 @@ PIECE_BYTES = 1 << 20
 _DRIVERS = {"s3": "s3fs", "gs": "gcsfs", "gcs": "gcsfs", "hf": "huggingface_hub", "az": "adlfs", "abfs": "adlfs"}
 # The metadata keys that identify a file's version.
 _MARKS = ("etag", "md5hash", "blob_id", "generation", "lastmodified", "last_modified", "updated", "mtime", "created")
+Revision = list[str]  # of an hf:// URL: the repository's folder in a cache, the revision, its commit, and the path
 
 
 class CannotFetch(Exception):
@@ -57,7 +58,8 @@ def is_remote(url: str) -> bool:
 
 
 def fetch(url: str, target: Path, mark: str) -> str | None:
-    """Creates `target` and returns its mark ("" for none), or None if `mark` is current. Raises CannotFetch."""
+    """Returns the content's mark ("" for none), or None if `mark` is current. Creates `target` unless the content is
+    that of `mark`. Raises CannotFetch."""
     return (_fetch_file if urlsplit(url).scheme in ("http", "https") else _fetch_by_driver)(url, target, mark)
 
 
@@ -167,15 +169,16 @@ def _fetch_by_driver(url: str, target: Path, mark: str) -> str | None:
     except ImportError:
         install = install_command(url)
         raise CannotFetch(f"{scheme}:// needs a driver in the Python environment of this node: {install}") from None
+    named, top, revision = _pinned(system, top) if scheme == "hf" else (top, top, "")
     found: dict[str, dict[str, Any]] | list[str] = system.find(top, detail=True)
     if isinstance(found, list):  # adlfs omits the details of a single file
         found = {name: system.info(name) for name in found}
     files = {name: info for name, info in found.items() if not name.endswith("/")}  # some stores keep folders as files
     if not files:
         raise CannotFetch(f"{shown(url)}: no files found")
-    new = _mark_of(files)
-    if new == mark:
-        return None
+    new = _mark_of({name.replace(top, named, 1): info for name, info in files.items()}) + revision
+    if new.partition(" ")[0] == mark.partition(" ")[0]:
+        return None if new == mark else new
     if system.isfile(top):
         system.get_file(top, str(target))
         return new
@@ -184,6 +187,19 @@ def _fetch_by_driver(url: str, target: Path, mark: str) -> str | None:
         folder.mkdir(parents=True, exist_ok=True)
     system.get(list(files), [str(place) for place in places])
     return new
+
+
+def _pinned(system: Any, path: str) -> tuple[str, str, str]:
+    """The driver's spelling of a path on the hub, the same path in the current commit, and the end of its mark."""
+    from huggingface_hub import HfApi
+
+    found = system.resolve_path(path)
+    if not hasattr(found, "repo_id"):  # a bucket has no commits
+        return path, path, ""
+    kind, name, inside = f"{found.repo_type}s", found.repo_id, found.path_in_repo
+    commit = HfApi().repo_info(name, repo_type=found.repo_type, revision=found.revision).sha
+    revision = json.dumps([f"{kind}/{name}".replace("/", "--"), found.revision, commit, inside])
+    return found.unresolve(), f"{kind}/{name}@{commit}/{inside}".removeprefix("models/").rstrip("/"), f" {revision}"
 
 
 def _inside(target: Path, name: str) -> Path:
@@ -210,7 +226,7 @@ def main() -> int:
         if probes:
             probe(url)
         new = fetch(url, folder / CONTENT, mark)
-        answer = {"changed": new is not None, "mark": new or mark}
+        answer = {"changed": (folder / CONTENT).exists() and new is not None, "mark": new or mark}
     except CannotFetch as error:
         answer = {"problem": without_passwords(str(error)), "cause": error.cause}
     except Exception as error:  # each driver has its own exceptions

@@ -29,6 +29,7 @@ from p2p.worker import gang_interface, job_site, log_limits, user_processes
 from p2p.worker.agent.capacity import Site
 from p2p.worker.agent.confinement_watch import ConfinementWatch
 from p2p.worker.agent.disk_room import DiskRoom
+from p2p.worker.agent.inputs.hub_caches import HubCaches
 from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.agent.inputs.work_folder import WorkFolders
 from p2p.worker.agent.job_files import JobFiles
@@ -168,6 +169,11 @@ def _limit_caches(node: NodeParts, worker: WorkerPullLoop) -> None:
     caches.packages = PackageCaches(of_jobs, builds / job_storage.BUILD_CACHES, builds / job_storage.BUILD_CACHES_LOCK)
     if site.confinement is not None:
         caches.packages.of_members = partial(homes.caches, site.confinement.homes, worker.allocations.homes_in_use)
+    storage = (site.commands or worker.allocations.folder).parent
+    assert worker.files is not None
+    hub = worker.files.work.hub = HubCaches(storage, lambda: list(worker.allocations.jobs.values()))
+    worker.hooks.attempts.append(hub)
+    caches.packages.of_models = hub.measure
     caches.knows_jobs = lambda: worker.restored
 
 

@@ -6,3 +6,4 @@ CHECKPOINTS = "checkpoints"  # restored for the next attempt
 STDIN_FILE = "stdin"
 IDLE_WARNING = ".idle-warning"  # the node writes one line into it before it stops an idle interactive job
 JUPYTER = ".jupyter"  # a directory with JupyterLab's configuration, and its packages if the job has none
+HUB_VIEW = ".huggingface"  # the Hugging Face cache of a job with hf:// inputs

@@ -18,9 +18,10 @@ from p2p.features.containers import confined, node_python
 from p2p.features.containers.applied import Applied
 from p2p.features.containers.engines import APPTAINER, Container, Engine, Mount
 from p2p.features.containers.node_python import NodePython
-from p2p.runner.containers import init, keeper, mount_points, record
+from p2p.runner.containers import hub_home, init, keeper, mount_points, record
 from p2p.runner.containers.keeper import Plan
 from p2p.startup import import_path
+from p2p.worker.agent.inputs import hub_caches
 from p2p.worker.folder_layout import CHECKPOINTS, OUTPUTS, STDIN_FILE
 from p2p.worker.image_layout import USER_BASE, program_folder
 from p2p.worker.local_job import LocalJob
@@ -161,6 +162,9 @@ def _launch(
     if ca := env.get("P2P_TLS_CA"):
         env = {**env, "P2P_TLS_CA": CA_FILE} if copies else env  # or its mount point could be among the job's files
         mounts.append(Mount(ca, env["P2P_TLS_CA"], writable=False))
+    if hub_home.VARIABLE in job.launch.variables:  # the path is computed, because a job can influence its variables
+        models = str(hub_caches.folder_of(runtime.commands.parent, job))
+        mounts.append(Mount(models, models))
     python, of_image = runtime.python, image.applied.config.env
     if job.spec.confined:
         python, added, options, fields = confined.of(job, engine, python, runtime.commands, of_image, mounts)

@@ -13,7 +13,7 @@ the keeper's socket closes. The keeper also writes a `record` before the contain
 removes through the engine every container whose keeper is gone (`removal`), also after a restart of the machine.
 
 `mount_points` prepares the mounts from the job's folder, `entry_points` reads an image's ENTRYPOINT, and `unkept` finds
-the files that are about to be deleted with the container.
+the files that are about to be deleted with the container. `hub_home` gives it a Hugging Face cache.
 
 `p2p.features.containers` finds the engine, pulls the image and builds the keeper's command line.
 """

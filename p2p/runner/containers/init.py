@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from p2p.runner.confinement import restriction
-from p2p.runner.containers import entry_points, unkept
+from p2p.runner.containers import entry_points, hub_home, unkept
 from p2p.runner.containers.channel import TERM_MAIN, Channel, address
 from p2p.runner.containers.entrance import Entrance
 from p2p.runner.linux import process_tree, processes
@@ -53,8 +53,8 @@ def main() -> int:
     except OSError as error:
         keeper.send({"failure": f"cannot confine the job in its container: {error.strerror}", "code": NOT_RUNNABLE})
         return 0
-    with _home(keep_images=order["images_home"]) as home:
-        keeper.send(_run(keeper, order, _environment(order, home), streams))
+    with _home(keep_images=order["images_home"]) as home, hub_home.applied(_environment(order, home)) as env:
+        keeper.send(_run(keeper, order, env, streams))
     return 0
 
 

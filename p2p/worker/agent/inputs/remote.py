@@ -16,9 +16,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
 
+from config.urls import is_of_hub
 from coordination.jobs.lane import url_tag
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.remote_fetch import NOT_FOUND, UNREACHABLE, shown
+from p2p.filestore.remote_fetch import NOT_FOUND, UNREACHABLE, Revision, shown
 from p2p.filestore.shared_work import SharedWork
 from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
 from p2p.transfer.content import digest_of
@@ -87,15 +88,15 @@ class RemoteInputs:
 
     def __init__(self, files: NodeFiles, cache: TreeCache) -> None:
         self._files, self._cache = files, cache
-        self._fetches, self._remotes = SharedWork[str](), dict[str, _Remote]()  # by key
-        self._given: list[tuple[LocalJob, str]] = []  # the roots that jobs have got
+        self._fetches, self._remotes = SharedWork[Cached](), dict[str, _Remote]()  # by key
+        self._given: list[tuple[LocalJob, str, Copy]] = []  # what jobs have got, with its URL
         self._helpers, files.errands = Helpers(files), Errands(self._for_other_node)
         cache.in_use.append(self._in_use)
 
     def _in_use(self) -> list[str]:
         """Runs on any thread."""
         arriving = [remote.root for remote in list(self._remotes.values())]
-        return arriving + [root for job, root in self._given if not job.ended]
+        return arriving + [copy.root for job, _, copy in self._given if not job.ended]
 
     async def brought(self, job: LocalJob) -> dict[str, Input]:
         """Fetches the URL inputs, and returns all inputs with the roots of their trees. Raises Unavailable and
@@ -109,24 +110,37 @@ class RemoteInputs:
         shared = self._files.settings.share_urls and url_scope.is_same_everywhere(url, os.environ)
         return _Remote(url, url_scope.key_of(url, os.environ, access.scope), shared, access)
 
+    def revisions(self, job: LocalJob) -> dict[str, Revision]:
+        """Those of the job's ``hf://`` inputs, by path. The marks of older releases have none."""
+        ends = {url: copy.mark.partition(" ")[2] for one, url, copy in self._given if one is job and is_of_hub(url)}
+        return {path: json.loads(end) for path, one in job.spec.inputs.items() if (end := ends.get(one.get("url", "")))}
+
     async def _root_for(self, job: LocalJob, url: str) -> str:
-        remote = self._remote(url, await self._files.run(url_access.of, job, url) if job.spec.confined else OF_NODE)
-        remote = self._remotes.setdefault(remote.key, remote)
+        """An unconfined job's own token is used only where the node's rights fail, so that users share other models."""
+        access = await self._files.run(url_access.of, job, url) if job.spec.confined else OF_NODE
+        own = url_access.with_own_credentials(job, url) if access == OF_NODE and is_of_hub(url) else None
+        if own is not None and not self._cache.entries(self._remote(url, own).key):
+            with suppress(Unavailable):
+                return await self._root_of(job, self._remote(url, access))
+        return await self._root_of(job, self._remote(url, own or access))
+
+    async def _root_of(self, job: LocalJob, remote: _Remote) -> str:
+        url, remote = remote.url, self._remotes.setdefault(remote.key, remote)
         remote.jobs.append(job)
         job.doing = remote.doing or f"downloading {shown(url)}"
         try:
-            root = await self._fetches.result(remote.key, partial(self._bring, remote))
-            self._given = [*(one for one in self._given if not one[0].ended), (job, root)]
-            return root
+            copy = Copy.of(await self._fetches.result(remote.key, partial(self._bring, remote)))
+            self._given = [*(one for one in self._given if not one[0].ended), (job, url, copy)]
+            return copy.root
         finally:
             job.doing, remote.jobs = "", [other for other in remote.jobs if other is not job]
             if not remote.jobs:
                 del self._remotes[remote.key]
 
-    async def _bring(self, remote: _Remote) -> str:
+    async def _bring(self, remote: _Remote) -> Cached:
         may_ask, others = remote.shared and remote.access in (OF_NODE, PUBLIC) and bool(self._files.others()), ""
         try:
-            return (await self._get(remote, partial(self._download, remote, probe=may_ask))).root
+            return await self._get(remote, partial(self._download, remote, probe=may_ask))
         except DownloadFailed as error:
             failure = error
         if failure.cause == DENIED:
@@ -134,16 +148,16 @@ class RemoteInputs:
         if may_ask and failure.cause != NOT_FOUND:
             try:
                 node, cached = await self._helpers.ask(remote.key, remote.url, lambda n: remote.tell(f"on node {n}"))
-                return (await self._get(remote, partial(self._adopt, Copy.of(cached), node))).root
+                return await self._get(remote, partial(self._adopt, Copy.of(cached), node))
             except Unavailable as error:
                 others = f"; {error}"
         if remote.newest is not None:
             log.warning("using the cached copy: %s", failure)
             with suppress(Unavailable):
-                return (await self._get(remote, partial(self._adopt, remote.newest))).root
+                return await self._get(remote, partial(self._adopt, remote.newest))
         if failure.cause == UNREACHABLE:  # so far this node has only tried to connect once
             try:
-                return (await self._get(remote, partial(self._download, remote, probe=False))).root
+                return await self._get(remote, partial(self._download, remote, probe=False))
             except DownloadFailed as error:
                 failure = error
         raise Unavailable(f"{failure}{others}{url_access.advice(remote.url, remote.access)}")
@@ -174,7 +188,7 @@ class RemoteInputs:
         root, mark = await fetch(known.mark if known else "")
         if root is None and known is not None:
             with suppress(Unavailable):  # the nodes that had it have gone
-                return await self._adopt(known)
+                return await self._adopt(known._replace(mark=mark))
             root, mark = await fetch("")
         if root is None:
             raise DownloadFailed(f"{shown(remote.url)}: the server sent no content")

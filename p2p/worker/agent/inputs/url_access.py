@@ -26,7 +26,7 @@ _CREDENTIALS = {"s3": _S3, "hf": ("HF_TOKEN",), "az": _AZURE, "abfs": _AZURE}  #
 _ANONYMOUS = {"FSSPEC_S3": {"anon": True}, "FSSPEC_GCS": {"token": "anon"}, "FSSPEC_ABFS": {"anon": True}}
 _OF_MACHINE = re.compile(
     r"PATH|LD_LIBRARY_PATH|LANG|LC_\w+|(?i:no_proxy)|SSL_CERT_(FILE|DIR)|\w+_CA_BUNDLE|AWS_(DEFAULT_)?REGION|"
-    r"AZURE_STORAGE_ACCOUNT_NAME"
+    r"AZURE_STORAGE_ACCOUNT_NAME|HF_HUB_(DISABLE_XET|\w+_TIMEOUT)"
 )
 
 
@@ -54,9 +54,7 @@ def of(job: LocalJob, url: str) -> Access:
     if not job.spec.confined:
         return OF_NODE
     if is_remote(url):
-        given = {**job.spec.env, **(job.secrets.values if job.secrets else {})}
-        own = {name: given[name] for name in _CREDENTIALS.get(urlsplit(url).scheme, ()) if name in given}
-        return Access(json.dumps([job.spec.user, own]), own) if own else PUBLIC
+        return with_own_credentials(job, url) or PUBLIC
     if not url.startswith("file:///") or "::" in url:
         raise Denied(
             f"its input {shown(url)} could use the node's credentials. A member's job gets inputs from HTTP servers, "
@@ -67,8 +65,17 @@ def of(job: LocalJob, url: str) -> Access:
     return Access(json.dumps([job.spec.user]), reach=job.reach)
 
 
+def with_own_credentials(job: LocalJob, url: str) -> Access | None:
+    """None if the job has none for this URL."""
+    given = {**job.spec.env, **(job.secrets.values if job.secrets else {})}
+    own = {name: given[name] for name in _CREDENTIALS.get(urlsplit(url).scheme, ()) if name in given}
+    return Access(json.dumps([job.spec.user, own]), own) if own else None
+
+
 def advice(url: str, access: Access) -> str:
     """For the message about a failed download."""
+    if access == OF_NODE and url.startswith("hf://"):
+        return ". A gated or private repository needs --secret HF_TOKEN"
     if access != PUBLIC or (scheme := urlsplit(url).scheme) in ("http", "https"):
         return ""
     names = _CREDENTIALS.get(scheme, ())[:2]

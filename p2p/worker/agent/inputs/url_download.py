@@ -35,12 +35,13 @@ async def download(
     files: NodeFiles, url: str, mark: str, *, probe: bool, access: Access = OF_NODE
 ) -> tuple[str | None, str]:
     """Downloads a URL into the store, by running `remote_fetch` in a separate process. Returns the root of the content,
-    or None if `mark` is current, and the new mark. With `probe`, a server that accepts no connection is not tried
+    or None if it is that of `mark`, and the new mark. With `probe`, a server that accepts no connection is not tried
     again. Raises DownloadFailed."""
     folder = files.store.downloads / secrets.token_hex(8)
     program, env = "p2p.filestore.remote_fetch", job_environment.environment(os.environ)
     if access != OF_NODE:
         program, env = confined_fetch.__name__, access.environment(env) | {"HOME": str(folder)}
+    env = {"HF_XET_CACHE": str(folder / "xet")} | env  # the driver's scratch files go with the folder
     command = [*import_path.isolated_command(program), str(folder)]
     try:
         await files.run(_order, folder, [url, mark, probe], access)

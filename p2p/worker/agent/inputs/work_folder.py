@@ -36,6 +36,7 @@ from p2p.worker import input_notes, overlays
 from p2p.worker.agent import mount_rules
 from p2p.worker.agent.inputs import copies, source_trees
 from p2p.worker.agent.inputs.copies import InputCopies, disk_bytes
+from p2p.worker.agent.inputs.hub_caches import HubCaches
 from p2p.worker.agent.inputs.input_paths import PathBlocked, make_parents, remove_conflicts
 from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.agent.outputs.changes import start_folder
@@ -76,6 +77,7 @@ class WorkFolders:
         self.copies = InputCopies(files.store, allocations.folder, lambda: {job.folder.name for job in self._running()})
         cache.in_use.append(self._roots_in_use)
         self._remote = RemoteInputs(files, cache)
+        self.hub: HubCaches | None = None  # set by the node
         self._large = asyncio.Semaphore(LARGE_AT_ONCE)
         files.free_disk = partial(self.copies.free, parked_only=True)
 
@@ -116,6 +118,7 @@ class WorkFolders:
                 if inputs:
                     async with self._large if self._has_large(inputs) else nullcontext():
                         await self._files.run(self.place_inputs, job, inputs, stop)
+                    await self._show_in_hub_cache(job, inputs)
                 return
             except Missing:  # some of it was corrupt on this disk, and only that is fetched again
                 if not more_tries:
@@ -123,6 +126,12 @@ class WorkFolders:
             finally:
                 stop.set()  # cancelling this task does not stop its thread
                 self._hooks.setup.release(job)
+
+    async def _show_in_hub_cache(self, job: LocalJob, roots: Mapping[str, str]) -> None:
+        if self.hub is not None and (revisions := self._remote.revisions(job)):
+            trees = {path: await self._files.run(self._files.listed, roots[path]) for path in revisions}
+            await self.hub.keep_downloads()
+            await self._files.run(self.hub.show, job, [(revisions[at], trees[at], job.work / at) for at in trees])
 
     def _has_large(self, inputs: Mapping[str, str]) -> bool:
         roots = set(inputs.values())

@@ -1,0 +1,122 @@
+"""``hf://`` inputs: their download with the real driver, and the view in which a job sees them."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from coordination.jobs.field_types import inputs_by_path
+from p2p.cli import units
+from p2p.features.slurm.commands.exports import exported
+from p2p.runner.containers import hub_home
+from p2p.runner.containers.hub_home import Cache
+from p2p.worker.agent.inputs import hub_caches, hub_view
+from p2p.worker.agent.inputs.hub_caches import HubCaches
+from p2p.worker.agent.inputs.url_download import download
+from p2p.worker.job_spec import ClaimedSpec
+from tests.support.servers.hub import Hub
+from tests.unit.p2p.filestore.on_threads import FilesOnThreads
+from tests.unit.p2p.transfer.trees import written
+
+REPOSITORY, COMMIT, OLDER = "models--org--model", "c" * 40, "0" * 40
+
+
+def test_url_without_a_path_gets_one_that_needs_no_parent_directory() -> None:
+    url = "hf://org/model@v2"
+    assert units.inputs([url]) == inputs_by_path([url]) == {".hf-org--model@v2": url}
+
+
+@pytest.fixture
+def hub(monkeypatch: pytest.MonkeyPatch) -> Iterator[Hub]:
+    with Hub() as hub:
+        for name, value in hub.variables.items():
+            monkeypatch.setenv(name, value)
+        yield hub
+
+
+@pytest.fixture
+async def files(tmp_path: Path) -> AsyncIterator[Any]:
+    files = FilesOnThreads(tmp_path / "files")
+    yield files
+    files.stop()
+
+
+@pytest.mark.system
+async def test_unchanged_files_are_not_downloaded_for_a_new_commit_or_after_an_upgrade(hub: Hub, files: Any) -> None:
+    hub.push("org/model", {"weights": b"123"})
+    mark = (await download(files, "hf://org/model", "", probe=False))[1]
+    commit, of_older_release = hub.push("org/model", {"weights": b"123"}), mark.partition(" ")[0]
+    root, mark = await download(files, "hf://org/model", of_older_release, probe=False)
+    assert (root, hub.sent["org/model"]) == (None, 3)
+    assert json.loads(mark.partition(" ")[2]) == [REPOSITORY, "main", commit, ""]
+
+
+def view_over(folder: Path, cached: dict[str, bytes]) -> tuple[Path, Cache]:
+    """A view with one input, over a cache that has these files."""
+    base = Cache(folder / "home", folder / "home/hub")
+    written(base.hub, cached)
+    tree = written(place := folder / "job/work/model", {"weights": b"input"}).tree
+    placed = [REPOSITORY, "main", COMMIT, ""], tree, place
+    hub_view.build(folder / "job/view", base, [placed])
+    return folder / "job/view", base
+
+
+def contents(folder: Path) -> dict[str, bytes]:
+    return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+def test_input_is_shown_beside_other_revisions_and_never_enters_the_cache(tmp_path: Path) -> None:
+    cached = {f"{REPOSITORY}/refs/main": OLDER.encode(), f"{REPOSITORY}/snapshots/{OLDER}/weights": b"older"}
+    view, base = view_over(tmp_path, cached)
+    top = view / "hub" / REPOSITORY
+    assert (top / "refs/main").read_text() == COMMIT
+    assert [(top / "snapshots" / one / "weights").read_text() for one in (COMMIT, OLDER)] == ["input", "older"]
+    hub_view.keep(view, base)
+    assert contents(base.hub) == cached
+
+
+def test_stale_note_that_a_file_is_missing_does_not_hide_the_input(tmp_path: Path) -> None:
+    view, _ = view_over(tmp_path, {f"{REPOSITORY}/.no_exist/{COMMIT}/weights": b""})
+    assert not (view / "hub" / REPOSITORY / ".no_exist" / COMMIT / "weights").exists()
+
+
+def test_downloads_are_kept_without_partial_files_or_a_login(tmp_path: Path) -> None:
+    view, base = view_over(tmp_path, {"version.txt": b"1"})
+    top = view / "hub" / REPOSITORY
+    written(top / "blobs", {"1": b"own", "2.incomplete": b"ha"})
+    (top / "snapshots" / COMMIT / "more").symlink_to("../../blobs/1")
+    (view / "token").unlink()
+    (view / "token").write_text("secret")
+    hub_view.keep(view, base)
+    kept = {f"hub/{REPOSITORY}/{path}": b"own" for path in ("blobs/1", f"snapshots/{COMMIT}/more")}
+    assert contents(base.home) == kept | {"hub/version.txt": b"1"}
+
+
+def test_cache_of_a_user_is_not_deleted_while_that_user_has_a_job(tmp_path: Path) -> None:
+    ann, bob = (SimpleNamespace(spec=ClaimedSpec({"user": name}), user=None) for name in ("ann", "bob"))
+    jobs: list[Any] = [ann, bob]
+    for folder in (folders := [hub_caches.folder_of(tmp_path, job) / ".cache" for job in jobs]):
+        written(folder, {"hub/blob": b"123"})
+    jobs.remove(bob)
+    parts = HubCaches(tmp_path, lambda: jobs).measure()
+    assert sorted((part.size, part.delete()) for part in parts) == [(3, False), (3, True)]
+    assert list(map(os.path.exists, folders)) == [True, False]
+
+
+def test_image_with_a_cache_in_its_home_keeps_it(tmp_path: Path) -> None:
+    env = {"HOME": str(tmp_path), "P2P_JOB_DIR": "/job", hub_home.VARIABLE: str(tmp_path)}
+    written(tmp_path / ".cache/huggingface", {"hub/version.txt": b"1"})
+    with hub_home.applied(env) as applied:
+        assert applied == env
+
+
+@pytest.mark.parametrize(("home", "sent"), [("/of-node", {}), ("/own", {"HF_HOME": "/own"})])
+def test_sbatch_in_a_job_does_not_export_the_cache_that_its_node_chose(home: str, sent: dict[str, str]) -> None:
+    env = {hub_home.VARIABLE: "/of-node", "HF_HOME": home}
+    assert exported(["ALL"], env, read_by_script=(), shares_files=True).variables == sent
