@@ -1,7 +1,6 @@
 """Spares an arriving tree the parts that this node has already, or is receiving for another tree. Blocks.
 
-Arrivals with the same object write to one file. Equal parts of other objects are copied, and verified like received
-ones. Objects that are small enough for packs are left out, since they would cost more time than they save.
+Arrivals with the same object write to one file. Other equal parts are copied and verified, unless they are small.
 """
 
 from __future__ import annotations
@@ -46,8 +45,7 @@ def admit(store: Store, arrival: Incoming, make_room: Callable[[int], None]) -> 
 
 
 def fill(store: Store, arrival: Incoming, must_stop: Callable[[], bool], only: Container[bytes] | None = None) -> bool:
-    """Takes the missing parts that are here, or those with the digests in `only`. Returns False if it has stopped
-    early, which it does only after some progress."""
+    """Takes the missing parts that are here, if their digests are in `only`. Returns False if it stopped early."""
     wanted: dict[bytes, list[int]] = {}
     for number, part in _large(arrival.parts, arrival.missing()):
         is_likely = part.object in arrival.shared or arrival.sizes[part.object] > CHUNK_BYTES

@@ -11,7 +11,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from itertools import filterfalse, takewhile
@@ -138,8 +138,12 @@ class Download:
             self._is_fast = dict.fromkeys(by_node, False)
             if threads := min(len(self._sources), STREAMS):
                 with ThreadPoolExecutor(threads, thread_name_prefix="fetch") as pool:
-                    for ended in [pool.submit(self._work) for _ in range(threads)]:
-                        ended.result()
+                    try:
+                        for ended in as_completed([pool.submit(self._work) for _ in range(threads)]):
+                            ended.result()
+                    except BaseException:  # the other threads would continue, or wait for the failed one
+                        self._finish(Stopped())
+                        raise
             if self._failure is not None:
                 raise self._failure
             if self._links.ended:
@@ -207,9 +211,7 @@ class Download:
                     continue
                 if self._left or first is None:
                     found = next(batches(self._arrival.parts, self._left, size=size, spans=BATCH_SPANS))
-                    for _ in found:
-                        self._left.popleft()
-                    found = sorted(set(found))  # returned parts are queued out of order
+                    found = sorted({self._left.popleft() for _ in found})  # returned parts are queued out of order
                 else:
                     first.doubled, found = True, [number for number in first.parts if number in self._missing]
                 batch = self._asked[link] = _Batch(deque(found), headers, now + LATE_SECONDS)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -172,3 +173,15 @@ def test_failing_source_gets_no_more_tries_for_its_extra_links(two: list[Source]
     with pytest.raises(Unavailable):
         Download(arrival).run([source.address])
     assert sum("parts" in path for path in source.asked) == download.TRIES
+
+
+def test_error_in_one_thread_ends_the_download(two: list[Source], tmp_path: Path, monkeypatch) -> None:
+    """The extra links wait for the first one, which never completes its batch."""
+    monkeypatch.setattr(download, "MOST_BATCH_BYTES", CHUNK_BYTES)
+    arrival, links = begin(tmp_path, two[0]), Links()
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(Download(arrival, links=links, done=lambda size: 1 / 0).run, [two[0].address])
+        try:
+            assert isinstance(running.exception(HUNG), ZeroDivisionError)
+        finally:
+            links.end()
