@@ -163,8 +163,7 @@ class StoringMember(TypedDict):
     rank: Annotated[int, says("rank of the gang member; otherwise 0")]
     worker: str
     holds_resources: Annotated[bool, says("whether its resources stay reserved, because earlier results wait there")]
-    outputs: Annotated[FileTree | None, says("its probable outputs, once they can be downloaded")]
-    project: Annotated[FileTree | None, says(_PROJECT)]
+    outputs: Annotated[LeftFiles | None, says("its probable outputs, once they can be downloaded")]
 
 
 class SavedTree(FileTree):

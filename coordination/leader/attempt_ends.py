@@ -8,13 +8,11 @@ from collections.abc import Sequence
 
 from coordination.causes import GPU_FAILED, MEMBER_LOST
 from coordination.leader.core import LeaderCore
-from coordination.leader.exits import Exit
 from coordination.leader.failure_signs import signs_of
 from coordination.leader.retry_decision import Decision, Failure, decide
 from coordination.queue import commands as c
 from coordination.reads.saved_work import SavedWork, Standing
 from coordination.scheduling.fit import need_of
-from coordination.scheduling.running_usage import Running
 
 SILENT_SHARE = 0.4  # of a lease: a member that was silent for this long has missed two heartbeats
 LOOK_SECONDS = 0.05
@@ -133,9 +131,6 @@ def _failed_gpu(leader: LeaderCore, job: str, workers: list[str]) -> str:
 
 
 def _gpus_of(leader: LeaderCore, job: str, worker: str) -> tuple[str, ...]:
-    capacity = leader.rounds.capacities.get(worker)
-    attempts: list[Running | Exit] = [
-        *leader.rounds.planner.usage.attempts(worker),
-        *(capacity.exits if capacity else ()),
-    ]
-    return next((one.gpus for one in attempts if one.job == job), ())
+    if exited := leader.rounds.exits_of(job).get(worker):
+        return exited.gpus
+    return next((one.gpus for one in leader.rounds.planner.usage.attempts(worker) if one.job == job), ())

@@ -6,35 +6,21 @@ these attempts with their capacity (`p2p.worker.agent.exits`), so a new leader l
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Any, NamedTuple
+import json
+from typing import NamedTuple
 
-from coordination.jobs.records import FileTree, StoringMember
-from coordination.queue.tables.files import Outputs
+from coordination.jobs.records import StoringMember
 
 
 class Exit(NamedTuple):
-    """`outputs` and `project` are the trees that its result will probably name, once its node can serve them."""
-
     job: str
     attempt: int
     rank: int = 0
     gpus: tuple[str, ...] = ()
     holds_resources: bool = False  # because the files of too many earlier attempts are waiting on its node
-    outputs: Outputs | None = None
-    project: Outputs | None = None
-
-    @staticmethod
-    def of(row: Iterable[Any]) -> Exit:
-        """Decodes a row. Further fields are from a later release."""
-        job, attempt, rank, gpus, holds_resources, outputs, project, *_ = row
-        trees = (tree and Outputs(*tree) for tree in (outputs, project))
-        return Exit(job, attempt, rank, tuple(gpus), holds_resources, *trees)
+    outputs: bytes | None = None  # that its result will probably have (`Outputs.packed`), once its node can serve them
 
     def shown(self, worker: str) -> StoringMember:
-        outputs, project = (
-            tree and FileTree(root=tree.root, size=tree.size, files=tree.files) for tree in (self.outputs, self.project)
-        )
-        return StoringMember(
-            rank=self.rank, worker=worker, holds_resources=self.holds_resources, outputs=outputs, project=project
-        )
+        row = {"attempt": self.attempt, "rank": self.rank, "ok": False}
+        outputs = json.loads(self.outputs) | row if self.outputs else None
+        return StoringMember(rank=self.rank, worker=worker, holds_resources=self.holds_resources, outputs=outputs)

@@ -33,7 +33,7 @@ def checked(capacity: WorkerCapacity, record: Mapping[str, Any]) -> WorkerCapaci
         pool=pool,
         host=capacity.host if is_host(capacity.host) else "",
         # Nothing is downloaded from this node, and a root that it names proves nothing.
-        exits=tuple(one._replace(outputs=None, project=None) for one in capacity.exits[:MOST_ITEMS]),
+        exits=tuple(one._replace(outputs=None) for one in capacity.exits[:MOST_ITEMS]),
     )
 
 

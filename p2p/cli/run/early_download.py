@@ -14,7 +14,7 @@ from coordination.errors import CoordinationError
 from coordination.http.connection import Connection
 from coordination.http.link import Address
 from coordination.jobs.received import AnyRecord
-from coordination.jobs.records import LeftFiles, StoringMember
+from coordination.jobs.records import StoringMember
 from p2p.cli import transfers
 from p2p.cli.client import Client
 from p2p.cli.output.byte_bar import counting
@@ -64,7 +64,7 @@ class EarlyDownload:
             cluster.check()
             bar.add(size)
 
-        outputs = [*record.get("outputs", ()), *_as_outputs(record["attempt"], members)]
+        outputs = [*record.get("outputs", ()), *(one["outputs"] for one in members if one["outputs"])]
         expected: AnyRecord = {**record, "state": "completed", "outputs": outputs}
         ignored = suppress(CliError, CoordinationError, OSError, transfers.Stopped)
         with ignored, transfers.errors(), counting("fetching", quiet=self._client.quiet) as bar:
@@ -76,24 +76,11 @@ class EarlyDownload:
         already."""
         connection, nodes = self._client.connection, self._client.get("/nodes")["nodes"]
         for member in members:
-            address = nodes.get(member["worker"], {}).get("address")
-            target = connection.target.at(f"{connection.node.scheme}://{address}") if address else None
-            if (
-                target is not None and target.nodes[0] in connection.nodes and member["outputs"]
-            ):  # see `add_other_nodes`
-                self._sources.append(source := transfers.Source(Connection(target, policy=connection.policy).address()))
-                yield member["outputs"]["root"], source.address
+            if member["outputs"] and (address := nodes.get(member["worker"], {}).get("address")):
+                target = connection.target.at(f"{connection.node.scheme}://{address}")
+                if target.nodes[0] in connection.nodes:  # see `add_other_nodes`
+                    self._sources.append(transfers.Source(Connection(target, policy=connection.policy).address()))
+                    yield member["outputs"]["root"], self._sources[-1].address
         for saved in snapshot["members"] if (snapshot := record.get("snapshot")) else ():
             if saved["outputs"]:
                 yield saved["outputs"]["root"], cluster
-
-
-def _as_outputs(attempt: int, members: list[StoringMember]) -> Iterator[LeftFiles]:
-    for member in members:
-        if tree := member["outputs"]:
-            row = LeftFiles(
-                attempt=attempt, rank=member["rank"], ok=True, root=tree["root"], size=tree["size"], files=tree["files"]
-            )
-            if member["project"]:
-                row["project"] = member["project"]
-            yield row

@@ -644,7 +644,7 @@ def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
     total = marked(capacity.total) if capacity.total is not None else None
     pool, host, left = str(body.get("pool", "")), str(body.get("host", "")), body.get("leaves_in_ms")
     leaves_in_ms = None if left is None else int(left)
-    exits = tuple(map(Exit.of, body.get("exits", ())))
+    exits = tuple(Exit(*row[: len(Exit._fields)]) for row in body.get("exits", ()))
     return WorkerCapacity(free, total, capacity.max_jobs, ports, pool, host, leaves_in_ms, exits)
 
 

@@ -9,22 +9,17 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from coordination.leader.exits import Exit
-from coordination.queue.tables.files import Outputs
 from p2p.worker.allocations import Allocations
-from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.local_job import Key
 from p2p.worker.phases import Phase
 
 SLOW_SECONDS = 1.0  # most results arrive sooner, and need no report of their own
 ROUNDING = 1e-6
 
-Trees = tuple[Outputs | None, Outputs | None]  # the outputs, and the project tree
-
 
 class Exits:
-    """`expected` has the trees that the attempts' results will probably name."""
-
-    def __init__(self, allocations: Allocations, expected: Mapping[Key, Trees]) -> None:
-        self._allocations, self._expected = allocations, expected
+    def __init__(self, allocations: Allocations, expected: Mapping[Key, bytes]) -> None:
+        self._allocations, self._expected = allocations, expected  # see `JobFiles.expected`
         self._since: dict[Key, float] = {}  # when each attempt was first seen storing, the earliest first
 
     def look(self, now: float) -> tuple[Exit, ...]:
@@ -36,11 +31,8 @@ class Exits:
         left = [self._allocations.max_jobs, total.cpus, total.memory_mb, len(total.gpus)]
         found: list[Exit] = []
         for job in (jobs[key] for key, since in self._since.items() if now - since >= SLOW_SECONDS):
-            left = [have - had for have, had in zip(left, _amounts(job), strict=True)]
+            amounts = 1, job.shape["cpus"], job.shape["memory_mb"], len(job.gpus) * job.shape["gpu_share"]
+            left = [have - had for have, had in zip(left, amounts, strict=True)]
             holds = bool(found) and min(left) < -ROUNDING
-            found.append(Exit(*job.key, job.rank, job.gpus, holds, *self._expected.get(job.key, ())))
+            found.append(Exit(*job.key, job.rank, job.gpus, holds, self._expected.get(job.key)))
         return tuple(found)
-
-
-def _amounts(job: LocalJob) -> tuple[float, ...]:
-    return 1, job.shape["cpus"], job.shape["memory_mb"], len(job.gpus) * job.shape["gpu_share"]

@@ -27,7 +27,6 @@ from p2p.transfer.download import Unavailable
 from p2p.transfer.sending import outside_links
 from p2p.transfer.tree import BadTree
 from p2p.worker.agent import reach_checks
-from p2p.worker.agent.exits import Trees
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
 from p2p.worker.agent.job_snapshots import STOPPED_FOR, JobSnapshots
 from p2p.worker.agent.outputs.job_outputs import outputs_of
@@ -63,7 +62,7 @@ class JobFiles:
         self._files, self.snapshots, self.work, self._hooks = files, snapshots, work, hooks
         self.outside = OutsideFiles(self.undeclared, lambda: snapshots.runner_pid())  # noqa: PLW0108 - it is set later
         self._tasks: dict[Key, asyncio.Task[None]] = {}
-        self.expected: dict[Key, Trees] = {}  # clients may download these while they are copied
+        self.expected: dict[Key, bytes] = {}  # packed outputs, which clients may download while they are copied
         self.fetch_secrets: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `JobSecrets.fetch`
         self.record_resume: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `resuming.record`
 
@@ -146,7 +145,7 @@ class JobFiles:
         except Exception as error:  # the job must not stay running
             log.exception("the outputs of job %s", job.id)
             outputs, warnings = None, self._give_up(job, report, f"{type(error).__name__}: {error}")
-        self._expect(job, report, (outputs, job.outcome.project))
+        self._expect(job, report, outputs, job.outcome.project)
         few_copies, outside = await asyncio.gather(
             self._replicate(job, outputs), self.outside.warnings(job, report.ended_ms)
         )
@@ -154,10 +153,10 @@ class JobFiles:
         job.outcome.outputs = outputs.packed(job.outcome.project) if outputs is not None else b""
         saved()
 
-    def _expect(self, job: LocalJob, report: AttemptReport, trees: Trees) -> None:
+    def _expect(self, job: LocalJob, report: AttemptReport, outputs: Outputs | None, project: Outputs | None) -> None:
         """The files of an attempt that was stopped or lost are seldom the job's result."""
-        if report.reason in ("exit", "timeout", STOPPED_EARLY):
-            self.expected[job.key] = trees
+        if outputs is not None and report.reason in ("exit", "timeout", STOPPED_EARLY):
+            self.expected[job.key] = outputs.packed(project)
             self._files.on_change()
 
     def reported(self, job: LocalJob) -> None:
@@ -219,7 +218,7 @@ class JobFiles:
 
         def expect(final: Final) -> None:
             if not final.interruption:
-                self._expect(job, report, (summary(final.outputs), summary(final.project) if final.project else None))
+                self._expect(job, report, summary(final.outputs), summary(final.project) if final.project else None)
 
         final, warnings = None, []
         if await self._files.run(self.snapshots.has_files, job):

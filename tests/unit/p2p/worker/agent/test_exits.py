@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from coordination.queue.tables.files import Outputs
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.exits import SLOW_SECONDS, Exits
 from p2p.worker.agent.job_files import JobFiles
@@ -71,9 +72,8 @@ async def test_outputs_are_announced_before_any_copy_and_go_to_the_node_that_has
     (job.outputs_folder / "model").write_text("2")
     files.save(job, AttemptReport("a", 1, "exited", reason="exit", exit_code=0, started_ms=5), saved.set)
     await saved.wait()
-    outputs, _ = copies[0][2]
-    assert outputs.packed() == job.outcome.outputs
-    assert copies[-1][:2] == (outputs.root, ["n1", "n2"])
+    assert copies[0][2] == job.outcome.outputs
+    assert copies[-1][:2] == (Outputs.unpacked(job.outcome.outputs).root, ["n1", "n2"])
     files.reported(job)
     assert not files.expected
     await files.stop()
