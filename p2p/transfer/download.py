@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
-from itertools import filterfalse, takewhile
+from itertools import takewhile
 
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused, Links, read_into
 from p2p.transfer.content import CHUNK_BYTES, digest_of
@@ -222,7 +222,7 @@ class Download:
         """Leaves only these parts in the batch, and returns their number. Raises _Enough if there are none."""
         with self._changed:
             others, batch.parts = set(batch.parts).difference(numbers), deque(numbers)
-            self._missing.difference_update(filterfalse(self._arrival.is_missing, others))
+            self._missing -= {number for number in others if not self._arrival.is_missing(number)}
             self._left.extend(sorted(others & self._missing))
             if not self._missing:
                 self._finish()
