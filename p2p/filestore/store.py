@@ -90,6 +90,7 @@ class Store:
         self._arrivals: dict[str, Incoming] = {}
         self._spared: set[str] | None = None  # objects of trees that have begun to arrive during a sweep
         self._busy: Counter[str] = Counter()  # roots that are being read
+        self._leaving: Counter[str] = Counter()  # see `drop_if`
         self._clones = True  # whether this file system can share blocks, as far as is known
         self.losses = 0  # how often damaged objects were deleted
         self.lost: set[str] = set()  # trees that were dropped as corrupt
@@ -354,7 +355,9 @@ class Store:
     def shared_folder(self, tree: Tree) -> Path:
         """The tree as a folder of hard links to the objects. Jobs must see it only through an overlay. Entries that
         have changed are made again. Raises Missing if an object is gone or damaged."""
-        for entry in self._lent(tree):
+        if (lent := self._lent(tree)) and not self.content.has_room(sum(entry.size for entry in lent), len(lent)):
+            raise OSError(errno.ENOSPC, "there is no room to copy the files of a running job")
+        for entry in lent:
             self.own(entry)
         return self._folders.get(tree)
 
@@ -372,7 +375,10 @@ class Store:
                 if self.content.size(id) == entry.size:
                     self.loans.end([id])
                     return
-            os.link(hashed, draft) if hashed is not None else self._write_object(entry, draft)
+            if hashed is not None:
+                os.link(hashed, draft)
+            else:
+                self._write_object(entry, draft)
             draft.chmod(0o555 if entry.mode & 0o111 else 0o444)
             sync_all([draft], self.folder)
             with self._sweeping:
@@ -519,19 +525,19 @@ class Store:
             return True
 
     def drop_if(self, root: str, is_elsewhere: Callable[[], bool]) -> bool:
-        """As `drop`, if another node has the tree. That is asked while this node denies having it, so of two nodes that
-        do this concurrently, at least one keeps it."""
-        with self._sweeping:
+        """As `drop`, if another node `keeps` the tree. This node does not while it asks, so of two nodes that ask each
+        other, at least one still has it afterwards."""
+        with self._lock:
+            self._leaving[root] += 1
+        try:
+            return is_elsewhere() and self.drop(root)
+        finally:
             with self._lock:
-                if root in self._busy or self.cached.has_root(root) or (held := self._held.pop(root, None)) is None:
-                    return False
-            try:
-                may_go = is_elsewhere()
-            finally:
-                self._held[root] = held
-            if may_go:
-                self._forget([root])
-            return may_go
+                self._leaving -= Counter([root])
+
+    def keeps(self, root: str) -> bool:
+        """Whether other nodes may count on this node's copy of a tree."""
+        return root not in self._leaving and not self.loans.of(root) and self.has(root)
 
     def _forget(self, roots: Collection[str]) -> None:
         with self._lock:
@@ -600,7 +606,7 @@ class Store:
                     arrival = self._arrivals.get(entry.name)
                     if arrival is not None and (arrival.is_busy or arrival.touched_at >= before):
                         continue
-                    if newest < before:
+                    if newest < (time.time() - ABANDONED_SECONDS if arrival in self._damaged else before):
                         self._arrivals.pop(entry.name, None)
                         self._throw_away(Path(entry.path))
 

@@ -47,7 +47,7 @@ class Protection:
         finally:
             self._sending_since = math.inf
 
-    def note_copy(self, size: int, seconds: float) -> None:
+    def note_copy(self, seconds: float) -> None:
         """The new bytes of a snapshot have reached another node."""
         with self._lock:
             if self._has_save(began := time.monotonic() - seconds):

@@ -55,8 +55,8 @@ async def send(request: web.Request, response: web.StreamResponse, files: NodeFi
                 for piece in group:
                     await body.send_large(piece)
         await response.write_eof()
-    except ConnectionError:
-        raise
+    except ConnectionError as error:
+        raise ConnectionResetError(str(error)) from None
     except (OSError, RuntimeError) as error:  # a disk error, or a closed transport
         if request.transport is not None and not request.transport.is_closing():
             log.warning("%s could not be sent: %s", request.path, error)

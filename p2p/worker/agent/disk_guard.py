@@ -21,8 +21,8 @@ async def guard(files: NodeFiles, room: JobRoom, has_attempts: Callable[[], bool
             is_needed = has_attempts()  # one more step finds that no room is needed
             try:
                 delay = await files.run(step)
-            except OSError as error:
-                log.warning("cannot make room for the running jobs: %s", error)
+            except Exception as error:
+                log.warning("cannot make room for the running jobs: %s", error, exc_info=not isinstance(error, OSError))
                 delay = CALM_SECONDS
             if drops != (drops := files.store.drops):
                 files.on_change()

@@ -242,6 +242,8 @@ class JobSnapshots:
             due_at = max(attempt.due_at, attempt.held_until)
             due_in = max(due_at - time.monotonic(), TURN_SECONDS if attempt.is_copying else 0.0)
             attempt.watcher.capture.other_nodes = self._other_nodes()
+            if attempt.own is not None and attempt.own.lacks_newest and not attempt.is_copying:
+                attempt.watcher.is_wanted = True
             delay, taken = await self._files.run(attempt.watcher.step, due_in)
             attempt.job.progress.saved_at = attempt.watcher.saved_at
             if taken is not None:

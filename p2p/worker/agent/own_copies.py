@@ -12,7 +12,6 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from p2p.filestore.job_room import JobRoom
-from p2p.filestore.loans import LARGE_BYTES
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.capture import Capture
 from p2p.worker.snapshots.saves import ALIKE
@@ -37,6 +36,11 @@ class OwnCopies:
     def expected_bytes(self) -> int:
         return self._capture.saves.expected_bytes if self._capture.shares_disk else 0
 
+    @property
+    def lacks_newest(self) -> bool:
+        """Then the snapshot must be taken again, or nothing would replace the other node's copy if that is lost."""
+        return bool(self._snapshots) and not all(map(self._store.has, self._snapshots[-1].roots))
+
     def note(self, roots: Collection[str], large: Mapping[str, int]) -> None:
         """The store has a new snapshot."""
         self._snapshots = [*self._held(), _Local(frozenset(roots), large)]
@@ -44,24 +48,28 @@ class OwnCopies:
     def _held(self) -> list[_Local]:
         return [one for one in self._snapshots if any(map(self._store.has, one.roots))]
 
-    def trim(self, coming: int = 0) -> None:
-        """`coming` bytes are about to be copied for a new snapshot. Otherwise the newest one stays."""
-        snapshots, loans, has_dropped = self._held(), self._store.loans, False
+    def trim(self, coming: int = 0, *, is_short: bool = False) -> None:
+        """The newest snapshot stays, unless the disk `is_short`, or `coming` bytes are to be copied for the next."""
+        snapshots, has_dropped = self._held(), False
         if not any(one.large for one in snapshots) or (not coming and time.monotonic() < self._retry_at):
             return
-        deleted, limit = loans.deleted(), self._capture.saves.size * (1 + ALIKE) + LARGE_BYTES
+        if is_short and self._capture.saves.is_repeated and self.lend():
+            self._store.sweep()
+        deleted, limit = self._store.loans.deleted(), 0 if is_short else self._capture.saves.size * (1 + ALIKE)
         gang = self._job.spec.gang["members"] if self._job.spec.gang else ()  # whose loss makes a restore necessary
-        for at, oldest in enumerate(snapshots if coming >= LARGE_BYTES else snapshots[:-1]):
+        for at, oldest in enumerate(snapshots if coming or is_short else snapshots[:-1]):
             sizes = {id: size for one in snapshots[at:] for id, size in one.large.items()}
-            extra = (size for id, size in sizes.items() if id in deleted or self._store.content.size(id))
-            if coming + sum(extra) <= limit:
+            if (
+                coming + sum(size for id, size in sizes.items() if id in deleted or self._store.content.size(id))
+                <= limit
+            ):
                 break
             later = {root for one in snapshots[at + 1 :] for root in one.roots}
             if not all(self._room.give_up(root, gang) for root in oldest.roots - later):
                 self._retry_at = time.monotonic() + AGAIN_SECONDS
                 break
             has_dropped = True
-        if has_dropped or (coming >= LARGE_BYTES and self._store.has_garbage):
+        if has_dropped or (coming and self._store.has_garbage):
             self._store.sweep(keep=(entry.object for entry in self._capture.reusable if coming))
 
     def lend(self) -> bool:
@@ -69,11 +77,11 @@ class OwnCopies:
         older = (root for one in self._job.spec.snapshots for member in one["members"] for root in member["trees"])
         return self._capture.lend_known({*older, *(root for one in self._held() for root in one.roots)})
 
-    def give_up(self, lacking: int) -> None:
-        """Drops the snapshots that have copies here, although no other node may have them, unless that is futile."""
-        held = filter(None, map(self._store.find, {root for one in self._held() for root in one.roots}))
-        own = [one for one in held if self._room.has_own_files(one.root)]
-        if max((one.size for one in own), default=0) >= lacking and [one for one in own if self._store.drop(one.root)]:
-            self._store.sweep()
-            self._job.protection.short_of_disk = "its snapshot was deleted from its host, whose disk is nearly full"
-            log.warning("job %s, attempt %d: %s", *self._job.key, self._job.protection.short_of_disk)
+    def give_up(self) -> bool:
+        """Drops the oldest snapshot that has copies here, although no other node may have it. Returns whether any."""
+        for one in self._held():
+            if [root for root in one.roots if self._room.has_own_files(root) and self._store.drop(root)]:
+                self._job.protection.short_of_disk = "a snapshot was deleted from its host, whose disk is nearly full"
+                log.warning("job %s, attempt %d: %s", *self._job.key, self._job.protection.short_of_disk)
+                return True
+        return False

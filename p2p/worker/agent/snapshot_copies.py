@@ -1,7 +1,7 @@
 """Replicates one attempt's snapshots, offers them to the journal, and deletes the older ones.
 
-A snapshot is offered only once another node has it, and the previous one is kept until then. The snapshot in the
-journal therefore survives the loss of any one machine. Its newest save is sent first (`p2p.worker.snapshots.backlog`).
+A snapshot is offered only once another node has it, which keeps the previous one until then. The job therefore
+survives the loss of any one machine. Its newest save is sent first (`p2p.worker.snapshots.backlog`).
 """
 
 from __future__ import annotations
@@ -117,8 +117,7 @@ class SnapshotCopies:
             self._saves = set()
         self._sent = set(taken.large)
         if len(self.nodes) > 1:
-            size = sum(size for id, size in taken.large.items() if id not in before) or taken.small_bytes
-            self._job.protection.note_copy(size, time.monotonic() - began)
+            self._job.protection.note_copy(time.monotonic() - began)
         return taken
 
     async def _send_save(self, save: Tree, taken: Taken) -> Taken:

@@ -1,7 +1,8 @@
 """Orders the saves of a snapshot that no other node has yet, and leaves out those that become obsolete meanwhile.
 
 A program that keeps its last two saves has two new ones in every snapshot, once the link is slower than the program.
-Sending both would double the work at risk, although the program soon deletes the older one. Blocks.
+Sending both would double the work at risk, although the program soon deletes the older one. Its directory
+stays in the snapshot, empty, because the resumed program may expect to delete it. Blocks.
 """
 
 from __future__ import annotations
@@ -16,8 +17,7 @@ from p2p.transfer.tree import Entry, Tree, tree_of
 from p2p.worker.snapshots import saves
 from p2p.worker.snapshots.capture import Capture, Files
 from p2p.worker.snapshots.lending import is_unread
-from p2p.worker.snapshots.names import name_of, parent_of
-from p2p.worker.snapshots.places import Listing
+from p2p.worker.snapshots.names import name_of
 
 
 class Backlog:
@@ -37,19 +37,19 @@ class Backlog:
                 by_save[save].append(entry)
         return [tree_of(by_save[save]) for save in sorted(by_save, reverse=True)]
 
-    def shrink(self, sent: Collection[str], listing: Listing) -> tuple[Tree, Tree, Tree] | None:
+    def shrink(self, sent: Collection[str]) -> tuple[Tree, Tree, Tree] | None:
         """Stores the snapshot again if saves that are not `sent` have been replaced, and returns its trees: the whole,
-        the outputs and the checkpoints. `listing` is the present one. Raises KeyError if the store has lost a file."""
+        the outputs and the checkpoints. Raises KeyError if the store has lost a file."""
         capture, files, now = self._capture, self._files, self._capture.saves.settled
         if now is self._compared:
             return None
         self._compared, objects = now, {path: files.entries[path].object for path in self._versions}
         loans = capture.store.loans
-        gone = saves.replaced(
+        folders = saves.replaced(
             self._versions, now, lambda path: objects[path] not in sent and is_unread(loans, objects[path])
         )
-        gone |= _emptied(gone, files.listing, listing)
-        if not gone or self._is_mentioned(gone):
+        gone = {path for paths in folders.values() for path in paths}
+        if not gone or self._is_mentioned(folders, gone):
             return None
         self._versions = {path: one for path, one in self._versions.items() if path not in gone}
         self._without |= gone
@@ -64,10 +64,9 @@ class Backlog:
                 capture.store.add(tree, files.sources, link=True)
         return trees
 
-    def _is_mentioned(self, gone: Collection[bytes]) -> bool:
+    def _is_mentioned(self, folders: Collection[bytes], gone: Collection[bytes]) -> bool:
         """Whether a link or a small file that stays has the name of a replaced save, as for the best checkpoint."""
-        names = {name_of(path) for path in gone if parent_of(path) not in gone}
-        pattern = re.compile(b"(?:" + b"|".join(map(re.escape, names)) + rb")(?![0-9])")
+        pattern = re.compile(b"(?:" + b"|".join(re.escape(name_of(folder)) for folder in folders) + rb")(?![0-9])")
         staying = (
             entry for path, entry in self._files.entries.items() if path not in gone and path not in self._without
         )
@@ -77,15 +76,3 @@ class Backlog:
             if pattern.search(entry.content if entry.is_link else text):
                 return True
         return any(map(pattern.search, self._files.outside_links.values()))
-
-
-def _emptied(gone: Collection[bytes], before: Listing, now: Listing) -> set[bytes]:
-    """The directories that the program has deleted with these files, and that had no others."""
-    above = set[bytes]()
-    for path in gone:
-        while (path := parent_of(path)) in before and path not in now:
-            above.add(path)
-    for path in (path for path in before if path not in gone and path not in above) if above else ():
-        while path := parent_of(path):
-            above.discard(path)
-    return above

@@ -1,7 +1,7 @@
 """Copies the files of a listing into the node's store, exactly as they were listed, and builds a snapshot's trees.
 
 Only changed files are read. They are staged first, so that a job that is paused for the copy does not wait for hashing.
-Large files are lent instead (`lending`), unless the program rewrites them or no other node could keep the snapshot.
+Large files are lent instead (`lending`) if the program is seen to leave its saves alone, or if a copy does not fit.
 """
 
 from __future__ import annotations
@@ -165,8 +165,8 @@ class Capture:
         changed = {path: stamp for path, stamp in listing.items() if stamp.is_file and path not in unchanged}
         lendable = lending.lendable(self._places, changed, self.store.loans, is_busy)
         lasting = lendable - self.saves.rewritten
-        # The members of a gang all need their snapshots when one of them is lost.
-        lent = lasting if self.other_nodes >= self._places.job.nodes else set()
+        has_keeper = self.other_nodes >= self._places.job.nodes  # outside its gang
+        lent = lasting if has_keeper and self.saves.is_repeated else set()
         self.reusable = unchanged.values()
         return self._make_room_for(changed, lent, lendable if self.other_nodes else lasting)
 
@@ -321,6 +321,8 @@ class Capture:
         for entry in scanned.tree.entries:
             path = files.staged[int(entry.path)]
             files.entries[path] = entry._replace(path=path, mode=stat.S_IFREG | (files.listing[path].mode & 0o777))
+            if entry.size >= LARGE_BYTES and entry.object in self.store.loans:
+                self.store.own(entry, scanned.files[entry.object])
         if absent := self.known.keys() - files.entries.keys():
             unreadable = self._places.job.act(
                 list[bytes], (path for path in absent if self._is_unreadable(files, path))

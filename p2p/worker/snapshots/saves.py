@@ -6,13 +6,14 @@ A save is the set of files that have changed between two settled listings.
 from __future__ import annotations
 
 import math
-from collections import defaultdict
+import posixpath
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
 from p2p.filestore.loans import LARGE_BYTES
 from p2p.worker.folder_scan import Stamp
-from p2p.worker.snapshots.names import parent_of, series_of
+from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Listing
 
 RECENT = 5  # saves, of which the largest is expected next
@@ -38,6 +39,7 @@ class Saves:
         self.saved_at = -math.inf
         self.rewritten: frozenset[bytes] = frozenset()  # large files that were written to again, and not replaced
         self.size = 0  # of a save
+        self.is_repeated = False  # whether a large save has followed another, which shows what the program rewrites
         self.largest = b""  # file of the last save
         self.expected_bytes = 0  # by which the files will have grown at the end of the next save
 
@@ -47,8 +49,11 @@ class Saves:
         self._settled_bytes = _bytes_of(listing)
         large = {path: one.stamp for path, one in self.settled.items() if one.stamp.size >= LARGE_BYTES}
         if large and is_restored:
-            newest = parent_of(max(large, key=lambda path: large[path].mtime_ns))
-            self.size = self.expected_bytes = sum(one.size for path, one in large.items() if parent_of(path) == newest)
+            sizes = Counter[bytes]()
+            for path, stamp in large.items():
+                sizes[parent_of(path)] += stamp.size
+            self.size = self.expected_bytes = sizes.pop(parent_of(max(large, key=lambda path: large[path].mtime_ns)))
+            self.is_repeated = any(math.isclose(size, self.size, rel_tol=ALIKE) for size in sizes.values())
 
     def note_rewritten(self, path: bytes) -> None:
         self.rewritten |= {path}
@@ -69,6 +74,7 @@ class Saves:
         if new:
             # Frequent saves of small files must not hide the rarer ones of the weights.
             if sum(new.values()) >= min(self.size, LARGE_BYTES):
+                self.is_repeated |= self.size >= LARGE_BYTES
                 self._recent = [*self._recent[1 - RECENT :], new]
                 self.largest = max(new, key=new.__getitem__)
                 self.size = max(sum(sizes.values()) for sizes in self._recent)
@@ -86,28 +92,29 @@ def _bytes_of(listing: Listing) -> int:
 
 def replaced(
     snapshot: Mapping[bytes, Version], now: Mapping[bytes, Version], is_unread: Callable[[bytes], bool]
-) -> set[bytes]:
-    """The files of the snapshot's saves that the program has since replaced by a later save of the same snapshot.
+) -> dict[bytes, set[bytes]]:
+    """The directories of the snapshot's saves that the program has since replaced, each with its files.
 
-    The program must have deleted all large files of such a save without reading them, and have kept the later save,
-    which has the same files apart from their numbers. Without them, the snapshot is what the program would have left if
-    it deleted its old save before it wrote the next."""
+    The program must have deleted the directory without reading its large files, and have kept a later save of the
+    snapshot beside it, whose large files have the same sizes."""
     large = defaultdict[int, list[bytes]](list)
     for path, (stamp, save) in snapshot.items():
         if save and stamp.size >= LARGE_BYTES:
             large[save].append(path)
+    folders = {save: posixpath.commonpath([parent_of(path) for path in paths]) for save, paths in large.items()}
     kept = [save for save, paths in large.items() if all(now.get(path) == snapshot[path] for path in paths)]
     inodes = {one.stamp.inode for one in now.values()}  # a file may have been renamed
-    gone = {
-        save
-        for save, paths in large.items()
-        if all(path not in now and snapshot[path].stamp.inode not in inodes and is_unread(path) for path in paths)
-        and any(later > save and _are_alike(paths, large[later], snapshot) for later in kept)
-    }
-    return {path for path, one in snapshot.items() if one.save in gone and path not in now}
+    found = {}
+    for save, paths in large.items():
+        inside = {path for path in snapshot if path.startswith(folders[save] + b"/")}
+        is_gone = all(path not in now and snapshot[path].save == save for path in inside)
+        beside = (later for later in kept if later > save and parent_of(folders[later]) == parent_of(folders[save]))
+        has_successor = is_gone and any(_are_alike(paths, large[later], snapshot) for later in beside)
+        if has_successor and all(snapshot[path].stamp.inode not in inodes and is_unread(path) for path in paths):
+            found[folders[save]] = inside
+    return found
 
 
 def _are_alike(first: Collection[bytes], second: Collection[bytes], files: Mapping[bytes, Version]) -> bool:
-    one, other = (sorted((series_of(path), files[path].stamp.size) for path in paths) for paths in (first, second))
-    pairs = zip(one, other, strict=False)
-    return len(one) == len(other) and all(a[0] == b[0] and math.isclose(a[1], b[1], rel_tol=ALIKE) for a, b in pairs)
+    one, other = (sorted(files[path].stamp.size for path in paths) for paths in (first, second))
+    return len(one) == len(other) and all(math.isclose(*pair, rel_tol=ALIKE) for pair in zip(one, other, strict=True))

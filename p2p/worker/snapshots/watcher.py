@@ -38,14 +38,13 @@ ERROR_SECONDS = 10.0
 
 class Taken(NamedTuple):
     """A snapshot in this node's store; None for a member of a gang that has no files. `saved_at` is the time of its
-    newest save, and `large` has the sizes of its large objects. `small_bytes` were copied into the store."""
+    newest save, and `large` has the sizes of its large objects."""
 
     snapshot: Snapshot | None
     at: float
     period: Period
     saved_at: float = -math.inf
     large: Mapping[str, int] = {}
-    small_bytes: int = 0
 
 
 class Metrics(NamedTuple):
@@ -195,7 +194,7 @@ class Watcher:
     def shrink(self, taken: Taken, sent: Collection[str]) -> Taken:
         """The last snapshot, without the saves that were replaced before they were `sent`."""
         with self._lock, suppress(KeyError, OSError):
-            trees = self.backlog and self.backlog.shrink(sent, self._activity.listing)
+            trees = self.backlog and self.backlog.shrink(sent)
             if trees and taken.snapshot is not None:
                 return taken._replace(
                     snapshot=taken.snapshot._replace(**_summaries(*trees)), large=large_objects(trees[0].entries)
@@ -264,8 +263,7 @@ class Watcher:
         if self._in_gang and any(series.quiet < IDLE_SECONDS for series in activity.rhythm.changed.values()):
             self._watch_until = self._clock() + LEAD_SECONDS  # the other members need to know how long this lasts
         large = large_objects(entry for path, entry in files.entries.items() if path not in drafts)
-        copied = sum(files.listing[path].size for path in files.staged)
-        return Taken(snapshot, activity.looked, activity.taken(drafts), self.saved_at, large, copied)
+        return Taken(snapshot, activity.looked, activity.taken(drafts), self.saved_at, large)
 
     def _pause(self, stack: ExitStack) -> None:
         """Pauses the job until the stack is closed, and scans its files again."""

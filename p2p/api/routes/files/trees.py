@@ -38,6 +38,7 @@ from p2p.cluster.releases import voters_below
 from p2p.filestore import bundles, handover, priorities
 from p2p.filestore.backup.archive import Archive
 from p2p.filestore.cache_entries import CacheEntry
+from p2p.filestore.job_room import NOT_KEPT
 from p2p.filestore.store import Incoming, Missing
 from p2p.system.tasks import in_thread
 from p2p.transfer.parts import Part, Parts, ranges
@@ -233,7 +234,7 @@ async def listing(request: web.Request) -> web.StreamResponse:
             return web.Response(body=tree.raw, content_type=BYTES)
 
         return await from_elsewhere(request, root, request.rel_url.raw_path_qs, from_archive)
-    return web.Response(body=tree.raw, content_type=BYTES)
+    return web.Response(body=tree.raw, content_type=BYTES, headers={} if files.store.keeps(root) else {NOT_KEPT: "1"})
 
 
 @routes.get("/trees/{root}/parts", Policy(MEMBER, LOCAL, check=check_reads, held=True, for_workers=True))

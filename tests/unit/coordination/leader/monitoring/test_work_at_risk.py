@@ -136,8 +136,8 @@ async def test_a_slow_link_is_reported_during_the_first_copy_and_until_it_recove
         (warning,) = (await leader.shown(n1=one))["warnings"]
         assert "every 11 s, but copying a save of 400 MB takes over 12 s, and 2 saves are at risk" in warning
         clock.now = 13
-        one.note_copy(400 * MB, 13)
-    one.note_copy(40 * MB, 1)  # the second save shares most parts with the first
+        one.note_copy(13)
+    one.note_copy(1)  # the second save shares most parts with the first
     assert await leader.codes(n1=one) == []
 
 
@@ -149,10 +149,10 @@ async def test_a_copy_that_outlasts_the_notice_is_reported(
 ) -> None:
     await leader.begin(host)
     one, clock.now = saved(0, size=size), 32
-    one.note_copy(size, 32)
+    one.note_copy(32)
     one.note_recorded(0)
     clock.now = 60
-    one.note_copy(100, 0.01)  # of a log
+    one.note_copy(0.01)  # of a log
     assert await leader.codes(**{host: one}) == codes
 
 

@@ -61,11 +61,16 @@ class Host:
         self.other, self.other_nodes = Store(folder / "other"), other_nodes
         monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(total=self.total, free=self.free()))
         monkeypatch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_bavail=self.free(), f_frsize=1, f_flag=0))
-        monkeypatch.setattr(job_room, "_is_at", lambda addresses, root: self.other.has(root))
+        monkeypatch.setattr(job_room, "_is_at", lambda addresses, root: self.other.keeps(root))
         self.store = Store(self.folder / "store")
         self.keeper = Keeper(self.store, FileSettings(disk_share=1), set, reserve_bytes=RESERVE)
         self.room = JobRoom(self.store, self.keeper, lambda root, but: ["n2"] * self.other_nodes, RESERVE)
         self.run(Attempt(self.folder, store=self.store))
+
+    def has_saved_before(self):
+        """A first save is copied, because the program might rewrite it."""
+        self.attempt.watcher.capture.saves.is_repeated = True
+        return self
 
     def run(self, attempt):
         self.attempt, capture = attempt, attempt.watcher.capture
@@ -102,7 +107,7 @@ class Host:
 
     def snapshot(self, *, is_sent=True):
         """Wait for the next snapshot, which is also recorded and replaces the one before the last."""
-        before = len(self.attempt.snapshots)
+        before, self.attempt.watcher.is_wanted = len(self.attempt.snapshots), self.own.lacks_newest
         self.attempt.run(60)
         assert len(self.attempt.snapshots) == before + 1, self.attempt.watcher.problem
         self.own.note(roots_of(taken := self.attempt.snapshots[-1]), taken.large)

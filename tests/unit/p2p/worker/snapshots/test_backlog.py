@@ -18,7 +18,7 @@ from tests.unit.p2p.worker.snapshots.host import SAVE, Host, copy_tree, weights
 
 def behind(host, save):
     """Return a snapshot with the saves 1 and 2, of which no other node has any."""
-    save(host, 1)
+    save(host.has_saved_before(), 1)
     host.wait_without_snapshot()
     save(host, 2)
     host.attempt._due_at = host.attempt.now
@@ -65,14 +65,14 @@ async def test_newest_save_goes_first_and_the_replaced_one_is_skipped(tmp_path, 
     attempt = Attempt(tmp_path / "next", store=host.other)
     attempt.restore(offered)
     assert read(attempt.out) == newest
-    assert [path.name for path in attempt.out.iterdir()] == ["checkpoint-2"]
-    assert attempt.contents.left_out == {b"declared/out/checkpoint-1"}
+    assert b"declared/out/checkpoint-1/model.safetensors.bin" in attempt.contents.left_out
+    (attempt.out / "checkpoint-1").rmdir()  # as a program does that counts its saves
 
 
 def keeps_the_best(host, number):
-    host.write(f"step-{number}.bin", weights(number))
+    host.write(f"step-{number}/model.bin", weights(number))
     if number == 3:
-        host.attempt.delete("step-2.bin")
+        host.attempt.delete("step-2")
 
 
 def names_the_best(host, number):
@@ -94,26 +94,40 @@ def averages(host, number):
 
 
 def saves_a_base_and_deltas(host, number):
-    host.write(f"step-{number}.bin", weights(number, SAVE if number == 2 else 2 * SAVE))
+    host.write(f"step-{number}/model.bin", weights(number, SAVE if number == 2 else 2 * SAVE))
     if number == 3:
-        host.attempt.delete("step-1.bin")
+        host.attempt.delete("step-1")
 
 
 def saves_other_things(host, number):
-    host.write(["data.bin", "model-2.bin", "model-3.bin"][number - 1], weights(number))
+    host.write(["data/1/part.bin", "step-2/model.bin", "step-3/model.bin"][number - 1], weights(number))
     if number == 3:
-        host.attempt.delete("data.bin")
+        host.attempt.delete("data")
+
+
+def has_no_directories(host, number):
+    host.write(f"step-{number}.bin", weights(number))
+    host.attempt.delete(f"step-{number - 2}.bin")
 
 
 def renames(host, number):
-    host.write(f"step-{number}.bin", weights(number))
+    host.write(f"step-{number}/model.bin", weights(number))
     if number == 3:
-        (host.attempt.out / "step-1.bin").rename(host.attempt.out / "best.bin")
+        (host.attempt.out / "step-1/model.bin").rename(host.attempt.out / "best.bin")
 
 
 @pytest.mark.parametrize(
     "save",
-    [keeps_the_best, names_the_best, links_the_best, averages, saves_a_base_and_deltas, saves_other_things, renames],
+    [
+        keeps_the_best,
+        names_the_best,
+        links_the_best,
+        averages,
+        saves_a_base_and_deltas,
+        saves_other_things,
+        has_no_directories,
+        renames,
+    ],
 )
 def test_save_that_the_program_may_still_need_is_sent(tmp_path, monkeypatch, save):
     paths = files_after(Host(tmp_path, monkeypatch), save)

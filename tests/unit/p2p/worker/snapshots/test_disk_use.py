@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 
 import pytest
 
@@ -42,7 +43,7 @@ def test_rotating_program_gets_the_disk_and_every_save_is_sent(tmp_path, monkeyp
 
 
 def test_lending_changes_nothing_that_the_program_can_see(tmp_path, monkeypatch):
-    host = Host(tmp_path, monkeypatch)
+    host = Host(tmp_path, monkeypatch).has_saved_before()
     host.rotate(1)
     before = (path := host.attempt.out / MODEL.format(1)).stat()
     host.snapshot()
@@ -55,7 +56,7 @@ def test_lending_changes_nothing_that_the_program_can_see(tmp_path, monkeypatch)
 
 
 def test_file_that_is_rewritten_is_never_served_and_is_copied_from_then_on(tmp_path, monkeypatch):
-    host = Host(tmp_path, monkeypatch)
+    host = Host(tmp_path, monkeypatch).has_saved_before()
     host.write("last.bin", weights(1))
     first = host.snapshot(is_sent=False)
     host.attempt.write("last.bin", b"torn", "r+b")
@@ -72,7 +73,7 @@ def test_file_that_is_rewritten_is_never_served_and_is_copied_from_then_on(tmp_p
 
 
 def test_write_that_leaves_the_times_alone_is_noticed(tmp_path, monkeypatch):
-    host = Host(tmp_path, monkeypatch)
+    host = Host(tmp_path, monkeypatch).has_saved_before()
     host.write("last.bin", weights(1))
     taken, before = host.snapshot(), (path := host.attempt.out / "last.bin").stat()
     assert host.store.read_object(*taken.large, 5 << 20, 3 << 20) == weights(1)[3 << 20 : 8 << 20]
@@ -85,12 +86,12 @@ def test_write_that_leaves_the_times_alone_is_noticed(tmp_path, monkeypatch):
 
 
 def test_job_does_not_depend_on_another_that_has_saved_the_same(tmp_path, monkeypatch):
-    host = Host(tmp_path, monkeypatch)
+    host = Host(tmp_path, monkeypatch).has_saved_before()
     host.write("last.bin", weights(1))
     host.snapshot()
     first = host.attempt
     host.run(Attempt(host.folder, 2, host.store))
-    host.write("frozen.bin", weights(1))
+    host.has_saved_before().write("frozen.bin", weights(1))
     taken = host.snapshot()
     first.write("last.bin", b"torn", "r+b")
     host.guard()
@@ -109,7 +110,7 @@ def test_only_node_keeps_real_copies_until_the_program_needs_the_space(tmp_path,
 
 
 def test_restarted_node_keeps_the_snapshots_whose_files_are_unchanged(tmp_path, monkeypatch):
-    host = Host(tmp_path, monkeypatch)
+    host = Host(tmp_path, monkeypatch).has_saved_before()
     host.rotate(1, kept=1)
     first = host.snapshot()
     host.rotate(2, kept=1)
@@ -123,7 +124,7 @@ def test_restarted_node_keeps_the_snapshots_whose_files_are_unchanged(tmp_path, 
 
 
 def test_no_other_tree_relies_on_a_jobs_file(tmp_path, monkeypatch):
-    host = Host(tmp_path, monkeypatch)
+    host = Host(tmp_path, monkeypatch).has_saved_before()
     host.write("last.bin", weights(1))
     host.snapshot()
     root = add_tree(host.other, tmp_path / "upload", weights(1))
@@ -134,7 +135,7 @@ def test_no_other_tree_relies_on_a_jobs_file(tmp_path, monkeypatch):
 
 
 def test_outputs_of_a_finished_job_outlast_its_folder(tmp_path, monkeypatch):
-    host = Host(tmp_path, monkeypatch)
+    host = Host(tmp_path, monkeypatch).has_saved_before()
     host.rotate(1)
     host.snapshot()
     final = host.attempt.end(COMPLETED)
@@ -169,6 +170,7 @@ def test_restore_needs_no_room_for_two_copies(tmp_path, monkeypatch):
     contents = contents_of({0: host.store.tree(root)}, 0, host.store)
     Restore(attempt.places, host.store, "a.2", host.room).place(attempt.places.declared[0], contents)
     attempt.watcher.start_from(contents)
+    host.own.note(roots_of(taken), taken.large)
     host.guard()
     assert read(attempt.out) == read(first.attempt.out)
     assert host.store.verify(root)
@@ -191,5 +193,46 @@ def test_copies_of_other_jobs_leave_room_for_the_next_save(tmp_path, monkeypatch
 def test_two_nodes_that_give_up_a_tree_together_do_not_lose_it(tmp_path):
     one, other = Store(tmp_path / "one"), Store(tmp_path / "other")
     copy_tree(one, other, root := add_tree(one, tmp_path / "files", os.urandom(10)))
-    one.drop_if(root, lambda: other.has(root) and (other.drop_if(root, lambda: one.has(root)) or True))
+    one.drop_if(root, lambda: other.keeps(root) and (other.drop_if(root, lambda: one.keeps(root)) or True))
     assert one.has(root) or other.has(root)
+
+
+def test_loan_is_no_copy_that_another_node_may_count_on(tmp_path, monkeypatch):
+    host = Host(tmp_path, monkeypatch).has_saved_before()
+    host.write("last.bin", weights(1))
+    root = host.snapshot().snapshot.whole.root
+    assert not host.other.drop_if(root, lambda: host.store.keeps(root))
+
+
+@pytest.mark.parametrize("other_nodes", [0, 1])
+def test_first_save_survives_a_crash_in_the_second_before_it_is_sent(tmp_path, monkeypatch, other_nodes):
+    host = Host(tmp_path, monkeypatch, saves=3.2, other_nodes=other_nodes)
+    host.write("last.bin", weights(1))
+    taken = host.snapshot(is_sent=False)
+    (host.folder / "data").write_bytes(weights(0, SAVE // 2))  # now a second save would not fit, if it were a new file
+    host.guard()
+    host.write("last.bin", weights(2, SAVE // 2))
+    assert restored(host.store, taken, tmp_path / "next") == {"last.bin": weights(1)}
+
+
+def test_own_download_does_not_count_as_a_write(tmp_path, monkeypatch):
+    host = Host(tmp_path, monkeypatch, saves=1.01)
+    tree = host.other.tree(add_tree(host.other, tmp_path / "result", weights(7)))
+    host.guard()
+    arrival = host.store.receive(tree)
+    for number in arrival.missing():
+        arrival.written_at = time.time()
+        host.guard()
+        arrival.write(number, host.other.read_part(arrival.parts[number]))
+    arrival.finish()
+    host.guard()
+    assert host.store.has(tree.root)
+
+
+def test_crashed_attempt_leaves_no_loan_of_a_file_that_it_still_has(tmp_path, monkeypatch):
+    host = Host(tmp_path, monkeypatch).has_saved_before()
+    (host.attempt.job.checkpoints_folder / "step-1.bin").write_bytes(weights(1))
+    host.snapshot()
+    assert len(host.store.loans) == 1
+    assert host.attempt.end(is_unsynced=True).interruption
+    assert len(host.store.loans) == 0
