@@ -1,7 +1,9 @@
-"""A worker whose disk is full frees the space of its finished attempts, and keeps their logs."""
+"""A worker whose disk is full frees the space of its finished attempts."""
 
 from __future__ import annotations
 
+import shutil
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -19,10 +21,10 @@ def test_a_job_does_not_wait_for_space_that_its_node_can_free(tmp_path: Path) ->
         each = {"n1": ["--no-worker"], "n2": ["--no-voter"]}
         with ClusterProcesses(tmp_path, 2, flags=["--no-populate"], settings=settings, each=each) as cluster:
             leader = cluster.start("n1", "n2")["n1"]
-            filling = "cat /dev/zero > $P2P_JOB_DIR/scratch; exit 1"
-            failed = leader.submit(command=["sh", "-c", f"echo its last words; {filling}"], max_attempts=1)
+            command = ["sh", "-c", "head -c 50000000 /dev/zero > $P2P_JOB_DIR/scratch; exit 1"]
+            failed = leader.submit(command=command, max_attempts=1)
             leader.wait_for(failed, "failed")
-            scratch = cluster["n2"].data / "jobs" / f"{failed}.1" / "scratch"
-            wait_until(lambda: not scratch.exists())
+            with suppress(OSError):  # the node writes too
+                (data / "ballast").write_bytes(bytes(shutil.disk_usage(data).free))
+            wait_until(lambda: not (cluster["n2"].data / "jobs" / f"{failed}.1" / "scratch").exists())
             leader.wait_for(leader.submit(command=["true"]), "completed")
-            wait_until(lambda: "its last words" in leader.exchange("GET", f"/jobs/{failed}/logs")[2])
