@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -104,8 +103,6 @@ class Placement:
         if disk is not None:
             self.restores.is_due |= worker not in self.restores.disks
             self.restores.disks[worker] = disk
-            free_mb = min(capacity.free.disk_mb + disk.folders_mb, (capacity.total or capacity.free).disk_mb)
-            capacity = capacity._replace(free=replace(capacity.free, disk_mb=free_mb))
         leader.rounds.update_capacity(capacity)
 
     async def claim(

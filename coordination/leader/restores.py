@@ -1,8 +1,5 @@
 """Keeps a queued job off the nodes that have no room for the snapshot that it must restore. Lasts for one term.
-
-The jobs of a lane are alike for placement, so such a job gets a lane of its own that excludes those nodes. It then
-delays no other job, and reserves and preempts only where it can start.
-"""
+Such a job gets its own lane without those nodes. It then delays no other job, and preempts only where it can start."""
 
 from __future__ import annotations
 
@@ -26,7 +23,6 @@ class Disk(NamedTuple):
 
     room: int
     is_full: bool
-    folders_mb: int = 0  # of finished attempts, which it deletes for a job that requests disk space
 
 
 class Restores:
@@ -51,7 +47,7 @@ class Restores:
         trees = [member.whole for member in job.snapshots[0].members.values()]
         total = min if json.loads(job.spec).get("restore") == "own" else sum  # the ranks are not known yet
         wants = f"needs {size_of(total(tree.size for tree in trees))} of disk to restore its snapshot"
-        for name, (room, is_full, _) in self.disks.items():
+        for name, (room, is_full) in self.disks.items():
             if is_full or room < total(one.size * (name not in leader.files.ever_had(one.root)) for one in trees):
                 found[name] = Miss(wants, room, f"{name} has room for {size_of(room)} (see p2pctl files usage)")
         need, nodes = without_hints(need_of(job.requires))[-1], leader.rounds.planner.candidates
@@ -88,9 +84,8 @@ class Restores:
         """An empty lane is dropped. The numbers of own lanes are below `rounds.NEW`."""
         own = {-1 - head.seq: head for head in lane.heads if head.seq in self._lacking}
         yield from (ReadyLane(gone, 0, "{}", ()) for gone in self._own_lanes.pop(lane.shape, ()) if gone not in own)
-        if own:
-            self._own_lanes[lane.shape] = list(own)
         for number, head in own.items():
+            self._own_lanes.setdefault(lane.shape, []).append(number)
             text = json.dumps({**json.loads(lane.requires), "lacks_room": self._lacking[head.seq]})
             yield ReadyLane(number, 1, text, (head,))
         heads = tuple(head for head in lane.heads if head.seq not in self._lacking)

@@ -126,7 +126,8 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
         site=site,
     )
     worker.hooks.attempts.append(DiskRoom(node.files, allocations, leader, logs))
-    leader.notice_seconds = _notice_seconds(node)
+    if (provider := settings.spot_notices.provider) or settings.work.drain_on_sigterm or settings.work.ends_at:
+        leader.notice_seconds = PROVIDERS[provider].usual_seconds if provider else settings.work.notice_seconds
     if node.job_site.confinement is not None:
         watch = ConfinementWatch(node.job_site.confinement, lambda: worker.runner.start_fields, worker.report_features)
         worker.confinement = watch
@@ -141,14 +142,6 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
     _add_gpu_watch(node, worker)
     _limit_caches(node, worker)
     return worker
-
-
-def _notice_seconds(node: NodeParts) -> float:
-    """How long the notice lasts that this node may get, or 0."""
-    work, provider = node.settings.work, node.settings.spot_notices.provider
-    if provider is not None:
-        return PROVIDERS[provider].usual_seconds
-    return work.notice_seconds if work.drain_on_sigterm or work.ends_at is not None else 0.0
 
 
 def _route_checks(node: NodeParts, worker: WorkerPullLoop, site: Site) -> RouteChecks | None:

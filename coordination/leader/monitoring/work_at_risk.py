@@ -1,8 +1,5 @@
 """What the loss of its host would cost a running job, and the warnings when its saves are not protected in time.
-
-The time follows from the journal and the locations of files, so it is right after a change of leader or a restart of
-the node. The number of saves and the duration of copies come from heartbeats (`SaveReport`).
-"""
+The time at risk comes from the journal, so it outlasts leaders and restarts. The rest comes from heartbeats."""
 
 from __future__ import annotations
 

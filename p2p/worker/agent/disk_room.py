@@ -7,7 +7,6 @@ import logging
 import shutil
 import threading
 import time
-from collections.abc import Sequence
 from contextlib import suppress
 
 from coordination.leader.restores import Disk
@@ -18,7 +17,6 @@ from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.allocations import JOB_BYTES, Allocations
 from p2p.worker.hooks import AttemptHook
 from p2p.worker.job_folders import LARGE_BYTES, JobFolders
-from p2p.worker.local_job import LocalJob
 
 log = logging.getLogger(__name__)
 
@@ -48,11 +46,6 @@ class DiskRoom(AttemptHook):
                 seconds = time.monotonic() - began
             await asyncio.sleep(max(EVERY_SECONDS, seconds / BUSY_SHARE))
 
-    async def before_start(self, jobs: Sequence[LocalJob]) -> None:
-        if wanted_mb := sum(job.shape["disk_mb"] for job in jobs):
-            with suppress(OSError):
-                await self._files.run(self._free_disk, wanted_mb << 20)
-
     def _free_disk(self, free_bytes: int) -> None:
         self._free_copies(free_bytes)
         with self._lock:
@@ -72,7 +65,7 @@ class DiskRoom(AttemptHook):
             folders = self._folders.disposable_bytes(self._allocations._busy())
         share = int(shutil.disk_usage(files.store.folder).total * files.settings.disk_share)
         room = min((files.measure_space() or 0) + stored + folders, share - max(files.store.used_bytes - stored, 0))
-        return Disk(max(room, 0), False, folders >> 20)
+        return Disk(max(room, 0), False)
 
     async def _disposable_trees(self) -> int:
         """The bytes of the large trees that the keeper would delete for space."""
@@ -84,6 +77,5 @@ class DiskRoom(AttemptHook):
         snapshots, needed = await files.leader.old_snapshots(files.node), await files.leader.needed_files(old)
         roots = {*snapshots.superseded, *(root for spare in snapshots.spare for root in spare.roots)}
         roots |= set(old) - needed | await files.surplus(old, named=True)
-        if files.archive is not None:
-            roots |= await files.archived([held.root for held in large][:ASK_AT_ONCE])
+        roots |= await files.archived([held.root for held in large][:ASK_AT_ONCE]) if files.archive else set()
         return min(sum(held.size for held in large if held.root in roots), files.store.used_bytes)

@@ -280,7 +280,7 @@ _ATTEMPT, _TEXTS = _row(AttemptId, str, int), _each(str, tuple)
 _SNAPSHOT_OFFER = _row(SnapshotOffer, str, int, int, int, bool, _each(_row(Candidate), tuple))
 _CACHE_REPORT = _row(CacheReport, str, bool, _each(_row(Listing, str, _TEXTS, str, str, bytes), tuple), _TEXTS)
 _LISTENER = _row(Listener, int, bytes, _TEXTS)
-_DISK = _row(Disk, lambda room: max(int(room), 0), bool, lambda folders_mb: max(int(folders_mb), 0))
+_DISK = _row(Disk, lambda room: max(int(room), 0), bool)
 _PROBES = _Response(
     lambda probes: {"probes": probes or [], "over": probes is None},
     lambda response, _: None if response["over"] else [Probe(node, _LISTENER(at)) for node, at in response["probes"]],
@@ -589,7 +589,7 @@ async def serve(
     capacity = capacity_of(body)
     if limited is not None:
         capacity = limited.capacity(capacity, worker=str(body.get("worker", untrusted)))
-    dispatcher.placement.update_capacity(capacity, _DISK(body["disk"][:3]) if "disk" in body else None)
+    dispatcher.placement.update_capacity(capacity, _DISK(body["disk"][:2]) if "disk" in body else None)
     if name == "room":
         return {}
     worker, seconds = str(body["worker"]), min(max(0.0, float(body["wait_seconds"])), MAX_WAIT_SECONDS)

@@ -119,11 +119,7 @@ class Heartbeats:
             warnings=[
                 LiveWarning(*job.key, warning["message"], [warning]) for job in jobs if (warning := _warning_of(job))
             ],
-            saves=[
-                report._replace(short_of_disk=job.reportable(report.short_of_disk))
-                for job in jobs
-                if (report := job.protection.report(*job.key, self._dispatcher.notice_seconds))
-            ],
+            saves=[one for job in jobs if (one := job.protection.report(*job.key, self._dispatcher.notice_seconds))],
         )
         self._progress.sent(progress)
         if first or whole:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -146,13 +145,3 @@ async def test_why_names_a_node_that_has_stopped_asking_for_work(leader: Leader)
     leader.clock.advance(12_000)
     (job,) = await leader.post({})
     assert "n1 has not asked for 12 s" in leader.why(job)
-
-
-async def test_folders_that_a_node_can_delete_count_as_free_disk_space(leader: Leader) -> None:
-    _, job = await leader.post({"requires": {"disk_mb": 700}}, {"requires": {"disk_mb": 600}})
-    total = Offer(node="n1", cpus=8, disk_mb=1000)
-    leader.dispatcher.placement.update_capacity(
-        WorkerCapacity(replace(total, disk_mb=100), total, 8), Disk(0, False, 500)
-    )
-    jobs, _ = await leader.dispatcher.placement.claim("n1", wait_seconds=0)
-    assert [one["id"] for one in jobs] == [job]
