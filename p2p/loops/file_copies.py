@@ -205,7 +205,8 @@ class FileCopiesLoop(Loop):
     def _look_at(self, root: str, copies: int, survey: _Survey) -> None:
         live = self._live.get(root)
         if not self._has_source(root):
-            if not (live and live.host in self._nodes.targets and self._lacking({live.host}, copies) <= 0):
+            host = live.host if live else None
+            if host is None or host not in self._nodes.targets or self._lacking({host}, copies) > 0:
                 survey.missing[root] = self._absence(root, survey)
             return
         has = self._counted(root)
@@ -252,7 +253,7 @@ class FileCopiesLoop(Loop):
         state is useless once a gang has lost a member, so the host counts only beside a copy outside the gang."""
         has = {node for node in self._holders.ever_had(root) if node in self._nodes.counted}
         live = self._live.get(root)
-        if live and live.host in self._nodes.counted and live.host not in self._nodes.away:
+        if live and live.host and live.host in self._nodes.counted and live.host not in self._nodes.away:
             return has | {live.host} if has.difference(live.hosts.values()) else has
         return has
 
