@@ -1,4 +1,4 @@
-"""Gets the trees of a snapshot onto this node, without downloading what an earlier attempt has left here.
+"""Gets the trees of a snapshot onto this node, without downloading what the previous attempt has left here.
 
 The folder of that attempt has files that the store may lack: those that a gang's member got from the other members,
 and those of a snapshot that the node has given up. Their parts are verified like downloaded ones.
@@ -18,14 +18,13 @@ from p2p.system.job_user import acting
 from p2p.system.tasks import cancel_all
 from p2p.transfer.content import read_fully
 from p2p.transfer.download import Unavailable
-from p2p.transfer.incoming import BadPart, Incoming
-from p2p.transfer.tree import Entry, Tree
+from p2p.transfer.incoming import BadPart
+from p2p.transfer.tree import Tree
 from p2p.worker.allocations import attempt_folder
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.places import Places
 
 AT_ONCE = 8  # trees
-EARLIER_ATTEMPTS = 3  # whose folders are searched; an attempt that never started has no files
 LEAST_BYTES = 1 << 20  # a smaller file is downloaded
 
 
@@ -46,18 +45,14 @@ async def for_each(roots: Iterable[str], work: Callable[[str], Awaitable[None]])
 
 async def bring(files: NodeFiles, job: LocalJob, root: str) -> None:
     """Like `NodeFiles.ensure`, for a tree of the snapshot from which `job` starts."""
-    if not files.store.has(root) and (folders := await files.run(_earlier_folders, job)):
+    earlier = attempt_folder(job.folder.parent, job.id, job.attempt - 1)
+    if not files.store.has(root) and await files.run(earlier.is_dir):
         with suppress(Unavailable, OSError):  # the download waits for nodes that are away, and reports any problem
-            await files.run(_take_files, files, job, await files.listed_anywhere(root), folders)
+            await files.run(_take_files, files, job, await files.listed_anywhere(root), earlier)
     await files.ensure(root)
 
 
-def _earlier_folders(job: LocalJob) -> list[Path]:
-    attempts = range(job.attempt - 1, max(job.attempt - 1 - EARLIER_ATTEMPTS, 0), -1)
-    return list(filter(os.path.isdir, (attempt_folder(job.folder.parent, job.id, attempt) for attempt in attempts)))
-
-
-def _take_files(files: NodeFiles, job: LocalJob, tree: Tree, folders: Iterable[Path]) -> None:
+def _take_files(files: NodeFiles, job: LocalJob, tree: Tree, earlier: Path) -> None:
     places = Places(job)
     large = [entry for entry in tree.entries if entry.is_file and entry.size >= LEAST_BYTES and places.of(entry.path)]
     if not large:
@@ -65,17 +60,10 @@ def _take_files(files: NodeFiles, job: LocalJob, tree: Tree, folders: Iterable[P
     arrival = files.store.receive(tree)
     files.make_room(arrival.missing_bytes)
     for entry in large:
-        location = Path(os.fsdecode(places.locate(entry.path)))
-        is_private = location.is_relative_to(job.folder)
-        for path in [folder / location.relative_to(job.folder) for folder in folders] if is_private else [location]:
-            with suppress(OSError, BadPart):
-                _take_file(arrival, entry, path, job)
-
-
-def _take_file(arrival: Incoming, entry: Entry, path: Path, job: LocalJob) -> None:
-    if numbers := list(filter(arrival.is_missing, arrival.parts.of_objects([entry.object]))):
-        with _opened(path, entry.size, job) as handle:
-            for number in numbers:
+        path = Path(os.fsdecode(places.locate(entry.path)))
+        path = earlier / path.relative_to(job.folder) if path.is_relative_to(job.folder) else path
+        with suppress(OSError, BadPart), _opened(path, entry.size, job) as handle:
+            for number in filter(arrival.is_missing, arrival.parts.of_objects([entry.object])):
                 part = arrival.parts[number]
                 arrival.write(number, read_fully(handle, part.length, part.offset))
 

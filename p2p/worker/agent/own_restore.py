@@ -14,6 +14,7 @@ from coordination.errors import OutcomeUnknown, Refused
 from p2p.filestore.fetches import AGAIN_SECONDS, PATIENCE_SECONDS
 from p2p.filestore.node_files import NodeFiles
 from p2p.transfer.download import Unavailable
+from p2p.transfer.tree import Tree
 from p2p.worker.folder_scan import Stamp
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.restore import Contents, Restore
@@ -25,23 +26,19 @@ async def paths_in(files: NodeFiles, roots: Collection[str]) -> set[bytes]:
     until = time.monotonic() + PATIENCE_SECONDS
     while True:
         try:
-            return await _paths_in(files, roots)
+            if not all(map((await files.leader.holders(list(roots))).get, roots)):
+                raise Unavailable("no node has the files of one of its members")
+            return _with_directories([await files.listed_anywhere(root) for root in roots])
         except (Unavailable, Refused, OutcomeUnknown) as error:
             if time.monotonic() >= until:
                 raise Unavailable(str(error)) from None
         await asyncio.sleep(AGAIN_SECONDS)
 
 
-async def _paths_in(files: NodeFiles, roots: Collection[str]) -> set[bytes]:
-    holders, paths = await files.leader.holders(list(roots)), set[bytes]()
-    for root in roots:
-        if not holders.get(root):
-            raise Unavailable(f"no node has the files {root[:12]}")
-        for entry in (await files.listed_anywhere(root)).entries:
-            path = entry.path
-            while path and path not in paths:
-                paths.add(path)
-                path = parent_of(path)
+def _with_directories(trees: Collection[Tree]) -> set[bytes]:
+    paths = found = {entry.path for tree in trees for entry in tree.entries}
+    while found := set(map(parent_of, found)) - paths:
+        paths |= found
     return paths
 
 

@@ -194,17 +194,9 @@ class Prefetcher(AttemptHook):
 
     async def _snapshot(self, one: Prefetch) -> None:
         roots = [member["root"] for snapshot in one.job.spec.snapshots for member in snapshot["members"]]
-        failures: list[Exception] = []
-
-        async def bring(root: str) -> None:
-            try:
-                await one.bring(root, is_snapshot=True)
-            except _EXPECTED as error:
-                failures.append(error)  # the other trees are still needed
-
-        await member_trees.for_each(roots, bring)
-        if failures:
-            raise failures[0]
+        brought = await asyncio.gather(*(one.bring(root, is_snapshot=True) for root in roots), return_exceptions=True)
+        for error in filter(None, brought):
+            raise error
         for root in roots:
             await one.copy(await self._files.run(self._files.listed, root))
 
