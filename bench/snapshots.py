@@ -9,7 +9,10 @@ the program's core. The job's node is measured on the other core, and on the pro
 
 *memory*: the growth of each node's resident set while one large file is stored, copied and restored for a retry.
 
-Usage: python -m bench.snapshots [watch] [train] [memory] [--seconds N]
+*large*: each node's peak resident set, and its CPU time per GB, until a checkpoint of 8 GB is a snapshot, beside those
+for 200 MB. It needs up to 24 GB of disk, so it runs only when it is named.
+
+Usage: python -m bench.snapshots [watch] [train] [memory] [large] [--seconds N]
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ import statistics
 import sys
 import time
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import psutil
@@ -220,10 +224,44 @@ def memory(_: int) -> tuple[Rows, dict[int, list[float]]]:
     return rows, grown
 
 
+# -- large -------------------------------------------------------------------------------------------------------------
+
+
+def copy_costs(megabytes: int) -> dict[str, dict[str, float]]:
+    with pair() as cluster:
+        node, stop = cluster.all[0], cluster.folder / "stop"
+        node.wait_for(submit(node, "pass"), "completed")  # starts the runner
+        before = [cpu_seconds(one) for one in cluster.all]
+        job = submit(node, LARGE, megabytes, stop, outputs=["out"])
+        wait_for_snapshot(node, job, "size", megabytes * 1_000_000)
+        return {
+            role: {"peak_mib": peak_mib(one), "cpu_seconds_per_gb": (cpu_seconds(one) - used) / megabytes * 1_000}
+            for role, one, used in zip(("sender", "receiver"), cluster.all, before, strict=True)
+        }
+
+
+def peak_mib(node: NodeProcess) -> float:
+    """The kernel's record of the largest resident set, which misses no peak."""
+    assert node.process is not None
+    return int(Path(f"/proc/{node.process.pid}/status").read_text().partition("VmHWM:")[2].split()[0]) / 1024
+
+
+def large(_: int) -> tuple[Rows, dict[int, Any]]:
+    costs = {megabytes: copy_costs(megabytes) for megabytes in (200, 8_000)}
+    rows = [
+        (f"{megabytes:,} MB, {role}", f"peak {one['peak_mib']:.0f} MiB, {one['cpu_seconds_per_gb']:.2f} CPU s per GB")
+        for megabytes, roles in costs.items()
+        for role, one in roles.items()
+    ]
+    return rows, costs
+
+
 def main() -> None:
-    parts = {"watch": watch, "train": train, "memory": memory}
+    parts = {"watch": watch, "train": train, "memory": memory, "large": large}
     flags = argparse.ArgumentParser(description="Measure the cost of snapshots of a running job's output folder.")
-    flags.add_argument("parts", nargs="*", metavar="PART", help=f"parts to run: {', '.join(parts)} (default: all)")
+    flags.add_argument(
+        "parts", nargs="*", metavar="PART", help=f"parts to run: {', '.join(parts)} (default: all but large)"
+    )
     flags.add_argument(
         "--seconds", type=int, default=60, help="length of a training run; watch takes twice as long (default: 60)"
     )
@@ -232,7 +270,7 @@ def main() -> None:
         flags.error(f"unknown part: {', '.join(sorted(unknown))}")
     rows: Rows = []
     figures: dict[str, Any] = {"bench": "snapshots"}
-    for name in options.parts or parts:
+    for name in options.parts or ("watch", "train", "memory"):
         more, figures[name] = parts[name](options.seconds)
         rows += more
     report("Snapshots of a running job", rows, figures)
