@@ -19,7 +19,10 @@ GROUPS = (
     # that add one must never run beside them.
     ("tests/browser/", "tests/cluster/nodes/test_partition.py", "tests/kubernetes/"),
     # Two halves of the lab's tests, with one lab each at a time. All tests of the shared lab are in the second.
-    tuple(f"tests/lab/test_{name}.py" for name in ("churn", "fleet_page", "s3", "slurm_clients", "team")),
+    tuple(
+        f"tests/lab/test_{name}.py"
+        for name in ("churn", "fleet_page", "large_checkpoints", "s3", "slurm_clients", "team")
+    ),
     ("tests/lab/",),
 )
 LONGEST = "tests/lab/"  # most of the full run's duration, so it starts first

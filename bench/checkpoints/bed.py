@@ -13,12 +13,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from bench.goodput.cluster import install
-from tests.lab.checkpoints import Run, Traffic
+from tests.lab.checkpoints import HOSTS, Run, Traffic
 from tests.lab.lab import Lab
-from tests.lab.spec import Spec
-from tests.support.platforms.fake_driver import A100
 
-HOSTS = [Spec(name=f"box-{number}", number=10 + number, gpus=(A100,)) for number in (1, 2, 3)]
 QUIET_SECONDS, QUIET_SHARE = 8, 0.02
 SENDER = """
 import socket, sys

@@ -65,9 +65,9 @@ def disk(bed: Bed, room: float | None) -> Figures:
             limit = PROGRAM_NEEDS + (room is None or room >= PROGRAM_NEEDS + 1) + SLACK
             yield at_most("peak disk use of the job's host", use.peak(host) / bed.size, limit, "checkpoints")
             if room:
-                least = min(use.least_free.values())
-                target = f"at least {RESERVE_BYTES / 1e6:.1f}"
-                yield Figure("least free space on any host", f"{least / 1e6:.1f} MB", target, least >= RESERVE_BYTES)
+                least, seconds = min(use.least_free.values()), max(use.seconds_in_reserve.values())
+                reserve = f"below the reserve of {RESERVE_BYTES / 1e6:.0f} MB for {seconds:.1f} s"
+                yield Figure("least free space on any host", f"{least / 1e6:.0f} MB; {reserve}")
                 yield holds("the job's host is a healthy voter", is_healthy_voter(bed.lab, host))
         yield holds("it completes in its first attempt", run.record()["attempt"] == 1)
         count = len(protected - {0, run.saves})
@@ -75,13 +75,12 @@ def disk(bed: Bed, room: float | None) -> Figures:
         yield weights(run)
 
 
-def gang(bed: Bed, *, options: str = "", arguments: str = "") -> Figures:
+def gang(bed: Bed, *, restores_own: bool = False) -> Figures:
     """A gang of two loses the host of rank 1 when its third save has been copied."""
     saves, hosts = 3, list(bed.lab.hosts.values())
+    arguments, options = f"--hold {saves}" + " --own-shard" * restores_own, "--restore own" * restores_own
     traffic = Traffic(hosts)
-    run = bed.run(
-        saves=saves + 1, seconds=period(bed), ranks=2, arguments=f"--hold {saves} {arguments}", options=options
-    )
+    run = bed.run(saves=saves + 1, seconds=period(bed), ranks=2, arguments=arguments, options=options)
     run.wait_until(lambda: run.protected_save() == saves)
     bed.wait_until_quiet()
     yield at_most("sent for three saves", sum(bed.received(traffic).values()), saves * (1 + SLACK), "checkpoints")
@@ -97,7 +96,8 @@ def gang(bed: Bed, *, options: str = "", arguments: str = "") -> Figures:
     doomed.cut_power()
     working = run.wait_for("working", after=cut, attempts=2)
     until_working = bed.received(traffic)
-    limit = DETECTION_SECONDS + max(lacked.values()) * bed.link.seconds
+    own = [sum(shard[1] == rank for shard in restored - had[run.host(rank).name]) / 2 for rank in (0, 1)]
+    limit = DETECTION_SECONDS + max(own if restores_own else lacked.values()) * bed.link.seconds
     yield at_most("it works again after", working["at"] - cut, limit, "s")
     yield holds("it resumes from its last save", working["saves"] == saves)
     yield Figure("the hosts lacked of its two checkpoints", _by_host(lacked))
@@ -184,6 +184,7 @@ ROWS: dict[str, Callable[[Bed], Figures]] = {
     "tight": partial(disk, room=PROGRAM_NEEDS + 0.25),
     "peak": partial(disk, room=None),
     "gang": gang,
+    "own": partial(gang, restores_own=True),
     "finish": finish,
     "frozen": frozen,
     "frequent": frequent,

@@ -19,10 +19,13 @@ from typing import Any, TypeVar
 
 from tests.lab.lab import Lab
 from tests.lab.machine import Folder, Machine
+from tests.lab.spec import Spec
 from tests.lab.trainers import rotating
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
+from tests.support.platforms.fake_driver import A100
 
+HOSTS = [Spec(name=f"box-{number}", number=10 + number, gpus=(A100,)) for number in (1, 2, 3)]
 RESERVE_BYTES = 256 << 20  # the default of queue.min_free_disk_mb, below which a node accepts no submissions
 PROGRAM_NEEDS = rotating.KEPT + 1  # checkpoints, because it deletes the oldest after a save
 Event = dict[str, Any]
@@ -109,9 +112,15 @@ class Run:
 
     def go(self, held: int) -> None:
         """Let the program continue after this save, at which ``--hold`` stops it."""
+        self._signal(f"go-{held}")
+
+    def unpause(self, paused: int) -> None:
+        self._signal(f"delete-{paused}")
+
+    def _signal(self, name: str) -> None:
         for host in self.lab.hosts.values():
             if host.is_on:
-                host.write({f"/tmp/{self.name}.go-{held}": ""})
+                host.path(f"/tmp/{self.name}.{name}").touch()
 
     def finish(self, *, attempts: int = 1) -> float:
         """Wait for ``run`` to exit, and return the time at which it did."""
@@ -168,6 +177,7 @@ class DiskUse:
     def __init__(self, hosts: Iterable[Machine]) -> None:
         self._before = {host: free_bytes(host) for host in hosts}
         self.least_free = dict(self._before)
+        self.seconds_in_reserve = dict.fromkeys(self._before, 0.0)
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._sample)
 
@@ -183,9 +193,13 @@ class DiskUse:
         return self._before[host] - self.least_free[host]
 
     def _sample(self) -> None:
+        now = time.monotonic()
         while not self._stop.wait(0.02):
+            before, now = now, time.monotonic()
             for host, least in self.least_free.items():
-                self.least_free[host] = min(least, free_bytes(host))
+                free = free_bytes(host)
+                self.least_free[host] = min(least, free)
+                self.seconds_in_reserve[host] += (now - before) * (free < RESERVE_BYTES)
 
 
 def free_bytes(host: Machine) -> int:

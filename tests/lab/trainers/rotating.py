@@ -5,7 +5,7 @@ weights are incompressible, and follow from the previous ones. The program resum
 fails unless that has exactly the weights that it saved.
 
 It reports to ``/tmp/NAME.events`` on its host. After save number N of ``--hold N``, it trains without saving until
-``/tmp/NAME.go-N`` exists.
+``/tmp/NAME.go-N`` exists. With ``--pause N``, it deletes no older save until ``/tmp/NAME.delete-N`` exists.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ STEP_SECONDS, FIRST_SEED = 0.25, "0"
 
 
 def shard_name(rank: int, ranks: int) -> str:
-    return f"model-{rank + 1:05}-of-{ranks:05}.safetensors"
+    return f"model-{rank + 1:05}-of-{ranks:05}.safetensors" if ranks > 1 else "model.safetensors"
 
 
 def next_seed(seed: str) -> str:
@@ -77,11 +77,17 @@ class Trainer:
         self.saves, self.seed = self.saves + 1, next_seed(self.seed)
         folder = OUT / f"checkpoint-{self.saves}"
         folder.mkdir(parents=True, exist_ok=True)
+        weights = list(self.content(self.rank))  # from memory, so that the disk fills as fast as under torch.save
         with (folder / shard_name(self.rank, self.ranks)).open("wb") as file:
-            file.writelines(self.content(self.rank))
+            file.writelines(weights)
         self.barrier()
         if self.rank == 0:
-            (folder / "trainer_state.json").write_text(json.dumps({"global_step": self.saves, "seed": self.seed}))
+            state = {"global_step": self.saves, "seed": self.seed, "log_history": []}
+            (folder / "trainer_state.json").write_text(json.dumps(state))
+        if self.saves in self.options.pause:
+            self.report("paused")
+            while not Path(f"/tmp/{self.options.name}.delete-{self.saves}").exists():
+                time.sleep(STEP_SECONDS)
         for old in self.folders()[:-KEPT]:
             shutil.rmtree(old)
         self.report("saved")
@@ -144,5 +150,6 @@ if __name__ == "__main__":
     parser.add_argument("--first-seconds", type=float, default=2, help="time until a process saves for the first time")
     parser.add_argument("--frozen", type=float, default=0, help="share of the weights that never changes")
     parser.add_argument("--hold", type=int, action="append", default=[])
+    parser.add_argument("--pause", type=int, action="append", default=[])
     parser.add_argument("--own-shard", action="store_true", help="a rank reads only the shard that it wrote")
     Trainer(parser.parse_args()).run()
