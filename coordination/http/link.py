@@ -88,12 +88,12 @@ class Link:
         abort(self._socket)
 
     @contextmanager
-    def get(self, path: str, headers: Mapping[str, str] | None = None) -> Iterator[http.client.HTTPResponse]:
+    def get(self, path: str) -> Iterator[http.client.HTTPResponse]:
         """A 200 response, which must be read to its end. Raises LinkRefused, and LinkBroken, also while it is read."""
         with ExitStack() as stack:
             for tries_left in range(self.address.alternatives, -1, -1):
                 try:
-                    response = stack.enter_context(self._request("GET", path, headers=headers))
+                    response = stack.enter_context(self._request("GET", path))
                     break
                 except LinkBroken:
                     if not tries_left:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import threading
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -15,19 +16,24 @@ from functools import partial
 
 from coordination.http.link import Address, Links
 from p2p.filestore import local_parts
-from p2p.filestore.priorities import HEADER, Priority
+from p2p.filestore.keeper import COMING_SECONDS
+from p2p.filestore.priorities import Priority
 from p2p.filestore.store import Incoming, Missing, Store
 from p2p.system.tasks import cancel_all
 from p2p.transfer.content import CHUNK_BYTES
-from p2p.transfer.download import Download, Pace, Unavailable, fetch_tree
+from p2p.transfer.download import LOOK_SECONDS, Download, Pace, Unavailable, fetch_tree
 
 log = logging.getLogger(__name__)
 
 THREADS = 32  # concurrent downloads of each priority
 AGAIN_SECONDS = 2.0
 PATIENCE_SECONDS = 60.0  # a fetch fails after this long without progress
-ACTIVE_SECONDS = 5.0  # a fetch without data for this long pauses no other one
-TURN_SECONDS = 15.0  # the paused fetches of one priority get one request this often
+ACTIVE_SECONDS = 5.0  # a fetch without data for this long pauses no repair
+TURN_SECONDS = 15.0  # the paused repairs get one request this often
+
+
+class _Waited(Exception):
+    """The fetch has given way to one with the same files, and starts again."""
 
 
 class Fetch:
@@ -38,6 +44,7 @@ class Fetch:
         self.root, self.links = root, Links()
         self.hints: dict[str, None] = {}  # nodes that may have it
         self.took, self.moved_at = 0, 0.0  # bytes received, and when the last ones came
+        self.objects: set[str] = set()  # the large ones that it lacked when its last try began
         self.waiting = 0  # callers
         self.wishes: list[Priority] = []  # of the callers, and of those that are about to poll again
 
@@ -69,7 +76,9 @@ class Fetches:
         self._make_room, self._on_arrival = make_room, on_arrival
         # Separate from the threads that serve other nodes, or two nodes fetching from each other could deadlock.
         self._threads = {one: ThreadPoolExecutor(THREADS, thread_name_prefix="files-come") for one in Priority}
-        self._turn_at, self._claims = dict.fromkeys(Priority, time.monotonic()), local_parts.Claims(store)
+        self._turn_at = time.monotonic()  # of the last request for a large repair
+        self._receiving: set[Fetch] = set()  # also cancelled ones, until their thread ends
+        self._starting = threading.Lock()
         self._under_way: dict[str, Fetch] = {}
         self._bytes = 0  # of finished fetches
 
@@ -107,7 +116,7 @@ class Fetches:
             del self._under_way[fetch.root]
             self._bytes += fetch.took
 
-    async def wait(self, fetch: Fetch, priority: Priority = Priority.AWAITED) -> None:
+    async def wait(self, fetch: Fetch, priority: Priority = Priority.NORMAL) -> None:
         """Waits for the tree. Raises Unavailable or OSError."""
         with self.wanted(fetch, priority):
             await asyncio.shield(fetch.task)
@@ -149,6 +158,9 @@ class Fetches:
                 try:
                     await loop.run_in_executor(self._threads[fetch.priority], self._download, fetch, sources, loop)
                     return
+                except _Waited:
+                    until = loop.time() + PATIENCE_SECONDS
+                    continue
                 except Unavailable as error:
                     if fetch.took > took:
                         until = loop.time() + PATIENCE_SECONDS
@@ -162,32 +174,66 @@ class Fetches:
     def _download(self, fetch: Fetch, sources: Sequence[Address], loop: asyncio.AbstractEventLoop) -> None:
         begun = self._store.arriving(fetch.root)
         arrival = self._store.receive(begun.tree if begun is not None else fetch_tree(fetch.root, sources, fetch.links))
-        touched_at = arrival.touched_at
+        fetch.arrival, fetch.objects = arrival, local_parts.large_missing(arrival)
         try:
-            local_parts.admit(self._store, arrival, self._make_room)
-        except OSError:
-            if begun is None:
-                self._store.withdraw(arrival, untouched_since=touched_at)
-            raise
-        fetch.arrival, turn = arrival, partial(self._turn, fetch, arrival)
-        while True:
-            claim = self._claims.watch(arrival)
-            local_parts.fill(self._store, arrival, lambda: fetch.links.ended)
-            Download(arrival, links=fetch.links, pace=self._pace, done=fetch.count, turn=turn, claim=claim).run(sources)
-            with suppress(Missing):
-                arrival.finish()
-                break
+            self._start(fetch, arrival)
+            touched_at, receiving = arrival.touched_at, {one.root for one in self._receiving.copy()}
+            try:
+                local_parts.admit(self._store, arrival, self._make_room, self._under_way.copy().keys() - receiving)
+            except OSError:
+                if begun is None:
+                    self._store.withdraw(arrival, untouched_since=touched_at)
+                raise
+            turn, later = partial(self._turn, fetch, arrival), local_parts.repeated(arrival)
+            while True:
+                local_parts.fill(self._store, arrival, lambda: fetch.links.ended)
+                download = Download(arrival, links=fetch.links, pace=self._pace, done=fetch.count, turn=turn)
+                download.run(sources, but=later)
+                later = set()
+                with suppress(Missing):
+                    arrival.finish()
+                    break
+        finally:
+            if fetch.links.ended and fetch.root not in self._under_way:  # others may have its files and its space now
+                arrival.written_at, arrival.touched_at = 0.0, time.time() - COMING_SECONDS
+            self._receiving.discard(fetch)
         self._store.restore()
         loop.call_soon_threadsafe(self._on_arrival)  # also if the fetch was cancelled too late
 
-    def _turn(self, fetch: Fetch, arrival: Incoming) -> dict[str, str] | None:
-        """Pauses a fetch between its requests, which wastes no bytes, while a higher one receives data."""
-        now, priority = time.monotonic(), fetch.priority
-        higher = [one.moved_at for one in self._under_way.copy().values() if one.priority > priority and one.left]
-        is_outranked = any(now - moved_at < ACTIVE_SECONDS for moved_at in higher)
-        if is_outranked and fetch.left > CHUNK_BYTES and now - self._turn_at[priority] < TURN_SECONDS:
-            arrival.touched_at = arrival.written_at = time.time()  # it keeps its parts and its space
-            return None
-        self._turn_at[priority] = now
-        fetch.moved_at = fetch.moved_at or now  # lower ones would delay its first part
-        return {HEADER: priority.name}
+    def _start(self, fetch: Fetch, arrival: Incoming) -> None:
+        """Lets only one fetch at a time receive the same files, so that they are sent and stored once."""
+        with self._starting:
+            if not _overlaps(fetch, self._ahead_of(fetch)):
+                self._receiving.add(fetch)
+                return
+        while not fetch.links.ended and _overlaps(fetch, self._ahead_of(fetch)):
+            arrival.written_at, arrival.touched_at = 0.0, time.time()  # it keeps its parts, but reserves no space
+            fetch.links.wait(LOOK_SECONDS)
+        raise _Waited
+
+    def _ahead_of(self, fetch: Fetch) -> list[Fetch]:
+        return [*self._receiving.copy(), *self._above(fetch)]
+
+    def _above(self, fetch: Fetch) -> list[Fetch]:
+        return [one for one in self._under_way.copy().values() if one.priority > fetch.priority and one.left]
+
+    def _turn(self, fetch: Fetch, arrival: Incoming, is_idle: bool) -> bool:
+        """Pauses a repair between its requests, which wastes no bytes, while a normal fetch receives data."""
+        now, above = time.monotonic(), self._above(fetch)
+        if _overlaps(fetch, above):
+            if is_idle:
+                raise _Waited
+            return False
+        if fetch.priority is Priority.REPAIR and fetch.left > CHUNK_BYTES:
+            if now - self._turn_at < TURN_SECONDS and any(now - one.moved_at < ACTIVE_SECONDS for one in above):
+                arrival.touched_at = arrival.written_at = time.time()  # it keeps its parts and its space
+                return False
+            self._turn_at = now
+        fetch.moved_at = fetch.moved_at or now  # repairs would delay its first part
+        return True
+
+
+def _overlaps(fetch: Fetch, others: Sequence[Fetch]) -> bool:
+    """Whether one of the others lacks enough of the same files to be worth a wait."""
+    sizes = fetch.arrival.sizes if fetch.arrival is not None else {}
+    return any(sum(sizes[id] for id in fetch.objects & one.objects) >= CHUNK_BYTES for one in others)

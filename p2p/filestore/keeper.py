@@ -36,7 +36,6 @@ from p2p.filestore.snapshot_space import SnapshotSpace
 from p2p.filestore.store import Held, Store
 from p2p.transfer import packs
 from p2p.transfer.download import Pace
-from p2p.transfer.incoming import missing_once
 
 YOUNG_SECONDS = 3600.0
 SETTLED_SECONDS = 60.0  # a leader has received all pending results after this long
@@ -219,7 +218,7 @@ class Keeper:
     def coming_bytes(self, *, but: int = 0) -> int:
         """The bytes that other arrivals still need. The caller's own arrival, which lacks `but` bytes, is excluded."""
         since = time.time() - COMING_SECONDS
-        coming = list(missing_once(arrival for arrival in self._store.arrivals() if arrival.written_at >= since))
+        coming = [arrival.missing_bytes for arrival in self._store.arrivals() if arrival.written_at >= since]
         with suppress(ValueError):
             coming.remove(but)
         return sum(coming)

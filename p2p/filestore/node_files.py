@@ -41,7 +41,7 @@ from p2p.filestore.fetches import Fetch, Fetches
 from p2p.filestore.job_room import JobRoom
 from p2p.filestore.old_trees import OldTrees
 from p2p.filestore.peer_addresses import PeerAddresses
-from p2p.filestore.priorities import Priority, Uplink
+from p2p.filestore.priorities import Priority
 from p2p.filestore.store import Incoming, Missing, Store
 from p2p.filestore.untrusted.depositor import Depositor
 from p2p.filestore.untrusted.deposits import Deposits
@@ -144,7 +144,6 @@ class NodeFiles:
             make_room=lambda size: self.make_room(size),  # noqa: PLW0108 - the loops set these two later
             on_arrival=lambda: self.on_change(),  # noqa: PLW0108
         )
-        self.uplink = Uplink()
         self._soon: set[asyncio.Task[Any]] = set()
         self._spreading: dict[tuple[str, int], asyncio.Task[list[str]]] = {}  # by root and number of copies
         self._checks: dict[str, asyncio.Task[bool]] = {}  # verifications that are running or whose result is unclaimed
@@ -244,7 +243,7 @@ class NodeFiles:
 
     # -- downloading ---------------------------------------------------------------------------------------------------
 
-    async def ensure(self, root: str, *, hints: Collection[str] = (), priority: Priority = Priority.AWAITED) -> None:
+    async def ensure(self, root: str, *, hints: Collection[str] = (), priority: Priority = Priority.NORMAL) -> None:
         """Waits until this node has the tree. `hints` are nodes that may have it. Raises Unavailable or OSError."""
         if not self.store.has(root):
             async with self._explained(root):
@@ -359,7 +358,7 @@ class NodeFiles:
         if self.store.has(root):
             return {"has": True, "left": 0, "took": 0, "why": "", "free_bytes": await self.free_bytes()}
         why, until, fetch = "", time.monotonic() + HOLD_SECONDS, self.fetches.begin(root, [source] if source else ())
-        wish, linger = (Priority.NEW, CLIENT_POLL_SECONDS) if priority is None else (priority, NODE_POLL_SECONDS)
+        wish, linger = (Priority.NORMAL, CLIENT_POLL_SECONDS) if priority is None else (priority, NODE_POLL_SECONDS)
         try:
             with self.fetches.wanted(fetch, wish, linger_seconds=linger):
                 await _wait_unless(fetch.task, lambda: is_gone() or time.monotonic() > until)
@@ -468,11 +467,9 @@ class NodeFiles:
         free_bytes, at = self._free_on.get(node, (None, 0.0))
         return shortage(free_bytes) if time.monotonic() - at < SPACE_SECONDS else 0
 
-    async def give(self, root: str, node: str, *, priority: Priority = Priority.NEW) -> str:
+    async def give(self, root: str, node: str, *, priority: Priority = Priority.NORMAL) -> str:
         """Asks a node to take a copy. Returns the reason for a failure, or "". Cancelling this stops the transfer."""
-        is_rescue = priority is Priority.NEW and self.node not in self.peers.staying()  # it has a deadline
-        query = {"priority": "awaited" if is_rescue else priority.name.lower()}
-        query |= {"source": self.node} if self.store.has(root) else {}
+        query = {"priority": priority.name.lower()} | ({"source": self.node} if self.store.has(root) else {})
         while True:
             try:
                 answer = await self.ask(node, f"/trees/{root}/hold?{urlencode(query)}")

@@ -606,7 +606,8 @@ class Store:
                     arrival = self._arrivals.get(entry.name)
                     if arrival is not None and (arrival.is_busy or arrival.touched_at >= before):
                         continue
-                    if newest < (time.time() - ABANDONED_SECONDS if arrival in self._damaged else before):
+                    is_known = arrival is not None and arrival not in self._damaged  # then `touched_at` decides
+                    if is_known or newest < (time.time() - ABANDONED_SECONDS if arrival else before):
                         self._arrivals.pop(entry.name, None)
                         self._throw_away(Path(entry.path))
 

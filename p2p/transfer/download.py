@@ -10,9 +10,8 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
-from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from itertools import takewhile
 
@@ -94,7 +93,6 @@ class _Batch:
     """The parts of one request."""
 
     parts: deque[int]  # not received yet
-    headers: Mapping[str, str]
     late_at: float
     doubled: bool = False  # also requested from another node
 
@@ -109,14 +107,12 @@ class Download:
         links: Links | None = None,
         pace: Pace | None = None,
         done: Callable[[int], None] = lambda size: None,
-        turn: Callable[[], Mapping[str, str] | None] = dict,
-        claim: Callable[[list[int]], AbstractContextManager[list[int]]] = nullcontext,
+        turn: Callable[[bool], bool] = lambda is_idle: True,
     ) -> None:
         """`done` is called with the size of new parts, by one thread at a time. Ending `links` cancels the download.
-        `turn` returns the headers of the next request, or None to pause. `claim` surrounds a request, and yields the
-        parts to ask for. It has taken the others from elsewhere, or leaves them for later."""
+        `turn` is told whether no request is open, and returns whether the next one may be sent now."""
         self._arrival, self._links, self._pace, self._done = arrival, links or Links(), pace or Pace(), done
-        self._turn, self._claim = turn, claim
+        self._turn = turn
         self._changed = threading.Condition()  # guards all that follows
         self._missing: set[int] = set()
         self._left: deque[int] = deque()  # missing parts that are not requested now
@@ -126,12 +122,12 @@ class Download:
         self._said: list[str] = []
         self._failure: Exception | None = None
 
-    def run(self, sources: Sequence[Address]) -> None:
-        """Returns when nothing is missing. Raises Unavailable, Stopped, or OSError for the local disk."""
+    def run(self, sources: Sequence[Address], *, but: Container[int] = ()) -> None:
+        """Downloads all `but` those parts. Raises Unavailable, Stopped, or OSError for the local disk."""
         by_node: dict[str, list[Address]] = {}
         for address in sources:
             by_node.setdefault(address.node, []).append(address)
-        while missing := self._arrival.missing():
+        while missing := [number for number in self._arrival.missing() if number not in but]:
             self._missing, self._left = set(missing), deque(missing)
             each = STREAMS // min(len(by_node) or 1, STREAMS) if self._arrival.missing_bytes > MOST_BATCH_BYTES else 1
             self._sources = deque((addresses, turn > 0) for turn in range(each) for addresses in by_node.values())
@@ -175,9 +171,7 @@ class Download:
             while (batch := self._next(link, size, is_extra=is_extra)) is not None:
                 began, before = time.monotonic(), len(batch.parts)
                 try:
-                    with self._claim(list(batch.parts)) as numbers:
-                        before = self._narrow(batch, numbers) if len(numbers) < before else before
-                        self._fetch(link, batch, buffer)
+                    self._fetch(link, batch, buffer)
                     failures, taken = 0, time.monotonic() - began
                     size = min(max(int(size / max(taken, 0.001)), CHUNK_BYTES), 2 * size, MOST_BATCH_BYTES)
                 except _Enough:
@@ -206,7 +200,7 @@ class Download:
                 if not self._left and not self._asked:
                     return None
                 is_due = (self._left or (first and first.late_at <= now)) and (is_fast or not is_extra)
-                if not is_due or (headers := self._turn()) is None:
+                if not is_due or not self._turn(not self._asked):
                     self._changed.wait(LOOK_SECONDS)
                     continue
                 if self._left or first is None:
@@ -214,21 +208,9 @@ class Download:
                     found = sorted({self._left.popleft() for _ in found})  # returned parts are queued out of order
                 else:
                     first.doubled, found = True, [number for number in first.parts if number in self._missing]
-                batch = self._asked[link] = _Batch(deque(found), headers, now + LATE_SECONDS)
+                batch = self._asked[link] = _Batch(deque(found), now + LATE_SECONDS)
                 return batch
             return None
-
-    def _narrow(self, batch: _Batch, numbers: list[int]) -> int:
-        """Leaves only these parts in the batch, and returns their number. Raises _Enough if there are none."""
-        with self._changed:
-            others, batch.parts = set(batch.parts).difference(numbers), deque(numbers)
-            self._missing -= {number for number in others if not self._arrival.is_missing(number)}
-            self._left.extend(sorted(others & self._missing))
-            if not self._missing:
-                self._finish()
-        if not numbers:
-            raise _Enough
-        return len(numbers)
 
     def _give_back(self, link: Link) -> None:
         """Makes the link's unreceived parts available to others."""
@@ -246,7 +228,7 @@ class Download:
     def _fetch(self, link: Link, batch: _Batch, buffer: memoryview) -> None:
         """Requests a batch, and removes its parts as they arrive."""
         arrival = self._arrival
-        with link.get(f"/trees/{arrival.tree.root}/parts?parts={ranges(batch.parts)}", batch.headers) as response:
+        with link.get(f"/trees/{arrival.tree.root}/parts?parts={ranges(batch.parts)}") as response:
             while batch.parts:
                 numbers, size = _first_group(batch.parts, arrival.parts.lengths)
                 read_into(response, buffer[:size])

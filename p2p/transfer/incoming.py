@@ -62,8 +62,8 @@ class Incoming:
         self._prefix = f"{folder}{os.sep}"  # a Path for each of thousands of files takes longer than the work on them
         self.sizes = self.parts.sizes()  # of the objects
         self.packs = Drafts()
-        self.shared: set[str] = set()  # objects whose file is that of another arrival too
-        self._taken: set[str] = set()  # objects whose file may be a job's
+        self._stored: set[str] = set()  # objects that the store got from another tree meanwhile
+        self._moves = 0  # how many files other arrivals have taken over
         self.missing_bytes = 0
         self.touched_at = time.time()  # the last activity
         self.written_at = 0.0  # the last write of data
@@ -121,22 +121,18 @@ class Incoming:
         with self._lock:
             self._missing, self.missing_bytes = missing, size
 
-    def _mark_received(self, objects: Mapping[int, str], path: str) -> None:
-        """`objects` are by the numbers of the parts that were written to `path`."""
+    def _mark_received(self, objects: Mapping[int, str], path: str, moves: int | None = None) -> None:
+        """`objects` are by the numbers of the parts that were written to `path`, after that many `_moves`."""
         with self._lock:
             assert self._missing is not None, "prepare comes first"
             for number, id in objects.items():
-                if number in self._missing:
+                if number in self._missing and moves in (None, self._moves):
                     del self._missing[number]
                     self.missing_bytes -= self.parts.lengths[number]
                     self.packs.note(id, path)
 
     def is_missing(self, number: int) -> bool:
         return self._missing is not None and number in self._missing
-
-    def missing_of(self, ids: Iterable[str]) -> int:
-        """The missing bytes of these objects."""
-        return sum(self.parts.lengths[number] for number in self.parts.of_objects(ids) if self.is_missing(number))
 
     def missing(self) -> list[int]:
         with self._lock:
@@ -186,7 +182,7 @@ class Incoming:
             yield run
 
     def _write(self, run: _Run, data: memoryview) -> None:
-        self.written_at = self.touched_at
+        self.written_at, moves = self.touched_at, self._moves
         try:
             handle = os.open(run.path, os.O_WRONLY | os.O_CREAT | BINARY, 0o600)
             try:
@@ -197,38 +193,37 @@ class Incoming:
             finally:
                 os.close(handle)
         except OSError:
-            if not all(map(self.confirm, run.objects)):
+            if any(map(self.is_missing, run.objects)):
                 raise
-            return  # another caller has written them, and the tree or the shared file is complete
-        self._mark_received(run.objects, run.path)
+            return  # another caller has written them, and the tree is complete
+        self._mark_received(run.objects, run.path, moves)
 
     def path_of(self, id: str) -> Path:
         return self.folder / id
 
-    def can_share(self, id: str) -> bool:
-        """Whether another arrival may write to this one's file of an object."""
-        try:
-            return id not in self._taken and bool(self.path_of(id).stat().st_mode & 0o200)
-        except FileNotFoundError:
-            return self._lacks(id)
+    def skip_stored(self, ids: Collection[str]) -> None:
+        """Stops waiting for those of these objects that the store has by now."""
+        with self._whole:
+            for id in set(ids).difference(self._store.lacking({id: self.sizes[id] for id in ids}, self.tree.root)):
+                self._stored.add(id)
+                self._mark_received(dict.fromkeys(self.parts.of_objects([id]), id), self._prefix + id)
+                _unlink(self._prefix + id)
 
-    def share(self, id: str, other: Incoming) -> None:
-        """Hard-links the other's file of an object, which thus takes its space once. Each arrival still verifies every
-        part, so neither relies on the other. Raises OSError."""
+    def take_over(self, id: str, other: Incoming) -> None:
+        """Moves the other's file of an object here, and verifies its parts. Raises OSError if this arrival has one."""
         with other._whole:
-            if other.can_share(id) and self._lacks(id) and not self.path_of(id).exists():
-                os.close(os.open(other.path_of(id), os.O_WRONLY | os.O_CREAT | BINARY, 0o600))
-                os.link(other.path_of(id), self.path_of(id))
-                self.shared.add(id)
-                other.shared.add(id)
-
-    def confirm(self, number: int) -> bool:
-        """Whether a part is here, also if another arrival has written it."""
-        id, self.touched_at = self.parts[number].object, time.time()
-        with suppress(OSError), self.path_of(id).open("rb") as file:
-            if self.is_missing(number) and self._is_there(number, file.fileno()):
-                self._mark_received({number: id}, self._prefix + id)
-        return not self.is_missing(number)
+            status = other.path_of(id).stat()
+            if status.st_nlink > 1 or not status.st_mode & 0o200 or id in other._stored or other._missing is None:
+                return  # a job's file must not be written to
+            os.link(other.path_of(id), self.path_of(id))
+            other.path_of(id).unlink()
+            with other._lock:
+                other._moves += 1
+                lost = [number for number in other.parts.of_objects([id]) if number not in other._missing]
+                other._missing.update(dict.fromkeys(lost))
+                other.missing_bytes += sum(other.parts.lengths[number] for number in lost)
+        with self._whole:
+            self._mark_received(dict.fromkeys(self._received_earlier(id), id), self._prefix + id)
 
     def release_packs(self) -> None:
         """The store takes the packs over. An object that it loses from now on arrives as a file of its own."""
@@ -248,7 +243,6 @@ class Incoming:
                 raise BadPart(f"{source} changed while it was being stored")
             with self._whole:
                 if self._lacks(id):
-                    self._taken.add(id)
                     os.replace(draft, target)  # noqa: PTH105 - see `_prefix`
                     self._mark_received(dict.fromkeys(self.parts.of_objects([id]), id), target)
         except OSError:
@@ -274,22 +268,13 @@ class Incoming:
         if missing := self.missing():
             raise Missing(f"{len(missing)} parts of {self.tree.root[:12]} have not arrived")
         self.touched_at = time.time()
-        here = {entry.name for entry in os.scandir(self.folder)}
-        if self.shared:  # the other arrival may have stored them
-            here -= self.shared.difference(self._store.lacking({id: self.sizes[id] for id in self.shared.copy()}))
+        here = {entry.name for entry in os.scandir(self.folder)} - self._stored
         others = self.sizes.keys() - here - self.packs.ids()
         if gone := self._store.lacking({id: self.sizes[id] for id in others}, self.tree.root):
+            self._stored.difference_update(gone)
             self._set_missing(self.parts.of_objects(gone))
             raise Missing(f"{len(gone)} files of {self.tree.root[:12]} were damaged on this disk")
         return [id for id in self.sizes if id in here]
-
-
-def missing_once(arrivals: Iterable[Incoming]) -> Iterator[int]:
-    """The missing bytes of each arrival. A shared file counts for the first one only."""
-    counted: set[str] = set()
-    for arrival in arrivals:
-        yield arrival.missing_bytes - arrival.missing_of(counted & arrival.shared)
-        counted |= arrival.shared
 
 
 def finish_together(store: Objects, arrivals: Iterable[Incoming]) -> None:

@@ -44,7 +44,7 @@ FAULTS: dict[str, Fault] = {
     "a repair shares the link with a restore": Fault(
         "01112d77",
         "p2p/filestore/fetches.py",
-        "if one.priority > priority and one.left]",
+        "if one.priority > fetch.priority and one.left]",
         "if False]",
         "tests/unit/p2p/filestore/test_priorities.py::test_joined_fetch_takes_the_highest_priority",
     ),
@@ -78,23 +78,23 @@ FAULTS: dict[str, Fault] = {
     ),
     "concurrent trees download their common parts twice": Fault(
         "f19e9349",
-        "p2p/filestore/local_parts.py",
-        "if digest in others:",
-        "if False:",
+        "p2p/filestore/fetches.py",
+        "if not _overlaps(fetch, self._ahead_of(fetch)):",
+        "if True:",
         "tests/unit/p2p/filestore/test_local_parts.py::test_concurrent_trees_download_and_store_their_common_parts_once",
     ),
     "arriving trees store a common file twice": Fault(
         "f19e9349",
         "p2p/filestore/local_parts.py",
-        "arrival.share(id, other)",
+        "arrival.take_over(id, other)",
         "pass",
         "tests/unit/p2p/filestore/test_local_parts.py::test_parts_of_a_superseded_tree_are_neither_downloaded_nor_stored_again",
     ),
-    "a download writes to a job's file": Fault(
+    "a download takes over a job's file": Fault(
         "f19e9349",
         "p2p/transfer/incoming.py",
-        "id not in self._taken and ",
-        "",
+        "status.st_nlink > 1 or not",
+        "not",
         "tests/unit/p2p/filestore/test_local_parts.py::test_linked_file_of_a_job_is_never_shared",
     ),
     "a source gets one request at a time": Fault(

@@ -82,7 +82,7 @@ class Prefetch:
             if is_snapshot:
                 await member_trees.bring(self.files, self.job, root)
             else:
-                await self.files.ensure(root, priority=Priority.REPAIR if self.is_spare else Priority.AWAITED)
+                await self.files.ensure(root, priority=Priority.REPAIR if self.is_spare else Priority.NORMAL)
         finally:
             self.space.promised -= size
 

@@ -149,7 +149,7 @@ async def keep(request: web.Request) -> web.Response:
 @routes.post("/trees/{root}/hold", Policy(ADMIN, LOCAL, held=True))
 async def hold(request: web.Request) -> web.StreamResponse:
     """Makes this node, or ?node=, fetch a copy from ?source= or any holder. Responds within seconds with ``{"has",
-    "left", "took", "why"}``, and the client polls until `has`. With ?priority= (awaited, new or repair), the fetch
+    "left", "took", "why"}``, and the client polls until `has`. With ?priority= (normal or repair), the fetch
     stops as soon as the client disconnects or pauses."""
     check_query(request, "source", "node", "priority")
     named = query_text(request, "priority", tuple(one.name.lower() for one in priorities.Priority))
@@ -248,7 +248,6 @@ async def parts(request: web.Request) -> web.StreamResponse:
         return await from_elsewhere(request, root, request.rel_url.raw_path_qs, partial(_archived_parts, request))
     with parts_errors():
         pieces, size = await files.run(_pieces, numbered, query_text(request, "parts") or "")
-    await files.uplink.admit(request.headers.get(priorities.HEADER, ""))
     response = web.StreamResponse(headers={"Content-Type": BYTES, "Content-Length": str(size)})
     await response.prepare(request)
     if request.method != "HEAD":

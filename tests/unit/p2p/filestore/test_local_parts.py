@@ -10,11 +10,13 @@ import pytest
 
 from p2p.filestore import local_parts
 from p2p.filestore.fetches import Fetches
+from p2p.filestore.keeper import COMING_SECONDS
+from p2p.filestore.priorities import Priority
 from p2p.filestore.store import Missing, Store
 from p2p.filestore.untrusted.deposits import Deposit, Proofs
+from p2p.transfer import incoming
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.download import Pace
-from p2p.transfer.incoming import missing_once
 from p2p.transfer.sending.scan import scan
 from tests.support.patience import HUNG
 from tests.unit.p2p.transfer.sources import serving
@@ -42,9 +44,25 @@ class Node:
         self.sources.append(self.stack.enter_context(serving(self.folder / f"{len(self.sources)}", files)))
         return self.sources[-1]
 
-    async def fetch(self, source):
-        await asyncio.wait_for(self.fetches.wait(self.fetches.begin(source.tree.root, ())), HUNG)
+    async def fetch(self, source, priority=Priority.NORMAL):
+        await asyncio.wait_for(self.fetches.wait(self.fetches.begin(source.tree.root, ()), priority), HUNG)
         assert self.store.verify(source.tree.root)
+
+    async def hold_up(self, source, priority=Priority.NORMAL, *, at=0):
+        """Starts a fetch whose source stops before part `at`, until another fetch waits for it."""
+        is_asked, self.go_on, ahead_of = threading.Event(), threading.Event(), self.fetches._ahead_of
+
+        def send(source, number, data):
+            if number == at:
+                is_asked.set()
+                assert self.go_on.wait(HUNG)
+            return data
+
+        source.send = send
+        task = asyncio.create_task(self.fetch(source, priority))
+        assert await asyncio.to_thread(is_asked.wait, HUNG)
+        self.fetches._ahead_of = lambda fetch: (ahead_of(fetch), self.go_on.set())[0]
+        return task
 
     def begin(self, source, *numbers):
         arrival = self.store.receive(source.tree)
@@ -90,47 +108,64 @@ async def test_equal_parts_of_one_tree_are_downloaded_once(node):
 
 async def test_concurrent_trees_download_and_store_their_common_parts_once(node):
     trees = node.source(model="abcd"), node.source(renamed="abcd", next="abce")
-    is_asked, go_on = threading.Event(), threading.Event()
-    trees[0].send = lambda source, number, data: is_asked.set() or (go_on.wait(HUNG) and data)
-    first = asyncio.create_task(node.fetch(trees[0]))
-    assert await asyncio.to_thread(is_asked.wait, HUNG)
-    claim = node.fetches._claims._claim
-    node.fetches._claims._claim = lambda *arguments: go_on.set() or claim(*arguments)
-    await asyncio.gather(first, node.fetch(trees[1]))
+    first = await node.hold_up(trees[0])
+    await asyncio.gather(first, node.fetch(trees[1]), node.fetch(node.source(third="abcd")))
     assert node.received == 5
-    assert node.store.used_bytes <= 12 * CHUNK_BYTES
-    assert node.store.sweep() == 8 * CHUNK_BYTES
+    assert node.store.used_bytes == sum(node.room) == 8 * CHUNK_BYTES
+
+
+async def test_restore_takes_over_the_file_of_a_repair(node):
+    old, new = node.source(model="abcdef", other="gh"), node.source(model="abcdef")
+    repair = await node.hold_up(old, Priority.REPAIR)
+    await asyncio.gather(repair, node.fetch(new))
+    assert (sorted(old.sent), sorted(new.sent)) == ([0, 1, 6, 7], [2, 3, 4, 5])
+    assert node.store.used_bytes == 8 * CHUNK_BYTES
+
+
+async def test_cancelled_fetch_leaves_its_file_and_its_space_at_once(node):
+    old, new = node.source(model="abc", other="de"), node.source(model="abc")
+    cancelled = await node.hold_up(old, at=2)
+    cancelled.cancel()
+    await asyncio.wait([task := node.fetches._under_way[old.tree.root].task])
+    assert task.cancelled()
+    await node.fetch(new)
+    assert (new.sent, node.room[-1]) == ([2], CHUNK_BYTES)
+    node.store.sweep()
+    assert [one.written_at for one in node.store.arrivals()] == [0]
+    node.store.sweep(abandoned_seconds=COMING_SECONDS)
+    assert not node.store.arrivals()
+
+
+async def test_part_that_is_written_while_its_file_is_taken_over_stays_missing(node, monkeypatch):
+    source = node.source(model="abc")
+    old, new = node.begin(source, 0), node.begin(node.source(renamed="abc"))
+    monkeypatch.setattr(incoming, "write_behind", lambda *_: new.take_over(source.tree.entries[0].object, old))
+    old.write(1, content("b"))
+    assert (sorted(old.missing()), new.missing()) == ([0, 1, 2], [2])
 
 
 async def test_parts_of_a_superseded_tree_are_neither_downloaded_nor_stored_again(node):
     old, new = node.source(model="abc", other="de"), node.source(model="abc", other="df")
-    node.begin(old, 0, 1, 3).written_at = 0
-    arrival = node.begin(new)
-    assert node.room[-1] == 3 * CHUNK_BYTES
+    node.begin(old, 0, 1, 3).touched_at = 0
     id = old.tree.entries[0].object
     inode = node.store.arriving(old.tree.root).path_of(id).stat().st_ino
-    assert arrival.path_of(id).stat().st_ino == inode
     await node.fetch(new)
-    assert node.received == 2
+    assert (node.received, node.room[-1]) == (2, 3 * CHUNK_BYTES)
     await node.fetch(old)
     assert node.received == 3
     assert (node.store.object_path(id).stat().st_ino, node.store.object_path(id).stat().st_nlink) == (inode, 1)
     assert node.store.used_bytes == 7 * CHUNK_BYTES
 
 
-async def test_space_for_a_shared_file_is_reserved_once(node):
-    arrivals = node.begin(node.source(model="abc"), 0), node.begin(node.source(model="abc", other="d"))
-    assert node.room == [3 * CHUNK_BYTES, CHUNK_BYTES]
-    assert list(missing_once(arrivals)) == [2 * CHUNK_BYTES, CHUNK_BYTES]
-
-
 async def test_linked_file_of_a_job_is_never_shared(node):
     source = node.source(model="ab")
     id, of_job = source.tree.entries[0].object, node.folder / "0/folder/model"
-    node.store.receive(source.tree).take(id, of_job, link=True)
+    (arrival := node.store.receive(source.tree)).take(id, of_job, link=True)
+    arrival.touched_at = 0
     of_job.write_bytes(content("zz"))
     await node.fetch(node.source(renamed="ab"))
     assert of_job.read_bytes() == content("zz")
+    assert arrival.path_of(id).samefile(of_job)
 
 
 async def test_search_does_not_grow_with_the_store(node, monkeypatch):

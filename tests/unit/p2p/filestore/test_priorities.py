@@ -9,9 +9,9 @@ from contextlib import ExitStack
 import pytest
 
 from coordination.http.link import LinkRefused
-from p2p.filestore import fetches, node_files, priorities
+from p2p.filestore import fetches, node_files
 from p2p.filestore.fetches import Fetches
-from p2p.filestore.priorities import Priority, Uplink
+from p2p.filestore.priorities import Priority
 from p2p.filestore.store import Store
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.download import Pace
@@ -44,7 +44,7 @@ class Receiver:
         return asyncio.create_task(self.fetches.wait(self.fetches.begin(source.tree.root, ()), priority))
 
     async def pause_other(self, priority):
-        waiting = [self.fetch(self.urgent, Priority.AWAITED)]
+        waiting = [self.fetch(self.urgent, Priority.NORMAL)]
         assert await asyncio.to_thread(self.is_asked.wait, HUNG)
         waiting.append(self.fetch(self.other, priority))
         assert await asyncio.to_thread(self.paused.wait, HUNG)
@@ -67,9 +67,8 @@ async def node(tmp_path, monkeypatch):
         await made.fetches.stop()
 
 
-@pytest.mark.parametrize("priority", [Priority.REPAIR, Priority.NEW])
-async def test_lower_fetch_pauses_until_the_restore_is_complete(node, priority):
-    waiting = await node.pause_other(priority)
+async def test_repair_pauses_until_the_restore_is_complete(node):
+    waiting = await node.pause_other(Priority.REPAIR)
     assert not any("parts" in path for path in node.other.asked)
     node.go_on.set()
     await asyncio.gather(*waiting)
@@ -78,7 +77,7 @@ async def test_lower_fetch_pauses_until_the_restore_is_complete(node, priority):
 
 async def test_joined_fetch_takes_the_highest_priority(node):
     restore, repair = await node.pause_other(Priority.REPAIR)
-    await asyncio.gather(repair, node.fetch(node.other, Priority.AWAITED))
+    await asyncio.gather(repair, node.fetch(node.other, Priority.NORMAL))
     assert not restore.done()
 
 
@@ -90,19 +89,22 @@ async def test_repair_continues_beside_a_stalled_or_endless_restore(node, monkey
     assert not restore.done()
 
 
-async def test_source_delays_only_repairs_for_a_restore(monkeypatch):
-    monkeypatch.setattr(priorities, "SERVING_SECONDS", 10 * HUNG)
-    uplink = Uplink()
-    order = ["REPAIR", "AWAITED", "REPAIR", "NEW", ""]
-    requests = [asyncio.create_task(uplink.admit(priority)) for priority in order]
-    await requests[-1]
-    assert [request.done() for request in requests] == [True, True, False, True, True]
-    requests[2].cancel()
-    monkeypatch.setattr(priorities, "DELAY_SECONDS", 0.01)
-    await asyncio.wait_for(uplink.admit("REPAIR"), HUNG)
+async def test_first_copy_does_not_pause_for_a_slow_input(node):
+    slow = node.fetch(node.urgent, Priority.NORMAL)
+    assert await asyncio.to_thread(node.is_asked.wait, HUNG)
+    await asyncio.wait_for(node.fetch(node.other, Priority.NORMAL), HUNG)
+    assert not slow.done() and not node.paused.is_set()
 
 
-@pytest.mark.parametrize(("priority", "continues"), [(Priority.NEW, False), (None, True)])
+async def test_small_trees_do_not_use_up_the_turn_of_a_paused_repair(node, tmp_path):
+    await node.pause_other(Priority.REPAIR)
+    turn_at = node.fetches._turn_at
+    with serving(tmp_path / "log", {"log": b"a line"}) as node.other:
+        await asyncio.wait_for(node.fetch(node.other, Priority.REPAIR), HUNG)
+    assert node.fetches._turn_at == turn_at
+
+
+@pytest.mark.parametrize(("priority", "continues"), [(Priority.NORMAL, False), (None, True)])
 async def test_fetch_stops_when_the_polling_node_disconnects(here, priority, continues):  # noqa: F811
     """A client of an earlier release may disconnect between its polls."""
     here.files.fetches._sources = lambda fetch: asyncio.Event().wait()
@@ -136,13 +138,3 @@ async def test_older_release_is_asked_without_a_priority(here):  # noqa: F811
 
     here.files._post = post
     assert await here.files.give(here.root, "n3", priority=Priority.REPAIR) == ""
-
-
-async def test_last_snapshot_of_a_leaving_node_does_not_pause_for_a_prefetch(here):  # noqa: F811
-    del here.files.give
-    paths = []
-    here.files._post = lambda links, addresses, path, body: paths.append(path) or {"has": True}
-    for is_leaving in (False, True):
-        here.cluster.put("n1", leaving=is_leaving)
-        await here.files.replicate(here.root, 1 if is_leaving else 2)
-    assert [path.partition("?")[2] for path in paths] == ["priority=new&source=n1", "priority=awaited&source=n1"]
