@@ -31,21 +31,24 @@ async def of_job(leader: LeaderCore, record: JobRecord) -> AtRisk | None:
         reports = [report for report in reports if report.unrecorded < report.saves]
     saves = max((report.saves if is_exposed else report.unrecorded for report in reports), default=None)
     says = f"{span(seconds)} of work" + (f" and {count(saves, 'save')}" if saves else "")
+    is_retry = standing.attempt > 1
     if is_exposed:
-        says += f"{', and the earlier attempts' * (standing.attempt > 1)}: no other node has its files"
+        says += f"{', and the earlier attempts' if is_retry else ''}: no other node has its files"
     elif standing.started_over:
         says += ": it does not resume from its checkpoints"
     elif not saved:
-        says += f": no checkpoint{' of this attempt' * (standing.attempt > 1)} is on another node yet"
+        says += f": no checkpoint{' of this attempt' if is_retry else ''} is on another node yet"
     return {"seconds": seconds, "saves": saves, "is_protected": bool(saved) and not is_exposed, "says": says}
 
 
 def _is_exposed(leader: LeaderCore, leases: list[Lease], roots: tuple[str, ...]) -> bool:
     """Whether one host has the only copy of these trees. A new leader first waits for the nodes' reports."""
-    nodes, hosts = set(leader.nodes()), {lease.worker for lease in leases}
-    is_known = nodes <= leader.files.reported or leader.led_for_seconds() * 1000 >= leader.lease_ms
-    holders = map(leader.files.holders, roots if is_known else ())
-    return len(nodes) == 1 or any(len(some) <= 1 and some <= hosts for some in holders)
+    if all(node == leases[0].worker for node in leader.nodes()):
+        return True
+    if leader.led_for_seconds() * 1000 < leader.lease_ms and not leader.files.reported >= set(leader.nodes()):
+        return False
+    hosts = {lease.worker for lease in leases}
+    return any(len(holders) <= 1 and holders <= hosts for holders in map(leader.files.holders, roots))
 
 
 def warnings(report: SaveReport | None) -> Iterator[JobWarning]:
@@ -58,7 +61,8 @@ def warnings(report: SaveReport | None) -> Iterator[JobWarning]:
     if report.size < LARGE_BYTES:
         return
     fields = {"save_bytes": report.size, "copy_seconds": round(report.copy_seconds)}
-    copy = f"copying a save of {size_of(report.size)} takes {'over ' * report.is_copying}{span(report.copy_seconds)}"
+    takes = "takes over" if report.is_copying else "takes"
+    copy = f"copying a save of {size_of(report.size)} {takes} {span(report.copy_seconds)}"
     if report.copy_seconds > max(report.every_seconds, SLOW_SECONDS) and report.every_seconds:
         text = f"the link cannot keep up with its saves: it saves every {span(report.every_seconds)}, but {copy}"
         yield LINK_BEHIND(f"{text}, and {saves}. Make the saves smaller, or use a faster link", **fields)
