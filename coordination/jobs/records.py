@@ -162,7 +162,7 @@ class StoringMember(TypedDict):
 
     rank: Annotated[int, says("rank of the gang member; otherwise 0")]
     worker: str
-    holds_resources: Annotated[bool, says("whether its resources stay reserved, because earlier results wait there")]
+    holds_resources: Annotated[bool, says("whether its resources stay reserved until its files are safe")]
     outputs: Annotated[LeftFiles | None, says("its probable outputs, once they can be downloaded")]
 
 

@@ -17,7 +17,7 @@ class Exit(NamedTuple):
     attempt: int
     rank: int = 0
     gpus: tuple[str, ...] = ()
-    holds_resources: bool = False  # because the files of too many earlier attempts are waiting on its node
+    holds_resources: bool = False  # because it may be retried, or too many earlier results wait on its node
     outputs: bytes | None = None  # that its result will probably have (`Outputs.packed`), once its node can serve them
 
     def shown(self, worker: str) -> StoringMember:

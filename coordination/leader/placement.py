@@ -15,7 +15,7 @@ from coordination.leader.leases import Notice
 from coordination.leader.next_hosts import NextHosts
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.proposals import after_events
-from coordination.leader.restores import Disk, Restores
+from coordination.leader.restores import Restores
 from coordination.leader.rounds import HUNG_UP, PlacementRounds, WorkerCapacity
 from coordination.queue.pending_lanes import ChangedLanes, GivenUp
 from coordination.queue.specs import parsed
@@ -59,7 +59,7 @@ class Placement:
         """The placement state for a new term, with no nodes, running attempts or past usage."""
         leader = self._leader
         self._scoring, self.next_hosts = RoomScoring(), NextHosts(leader, self._maintenance)
-        self.restores, self.asked_at = Restores(leader), dict[str, int]()  # when each worker last asked for work
+        self.restores = Restores(leader)
         floors = {name: kind.floor for name, kind in leader.kinds.by_name.items() if kind.floor is not None}
         candidates = Candidates(self._scoring)
         candidates.has_files = lambda node, root: leader.files.is_on(node, root)  # noqa: PLW0108 - it is replaced
@@ -92,7 +92,7 @@ class Placement:
 
     # -- claims ------------------------------------------------------------------------------------------------
 
-    def update_capacity(self, capacity: WorkerCapacity, disk: Disk | None = None) -> None:
+    def update_capacity(self, capacity: WorkerCapacity) -> None:
         """Records a worker's capacity and reconsiders its parked claim. Raises Refused (429) beyond MAX_WORKERS."""
         leader = self._leader
         leader.check_leads()
@@ -100,9 +100,7 @@ class Placement:
         if worker not in leader.rounds.capacities and len(leader.rounds.capacities) >= MAX_WORKERS:
             raise Refused(429, f"{MAX_WORKERS} workers are known already; clear the inactive ones")
         leader.note_contact(worker)
-        if disk is not None:
-            self.restores.is_due |= worker not in self.restores.disks
-            self.restores.disks[worker] = disk
+        self.restores.note_room(worker, capacity.disk_room)
         leader.rounds.update_capacity(capacity)
 
     async def claim(
@@ -127,7 +125,6 @@ class Placement:
             # Notices must not wait for work, so only jobs that are available now are sent with them.
             has_news = bool(notices) or worker in self.next_hosts.uninformed or worker in summoned
             jobs = await leader.rounds.wait(worker, now if has_news else until, gone)
-            self.asked_at[worker] = self._clock.mono_ms()
             if jobs and gone():
                 await leader.release_in_progress([job["id"] for job in jobs], HUNG_UP)
                 return [], notices
@@ -173,9 +170,8 @@ class Placement:
         candidates = leader.rounds.planner.candidates
         for worker in [name for name in candidates.nodes if not leader.is_present(name)]:
             leader.rounds.planner.remove_node(worker)
-            self.asked_at.pop(worker, None)
-            self.restores.disks.pop(worker, None)
-        self.restores.is_due = True
+            self.restores.note_room(worker, None)
+        self.restores.tick()
         leader.rounds.planner.shares.forget_idle(now)
         waiting = [(lane.need, lane.count) for lane in leader.rounds.planner.lanes.values()]
         if self._scoring.due() or (waiting and self._scoring.epoch == 0):

@@ -4,12 +4,14 @@ Such a job gets its own lane without those nodes. It then delays no other job, a
 from __future__ import annotations
 
 import json
+from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import NamedTuple
 
 from coordination.leader.core import LeaderCore
+from coordination.leader.files.lost import LOST
 from coordination.queue.pending_lanes import ChangedLanes, ReadyLane
-from coordination.queue.state_machine import Claimed
+from coordination.queue.tables.files import Outputs
 from coordination.scheduling.fit import need_of, without_hints
 from coordination.scheduling.reasons import Miss
 from coordination.wording import size_of
@@ -18,43 +20,66 @@ READS = 3  # in one round, while jobs keep returning to the queue
 LARGE_BYTES = 16 << 20  # a smaller snapshot does not affect placement
 
 
-class Disk(NamedTuple):
-    """What a worker reports with its capacity. `room` is the bytes of files that fit once it has freed what it can."""
-
-    room: int
-    is_full: bool
+class _Restore(NamedTuple):
+    seq: int
+    requires: str
+    trees: list[Outputs]  # one for each member
+    total: Callable[[Iterable[int]], int]  # of their sizes; the smallest if each member restores only its own
 
 
 class Restores:
     def __init__(self, leader: LeaderCore) -> None:
         self._leader = leader
-        self.disks: dict[str, Disk] = {}  # a worker that reports none is not excluded
         self.unread: set[str] = set()  # jobs that are queued again, or have another snapshot
-        self.is_due = False  # the room on the nodes must be compared again
-        self._jobs: dict[str, Claimed] = {}
-        self._lacking: dict[int, list[str]] = {}  # nodes, by job number
+        self._rooms: dict[str, int] = {}  # in bytes; a worker that reports none is not excluded
+        self._has_changed = self._is_due = False  # the rooms have changed; they must be compared before a round
+        self._jobs: dict[str, _Restore] = {}
+        self._lacking: dict[int, set[str]] = {}  # nodes, by job number
         self._own_lanes: dict[int, list[int]] = {}  # by the lane from which they were split
+
+    def note_room(self, worker: str, room: int | None) -> None:
+        known = self._rooms.pop(worker, None)
+        self._has_changed |= room != known
+        if room is not None:
+            self._rooms[worker] = room
+            self._is_due |= known is None
+
+    def tick(self) -> None:
+        """A job that is held back also depends on who has its snapshot, and on the nodes of pools."""
+        self._is_due |= self._has_changed or bool(self._lacking)
+        self._has_changed = False
 
     def forget(self, jobs: Iterable[str]) -> None:
         for job in jobs if self._jobs else ():
             self._jobs.pop(job, None)
 
     def misses(self, id: str) -> dict[str, Miss]:
-        """The nodes that lack room for this job."""
-        leader, found = self._leader, dict[str, Miss]()
+        """The nodes that lack room for this job, for `why`."""
         if (job := self._jobs.get(id)) is None:
-            return found
-        trees = [member.whole for member in job.snapshots[0].members.values()]
-        total = min if json.loads(job.spec).get("restore") == "own" else sum  # the ranks are not known yet
-        wants = f"needs {size_of(total(tree.size for tree in trees))} of disk to restore its snapshot"
-        for name, (room, is_full) in self.disks.items():
-            if is_full or room < total(one.size * (name not in leader.files.ever_had(one.root)) for one in trees):
-                found[name] = Miss(wants, room, f"{name} has room for {size_of(room)} (see p2pctl files usage)")
-        need, nodes = without_hints(need_of(job.requires))[-1], leader.rounds.planner.candidates
+            return {}
+        wants = f"needs {size_of(job.total(tree.size for tree in job.trees))} of disk to restore its snapshot"
+        rooms = {name: self._rooms[name] for name in sorted(self._short_of(job, self._by_room()))}
+        has = "{} has room for {} (see p2pctl files usage)"
+        return {name: Miss(wants, room, has.format(name, size_of(room))) for name, room in rooms.items()}
+
+    def _by_room(self) -> list[str]:
+        return sorted(self._rooms, key=self._rooms.__getitem__)
+
+    def _short_of(self, job: _Restore, by_room: list[str]) -> set[str]:
+        """The nodes that lack room for the trees that they do not have."""
+        leader, files, nodes = self._leader, self._leader.files, self._leader.rounds.planner.candidates
+        size = job.total(tree.size for tree in job.trees)
+        short = set(by_room[: bisect_left(by_room, size, key=self._rooms.__getitem__)])
+        if not short or any(gone.state == LOST for tree in job.trees if (gone := files.absence(tree.root))):
+            return set()
+        for name in {name for tree in job.trees for name in files.ever_had(tree.root)} & short:
+            if self._rooms[name] >= job.total(0 if name in files.ever_had(one.root) else one.size for one in job.trees):
+                short.remove(name)
         # A pool would rent machines that are too small forever. The attempt fails on an idle one instead.
-        if found and nodes.pooled and not nodes.could_among(need, lambda node: node.name not in found):
-            return {name: found[name] for name in found if name not in nodes.pooled or name in leader.leases.by_worker}
-        return found
+        need = without_hints(need_of(job.requires))[-1]
+        if nodes.pooled and not nodes.could_among(need, lambda node: node.name not in short):
+            return {name for name in short if name not in nodes.pooled or name in leader.leases.by_worker}
+        return short
 
     async def lanes(self, read: Callable[[int, int], Awaitable[ChangedLanes]], limit: int, since: int) -> ChangedLanes:
         """The lanes that `read` returns, after the split. Nothing is awaited after `read`, or they would be stale."""
@@ -62,11 +87,12 @@ class Restores:
             if self.unread:
                 ids, self.unread = self.unread, set()
                 await self.read_jobs(ids)
-            if self.is_due:
-                lacking = {job.seq: sorted(misses) for id, job in self._jobs.items() if (misses := self.misses(id))}
-                since, self._lacking, self.is_due = since if lacking == self._lacking else 0, lacking, False
+            if self._is_due and (self._jobs or self._lacking):
+                by_room, before, self._is_due = self._by_room(), self._lacking, False
+                self._lacking = {job.seq: few for job in self._jobs.values() if (few := self._short_of(job, by_room))}
+                since = since if self._lacking == before else 0
             changed = await read(limit + len(self._lacking), since)
-            if not (self.unread or (self.is_due and self._jobs)):
+            if not (self.unread or (self._is_due and self._jobs)):
                 break
         if not (self._lacking or self._own_lanes):
             return changed
@@ -76,9 +102,10 @@ class Restores:
 
     async def read_jobs(self, ids: Iterable[str] | None) -> None:
         for job in await self._leader.ask(lambda reader: reader.next_attempts(ids)):
-            size = sum(member.whole.size for snapshot in job.snapshots for member in snapshot.members.values())
-            if size >= LARGE_BYTES and job.id not in self._leader.leases.by_job:
-                self._jobs[job.id], self.is_due = job, True
+            trees = [member.whole for snapshot in job.snapshots for member in snapshot.members.values()]
+            if sum(tree.size for tree in trees) >= LARGE_BYTES and job.id not in self._leader.leases.by_job:
+                total = min if json.loads(job.spec).get("restore") == "own" else sum  # the ranks are not known yet
+                self._jobs[job.id], self._is_due = _Restore(job.seq, job.requires, trees, total), True
 
     def _split(self, lane: ReadyLane) -> Iterator[ReadyLane]:
         """An empty lane is dropped. The numbers of own lanes are below `rounds.NEW`."""
@@ -86,7 +113,7 @@ class Restores:
         yield from (ReadyLane(gone, 0, "{}", ()) for gone in self._own_lanes.pop(lane.shape, ()) if gone not in own)
         for number, head in own.items():
             self._own_lanes.setdefault(lane.shape, []).append(number)
-            text = json.dumps({**json.loads(lane.requires), "lacks_room": self._lacking[head.seq]})
+            text = json.dumps({**json.loads(lane.requires), "lacks_room": sorted(self._lacking[head.seq])})
             yield ReadyLane(number, 1, text, (head,))
         heads = tuple(head for head in lane.heads if head.seq not in self._lacking)
         yield lane._replace(jobs=lane.jobs - len(own), heads=heads)

@@ -51,7 +51,7 @@ class WorkerCapacity(NamedTuple):
     """A worker's last reported capacity. `total` is its capacity when idle, if it reports that. `ports` are free ports
     for the rendezvous of gangs, and `host` is where the other members reach a worker that has no address.
     `leaves_in_ms` is the time from this report until the worker starts to leave (`work.ends_at`). `exits` are its
-    attempts that only store their files."""
+    attempts that only store their files. `disk_room` is the bytes that may fit on its disk, or 0 if that is full."""
 
     free: Offer
     total: Offer | None
@@ -61,6 +61,7 @@ class WorkerCapacity(NamedTuple):
     host: str = ""
     leaves_in_ms: int | None = None
     exits: tuple[Exit, ...] = ()
+    disk_room: int | None = None
 
 
 @dataclass(slots=True, eq=False)

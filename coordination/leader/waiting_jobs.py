@@ -14,9 +14,7 @@ from coordination.leader.placement import Placement
 from coordination.queue import commands as c
 from coordination.scheduling.pending_reasons import AbsentNode, PendingReasons, nobody_asks
 from coordination.scheduling.reasons import Miss
-from coordination.wording import count, span
-
-ASKS_WITHIN_MS = 5_000  # a healthy worker claims again immediately
+from coordination.wording import count
 
 
 class WaitingJobs:
@@ -78,16 +76,13 @@ class WaitingJobs:
 
     def _closed(self, name: str) -> Miss | None:
         """Why a node takes no job at all."""
-        leader, now = self._leader, self._clock.mono_ms()
-        if leader.rounds.planner.places.get(name, 1) <= 0:
-            disk, running = self._placement.restores.disks.get(name), len(leader.leases.by_worker.get(name, ()))
-            if disk is not None and disk.is_full:
-                return Miss("needs a disk with free space", 0, "the disk of {} is full (see p2pctl files usage)", name)
-            has = f"runs {count(running, 'job')} (work.max_jobs)" if running else "offers none, so its disk may be full"
-            return Miss("needs a free job slot", running, f"{name} {has}")
-        if not leader.rounds.parked(name) and (ms := now - self._placement.asked_at.get(name, now)) > ASKS_WITHIN_MS:
-            return Miss("needs a node that asks for work", -ms, f"{name} has not asked for {span(ms / 1000)}")
-        return None
+        rounds, running = self._leader.rounds, len(self._leader.leases.by_worker.get(name, ()))
+        if rounds.planner.places.get(name, 1) > 0:
+            return None
+        if name in rounds.capacities and rounds.capacities[name].disk_room == 0:
+            return Miss("needs a disk with free space", 0, "the disk of {} is full (see p2pctl files usage)", name)
+        has = f"runs {count(running, 'job')} (work.max_jobs)" if running else "offers none, so its disk may be full"
+        return Miss("needs a free job slot", running, f"{name} {has}")
 
     def _absent(self) -> Iterator[AbsentNode]:
         """The known nodes that are currently excluded from placement, except those that are drained for removal and

@@ -125,7 +125,7 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
         logs=logs,
         site=site,
     )
-    worker.hooks.attempts.append(DiskRoom(node.files, allocations, leader, logs))
+    worker.hooks.attempts.append(DiskRoom(node.files, allocations, logs, settings.queue.min_free_disk_mb << 20))
     if (provider := settings.spot_notices.provider) or settings.work.drain_on_sigterm or settings.work.ends_at:
         leader.notice_seconds = PROVIDERS[provider].usual_seconds if provider else settings.work.notice_seconds
     if node.job_site.confinement is not None:

@@ -53,6 +53,7 @@ class Allocations:
         self._folders = JobFolders(folder)
         self.disk_free_mb = total.disk_mb  # as last measured, since jobs write
         self.disk_full = False  # as last measured
+        self.disk_room: int | None = None  # likewise; see `agent.disk_room`
         self.user, self.confinement = user, confinement
 
     @property
@@ -193,13 +194,13 @@ class Allocations:
 
     def prune(self, keep: int, hours: float, disk_share: float = 1.0, spared: Iterable[Key] = ()) -> int:
         """See `JobFolders.prune`. The folders of the attempts in `spared` stay."""
-        busy = self._busy() | {_folder_name(*key) for key in spared}
+        busy = self.busy_folders() | {_folder_name(*key) for key in spared}
         return self._folders.prune(busy, keep=keep, hours=hours, disk_share=disk_share)
 
     def make_room(self, free_bytes: int) -> int:
-        return self._folders.make_room(self._busy(), free_bytes)
+        return self._folders.make_room(self.busy_folders(), free_bytes)
 
-    def _busy(self) -> set[str]:
+    def busy_folders(self) -> set[str]:
         """The names of the folders in use. An earlier attempt's may have links to those of a resumed one. Blocks."""
         jobs = list(self.jobs.values())
         earlier = (path for job in jobs for path in job.seen_paths())

@@ -1,7 +1,8 @@
 """Retention of the folders of finished attempts. Blocks.
 
 The folder's own metadata records the outcome, which survives restarts and costs no inode. Its mtime is the finish time,
-the sticky bit means that the attempt failed, and the set-user-ID bit that it holds the only copy of some results.
+the sticky bit means that the attempt failed, and the set-user-ID bit that it holds results that were too large to keep.
+The set-group-ID bit means that a warning or an error refers to files that are only there.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import os
 import shutil
 import stat
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, NamedTuple, NotRequired
@@ -20,7 +21,6 @@ from typing_extensions import TypedDict
 from coordination.responses import says
 from p2p.transfer.durable import delete
 from p2p.worker import folder_paths
-from p2p.worker.log_trees import written_in
 
 INPUT_COPIES = ".input-copies"  # not an attempt: see `p2p.worker.agent.inputs.copies`
 _NO_ATTEMPTS = (INPUT_COPIES, folder_paths.OF_CONFINED)
@@ -47,14 +47,17 @@ class Ended(NamedTuple):
     name: str
     failed: bool
     has_results: bool = False
+    has_only_copy: bool = False
 
 
-def note_end(folder: str | Path, *, failed: bool) -> None:
+def note_end(folder: str | Path, *, failed: bool, has_only_copy: bool = False) -> None:
     """Records the finish time and outcome on the folder. The times of its files may be days older."""
     with suppress(OSError):  # there is no folder, or its disk is full
         os.utime(folder)
-        if failed:
-            Path(folder).chmod(stat.S_IMODE(Path(folder).stat().st_mode) | stat.S_ISVTX)
+        mode = stat.S_IMODE(os.stat(folder).st_mode)  # noqa: PTH116 - once per job: a Path costs more
+        marks = (stat.S_ISVTX if failed else 0) | (stat.S_ISGID if has_only_copy else 0)
+        if (marked := mode & ~stat.S_ISGID | marks) != mode:  # a folder may inherit that bit
+            Path(folder).chmod(marked)
 
 
 def protect(folder: Path) -> None:
@@ -83,27 +86,27 @@ class JobFolders:
         deleted, because they may be what fills the disk."""
         disk = os.statvfs(self._root)
         found = self._ended(busy, youngest_seconds=0.0)
-        return self._keep_only(found, self._without(found, free_bytes - disk.f_bavail * disk.f_frsize))
+        return self._keep_only(found, _without(self._measure(found), free_bytes - disk.f_bavail * disk.f_frsize))
 
-    def disposable_bytes(self, busy: Collection[str]) -> int:
-        """The space that `dispose` can free. Files that the store also has do not count."""
-        large = [ended for ended, size in self._measure(self._disposable(busy)).items() if size >= LARGE_BYTES]
-        return sum(_own_bytes(self._root / ended.name) for ended in large)
+    def disposable(self, busy: Collection[str]) -> dict[Ended, int]:
+        """The folders without an only copy, newest first, and the bytes that deleting each would free. A folder of the
+        last second may be that of a job which was claimed after `busy` was read."""
+        found = [one for one in self._ended(busy, youngest_seconds=1.0) if not (one.has_results or one.has_only_copy)]
+        sizes = self._measure(found)
+        return sizes | {one: _own_bytes(self._root / one.name) for one in found if sizes[one] >= LARGE_BYTES}
 
-    def dispose(self, busy: Collection[str], lacking: int, others: int, unstored: Collection[Path]) -> int:
-        """Like `make_room`, but spares the only copies of results, and the logs in the `unstored` folders. Deletes
-        nothing if that would not be enough, together with the `others` bytes that the caller can free."""
-        found = self._disposable(busy)
-        kept = self._without(found, lacking) if sum(self._measure(found).values()) + others >= lacking else set(found)
-        for folder in (doomed := [self._root / ended.name for ended in found if ended not in kept]):
-            logs = tuple(log.name for log in written_in(str(folder))) if folder in unstored else ()
-            for path in [one for one in folder.iterdir() if not one.name.startswith(logs)] if logs else [folder]:
-                (delete if logs else _delete)(path)
-        return len(doomed)
-
-    def _disposable(self, busy: Collection[str]) -> list[Ended]:
-        """A folder of the last second may be that of a job which was claimed after `busy` was read."""
-        return [ended for ended in self._ended(busy, youngest_seconds=1.0) if not ended.has_results]
+    def dispose(self, sizes: dict[Ended, int], lacking: int, spared: Mapping[str, tuple[str, ...]]) -> int:
+        """Frees `lacking` bytes of these `disposable` folders, and returns how many that took. A folder that is named
+        in `spared` keeps the files whose names have one of those prefixes."""
+        kept = _without(sizes, lacking)
+        for name in (ended.name for ended in sizes if ended not in kept):
+            if not spared.get(name):
+                _delete(self._root / name)
+                continue
+            for path in list((self._root / name).iterdir()):
+                if not path.name.startswith(spared[name]):
+                    delete(path)
+        return len(sizes) - len(kept)
 
     def _keep_only(self, found: list[Ended], kept: Collection[Ended]) -> int:
         doomed = [ended.name for ended in found if ended not in kept]
@@ -120,8 +123,8 @@ class JobFolders:
                 with suppress(FileNotFoundError):  # it was deleted concurrently
                     status = entry.stat()
                     if entry.name not in busy and entry.name not in _NO_ATTEMPTS and status.st_mtime <= youngest:
-                        failed, has_results = bool(status.st_mode & stat.S_ISVTX), bool(status.st_mode & stat.S_ISUID)
-                        found.append(Ended(status.st_mtime, entry.name, failed, has_results))
+                        marks = (bool(status.st_mode & bit) for bit in (stat.S_ISVTX, stat.S_ISUID, stat.S_ISGID))
+                        found.append(Ended(status.st_mtime, entry.name, *marks))
         return sorted(found, reverse=True)
 
     def _within(self, ended: list[Ended], disk_share: float) -> Collection[Ended]:
@@ -132,7 +135,7 @@ class JobFolders:
         sizes = self._measure(ended)
         is_short = disk.f_bavail < disk.f_blocks * SHORT_DISK_SHARE
         used = sum(size for folder, size in sizes.items() if is_short or not folder.has_results)
-        return self._without(ended, used - int(disk.f_blocks * disk.f_frsize * disk_share))
+        return _without(sizes, used - int(disk.f_blocks * disk.f_frsize * disk_share))
 
     def _measure(self, ended: list[Ended]) -> dict[Ended, int]:
         known = self._sizes
@@ -141,20 +144,19 @@ class JobFolders:
         }
         return sizes
 
-    def _without(self, ended: list[Ended], too_much: int) -> Collection[Ended]:
-        """The folders that remain after freeing `too_much` bytes. The oldest go first, then recent failures, and
-        folders with results last."""
-        sizes = self._measure(ended)
-        failures = [folder for folder in ended if folder.failed and not folder.has_results][:PROTECTED_FAILURES]
-        protected = [folder for folder in ended if folder.has_results] + failures
-        deleted_last = set(protected)
-        kept = dict.fromkeys(ended)
-        for folder in (*(folder for folder in reversed(ended) if folder not in deleted_last), *reversed(protected)):
-            if too_much <= 0:
-                break
-            too_much -= sizes[folder]
-            del kept[folder]
-        return kept
+
+def _without(sizes: dict[Ended, int], too_much: int) -> Collection[Ended]:
+    """The folders that remain after freeing `too_much` bytes. The oldest go first, then recent failures, and folders
+    with results last."""
+    failures = [folder for folder in sizes if folder.failed and not folder.has_results][:PROTECTED_FAILURES]
+    protected = [folder for folder in sizes if folder.has_results] + failures
+    deleted_last = set(protected)
+    kept = dict(sizes)
+    for folder in (*(folder for folder in reversed(sizes) if folder not in deleted_last), *reversed(protected)):
+        if too_much <= 0:
+            break
+        too_much -= kept.pop(folder)
+    return kept
 
 
 def delete_attempts(root: Path, may_go: Callable[[str, int], bool]) -> int:

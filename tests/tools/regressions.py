@@ -30,7 +30,7 @@ FAULTS: dict[str, Fault] = {
     "results pile up behind a slow link": Fault(
         "976ff4e9",
         "p2p/worker/agent/exits.py",
-        "holds = bool(found) and min(left) < -ROUNDING",
+        "holds = has_released and min(left) < -ROUNDING",
         "holds = False",
         "tests/unit/p2p/worker/agent/test_exits.py::test_attempts_beyond_one_full_node_keep_their_resources_until_an_earlier_one_is_safe",
     ),
@@ -135,8 +135,8 @@ FAULTS: dict[str, Fault] = {
     "a job is placed where its snapshot does not fit": Fault(
         "c1d318d8",
         "coordination/leader/restores.py",
-        "if is_full or room < total(",
-        "if is_full or room < 0 * total(",
+        "bisect_left(by_room, size,",
+        "bisect_left(by_room, 0,",
         "tests/unit/coordination/leader/placing/test_restore_room.py::test_a_job_waits_for_a_node_with_room_for_its_snapshot",
     ),
     "a job that waits for a full disk fits now": Fault(
@@ -163,9 +163,9 @@ FAULTS: dict[str, Fault] = {
     "the only copy of a result is deleted for space": Fault(
         "c1d318d8",
         "p2p/worker/job_folders.py",
-        "youngest_seconds=1.0) if not ended.has_results]",
-        "youngest_seconds=1.0)]",
-        "tests/unit/p2p/worker/test_disposable_folders.py::test_folders_are_not_deleted_in_vain_and_only_copies_stay",
+        " if not (one.has_results or one.has_only_copy)]",
+        "]",
+        "tests/unit/p2p/worker/test_disposable_folders.py::test_only_copies_stay",
     ),
     "snapshots take six checkpoints on the job's disk": Fault(
         "2d74abca",

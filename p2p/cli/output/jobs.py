@@ -16,7 +16,6 @@ from coordination.jobs import outcome, provenance
 from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.names import shortened_list
 from coordination.jobs.received import AnyRecord
-from coordination.jobs.storing import storing_text
 from coordination.jobs.values.sources import is_in_place
 from coordination.reads.progress import PREPARING, WAITS_FOR_UPGRADE
 from coordination.wording import clock, few, files_of, last_line, size_of, span
@@ -136,8 +135,10 @@ def _interactive(record: AnyRecord) -> str:
 def _held(record: AnyRecord) -> str:
     """What the node of a job does before it starts, or what its result waits for. Otherwise empty."""
     progress = record.get("progress")
-    if record.get("storing") and WAITS_FOR_UPGRADE not in str(progress):
-        return storing_text(record)
+    if (members := record.get("storing")) and WAITS_FOR_UPGRADE not in str(progress):
+        nodes = few([one["worker"] for one in members], 3)
+        resources = "still reserved" if any(one["holds_resources"] for one in members) else "free for other jobs"
+        return f"its process has exited on {nodes}, and its files are being copied; its resources there are {resources}"
     if not isinstance(progress, dict):
         return ""
     if record.get("state") == "claimed" and PREPARING in progress:

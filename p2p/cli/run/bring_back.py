@@ -30,7 +30,7 @@ from p2p.transfer.fetching.fetch_record import final_result, request_bodies
 from p2p.transfer.fetching.landing import STAGING, Landed, Wanted
 from p2p.transfer.fetching.results import Choice, Left, conflicts, deletion, left_by
 from p2p.transfer.fetching.selection import Selection
-from p2p.transfer.fetching.staging import Begin
+from p2p.transfer.fetching.staging import Begin, locked
 from p2p.transfer.sending.choose import OWN, folders_above
 from p2p.transfer.sending.omitted import as_line
 from p2p.transfer.tree import Entry
@@ -58,8 +58,8 @@ class Destination:
         is_member = "." in record["id"]
         if left is None or not self._job.get("output_paths"):
             if self._job.get("output_paths") and not is_member and (staging := self._ledger.top / STAGING).exists():
-                with _local_errors(), self._ledger.updated():  # see `stage`
-                    shutil.rmtree(staging, ignore_errors=True)
+                with _local_errors(), self._ledger.updated(), suppress(BlockingIOError), locked(self._ledger.top):
+                    shutil.rmtree(staging, ignore_errors=True)  # see `stage`; it stays if another fetch is using it
             if not is_member:
                 self._say(_why_nothing(record, left, self._number))
             return

@@ -41,7 +41,7 @@ from p2p.worker.folder_layout import CHECKPOINT_FILE
 from p2p.worker.gpu import names as gpu_names
 from p2p.worker.hooks import NOTHING, Collected, Hooks
 from p2p.worker.inspection import python_stack
-from p2p.worker.job_folders import note_end, protect
+from p2p.worker.job_folders import note_end
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.phases import Phase
 from p2p.worker.reports import progress_log
@@ -98,6 +98,7 @@ class ResultOutbox:
         job.enter(Phase.ENDED)
         if job.spec.service and not job.rank and ran_to_end(report):
             report = report._replace(reason=SERVICE_EXITED, error="exit code 0")  # the next attempt needs its state
+        job.outcome.yields_place = completed(report) or report.reason in (*UNSPENT, "cancelled")
         self._reports[report.key] = report
         self.added.set()
 
@@ -257,9 +258,8 @@ def result_of(
         error, warnings = error_text.compose(failure, job.masked(warnings))
         details = failure_signs.details_of(job.reportable(ending), warnings)
     if outcome.has_folder:
-        note_end(job.directory, failed=not ok and cause not in NO_FAILURE)
-        if outcome.storage_failure or (ok and any(has(warning, Trait.DROPS_RESULTS) for warning in warnings)):
-            protect(job.folder)  # it has the only copy
+        has_only_copy = bool(outcome.storage_failure) or any(map(_leaves_only_copy, warnings))
+        note_end(job.directory, failed=not ok and cause not in NO_FAILURE, has_only_copy=has_only_copy)
     code = report.exit_code if report.exit_code is not None else (-report.signal if report.signal else None)
     return AttemptDone(
         id=report.job,
@@ -279,6 +279,12 @@ def result_of(
         metrics=None if job.rank else metrics.summary(result),
         details=details,
     )
+
+
+def _leaves_only_copy(warning: JobWarning) -> bool:
+    """Whether the warning is about files that are only in the attempt's folder."""
+    is_left = job_warnings.CHECKPOINT_DROPPED.matches(warning) or job_warnings.FILES_OUTSIDE.matches(warning)
+    return is_left or has(warning, Trait.DROPS_RESULTS) or "folder" in warning["fields"]
 
 
 def _read_files(

@@ -53,8 +53,9 @@ class CapacityReporter:
         self._reported_gpus = free.gpus
         pool, host, leaves_at = self._site
         left_ms = None if leaves_at is None else round((leaves_at - time.monotonic()) * 1000)
-        max_jobs, ports = min(max(slots, 0), CLAIM_BATCH), self._ports.free
-        self._dispatcher.update_capacity(WorkerCapacity(free, total, max_jobs, ports, pool, host, left_ms, self._exits))
+        room = 0 if self._allocations.disk_full else self._allocations.disk_room
+        capacity = WorkerCapacity(free, total, min(max(slots, 0), CLAIM_BATCH), self._ports.free, pool, host, left_ms)
+        self._dispatcher.update_capacity(capacity._replace(exits=self._exits, disk_room=room))
 
     async def report_exits(self, exits: Exits) -> None:
         while True:

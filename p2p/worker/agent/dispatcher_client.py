@@ -33,7 +33,6 @@ from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, HangReport, Notice, SaveReport
 from coordination.leader.next_hosts import Hint
-from coordination.leader.restores import Disk
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.route_checks import Listener, Probe, ProbeResult
 from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
@@ -280,7 +279,6 @@ _ATTEMPT, _TEXTS = _row(AttemptId, str, int), _each(str, tuple)
 _SNAPSHOT_OFFER = _row(SnapshotOffer, str, int, int, int, bool, _each(_row(Candidate), tuple))
 _CACHE_REPORT = _row(CacheReport, str, bool, _each(_row(Listing, str, _TEXTS, str, str, bytes), tuple), _TEXTS)
 _LISTENER = _row(Listener, int, bytes, _TEXTS)
-_DISK = _row(Disk, lambda room: max(int(room), 0), bool)
 _PROBES = _Response(
     lambda probes: {"probes": probes or [], "over": probes is None},
     lambda response, _: None if response["over"] else [Probe(node, _LISTENER(at)) for node, at in response["probes"]],
@@ -472,7 +470,6 @@ class DispatcherClient:
         self._mark = ""
         self.has_hints = asyncio.Event()  # set by the response to a claim; see `hints`
         self.summoned = asyncio.Event()  # set when the leader wants this node to measure routes
-        self.disk: Callable[[], Disk | None] = lambda: None  # sent with each capacity; see `disk_room`
         self.notice_seconds = 0.0  # for heartbeats: how long before its end the machine gets a notice, if it gets one
         self.has_strict_jobs = False  # their fence needs a heartbeat to fail in time, however slow the leader is
 
@@ -493,7 +490,7 @@ class DispatcherClient:
         """Sets the capacity for the next claim, and sends it to a leader where a claim is already waiting."""
         self._capacity = capacity
         if self._local.leads:
-            self._local.placement.update_capacity(capacity, self.disk())
+            self._local.placement.update_capacity(capacity)
         elif self._claiming and (self._capacity_task is None or self._capacity_task.done()):
             self._capacity_task = asyncio.ensure_future(self._send_capacity())
 
@@ -502,14 +499,14 @@ class DispatcherClient:
         while self._claiming and self._capacity is not None and self._capacity is not sent:
             sent = self._capacity
             try:
-                await self._call("room", capacity_message(sent, self.disk()), CALL_SECONDS)
+                await self._call("room", capacity_message(sent), CALL_SECONDS)
             except (Refused, OutcomeUnknown):
                 return  # the waiting claim will notice that itself
 
     async def claim(self, worker: str, *, wait_seconds: float) -> tuple[list[dict[str, Any]], list[Notice]]:
         if self._local.leads:
             if self._capacity is not None:
-                self._local.placement.update_capacity(self._capacity, self.disk())
+                self._local.placement.update_capacity(self._capacity)
             self._mark = self.mark  # used from the loss of leadership until the next leader responds
             claimed = await self._local.placement.claim(worker, wait_seconds=wait_seconds)
             if self._local.placement.next_hosts.has_hints(worker):
@@ -520,7 +517,7 @@ class DispatcherClient:
         assert self._capacity is not None, "a worker must report its capacity before it claims"
         self._claiming = True
         try:
-            body = {"worker": worker, **capacity_message(self._capacity, self.disk()), "wait_seconds": wait_seconds}
+            body = {"worker": worker, **capacity_message(self._capacity), "wait_seconds": wait_seconds}
             response = await self._call("claim", body, wait_seconds + CALL_SECONDS, "jobs", "doomed")
         finally:
             self._claiming = False
@@ -589,7 +586,7 @@ async def serve(
     capacity = capacity_of(body)
     if limited is not None:
         capacity = limited.capacity(capacity, worker=str(body.get("worker", untrusted)))
-    dispatcher.placement.update_capacity(capacity, _DISK(body["disk"][:2]) if "disk" in body else None)
+    dispatcher.placement.update_capacity(capacity)
     if name == "room":
         return {}
     worker, seconds = str(body["worker"]), min(max(0.0, float(body["wait_seconds"])), MAX_WAIT_SECONDS)
@@ -606,7 +603,7 @@ async def serve(
 # -- capacities --------------------------------------------------------------------------------------------------------
 
 
-def capacity_message(capacity: WorkerCapacity, disk: Disk | None = None) -> dict[str, Any]:
+def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
     """Encodes a capacity. New fields go beside ``room``, because older leaders reject unknown fields inside it."""
     offers = [offer for offer in (capacity.free, capacity.total) if offer is not None]
     alone = sorted({gpu.uuid for offer in offers for gpu in offer.gpus if gpu.alone})
@@ -620,7 +617,7 @@ def capacity_message(capacity: WorkerCapacity, disk: Disk | None = None) -> dict
         message |= {"pool": capacity.pool, "host": capacity.host, "leaves_in_ms": capacity.leaves_in_ms}
     if capacity.exits:
         message["exits"] = capacity.exits
-    return message if disk is None else {**message, "disk": disk}
+    return message if capacity.disk_room is None else {**message, "disk_room": capacity.disk_room}
 
 
 def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
@@ -645,7 +642,8 @@ def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
     pool, host, left = str(body.get("pool", "")), str(body.get("host", "")), body.get("leaves_in_ms")
     leaves_in_ms = None if left is None else int(left)
     exits = tuple(Exit(*row[: len(Exit._fields)]) for row in body.get("exits", ()))
-    return WorkerCapacity(free, total, capacity.max_jobs, ports, pool, host, leaves_in_ms, exits)
+    disk_room = int(body["disk_room"]) if "disk_room" in body else None
+    return WorkerCapacity(free, total, capacity.max_jobs, ports, pool, host, leaves_in_ms, exits, disk_room)
 
 
 def pack_capacity(capacity: WorkerCapacity) -> Any:

@@ -1,5 +1,6 @@
 """Decides which exited attempts give up their resources while their files are still being stored and copied.
 
+An attempt that may be retried keeps them, or a less urgent job would take its place.
 The released attempts together have had at most the resources of the whole node. Later ones keep theirs, so that a slow
 link cannot fill the disk with results. Another round of jobs would only wait for the same link.
 """
@@ -29,10 +30,13 @@ class Exits:
         self._since |= {key: now for key, job in jobs.items() if job.phase is Phase.STORING and key not in self._since}
         total = self._allocations.total
         left = [self._allocations.max_jobs, total.cpus, total.memory_mb, len(total.gpus)]
-        found: list[Exit] = []
+        found, has_released = list[Exit](), False
         for job in (jobs[key] for key, since in self._since.items() if now - since >= SLOW_SECONDS):
-            amounts = 1, job.shape["cpus"], job.shape["memory_mb"], len(job.gpus) * job.shape["gpu_share"]
-            left = [have - had for have, had in zip(left, amounts, strict=True)]
-            holds = bool(found) and min(left) < -ROUNDING
+            holds = True
+            if job.outcome.yields_place:
+                amounts = 1, job.shape["cpus"], job.shape["memory_mb"], len(job.gpus) * job.shape["gpu_share"]
+                left = [have - had for have, had in zip(left, amounts, strict=True)]
+                holds = has_released and min(left) < -ROUNDING
+                has_released = True
             found.append(Exit(*job.key, job.rank, job.gpus, holds, self._expected.get(job.key)))
         return tuple(found)

@@ -146,9 +146,13 @@ class JobFiles:
             log.exception("the outputs of job %s", job.id)
             outputs, warnings = None, self._give_up(job, report, f"{type(error).__name__}: {error}")
         self._expect(job, report, outputs, job.outcome.project)
-        few_copies, outside = await asyncio.gather(
+        copied, outside = await asyncio.gather(
             self._replicate(job, outputs), self.outside.warnings(job, report.ended_ms)
         )
+        few_copies = [_too_few_copies(copies) for copies in copied if copies.refusals][:1]
+        if not all(copies.nodes for copies in copied):  # they were lent, and the node gave them up
+            outputs, few_copies = None, self._give_up(job, report, "they were given up before another node had them")
+            self.expected.pop(job.key, None)
         job.outcome.warn(*warnings, *few_copies, *outside)
         job.outcome.outputs = outputs.packed(job.outcome.project) if outputs is not None else b""
         saved()
@@ -164,13 +168,12 @@ class JobFiles:
         self.expected.pop(job.key, None)
         self.snapshots.reported(job)
 
-    async def _replicate(self, job: LocalJob, outputs: Outputs | None) -> list[JobWarning]:
+    async def _replicate(self, job: LocalJob, outputs: Outputs | None) -> list[Copies]:
         if outputs is None:
             return []
         self._files.on_change()
         trees, near = filter(None, (outputs, job.outcome.project)), self.snapshots.copied_to(job)
-        copied = await asyncio.gather(*(self._files.replicate(tree.root, near=near, of=[job.key]) for tree in trees))
-        return [_too_few_copies(copies) for copies in copied if copies.refusals][:1]
+        return await asyncio.gather(*(self._files.replicate(tree.root, near=near, of=[job.key]) for tree in trees))
 
     async def _await_upgrade(self, job: LocalJob) -> None:
         """Waits until every voter can record files. Until then a leader would store the result without them. The files

@@ -102,8 +102,8 @@ class UndeclaredFiles:
         base, found = _relative(job, list(changes(job)))
         if not _matters(found):
             return self._strays(job)
-        warning = FILES_NOT_KEPT(f"{_summary(found)}, outside the job's outputs. {self._advice(job, base, found)}")
-        return [warning, *self._strays(job)]
+        text = f"{_summary(found)}, outside the job's outputs. {self._advice(job, base, found)}"
+        return [FILES_NOT_KEPT(text, node=self.node, folder=job.directory), *self._strays(job)]
 
     def _strays(self, job: LocalJob) -> list[JobWarning]:
         found = [] if job.spec.is_like_shell else list(strays(job))  # see `outside_files`

@@ -26,15 +26,22 @@ def root(tmp_path: Path) -> Path:
 
 def test_only_space_that_deleting_would_free_counts(root: Path) -> None:
     folders = JobFolders(root)
-    assert folders.disposable_bytes({"running.1"}) == 2 * MB
+    assert sum(folders.disposable({"running.1"}).values()) == 2 * MB
     (root.parent / "object").unlink()
-    assert folders.disposable_bytes({"running.1"}) == 4 * MB
+    assert sum(folders.disposable({"running.1"}).values()) == 4 * MB
 
 
-@pytest.mark.parametrize(("others", "left"), [(0, ["failed.1", "stored.1"]), (99 * MB, [])])
-def test_folders_are_not_deleted_in_vain_and_only_copies_stay(root: Path, others: int, left: list[str]) -> None:
-    JobFolders(root).dispose({"running.1"}, 50 * MB, others, ())
-    assert {one.name for one in root.iterdir()} == {"only-copy.1", "running.1", *left}
+def test_only_copies_stay(root: Path) -> None:
+    folders = JobFolders(root)
+    folders.dispose(folders.disposable({"running.1"}), 50 * MB, {})
+    assert {one.name for one in root.iterdir()} == {"only-copy.1", "running.1"}
+
+
+def test_an_inherited_mode_marks_no_only_copy(root: Path) -> None:
+    (folder := root / "stored.1").chmod(0o2755)
+    note_end(folder, failed=False)
+    os.utime(folder, (1, 1))
+    assert "stored.1" in {one.name for one in JobFolders(root).disposable(())}
 
 
 def test_a_folder_keeps_only_its_logs_while_the_full_disk_cannot_store_them(root: Path) -> None:
@@ -43,6 +50,7 @@ def test_a_folder_keeps_only_its_logs_while_the_full_disk_cannot_store_them(root
         (folder / name).write_text("No space left on device")
     (folder / "elsewhere").symlink_to(root / "running.1")
     os.utime(folder, (1, 1))
-    JobFolders(root).dispose({"running.1"}, 4 * MB, 0, {folder})
+    folders = JobFolders(root)
+    folders.dispose(folders.disposable({"running.1"}), 4 * MB, {folder.name: ("stderr",)})
     assert {one.name for one in folder.iterdir()} == {"stderr", "stderr.old"}
     assert (root / "running.1/model.pt").exists()

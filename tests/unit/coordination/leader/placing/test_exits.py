@@ -129,7 +129,7 @@ async def test_gang_is_not_blamed_for_the_failed_gpu_of_a_member_that_has_exited
 
 def test_exits_reach_another_node_but_an_untrusted_one_names_no_trees():
     exit = Exit("a", 1, 0, ("w-0",), outputs=TREE.packed(TREE))
-    sent = WorkerCapacity(box("w"), None, 8, exits=(exit,))
+    sent = WorkerCapacity(box("w"), None, 8, exits=(exit,), disk_room=0)
     received = capacity_of(msgpack.unpackb(msgpack.packb(capacity_message(sent)), use_list=False))
-    assert received.exits == (exit,)
+    assert (received.exits, checked(received, {}).disk_room) == ((exit,), 0)
     assert checked(received, {}).exits == (Exit("a", 1, 0, ("w-0",)),)

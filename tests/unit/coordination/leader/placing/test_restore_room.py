@@ -6,12 +6,13 @@ import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from coordination.jobs.features import FEATURES
 from coordination.leader.files.holders import FilesReport
-from coordination.leader.restores import Disk
+from coordination.leader.files.lost import AWAY, LOST, Absence
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
@@ -25,12 +26,9 @@ ROOTS = ("a" * 64, "b" * 64)
 
 
 class Leader(test_features.Leader):
-    async def ask(
-        self, worker: str, room: int | None, *, slots: int = 8, is_full: bool = False, pool: str = "", cpus: int = 8
-    ) -> list[str]:
+    async def ask(self, worker: str, room: int | None, *, slots: int = 8, pool: str = "", cpus: int = 8) -> list[str]:
         offer = Offer(node=worker, cpus=cpus, features=frozenset(FEATURES))
-        disk = None if room is None else Disk(room, is_full)
-        self.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, slots, pool=pool), disk)
+        self.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, slots, pool=pool, disk_room=room))
         jobs, _ = await self.dispatcher.placement.claim(worker, wait_seconds=0)
         return [job["id"] for job in jobs]
 
@@ -86,6 +84,25 @@ async def test_a_job_starts_when_room_is_freed_and_delays_no_other_until_then(le
     assert leader.dispatcher.rounds.planner.lanes == {}
 
 
+async def test_a_job_does_not_wait_for_room_for_a_snapshot_that_is_lost(leader: Leader) -> None:
+    job = await leader.interrupted()
+    leader.dispatcher.files.note_survey({ROOTS[0]: Absence(AWAY, ("lost0",))}, set(), {})
+    assert await leader.ask("n1", GB) == []
+    leader.dispatcher.files.note_survey({ROOTS[0]: Absence(LOST, ("lost0",))}, set(), {})
+    await leader.turn()
+    assert await leader.ask("n1", GB) == [job]
+
+
+async def test_a_round_does_not_compare_each_job_with_each_node(leader: Leader) -> None:
+    await leader.interrupted(requires={"cpus": 64})
+    for n in range(20):
+        await leader.ask(f"n{n}", 9 * GB)
+    with patch.object(leader.dispatcher.files, "ever_had", return_value=set()) as ever_had:
+        await leader.turn()
+        await leader.ask("new", 9 * GB)
+    assert ever_had.call_count < 20
+
+
 async def test_a_cancelled_job_leaves_no_lane(leader: Leader) -> None:
     job = await leader.interrupted()
     assert await leader.ask("n1", GB) == []
@@ -126,7 +143,7 @@ async def test_a_job_is_tried_on_an_idle_machine_of_a_pool_that_would_be_rented_
 async def test_why_names_a_full_disk(leader: Leader) -> None:
     (job,) = await leader.post({"requires": {"cpus": 4}})
     await leader.ask("tiny", GB, cpus=1)
-    assert await leader.ask("n1", 0, slots=0, is_full=True) == []
+    assert await leader.ask("n1", 0, slots=0) == []
     assert leader.why(job).startswith("waits for resources: ") and "the disk of n1 is full" in leader.why(job)
     assert await leader.ask("n1", None, slots=1) == [job]
 
@@ -138,10 +155,3 @@ async def test_why_names_the_other_reasons_for_which_a_node_takes_no_job(leader:
     assert await leader.ask("n1", GB, slots=1) == [first]
     await leader.ask("n1", GB, slots=0)
     assert "needs a free job slot; n1 runs 1 job (work.max_jobs)" in leader.why(job)
-
-
-async def test_why_names_a_node_that_has_stopped_asking_for_work(leader: Leader) -> None:
-    await leader.ask("n1", GB)
-    leader.clock.advance(12_000)
-    (job,) = await leader.post({})
-    assert "n1 has not asked for 12 s" in leader.why(job)

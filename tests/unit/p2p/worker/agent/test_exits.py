@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 
 import pytest
 
 from coordination.queue.tables.files import Outputs
 from p2p.runner.client import AttemptReport
+from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.exits import SLOW_SECONDS, Exits
 from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.allocations import Allocations
@@ -22,8 +24,13 @@ def allocations(tmp_path):
     return Allocations("w", box("w", cpus=8, gpus=2, memory_mb=1_000), tmp_path, 4)
 
 
-def add(allocations, name, phase=Phase.STORING, gpus=(), **requires):
-    allocations.add({"id": name, "attempt": 1, "requires": requires, "gpus": gpus}).phase = phase
+def add(allocations, name, phase=Phase.STORING, gpus=(), reason="exit", exit_code=0, **requires):
+    job = allocations.add({"id": name, "attempt": 1, "requires": requires, "gpus": gpus})
+    if phase is Phase.STORING:
+        job.phase = Phase.RUNNING
+        report = AttemptReport(name, 1, "exited", reason=reason, exit_code=exit_code, started_ms=5)
+        ResultOutbox(None, allocations, Counter(), Hooks()).add(report)
+    job.phase = phase
 
 
 def held(exits, now):
@@ -37,6 +44,18 @@ def test_only_attempts_that_store_for_a_while_are_reported(allocations):
     add(allocations, "storing")
     assert held(exits, 0) == {}
     assert held(exits, SLOW_SECONDS) == {"storing": False}
+
+
+@pytest.mark.parametrize(
+    ("reason", "holds"),
+    [("exit", True), ("timeout", True), ("stale", True), ("cancelled", False), ("preempted", False)],
+)
+def test_attempt_that_may_be_retried_keeps_its_resources_from_less_urgent_jobs(allocations, reason, holds):
+    exits = Exits(allocations, {})
+    add(allocations, "ended", reason=reason, exit_code=1, cpus=8)
+    add(allocations, "completed", cpus=8)
+    exits.look(0)
+    assert held(exits, SLOW_SECONDS) == {"ended": holds, "completed": not holds}
 
 
 @pytest.mark.parametrize(
