@@ -48,6 +48,7 @@ from coordination.scheduling.fit import MAX_KNOWN_NEEDS, NO_END, WHOLE, Need, No
 from coordination.scheduling.gangs import Gangs
 from coordination.scheduling.own_nodes import CLAIM_GAP_MS, ClosedNodes, OwnNodes
 from coordination.scheduling.quotas import NO_LIMITS, Quotas, Records
+from coordination.scheduling.ranks import by_rank
 from coordination.scheduling.reservations import Reservation, Reservations
 from coordination.scheduling.running_usage import NEVER, Running, RunningUsage, StartedAttempt
 from coordination.scheduling.safety_net import SafetyNet
@@ -828,7 +829,7 @@ class Planner:
 
     def _assign(self, lane: Lane, head: Head, members: list[Candidate], this: _Round, *, slow: bool) -> Assignment:
         placed, attempts = [], []
-        for member in members:
+        for member in by_rank(members, self.preferred.get(head.seq, ())) if len(members) > 1 else members:
             gpus = self.candidates.nodes[member.name].uuids(member.gpus)
             placed.append((member.name, gpus))
             self.candidates.take(lane.need, member.name, member.gpus)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from coordination.leader.files.holders import FilesReport
+from coordination.leader.next_hosts import KEPT_MS
 from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
@@ -26,3 +27,14 @@ async def test_each_host_fetches_its_own_files_and_the_holder_of_the_lost_ones_t
         for hint in hints
     }
     assert fetched == {"x": [ROOTS[0]], "b": [ROOTS[1]]}
+
+
+async def test_survivor_keeps_its_rank_when_a_new_node_arrives_much_later(leader):  # noqa: F811
+    await leader.start("job", "lost", "x")
+    await leader.add(box("x"))
+    await leader.pass_time(SUSPECT)
+    await leader.lapse()
+    await leader.pass_time(KEPT_MS)
+    await leader.add(box("new"))
+    await leader.pass_time(0)
+    assert await leader.hosts("job") == ["new", "x"]

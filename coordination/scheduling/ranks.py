@@ -1,0 +1,15 @@
+"""Gives the hosts of a gang's next attempt the ranks whose files they have. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from coordination.scheduling.candidates import Candidate
+
+
+def by_rank(members: list[Candidate], preferred: Sequence[str]) -> list[Candidate]:
+    """`preferred` starts with a host for each rank. The other members get the remaining ranks, in their order."""
+    others = {member.name: member for member in members}
+    kept = {rank: others.pop(name) for rank, name in enumerate(preferred[: len(members)]) if name in others}
+    rest = iter(others.values())
+    return [kept[rank] if rank in kept else next(rest) for rank in range(len(members))]
