@@ -18,6 +18,7 @@ from coordination.leader.snapshots.turns import Turns
 
 GANG_INTERVAL_MS = 4_000  # between two snapshots of a running gang, whose members' logs grow at different times
 FORGET_MS = 3_600_000
+FUTILE = -1  # in place of a waiting time: no further snapshot of this attempt can be recorded
 
 
 class Candidate(NamedTuple):
@@ -98,6 +99,13 @@ class SnapshotOffers:
         """See `Turns.wait_ms`."""
         gang = self._gangs.get(AttemptId(offer.job, offer.attempt))
         return 0 if gang is None else gang.turns.wait_ms(offer.rank, now)
+
+    def has_unrecorded(self, offer: SnapshotOffer, rank: int) -> bool:
+        """Whether this other member of the gang has offered something newer than its recorded snapshot."""
+        gang = self._gangs.get(AttemptId(offer.job, offer.attempt))
+        if gang is None or not gang.members.get(rank):
+            return False
+        return not gang.recorded or gang.members[rank][-1].serial > gang.recorded[rank].serial
 
     def recorded_serial(self, offer: SnapshotOffer) -> int:
         """The serial number of this member's newest recorded candidate, or 0."""

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from coordination.errors import Refused
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.reports import all_missing
-from coordination.leader.snapshots.offers import SnapshotOffer, SnapshotOffers
+from coordination.leader.snapshots.offers import FUTILE, SnapshotOffer, SnapshotOffers
 from coordination.queue import commands as c
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.files.spare_snapshots import Spare
@@ -23,7 +23,7 @@ MAX_LISTED = 1_000  # superseded trees, and spare snapshots, in one response
 class SnapshotReceipt(NamedTuple):
     """`serials`: for each offer, its newest recorded candidate. `clock_ms` is the leader's clock, by which the members
     of a gang take their snapshots at the same time. `waits_ms`: for each offer, how long no snapshot is to be taken
-    (`turns`); an older leader sends none."""
+    (`turns`), or `FUTILE`; an older leader sends none."""
 
     serials: Sequence[int]
     clock_ms: int
@@ -70,8 +70,19 @@ class SnapshotRecorder:
         for offer, members in chosen:
             self._offers.note_recorded(offer, members, now)
             self._on_recorded(offer.job, [Snapshot.unpacked(one.packed) for one in members if one.packed])
-        serials, now = [self._offers.recorded_serial(offer) for offer in offers], leader.mono_ms()
-        return SnapshotReceipt(serials, now, [self._offers.wait_ms(offer, now) for offer in offers])
+        waits = [FUTILE if await self._is_futile(offer) else self._offers.wait_ms(offer, now) for offer in offers]
+        return SnapshotReceipt([self._offers.recorded_serial(offer) for offer in offers], leader.mono_ms(), waits)
+
+    async def _is_futile(self, offer: SnapshotOffer) -> bool:
+        """Whether a gang was given up, and has lost a member whose snapshots are all recorded. The next attempt waits
+        for the other members, which should then not spend time on copies."""
+        leader = self._leader
+        if offer.nodes == 1 or not offer.ended or offer.job in leader.leases.by_job:
+            return False
+        hosts = await leader.ask(lambda reader: reader.files.hosts(offer.job, offer.attempt))
+        since = leader.mono_ms() - leader.leases.lease_ms // 2  # the last contact may be later than the last renewal
+        lost = (rank for rank, host in hosts.items() if leader.last_heard_at(host) < since)
+        return any(not self._offers.has_unrecorded(offer, rank) for rank in lost)
 
     async def old_on(self, node: str) -> OldSnapshots:
         """A job with missing files keeps its fallback, which may be the only snapshot that it has left."""

@@ -1,4 +1,4 @@
-"""Describes the trees of unfinished jobs' snapshots, for the repair of copies (`p2p.loops.file_copies`)."""
+"""Describes the trees and hosts of unfinished jobs' snapshots, mainly for the repair of copies."""
 
 from __future__ import annotations
 
@@ -38,6 +38,12 @@ _HAS_OTHER_OWNER = (
 def live_trees(run: Callable[..., Any]) -> dict[str, LiveTree]:
     """By root. `run` executes a statement."""
     return dict(tree for job in run(_JOBS, ()).fetchall() for tree in _of_job(run, *job))
+
+
+def hosts_of(run: Callable[..., Any], job: str, attempt: int) -> dict[int, str]:
+    """The nodes of a gang's attempt by rank, if it is the newest."""
+    query = "SELECT m.rank, m.worker FROM members m JOIN jobs j ON j.seq = m.seq WHERE j.id = ? AND m.attempt = ?"
+    return dict(run(query, (job, attempt)).fetchall())
 
 
 def _of_job(run: Callable[..., Any], seq: int, attempt: int, state: str, worker: str) -> Iterator[tuple[str, LiveTree]]:

@@ -25,7 +25,7 @@ from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
 from coordination.queue.tables.files import owner_of
 from coordination.queue.tables.snapshots import Recorded, recorded
 from coordination.reads.files import usage as file_usage
-from coordination.reads.files.live_snapshots import live_trees
+from coordination.reads.files.live_snapshots import hosts_of, live_trees
 from coordination.reads.files.owners import FileOwners
 from coordination.reads.files.spare_snapshots import spare_snapshots
 from coordination.responses import At, says
@@ -158,6 +158,7 @@ class FileReads:
         self.owners = FileOwners(run)
         self.spare_snapshots = partial(spare_snapshots, run)
         self.live_trees = partial(live_trees, run)
+        self.hosts = partial(hosts_of, run)
         self.deletion = partial(deleted_files.field_of, run)
         self.usage = partial(file_usage.usage, run)
         self.targets = partial(file_usage.targets, run)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.next_hosts import KEPT_MS
-from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
+from coordination.leader.snapshots.offers import FUTILE, Candidate, SnapshotOffer
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from tests.unit.coordination.leader.placing.test_next_hosts import SPEC, SUSPECT, leader  # noqa: F401 - a fixture
@@ -38,3 +40,23 @@ async def test_survivor_keeps_its_rank_when_a_new_node_arrives_much_later(leader
     await leader.add(box("new"))
     await leader.pass_time(0)
     assert await leader.hosts("job") == ["new", "x"]
+
+
+@pytest.mark.parametrize("has_newer", [False, True])
+async def test_survivors_copies_are_futile_once_the_lost_members_last_snapshot_is_recorded(leader, has_newer):  # noqa: F811
+    async def is_futile(rank, save, *, ended=False):
+        age_ms = leader.clock.mono - saved_at[save]
+        candidate = Candidate(save + 1, Snapshot(Outputs(f"{rank}{save}" * 32, 1, 1)).packed(), age_ms, age_ms, age_ms)
+        receipt = await leader.dispatcher.snapshots.offer([SnapshotOffer("job", 1, rank, 2, ended, (candidate,))])
+        return receipt.waits_ms == [FUTILE]
+
+    await leader.start("job", "x", "lost")
+    await leader.add(box("x"))
+    saved_at = [leader.clock.mono - 1, leader.clock.mono]
+    for rank, save in [(0, 0), (1, 0), (1, int(has_newer))]:
+        await is_futile(rank, save)
+    await leader.pass_time(2 * SUSPECT)
+    assert not await is_futile(0, 0, ended=True), "the other member may return"
+    await leader.lapse()
+    assert await is_futile(0, 0, ended=True) != has_newer
+    assert await is_futile(0, 1, ended=True)
