@@ -172,6 +172,8 @@ class JobFiles:
         if outputs is None:
             return []
         self._files.on_change()
+        if self.snapshots.is_futile(job):
+            return []  # they are published only if the job is not retried, and the leader then has them copied
         trees, near = filter(None, (outputs, job.outcome.project)), self.snapshots.copied_to(job)
         return await asyncio.gather(*(self._files.replicate(tree.root, near=near, of=[job.key]) for tree in trees))
 

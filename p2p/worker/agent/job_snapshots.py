@@ -11,6 +11,7 @@ import math
 import os
 import time
 from collections.abc import Callable, Collection, Coroutine, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from signal import SIGKILL
@@ -18,6 +19,7 @@ from typing import Any
 
 from coordination.causes import IDLE, STOPPED_EARLY
 from coordination.errors import Refused
+from coordination.leader.snapshots.offers import FUTILE
 from coordination.queue.commands import UNSPENT, Began
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
 from p2p.filestore.keeper import NO_ROOM
@@ -78,6 +80,7 @@ class _Attempt:
     held_until: float = -math.inf  # by the leader, for the other members of its gang
     signalled_at: float = math.inf  # when it was signalled to stop
     copy_problem: str = ""
+    is_futile: bool = False  # its gang has lost a member, so that its newer files are in no snapshot
     results: set[str] = field(default_factory=set)  # trees that its result is about to publish
 
     @property
@@ -281,7 +284,7 @@ class JobSnapshots:
             serials, clock_ms, waits_ms = await self._files.leader.offer_snapshots(offers)
             self._leader_clock = clock_ms / 1000 - time.monotonic()
             for attempt, wait_ms in zip(attempts, waits_ms, strict=False):
-                attempt.held_until = time.monotonic() + wait_ms / 1000
+                attempt.held_until, attempt.is_futile = time.monotonic() + wait_ms / 1000, wait_ms == FUTILE
         except Refused as error:
             if error.status not in PREDATES_SNAPSHOTS:
                 raise
@@ -360,10 +363,18 @@ class JobSnapshots:
         return final
 
     async def _record_last(self, attempt: _Attempt, taken: Taken | None) -> None:
-        if attempt.copying is not None:
-            await asyncio.wait([attempt.copying])
-        if taken is not None:
-            await attempt.copies.add(taken, is_final=True)
+        copying = asyncio.create_task(self._copy_last(attempt, taken))
+        try:
+            while not (await asyncio.wait([copying], timeout=AGAIN_SECONDS if attempt.job.nodes > 1 else None))[0]:
+                if attempt.copies.has_any:
+                    with suppress(*NO_ANSWER):
+                        await self._offer([attempt])
+                if attempt.is_futile:
+                    await cancel_all(filter(None, [attempt.copying]))
+                    return
+            copying.result()
+        finally:
+            await cancel_all([copying])
         while attempt.copies.is_unrecorded:
             try:
                 await self._offer([attempt])
@@ -371,6 +382,16 @@ class JobSnapshots:
             except NO_ANSWER as error:
                 log.info("the last snapshot of job %s is offered again: %s", attempt.job.id, error)
             await asyncio.sleep(AGAIN_SECONDS)
+
+    async def _copy_last(self, attempt: _Attempt, taken: Taken | None) -> None:
+        if attempt.copying is not None:
+            await asyncio.wait([attempt.copying])
+        if taken is not None:
+            await attempt.copies.add(taken, is_final=True)
+
+    def is_futile(self, job: LocalJob) -> bool:
+        """Whether the attempt's gang waits to restart without its last files."""
+        return job.key in self._attempts and self._attempts[job.key].is_futile
 
     def copied_to(self, job: LocalJob) -> list[str]:
         """The nodes that have the attempt's newest snapshot, and therefore most of its outputs."""

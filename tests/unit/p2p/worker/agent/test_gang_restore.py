@@ -7,6 +7,7 @@ import os
 
 import pytest
 
+from coordination.leader.snapshots.offers import FUTILE
 from p2p.filestore.copy_targets import ESTABLISHED
 from p2p.filestore.store import Store
 from p2p.transfer.download import Unavailable
@@ -145,3 +146,21 @@ async def test_copy_goes_to_a_node_that_has_the_previous_or_the_restored_snapsho
         ["n4"],
         ["n2"],
     ]
+
+
+async def test_survivor_reports_its_result_without_copies_that_no_snapshot_can_use(node, monkeypatch):
+    async def never(*_, **__):
+        await asyncio.Event().wait()
+
+    async def futile(offers):
+        return [0], 0, [FUTILE]
+
+    monkeypatch.setattr("p2p.worker.agent.job_snapshots.AGAIN_SECONDS", 0)
+    monkeypatch.setattr("p2p.worker.snapshots.rhythm.LONGEST_QUIET_SECONDS", 0)
+    job, node.stay = node.job(0), dict.fromkeys(["n1", "n2"], ESTABLISHED)
+    await node.save(job, name="step-1")
+    node.replicate, node.offer_snapshots = never, futile
+    (job.checkpoints_folder / "step-2").write_text("step-2")
+    async with asyncio.timeout(20):
+        await node.end(job, reason="stale")
+    assert job.outcome.outputs
