@@ -108,8 +108,9 @@ class SnapshotCopies:
         try:
             for save in saves if len(saves) > 1 else ():
                 taken = await self._send_save(save, taken)
-            for root in dict.fromkeys(tree.root for tree in taken.snapshot.trees.values()) if taken.snapshot else ():
-                await self._replicate(root, is_final=is_final)
+            roots = dict.fromkeys(tree.root for tree in taken.snapshot.trees.values()) if taken.snapshot else ()
+            for n, root in enumerate(roots):
+                await self._replicate(root, is_final=is_final, is_part=n > 0)
         except BaseException:
             self._sent = before
             raise
@@ -148,7 +149,8 @@ class SnapshotCopies:
             await self.discard_old()
         return smaller
 
-    async def _replicate(self, root: str, *, is_final: bool) -> None:
+    async def _replicate(self, root: str, *, is_final: bool, is_part: bool = False) -> None:
+        """A part of the whole tree may equal another job's, whose nodes have nothing else of this snapshot."""
         copies = min(self._files.settings.copies, 2)  # more are made later
         nodes, _, refusals = await self._copy(root, copies)
         if not self._files.store.has(root) and not is_final:
@@ -156,7 +158,7 @@ class SnapshotCopies:
         if len(nodes) < copies and self._files.others() and not is_final:
             reasons = f" ({first_of(refusals)})" if refusals else ""
             raise Unavailable(f"no other node accepts a copy{reasons}")
-        self.nodes = nodes
+        self.nodes = self.nodes if is_part else nodes
 
     async def _rescue(self, snapshot: Snapshot) -> None:
         """Gets a snapshot off a leaving node. It waits for one copy only, because two would share the bandwidth.

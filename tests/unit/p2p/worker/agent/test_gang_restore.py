@@ -8,7 +8,7 @@ import os
 import pytest
 
 from coordination.leader.snapshots.offers import FUTILE
-from p2p.filestore.copy_targets import ESTABLISHED
+from p2p.filestore.copy_targets import ESTABLISHED, Copies
 from p2p.filestore.store import Store
 from p2p.transfer.download import Unavailable
 from p2p.transfer.sending.scan import scan
@@ -164,3 +164,17 @@ async def test_survivor_reports_its_result_without_copies_that_no_snapshot_can_u
     async with asyncio.timeout(20):
         await node.end(job, reason="stale")
     assert job.outcome.outputs
+
+
+async def test_next_snapshot_does_not_follow_an_outputs_tree_that_another_node_happens_to_have(node, monkeypatch):
+    async def replicate(root, copies, near, of):
+        asked.update(near)
+        is_shared = [entry.path for entry in node.store.tree(root).entries] == [b"config"]
+        return Copies(["n1", *(["n2"] if is_shared else near)], 2, [])
+
+    monkeypatch.setattr("p2p.worker.snapshots.rhythm.LONGEST_QUIET_SECONDS", 0)
+    job, node.stay = node.job(0), dict.fromkeys(["n1", "n2", "n3"], ESTABLISHED)
+    node.replicate, asked = replicate, set()
+    (job.outputs_folder / "config").write_text("the same on all ranks")
+    await node.save(job, name="step-1")
+    assert asked == {"n3"}
