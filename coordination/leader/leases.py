@@ -10,12 +10,14 @@ One gap remains: a machine that loses power just after a start, and returns with
 
 from __future__ import annotations
 
+import json
 from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from coordination.job_warnings import JobWarning
+from coordination.jobs.records import StoringMember
 from coordination.jobs.values.services import UNKNOWN, Probe, Readiness
 from coordination.queue.specs import StoredSpec
 from coordination.wording import span
@@ -45,6 +47,22 @@ class HangReport(NamedTuple):
     @property
     def is_certain(self) -> bool:
         return bool(self.evidence) and not self.doubt
+
+
+class Exit(NamedTuple):
+    """A worker's report of an attempt whose process has exited, and whose files are not safe yet."""
+
+    job: str
+    attempt: int
+    rank: int = 0
+    gpus: tuple[str, ...] = ()
+    holds_resources: bool = False  # because it may be retried, or too many earlier results wait on its node
+    outputs: bytes | None = None  # that its result will probably have (`Outputs.packed`), once its node can serve them
+
+    def shown(self, worker: str) -> StoringMember:
+        row = {"attempt": self.attempt, "rank": self.rank, "ok": False}
+        outputs = json.loads(self.outputs) | row if self.outputs else None
+        return StoringMember(rank=self.rank, worker=worker, holds_resources=self.holds_resources, outputs=outputs)
 
 
 class SaveReport(NamedTuple):

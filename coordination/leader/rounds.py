@@ -26,8 +26,7 @@ from coordination.jobs.fields import ALWAYS_SENT, SENT
 from coordination.jobs.lane import ONE_CPU, Head, lane_key, with_features
 from coordination.leader import trust_rules
 from coordination.leader.endings import Endings
-from coordination.leader.exits import Exit
-from coordination.leader.leases import Lease, LeaseTable
+from coordination.leader.leases import Exit, Lease, LeaseTable
 from coordination.leader.route_checks import RouteChecks
 from coordination.queue import commands as c
 from coordination.queue.pending_lanes import ChangedLanes, ReadyLane

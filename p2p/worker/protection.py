@@ -48,8 +48,8 @@ class Protection:
         if not ((recent := self._saves[-RECENT_SAVES:]) or self.short_of_disk):
             return None
         so_far = time.monotonic() - since if self._has_save(since := self._sending_since) else 0.0
-        counts = len(self._saves), sum(at > self._recorded_at for at, _ in self._saves)
+        unrecorded = sum(at > self._recorded_at for at, _ in self._saves)
         size = median_high([size for _, size in recent] or [0])
-        every = median_high([later[0] - one[0] for one, later in pairwise(recent)] or [0.0])
-        copy = max(so_far, self._copy_seconds), so_far > self._copy_seconds
-        return SaveReport(job, attempt, *counts, size, every, *copy, notice_seconds, self.short_of_disk)
+        every = median_high([later - at for (at, _), (later, _) in pairwise(recent)] or [0.0])
+        timing = every, max(so_far, self._copy_seconds), so_far > self._copy_seconds, notice_seconds
+        return SaveReport(job, attempt, len(self._saves), unrecorded, size, *timing, self.short_of_disk)

@@ -19,7 +19,6 @@ from p2p.system.errors import Failed
 
 PREPARING_SECONDS = 1.5  # most jobs start sooner
 PHASES_SECONDS = 5.0  # a shorter preparation gets one line
-STORING_SECONDS = 2.0  # most files are safe sooner
 _WANTED_INPUT = re.compile(r"\bBdbQuit\b|EOFError: EOF when reading a line")
 OnRecord = Callable[[AnyRecord], None]
 
@@ -74,11 +73,11 @@ def _input_hint(record: AnyRecord, p2pctl: str) -> list[str]:
 
 
 class _Steps(follow.WaitNotice):
-    """Also prints what the job's node is preparing, where each attempt runs, and when it has exited."""
+    """Also prints what the job's node is preparing, and where each attempt runs."""
 
     def __init__(self, say: follow.Say, on_record: OnRecord) -> None:
         super().__init__(say)
-        self._on_record, self._ran_at = on_record, time.monotonic()
+        self._on_record = on_record
         self._seen: set[tuple[int, str]] = set()
         self._worker, self._queued_at = "", time.monotonic()
 
@@ -94,10 +93,6 @@ class _Steps(follow.WaitNotice):
             has_moved = self._worker not in ("", worker)
             self._say(f"moved from {self._worker} to {worker}" if has_moved else f"running on {worker}")
             self._worker = worker
-        if len(record.get("storing", ())) < record.get("nodes", 1):
-            self._ran_at = time.monotonic()
-        elif time.monotonic() - self._ran_at > STORING_SECONDS:
-            self._once(attempt, "the program has exited, and the job ends when the cluster has stored its files")
         self._on_record(record)
 
     def _prepares(self, record: AnyRecord, seconds: float) -> None:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from coordination.errors import Refused
 from coordination.jobs import features
-from coordination.leader.exits import Exit
+from coordination.leader.leases import Exit
 from coordination.leader.rounds import WorkerCapacity
 from coordination.scheduling.fit import GpuOffer
 from p2p.worker.agent.dispatcher_client import DispatcherClient

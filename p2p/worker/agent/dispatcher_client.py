@@ -22,7 +22,6 @@ from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.exits import Exit
 from coordination.leader.files.cached_trees import CacheOffer, CacheReport, Listing, Request, Turn
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
@@ -31,7 +30,7 @@ from coordination.leader.grants import Rights
 from coordination.leader.hangs import HangAnswer
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
-from coordination.leader.leases import ActivityReport, AttemptId, HangReport, Notice, SaveReport
+from coordination.leader.leases import ActivityReport, AttemptId, Exit, HangReport, Notice, SaveReport
 from coordination.leader.next_hosts import Hint
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.route_checks import Listener, Probe, ProbeResult

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from coordination.leader.exits import Exit
+from coordination.leader.leases import Exit
 from p2p.worker.allocations import Allocations
 from p2p.worker.local_job import Key
 from p2p.worker.phases import Phase

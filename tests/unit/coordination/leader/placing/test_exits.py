@@ -1,4 +1,4 @@
-"""Placement while exited attempts store their files (`coordination.leader.exits`)."""
+"""Placement while exited attempts store their files (`coordination.leader.leases.Exit`)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import msgpack
 import pytest
 
 from coordination.jobs.lane import LaneKey, lane_text
-from coordination.leader.exits import Exit
+from coordination.leader.leases import Exit
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.untrusted.capacity import checked
 from coordination.queue import commands as c
