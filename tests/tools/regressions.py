@@ -160,6 +160,27 @@ FAULTS: dict[str, Fault] = {
         "saved.after_ms if saved else 0",
         "tests/unit/coordination/leader/monitoring/test_work_at_risk.py::test_a_snapshot_on_the_host_alone_protects_nothing",
     ),
+    "a crashed job loses its GPU to a less urgent one": Fault(
+        "1159b1c5",
+        "p2p/worker/agent/exits.py",
+        "if job.outcome.yields_place:",
+        "if True:",
+        "tests/unit/p2p/worker/agent/test_exits.py::test_attempt_that_may_be_retried_keeps_its_resources_from_less_urgent_jobs",
+    ),
+    "a hopeless request deletes all finished folders": Fault(
+        "1159b1c5",
+        "p2p/worker/agent/disk_room.py",
+        ">= free_bytes else self._reserve",
+        ">= 0 else self._reserve",
+        "tests/unit/p2p/worker/agent/test_disk_room.py::test_folders_are_deleted_only_if_that_meets_the_request",
+    ),
+    "a job completes with outputs that no node has": Fault(
+        "1159b1c5",
+        "p2p/worker/agent/job_files.py",
+        "if not all(copies.nodes for copies in copied):",
+        "if False:",
+        "tests/unit/p2p/worker/agent/test_only_copies.py::test_job_fails_if_no_node_has_its_outputs",
+    ),
     "the only copy of a result is deleted for space": Fault(
         "c1d318d8",
         "p2p/worker/job_folders.py",
