@@ -81,7 +81,7 @@ class SnapshotOffers:
         gang = self._gangs[key]
         gang.members[offer.rank], gang.heard_at = timed, now
         gang.turns.note(
-            offer.rank, timed[-1].serial if timed else 0, now, is_copying=offer.is_copying, ended=offer.ended
+            offer.rank, timed[-1].since if timed else 0, now, is_copying=offer.is_copying, ended=offer.ended
         )
         if len(gang.members) < offer.nodes or (not offer.ended and now - gang.recorded_at < GANG_INTERVAL_MS):
             return ()

@@ -53,6 +53,19 @@ def test_gang_records_a_snapshot_for_each_copy_of_its_slowest_member(copies_ms):
     assert max(gaps) <= max(copies_ms) + SAVE_MS + SLOT_MS
 
 
+def test_member_whose_log_was_copied_may_still_take_the_save_of_this_round():
+    offers = SnapshotOffers()
+
+    def offer(rank, serial, now, *, is_copying=False):
+        offers.choose(
+            made := SnapshotOffer("g", 1, rank, 2, False, (Candidate(serial, b"", 0, now, 0),), is_copying), now
+        )
+        return offers.wait_ms(made, now)
+
+    offer(0, 1, 0), offer(1, 1, 0), offer(0, 1, 1_000, is_copying=True)
+    assert offer(1, 2, 1_500) == 0
+
+
 def test_survivor_sends_no_saves_that_cannot_be_recorded():
     survivor, lost = Member(0, 2, 200), Member(1, 2, 200)
     run([survivor, lost], 100_000, dies_ms=22_000)
