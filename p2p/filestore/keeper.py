@@ -168,6 +168,7 @@ class Keeper:
                 self._free(lambda: wanted - self._room())
             except NO_LEADER:
                 return "there is no leader to confirm that others can be deleted"
+            self._free_disk(wanted + self._reserve)  # folders are deleted only if that is enough
             if not self._is_settled():
                 return "it is not yet known whether others can be deleted"
         return "the others are needed, or were used within the last hour"

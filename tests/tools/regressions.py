@@ -20,6 +20,48 @@ class Fault(NamedTuple):
 
 FAULTS: dict[str, Fault] = {
     # Large checkpoints and models
+    "the older snapshot of a job is repaired": Fault(
+        "52e56341",
+        "p2p/loops/file_copies.py",
+        "if live and live.is_fallback:",
+        "if False:",
+        "tests/unit/p2p/filestore/test_snapshot_repairs.py::test_older_snapshot_is_repaired_only_if_something_else_needs_it",
+    ),
+    "a member's host counts as a copy although only another member has its shard": Fault(
+        "52e56341",
+        "p2p/loops/file_copies.py",
+        "if has.difference(live.hosts.values()) else has",
+        "if has else has",
+        "tests/unit/p2p/filestore/test_snapshot_repairs.py::test_shard_whose_only_copy_is_on_another_member_is_repaired",
+    ),
+    "the members of a gang copy different saves": Fault(
+        "4d467965",
+        "coordination/leader/snapshots/turns.py",
+        "if has_silent or has_had_turn else",
+        "if has_silent else",
+        "tests/unit/coordination/leader/test_gang_turns.py::test_gang_records_a_snapshot_for_each_copy_of_its_slowest_member",
+    ),
+    "a survivor downloads the files in its earlier folder": Fault(
+        "46077d78",
+        "p2p/worker/agent/member_trees.py",
+        "if not large:",
+        "if True:",
+        "tests/unit/p2p/worker/agent/test_gang_restore.py::test_survivor_does_not_download_the_files_in_its_earlier_folder",
+    ),
+    "a restore of a rank's own files deletes the uploaded ones": Fault(
+        "46077d78",
+        "p2p/worker/agent/snapshot_restore.py",
+        "writer.of_gang = source.of_gang",
+        "pass",
+        "tests/unit/p2p/worker/agent/test_gang_restore.py::test_member_with_own_restore_gets_its_files_and_keeps_the_uploaded_ones",
+    ),
+    "a gang's restart waits for copies that nothing can use": Fault(
+        "de2f3256",
+        "p2p/worker/agent/job_snapshots.py",
+        "if attempt.is_futile:",
+        "if False:",
+        "tests/unit/p2p/worker/agent/test_gang_restore.py::test_survivor_reports_its_result_without_copies_that_no_snapshot_can_use",
+    ),
     "a GPU is idle while outputs are copied": Fault(
         "976ff4e9",
         "coordination/leader/rounds.py",
@@ -1927,8 +1969,8 @@ FAULTS: dict[str, Fault] = {
     "placement ignores the host that has prefetched": Fault(
         "d1829007",
         "coordination/scheduling/planner.py",
-        "self.preferred.get(head.seq, ())",
-        "()",
+        "preferred = self.preferred.get(head.seq, ())",
+        "preferred = ()",
         "tests/unit/coordination/leader/placing/test_next_hosts.py::test_gang_keeps_its_survivors_at_their_ranks",
     ),
     "a prefetch continues after its hint is withdrawn": Fault(
