@@ -5,7 +5,8 @@ finished attempts, and the job's own snapshots where its files or another node c
 something is seen to write, and the free space is near the reserve:
 
 1. Deleted files that are still lent, and copies of files that a job still has, which become `loans`.
-2. Large trees of which another node has a real copy. The leader then repairs them elsewhere.
+2. Large trees of which another node has a real copy. The leader repairs them elsewhere, so they also make way for the
+   next save of a program that has saved repeatedly.
 3. Below the reserve: spare snapshots, and the only copies of the running jobs' own.
 """
 
@@ -43,6 +44,9 @@ class Tenant(Protocol):
     @property
     def expected_bytes(self) -> int: ...
 
+    @property
+    def saves_repeatedly(self) -> bool: ...
+
     def trim(self, *, is_short: bool) -> None: ...
     def lend(self) -> bool: ...
     def give_up(self) -> bool: ...
@@ -62,7 +66,8 @@ class JobRoom:
         self._lock = threading.Lock()
         self._most_free = self._most_unclaimed = 0  # since `tidy` last saw a write
         self._pinned: dict[str, int] = {}  # for the loan of each deleted file: the most that was free since
-        self._margin = min(int(shutil.disk_usage(store.folder).total * MARGIN_SHARE), MARGIN_BYTES)
+        self._margin = self._planned_free = 0  # for an unforeseen write; and what the next saves will leave
+        self._most_margin = min(int(shutil.disk_usage(store.folder).total * MARGIN_SHARE), MARGIN_BYTES)
         self._retry_at, self._delay = 0.0, BUSY_SECONDS
 
     def _free(self) -> int:
@@ -73,7 +78,12 @@ class JobRoom:
 
     def look(self) -> float:
         """Does what cannot wait for a leader or another node. Returns the seconds until the next look."""
-        self._keeper.for_jobs = expected = sum(tenant.expected_bytes for tenant in self.tenants)
+        keeper, expected = self._keeper, sum(tenant.expected_bytes for tenant in self.tenants)
+        unclaimed = self._free() - keeper.coming_bytes()
+        # The jobs' files are scanned less often than the disk, so a save in progress must not count twice.
+        self._planned_free = max(unclaimed - expected, self._planned_free if expected == keeper.for_jobs else 0)
+        is_foreseen = self._reserve <= self._planned_free <= unclaimed + WRITE_BYTES
+        keeper.for_jobs, self._margin = expected, 0 if is_foreseen else self._most_margin
         deleted, least = self._store.loans.deleted(), self._reserve + self._margin
         self._retry_at = 0.0 if deleted.keys() - self._pinned.keys() else self._retry_at
         self._pinned = {id: max(free, self._pinned.get(id, 0)) for id, free in deleted.items()}
@@ -89,11 +99,14 @@ class JobRoom:
         if is_writing := self._sees_write():
             expected = max(expected, self._margin)
         is_short = expected >= WRITE_BYTES and self._lacking(expected) > 0
-        if is_short and (is_writing or began >= self._retry_at):
+        if is_due := is_short and (is_writing or began >= self._retry_at):
             self._keeper.free_unneeded(self._lacking(expected))
-            self._retry_at = began + max((time.monotonic() - began) / FUTILE_SHARE, CALM_SECONDS)
         for tenant in self.tenants:
             tenant.trim(is_short=is_short and self._lacking(expected) > 0)
+        if is_due:
+            if repeated := sum(tenant.expected_bytes for tenant in self.tenants if tenant.saves_repeatedly):
+                self.make(repeated, ())
+            self._retry_at = began + max((time.monotonic() - began) / FUTILE_SHARE, CALM_SECONDS)
         if is_writing and not self.make(self._margin, [tenant.lend for tenant in self.tenants]):
             if self._free() < self._reserve:
                 self._keeper.free_spare(self._reserve - self._free())

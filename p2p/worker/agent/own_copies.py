@@ -37,6 +37,10 @@ class OwnCopies:
         return self._capture.saves.expected_bytes if self._capture.shares_disk else 0
 
     @property
+    def saves_repeatedly(self) -> bool:
+        return self._capture.saves.is_repeated
+
+    @property
     def lacks_newest(self) -> bool:
         """Then the snapshot must be taken again, or nothing would replace the other node's copy if that is lost."""
         return bool(self._snapshots) and not all(map(self._store.has, self._snapshots[-1].roots))
@@ -53,7 +57,7 @@ class OwnCopies:
         snapshots, has_dropped = self._held(), False
         if not any(one.large for one in snapshots) or (not coming and time.monotonic() < self._retry_at):
             return
-        if is_short and self._capture.saves.is_repeated and self.lend():
+        if is_short and self.saves_repeatedly and self.lend():
             self._store.sweep()
         deleted, limit = self._store.loans.deleted(), 0 if is_short else self._capture.saves.size * (1 + ALIKE)
         gang = self._job.spec.gang["members"] if self._job.spec.gang else ()  # whose loss makes a restore necessary

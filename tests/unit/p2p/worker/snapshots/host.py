@@ -87,6 +87,7 @@ class Host:
         return self.total - used
 
     def guard(self):
+        self.room._retry_at = self.own._retry_at = 0  # these pauses are on the real clock
         self.room.look()
         self.room.tidy()
 

@@ -8,6 +8,7 @@ import time
 import pytest
 
 from coordination.queue.tables.snapshots import COMPLETED
+from p2p.filestore import job_room
 from p2p.filestore.keeper import NoRoom
 from p2p.filestore.store import Store
 from p2p.transfer.sending.scan import scan
@@ -213,6 +214,19 @@ def test_first_save_survives_a_crash_in_the_second_before_it_is_sent(tmp_path, m
     host.guard()
     host.write("last.bin", weights(2, SAVE // 2))
     assert restored(host.store, taken, tmp_path / "next") == {"last.bin": weights(1)}
+
+
+def test_deleted_save_is_still_sent_if_the_next_one_fits_beside_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(job_room, "MARGIN_SHARE", 1)  # as on a large disk that is nearly full
+    host = Host(tmp_path, monkeypatch, saves=3.5).has_saved_before()
+    host.rotate(1, kept=1)
+    taken = host.snapshot(is_sent=False)
+    for number in (2, 3):
+        host.wait_without_snapshot()
+        host.rotate(number, kept=1)
+    assert host.store.has(taken.snapshot.whole.root)
+    host.write("unforeseen", weights(0, 2 * SAVE))
+    assert not host.store.has(taken.snapshot.whole.root)
 
 
 def test_own_download_does_not_count_as_a_write(tmp_path, monkeypatch):
