@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
-from coordination.http.link import Link, LinkBroken, LinkRefused
+from coordination.http.link import Link, LinkBroken, LinkRefused, Links
 from p2p.system.portable import BINARY
 from p2p.transfer.content import digest_of, read_fully
 from p2p.transfer.parts import Parts, batches, ranges
@@ -18,6 +19,7 @@ from p2p.transfer.tree import BadTree
 
 BATCH_BYTES = 64 << 20
 BATCH_SPANS = 300
+STREAMS, QUICK_SECONDS = 4, 10.0  # connections after a first batch this quick; on a slow link they would time out
 GROUP_BYTES = 256 << 10  # smaller parts are sent together
 TRIES, PAUSE_SECONDS = 6, 0.2  # a restarting node is back within about ten seconds
 MOST_REFUSALS = 3  # consecutive, about eight seconds each
@@ -51,18 +53,22 @@ def upload(
     def lacks(answer: Mapping[str, str]) -> list[int]:
         return parts.parse(answer["missing"]) if answer["missing"] else []
 
+    def send(link: Link, some: list[list[int]]) -> None:
+        for batch in some:
+            size = sum(parts.lengths[number] for number in batch)
+            body = _grouped(_read(folder.files, parts, batch), done)
+            answers.append(link.post(f"/trees/{tree.root}/parts?parts={ranges(batch)}", body, size))
+            sent.append(size)
+
     missing = lacks(answer)
     done = begin(sum(parts.lengths[number] for number in missing))
-    sent = failures = 0
+    answers: list[dict[str, Any]] = []
+    sent, failures = [0], 0
     while missing:
         before, problem = len(missing), None
         try:
-            for batch in batches(parts, missing, size=BATCH_BYTES, spans=BATCH_SPANS):
-                size = sum(parts.lengths[number] for number in batch)
-                body = _grouped(_read(folder.files, parts, batch), done)
-                answer = link.post(f"/trees/{tree.root}/parts?parts={ranges(batch)}", body, size)
-                sent += size
-            missing = lacks(answer)
+            _spread(link, send, list(batches(parts, missing, size=BATCH_BYTES, spans=BATCH_SPANS)))
+            missing = lacks(answers[-1]) if all(one["missing"] for one in answers) else []
         except LinkBroken as error:
             problem = error
             time.sleep(PAUSE_SECONDS * 2**failures)
@@ -71,7 +77,22 @@ def upload(
         failures = 0 if len(missing) < before else failures + 1
         if failures == TRIES:
             raise problem or LinkBroken(f"{link.address.node}: accepts these files, but still reports them missing")
-    return sent
+    return sum(sent)
+
+
+def _spread(link: Link, send: Callable[[Link, list[list[int]]], None], found: list[list[int]]) -> None:
+    """Sends the batches on several connections, because one does not fill a link with a long round trip."""
+    began, links, rest = time.monotonic(), Links(), found[1:]
+    send(link, found[:1])
+    count = min(STREAMS, len(rest)) if rest and time.monotonic() - began < QUICK_SECONDS else 1
+    with ExitStack() as stack:
+        extra = [stack.enter_context(links.to(link.address)) for _ in range(1, count)]
+        pool = stack.enter_context(ThreadPoolExecutor(STREAMS))
+        stack.callback(links.end)
+        others = pool.map(send, extra, [rest[at::count] for at in range(1, count)])
+        send(link, rest[::count])
+        with suppress(LinkRefused):  # a load balancer may have chosen another node; the next round sends those parts
+            list(others)
 
 
 def await_copies(link: Link, root: str, *, copies: int = 0) -> dict[str, Any]:

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from coordination.http.link import LinkRefused, Links
+from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.sending import upload as sending
 from p2p.transfer.sending.scan import Scanned, scan
 from p2p.transfer.sending.upload import upload
+from tests.support.patience import HUNG
 from tests.unit.p2p.transfer.sources import Source, folder_of, sources
 
 
@@ -50,3 +54,36 @@ def test_rejection_during_the_upload_includes_the_nodes_message(node: Source, fo
     node.refuses = "there is no room"
     with Links().to(node.address) as link, pytest.raises(LinkRefused, match="there is no room"):
         upload(link, folder)
+
+
+@pytest.fixture
+def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sending, "BATCH_BYTES", 1)
+    monkeypatch.setattr(sending, "QUICK_SECONDS", HUNG)
+
+
+@pytest.mark.usefixtures("small_batches")
+def test_large_upload_uses_several_connections(node: Source, folder: Scanned) -> None:
+    together = threading.Barrier(sending.STREAMS, timeout=HUNG)
+
+    def meet(source: Source, number: int, data: bytes) -> bytes:
+        if 1 <= number <= sending.STREAMS:
+            together.wait()
+        return data
+
+    node.send = meet
+    with Links().to(node.address) as link:
+        assert upload(link, folder) == 5 * CHUNK_BYTES
+    assert not together.broken
+    assert len(node.sent) == len(set(node.sent))
+
+
+@pytest.mark.usefixtures("small_batches")
+def test_upload_completes_if_further_connections_reach_another_node(
+    node: Source, folder: Scanned, tmp_path: Path
+) -> None:
+    with sources(tmp_path / "other", "o", chunks=1) as (other,):
+        other.refuses, first = "this node does not expect these files", [node.address]
+        balanced = replace(node.address, connect=lambda: (first.pop() if first else other.address).connect())
+        with Links().to(balanced) as link:
+            assert upload(link, folder) == 5 * CHUNK_BYTES
