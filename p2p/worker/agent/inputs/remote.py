@@ -160,7 +160,8 @@ class RemoteInputs:
                 return await self._get(remote, partial(self._download, remote, probe=False))
             except DownloadFailed as error:
                 failure = error
-        raise Unavailable(f"{failure}{others}{url_access.advice(remote.url, remote.access)}")
+        parts = str(failure), others, url_access.advice(remote.url, remote.access)
+        raise Unavailable("".join(part.removesuffix(".") for part in parts))
 
     async def _for_other_node(self, key: str, url: str) -> Cached:
         """The key shows whether it is for a confined job, so a node that knows no such jobs refuses it."""
@@ -187,8 +188,9 @@ class RemoteInputs:
             raise DownloadFailed(f"{shown(remote.url)}: this node could not download from there recently", UNREACHABLE)
         root, mark = await fetch(known.mark if known else "")
         if root is None and known is not None:
-            with suppress(Unavailable):  # the nodes that had it have gone
-                return await self._adopt(known._replace(mark=mark))
+            if await self._files.is_on_a_node(known.root):  # a copy would wait a minute for a dead node
+                with suppress(Unavailable):
+                    return await self._adopt(known._replace(mark=mark))
             root, mark = await fetch("")
         if root is None:
             raise DownloadFailed(f"{shown(remote.url)}: the server sent no content")

@@ -69,6 +69,9 @@ class FilesOnThreads:
     def addresses(self, nodes: Iterable[str]) -> list[str]:
         return [node for node in nodes if node in self.leader.nodes]
 
+    async def is_on_a_node(self, root: str) -> bool:
+        return any(files.store.has(root) for files in self.leader.nodes.values())
+
     async def ensure(self, root: str, *, hints: Collection[str] = ()) -> None:
         for source in (self.store, *(self.leader.nodes[node].store for node in (*hints, *self.others()))):
             if source.has(root):

@@ -89,7 +89,7 @@ async def files(tmp_path: Path) -> AsyncIterator[FilesOnThreads]:
 
 
 def job_with(url: str) -> Any:
-    return SimpleNamespace(spec=ClaimedSpec({"inputs": {"data": {"url": url}}}), doing="", ended=False)
+    return SimpleNamespace(spec=ClaimedSpec({"inputs": {"data": {"url": url}}}), doing="", ended=False, secrets=None)
 
 
 async def bring(files: FilesOnThreads, url: str) -> dict[str, bytes]:

@@ -75,6 +75,25 @@ async def test_node_without_a_copy_revalidates_that_of_another(world, monkeypatc
     assert len(world.files["n1"].store.cached.by_id()) == 1, "the old version is not kept"
 
 
+async def test_url_is_downloaded_again_without_a_wait_for_the_dead_node_that_had_it(world, monkeypatch):
+    await world.read("n1")
+    dead = world.files["n2"].leader.nodes.pop("n1")
+    monkeypatch.setattr(world.files["n2"], "ensure", lambda *_, **__: pytest.fail(f"it waits for {dead.node}"))
+    assert await world.read("n2") == "first"
+    assert world.served == [("n1", 200), ("n2", 304), ("n2", 200)]
+
+
+async def test_advice_follows_one_full_stop(world, monkeypatch):
+    async def refuse(*_: Any, **__: Any) -> None:
+        raise DownloadFailed("no access to config.json.")
+
+    monkeypatch.setattr(remote, "download", refuse)
+    with pytest.raises(
+        Unavailable, match=r"^no access to config\.json; on n2, n3: no access to config\.json\. A gated"
+    ):
+        await world.read("n1", "hf://org/gated")
+
+
 async def test_offline_node_has_another_node_download_and_revalidate(world, monkeypatch):
     monkeypatch.setattr(remote, "FRESH_SECONDS", 0.0)
     world.offline = {"n1", "n2"}
