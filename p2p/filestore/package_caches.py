@@ -41,14 +41,13 @@ class PackageCaches:
 
     def __init__(self, of_jobs: Collection[Path], of_builds: Path, build_lock: Path) -> None:
         self._of_jobs, self._of_builds, self._build_lock = of_jobs, of_builds, build_lock
-        self.of_members: Callable[[], list[Deletable]] = list  # the caches in the homes of confined users
-        self.of_models: Callable[[], list[Deletable]] = list  # the Hugging Face caches
+        self.of_users: list[Callable[[], list[Deletable]]] = []  # in confined users' homes, and for jobs in images
 
     def measure(self) -> list[Deletable]:
         found = [Deletable(*measure_folder(cache), partial(_empty_uv_cache, cache)) for cache in self._of_jobs]
         for cache in self._of_builds.glob("*"):
             found.append(Deletable(*measure_folder(cache), partial(self._delete_build_cache, cache)))
-        return [one for one in (*found, *self.of_members(), *self.of_models()) if one.size]
+        return [one for part in (found, *(measure() for measure in self.of_users)) for one in part if one.size]
 
     def _delete_build_cache(self, cache: Path) -> bool:
         with _locked(self._build_lock) as is_idle:

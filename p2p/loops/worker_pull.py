@@ -498,8 +498,6 @@ class WorkerPullLoop(Loop):
                 job.launch.gang_interface = await asyncio.to_thread(gang_interface.variables, job.spec.gang)
         for port in self.allocations.gang_ports():
             self._ports.give(port)
-        for hook in self.hooks.attempts:
-            await hook.before_start(jobs)
         with_input = list(filter(has_input_files, jobs))
         if with_input:
             await asyncio.to_thread(write_input_files, with_input)

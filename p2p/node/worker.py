@@ -155,18 +155,17 @@ def _route_checks(node: NodeParts, worker: WorkerPullLoop, site: Site) -> RouteC
 
 def _limit_caches(node: NodeParts, worker: WorkerPullLoop) -> None:
     caches, site, builds = node.files.caches, node.job_site, node.settings.data_dir / job_storage.SETUP
-    assert caches is not None
+    assert caches is not None and worker.files is not None
     of_jobs = [node.settings.data_dir / job_storage.UV_CACHE]
     if site.user is not None and site.commands is not None:
         of_jobs.append(user_processes.uv_cache(site.user, site.commands.parent))
     caches.packages = PackageCaches(of_jobs, builds / job_storage.BUILD_CACHES, builds / job_storage.BUILD_CACHES_LOCK)
     if site.confinement is not None:
-        caches.packages.of_members = partial(homes.caches, site.confinement.homes, worker.allocations.homes_in_use)
+        caches.packages.of_users.append(partial(homes.caches, site.confinement.homes, worker.allocations.homes_in_use))
     storage = (site.commands or worker.allocations.folder).parent
-    assert worker.files is not None
     hub = worker.files.work.hub = HubCaches(storage, lambda: list(worker.allocations.jobs.values()))
     worker.hooks.attempts.append(hub)
-    caches.packages.of_models = hub.measure
+    caches.packages.of_users.append(hub.measure)
     caches.knows_jobs = lambda: worker.restored
 
 

@@ -48,7 +48,7 @@ VARIABLES = {
     "inputs",
     "P2P_HOST_JOB_DIR": "the host's path of `P2P_JOB_DIR`, if a resumed attempt sees its folder at an earlier path",
     "P2P_INPUT_MODE": "how inputs are provided; the one `P2P_` variable that a job may set",
-    "HF_HOME P2P_HF_HOME": "the Hugging Face cache, if the node has chosen it",
+    "HF_HUB_CACHE P2P_HF_CACHE": "the Hugging Face cache of a job with `hf://` inputs; the second also in an image",
     "P2P_FROM P2P_BEST_JOB P2P_BEST_PARAM_…": "the jobs whose outputs it received, and the best one with its params",
     "P2P_NODE_ID P2P_URL": "the job's node, and the URL at which the job can submit other jobs",
     "P2P_TOKEN P2P_TLS_CA": "the attempt's own credential, and the CA's certificate file, if the cluster uses them",

@@ -6,8 +6,7 @@ An attempt goes through these steps, in this order:
 2. Its working directory is unpacked, `Setup.install` is called, its inputs are placed, and
    `AttemptHook.add_files` is called.
 3. Its snapshot is restored, and `MetricReader.record_start` is called.
-4. `AttemptHook.before_start` is called, its process starts with the `AttemptHook.variables`, and
-   `AttemptHook.watch` is called.
+4. Its process starts with the `AttemptHook.variables`, and `AttemptHook.watch` is called.
 5. After the exit, `MetricReader.collect` is called. Only then are its logs stored and its result reported.
 
 Before all that, the `prefetch` methods may be called for a job that is likely to move to this node. Such a job has no
@@ -80,9 +79,6 @@ class AttemptHook:
 
     async def add_files(self, job: LocalJob) -> None:
         """Called only for a job that has files or may be restored. Raises CannotStart and OSError."""
-
-    async def before_start(self, jobs: Sequence[LocalJob]) -> None:
-        """Called for all jobs, perhaps repeatedly. It delays their start, and must not raise."""
 
     def variables(self, job: LocalJob) -> dict[str, str]:
         """Defaults, which the node's and the job's own variables override."""

@@ -115,7 +115,8 @@ def _usage_tables(usage: JsonObject) -> Iterator[str | Table]:
     )
     yield ""
     if any(one.get("cache_bytes") for one in nodes):
-        yield "Caches hold environments, URL inputs and packages. To empty them: p2pctl nodes clean --caches NODE"
+        yield "Caches hold environments, URL inputs, packages, models of jobs in images, and confined users' ~/.cache."
+        yield "To empty them: p2pctl nodes clean --caches NODE"
     if not usage["size"]:
         yield "No job or name has files."
         return

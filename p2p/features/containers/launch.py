@@ -111,7 +111,8 @@ class Image(NamedTuple):
             "rescue": str(job.work) if start == "/" else "",
         }
         command = applied.main_command(command, self.runtime.python, cwd)
-        env = {**applied.with_packages(env), "PWD": cwd}
+        models = str(hub_caches.cache_of_user(self.runtime.commands.parent, job))
+        env = {hub_home.VARIABLE: models, **applied.with_packages(env), "PWD": cwd}
         return _launch(job, command, env, cwd, applied.mounts, more, memory_mb=limit_mb and limit_mb + MEMORY_MARGIN_MB)
 
 
@@ -162,8 +163,8 @@ def _launch(
     if ca := env.get("P2P_TLS_CA"):
         env = {**env, "P2P_TLS_CA": CA_FILE} if copies else env  # or its mount point could be among the job's files
         mounts.append(Mount(ca, env["P2P_TLS_CA"], writable=False))
-    if hub_home.VARIABLE in job.launch.variables:  # the path is computed, because a job can influence its variables
-        models = str(hub_caches.folder_of(runtime.commands.parent, job))
+    if hub_home.VARIABLE in env:  # the path is computed, because a job can influence its variables
+        models = str(hub_caches.cache_of_user(runtime.commands.parent, job).parent)
         mounts.append(Mount(models, models))
     python, of_image = runtime.python, image.applied.config.env
     if job.spec.confined:

@@ -4,52 +4,47 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
 
-VARIABLE = "P2P_HF_HOME"  # the folder that the node has chosen
-HUB, LOGIN = "hub", ("token", "stored_tokens")  # in a home
-CHOOSING = ("HF_HOME", "HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "TRANSFORMERS_CACHE")  # the others override the first
+from p2p.runner.containers.unkept import mount_points
 
-
-class Cache(NamedTuple):
-    home: Path
-    hub: Path
+VARIABLE = "P2P_HF_CACHE"  # the cache that the node has chosen
+NAMING = ("HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "TRANSFORMERS_CACHE")  # each overrides HF_HOME
+CHOOSING = (*NAMING, "HF_HOME", "XDG_CACHE_HOME")
 
 
-def locate(env: Mapping[str, str], cwd: Path) -> Cache:
+def locate(env: dict[str, str], cwd: Path) -> Path:
     home = env.get("HF_HOME") or f"{env.get('XDG_CACHE_HOME') or '~/.cache'}/huggingface"
-    hub = next(filter(None, map(env.get, CHOOSING[1:])), f"{home}/{HUB}")
-    return Cache(*(cwd / (env["HOME"] + path[1:] if path.startswith("~/") else path) for path in (home, hub)))
+    path = next(filter(None, map(env.get, NAMING)), f"{home}/hub")
+    return cwd / (env["HOME"] + path[1:] if path.startswith("~/") else path)
 
 
-def variables(home: Path, env: Mapping[str, str]) -> dict[str, str]:
-    """What makes a process with `env` use `home`. If possible only HF_HOME is set, so a program can still change it."""
-    return {name: str(home / HUB) for name in CHOOSING if env.get(name)} | {VARIABLE: str(home), "HF_HOME": str(home)}
+def variables(cache: Path, env: dict[str, str]) -> dict[str, str]:
+    """What makes a process with `env` use `cache`. The login and everything else in HF_HOME stay where they are."""
+    return dict.fromkeys([NAMING[0], *filter(env.get, NAMING)], str(cache))
 
 
-def link_entries(source: Path, target: Path, names: Iterable[str] = ()) -> None:
-    """Gives `target` the links that it lacks, to these names in `source` or else to all of its entries."""
+def link_entries(source: Path, target: Path) -> None:
+    """Gives `target` the links that it lacks to the entries of `source`."""
     target.mkdir(parents=True, exist_ok=True)
     with suppress(FileNotFoundError, NotADirectoryError, PermissionError):
-        for name in names or [entry.name for entry in source.iterdir()]:
-            with suppress(FileExistsError):
-                (target / name).symlink_to(source / name)
+        for name in set(os.listdir(source)).difference(os.listdir(target)):  # noqa: PTH208 - only names are compared
+            (target / name).symlink_to(source / name)
 
 
-@contextmanager
-def applied(env: dict[str, str]) -> Iterator[dict[str, str]]:
-    """The home is temporary, so that a login goes with the container. An image that has a cache or a setting of its own
-    keeps it, unless the job has inputs to show. Its files are then shown beside them."""
-    with ExitStack() as stack:
-        with suppress(OSError, KeyError):
-            chosen, (home, hub) = Path(env[VARIABLE]), locate(env, Path("/"))
-            if chosen.is_relative_to(env["P2P_JOB_DIR"]) or not (any(map(env.get, CHOOSING)) or os.path.lexists(home)):
-                own = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=".hf-", ignore_cleanup_errors=True)))
-                (own / HUB).symlink_to(chosen / HUB)
-                link_entries(home, own)
-                link_entries(hub, chosen / HUB)
-                env = env | variables(own, env)
-        yield env
+def applied(env: dict[str, str]) -> dict[str, str]:
+    """A job's inputs are shown beside the image's own models. Without inputs, a link in the usual place leads to the
+    user's cache, since a variable would override the program's choice. No link is made in a folder of the host."""
+    with suppress(OSError, KeyError):
+        chosen, usual = Path(env[VARIABLE]), locate(env, Path("/"))
+        if chosen.is_relative_to(env["P2P_JOB_DIR"]):
+            link_entries(usual, chosen)
+            return env | variables(chosen, env)
+        mounts = set(mount_points()) - {"/", tempfile.gettempdir()}
+        if not any(map(env.get, CHOOSING)) and not any(map(usual.resolve().is_relative_to, mounts)):
+            for folder in (chosen / ".locks", usual.parent):
+                folder.mkdir(parents=True, exist_ok=True)
+            usual.symlink_to(chosen)  # fails if the image has a cache
+            os.utime(chosen / ".locks")  # eviction takes the newest directory inside for the last use
+    return env

@@ -53,8 +53,8 @@ def main() -> int:
     except OSError as error:
         keeper.send({"failure": f"cannot confine the job in its container: {error.strerror}", "code": NOT_RUNNABLE})
         return 0
-    with _home(keep_images=order["images_home"]) as home, hub_home.applied(_environment(order, home)) as env:
-        keeper.send(_run(keeper, order, env, streams))
+    with _home(keep_images=order["images_home"]) as home:
+        keeper.send(_run(keeper, order, hub_home.applied(_environment(order, home)), streams))
     return 0
 
 

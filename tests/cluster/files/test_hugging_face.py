@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -111,18 +112,21 @@ def site(hub: Hub, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
 
 @campaign
-@pytest.mark.parametrize("user", ["ann", "eve"])
+@pytest.mark.parametrize(("user", "downloads"), [("ann", 2), ("eve", 1)])
 @pytest.mark.parametrize("inputs", [[], ["hf://org/input"]], ids=["alone", "beside-an-input"])
-def test_download_of_a_job_is_kept_until_caches_are_deleted(site: Site, hub: Hub, user: str, inputs: list[str]) -> None:
+def test_download_of_a_job_is_kept_and_only_that_of_a_confined_job_is_evicted(
+    site: Site, hub: Hub, user: str, downloads: int, inputs: list[str]
+) -> None:
     hub.push(name := f"org/kept-{user}-{len(inputs)}", MODEL)
     hub.push("org/input", MODEL)
     site.output(user, load(name), inputs=inputs)
+    wait_until(lambda: site.finish(user, load(name), env={"HF_HUB_OFFLINE": "1"})["out"] == f"{SIZE} bytes\n")
     site.output(user, load(name))
     site.output(user, load(name), inputs=inputs, env={"HF_HUB_OFFLINE": "1"})
     assert hub.sent[name] == SIZE
     site.clean()
     site.output(user, load(name))
-    assert hub.sent[name] == 2 * SIZE
+    assert hub.sent[name] == downloads * SIZE
 
 
 @campaign
@@ -134,14 +138,16 @@ def test_gated_model_is_private_to_its_user(site: Site, hub: Hub, owner: str, ot
     for _ in range(2):
         site.output(owner, load(name), inputs=inputs, secrets=["HF_TOKEN"])
     assert hub.sent[name] == SIZE - 2 + len(name)
-    site.output(owner, load(name), secrets=["HF_TOKEN"])  # now it is in the owner's cache too
+    if other == "bob":  # jobs that are not confined share the host's cache
+        site.output(owner, load(name), secrets=["HF_TOKEN"])  # now it is in the owner's cache too
 
-    assert "--secret" in site.finish(other, "true", inputs=inputs)["error"]
+    error = site.finish(other, "true", inputs=inputs)["error"]
+    assert "--secret" in error and ".. " not in error
     assert site.finish(other, "true", inputs=inputs, env={"HF_TOKEN": "hf_wrong"})["state"] == "failed"
     assert site.finish(other, load(name))["state"] == "failed"
     storage = (site.node.data / "jobs").resolve().parent
     if other == "bob":
-        assert site.output(other, f"grep -rsl {name} {storage} {site.node.data} | grep -v $P2P_JOB_DIR || true") == ""
+        assert site.output(other, f"grep -rsl {name} {storage} {site.node.folder} | grep -v $P2P_JOB_DIR || true") == ""
     kept = [path for top in ("hf-cache", "homes") for path in (storage / top).rglob("*") if path.is_file()]
     assert not [path for path in kept if KEY.encode() in path.read_bytes()]
 
@@ -154,7 +160,7 @@ def test_gated_model_is_private_to_its_user(site: Site, hub: Hub, owner: str, ot
 @campaign
 def test_job_that_changes_its_input_changes_it_for_no_other_job(site: Site, hub: Hub) -> None:
     hub.push("org/changed", MODEL)
-    files = '"$HF_HOME"/hub/models--org--changed/snapshots/*/config.json'
+    files = '"$HF_HUB_CACHE"/models--org--changed/snapshots/*/config.json'
     site.output("bob", f"for file in {files}; do echo changed > $file; done", inputs=["hf://org/changed"])
     for user in ("ann", "bob"):
         assert site.output(user, f"cat {files}", inputs=["hf://org/changed"]) == "{}"
@@ -188,7 +194,17 @@ def test_cache_that_a_job_or_its_program_names_is_used(site: Site, hub: Hub, tmp
     assert "because the job sets HF_HUB_CACHE" in str(record["warnings"])
     site.output("eve", load("org/own"), env={"HF_HOME": f"{tmp_path}/b"})
     site.output("eve", ["env", f"HF_HOME={tmp_path}/c", *load("org/own")])
-    assert all((tmp_path / cache / "models--org--own").is_dir() for cache in ("a", "b/hub", "c/hub"))
+    site.output("eve", ["env", f"XDG_CACHE_HOME={tmp_path}/d", *load("org/own")])
+    caches = ("a", "b/hub", "c/hub", "d/huggingface/hub")
+    assert all((tmp_path / cache / "models--org--own").is_dir() for cache in caches)
+
+
+@campaign
+@pytest.mark.parametrize("user", ["ann", "eve"])
+def test_job_without_an_image_or_an_input_gets_no_variable_and_no_folder(site: Site, user: str) -> None:
+    shutil.rmtree(cache := site.node.folder / "host-cache", ignore_errors=True)
+    assert site.output(user, "env | grep -E '^(P2P_)?HF_(HOME|.*CACHE)' || true") == ""
+    assert not (cache / "huggingface").exists()
 
 
 @campaign
@@ -197,16 +213,16 @@ def test_login_and_cache_of_the_host_are_used_and_never_deleted(site: Site, hub:
     hub.push("org/beside", MODEL)
     home = site.node.folder / "host-cache/huggingface"
     try:
-        assert "hf-cache" in site.output("eve", f'echo {KEY} > "$HF_HOME/token"; echo $HF_HOME')
-        assert (home / "token").read_text() == f"{KEY}\n"
-        (home / "hub").mkdir()
-        wait_until(lambda: site.output("eve", "echo $HF_HOME") == "\n")
+        write = f"mkdir -p {home}; echo {KEY} > {home}/token; echo rows > {home}/recorded; echo $HF_HOME"
+        assert site.output("eve", write, inputs=["hf://org/beside"]) == "\n"
         site.output("eve", load("org/of-host"), inputs=["hf://org/beside"])
+        wait_until(lambda: len(list(home.glob("hub/models--org--of-host/snapshots/*/**/*.*"))) == len(MODEL))
         site.output("joe", load("org/of-host", "org/beside"), inputs=["hf://org/beside"], env={"HF_HUB_OFFLINE": "1"})
         site.clean()
-        assert [path.name for path in home.glob("hub/models*")] == ["models--org--of-host"]
+        assert (home / "recorded").exists() and (home / "hub/models--org--of-host").exists()
+        assert not (home / "hub/models--org--beside").exists()
     finally:
-        home.rename(home.with_name("removed"))
+        shutil.rmtree(home, ignore_errors=True)
 
 
 @campaign
@@ -214,16 +230,20 @@ def test_login_and_cache_of_the_host_are_used_and_never_deleted(site: Site, hub:
 def test_job_in_an_image_has_its_inputs_and_its_users_cache(site: Site, hub: Hub, user: str, other: str) -> None:
     hub.push("org/in-image", MODEL)
     plain, baked, inputs = f"{site.image}:1", f"{site.image}:2", ["hf://org/in-image"]
-    read = 'cd "$HF_HOME/hub/models--org--in-image"; cat snapshots/$(cat refs/main)/config.json'
-    write = 'cd "$HF_HOME"; echo login > token; mkdir -p hub/{0}/snapshots; echo {0} > hub/{0}/snapshots/file'
-    site.output(user, write.format("models--a"), image=plain)
-    assert site.output(user, f"{write.format('models--b')}; {read}", image=plain, inputs=inputs) == "{}"
-    look = 'cat "$HF_HOME"/token "$HF_HOME"/hub/models--[ab]/snapshots/file || true'
-    assert site.output(user, look, image=plain) == "models--a\nmodels--b\n"
+    read = 'cd "$HF_HUB_CACHE/models--org--in-image"; cat snapshots/$(cat refs/main)/config.json'
+    enter = 'cd "${HF_HUB_CACHE:-$HOME/.cache/huggingface/hub}"'
+    write = "mkdir -p {0}/snapshots; echo {0} > {0}/snapshots/file"
+    assert site.output(user, "env | grep -E '^HF_(HOME|.*CACHE)' || true", image=plain) == ""
+    site.output(user, f"{enter}; {write.format('models--a')}; echo login > ~/.cache/huggingface/token", image=plain)
+    assert site.output(user, f"{enter}; {write.format('models--b')}; {read}", image=plain, inputs=inputs) == "{}"
+    look = f"{enter}; cat ~/.cache/huggingface/token models--[ab]/snapshots/file || true"
+    wait_until(lambda: site.output(user, look, image=plain) == "models--a\nmodels--b\n")
     assert site.output(other, look, image=plain) == ""
     assert site.output(user, "echo $HF_HOME", image=baked) == "/models\n"
     both = f"{read}; cat ../models--org--baked/refs/main"
     assert site.output(user, both, image=baked, inputs=inputs, image_mode="docker") == "{}baked\n"
+    site.clean()
+    assert site.output(user, look, image=plain) == ""
 
 
 @campaign

@@ -53,9 +53,9 @@ def exported(
     found = {word: environ[word] for word in words if word in environ and word not in KEYWORDS}
     found |= {name: value for name, _, value in (word.partition("=") for word in words if "=" in word)}
     local = [_OF_THE_MACHINE, *[_OF_A_JOB] * ("P2P_JOB_ID" in environ), *[_OF_THE_FILE_SYSTEM] * (not shares_files)]
-    credentials, invalid, hub = [], [], environ.get("P2P_HF_HOME")  # a Hugging Face cache that the node has chosen
+    credentials, invalid, hub = [], [], environ.get("P2P_HF_CACHE")  # a Hugging Face cache that the node has chosen
     for name, value in sorted(environ.items()) if "ALL" in words else ():
-        if name in found or any(pattern.fullmatch(name) for pattern in local) or (hub and value in (hub, f"{hub}/hub")):
+        if name in found or any(pattern.fullmatch(name) for pattern in local) or value == hub:
             continue
         if name not in read_by_script and _is_private(name, value, environ):
             credentials.append(name)

@@ -130,7 +130,6 @@ class WorkFolders:
     async def _show_in_hub_cache(self, job: LocalJob, roots: Mapping[str, str]) -> None:
         if self.hub is not None and (revisions := self._remote.revisions(job)):
             trees = {path: await self._files.run(self._files.listed, roots[path]) for path in revisions}
-            await self.hub.keep_downloads()
             await self._files.run(self.hub.show, job, [(revisions[at], trees[at], job.work / at) for at in trees])
 
     def _has_large(self, inputs: Mapping[str, str]) -> bool:
