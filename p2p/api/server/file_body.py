@@ -88,9 +88,10 @@ class _Body:
             await self._response.write(data)
 
     async def send_large(self, piece: Piece) -> None:
-        if self._request.secure or piece.object in self._files.store.loans:  # a lent chunk is verified as it is read
-            for at in range(0, piece.length, CHUNK_BYTES):
-                length = min(CHUNK_BYTES, piece.length - at)
+        is_lent = piece.object in self._files.store.loans  # then each chunk is verified as it is read
+        if self._request.secure or is_lent:
+            for at in range(0, piece.length, step := CHUNK_BYTES if is_lent else SMALL_BYTES):
+                length = min(step, piece.length - at)
                 await self.send_small([Piece(piece.object, piece.offset + at, length)])
             return
         with await self._files.run(_open, self._files.store, piece.object) as file:
