@@ -167,6 +167,27 @@ FAULTS: dict[str, Fault] = {
         "owner = job.spec.confined,",
         "tests/unit/p2p/worker/agent/inputs/test_hub_inputs.py::test_cache_of_a_user_is_not_deleted_while_that_user_has_a_job",
     ),
+    "a variable overrides the cache that a program in an image chooses": Fault(
+        "b63c2cd6",
+        "p2p/runner/containers/hub_home.py",
+        'if chosen.is_relative_to(env["P2P_JOB_DIR"]):',
+        "if True:",
+        "tests/unit/p2p/worker/agent/inputs/test_hub_inputs.py::test_container_gets_a_link_and_no_variable",
+    ),
+    "a single file hides the cached model": Fault(
+        "b63c2cd6",
+        "p2p/worker/agent/inputs/hub_view.py",
+        "return old.name",
+        "pass",
+        "tests/unit/p2p/worker/agent/inputs/test_hub_inputs.py::test_single_file_hides_no_cached_file",
+    ),
+    "a URL input waits for a dead node": Fault(
+        "6ac2c9c4",
+        "p2p/worker/agent/inputs/remote.py",
+        "await self._files.is_on_a_node(known.root)",
+        "True",
+        "tests/unit/p2p/worker/agent/inputs/test_shared_urls.py::test_url_is_downloaded_again_without_a_wait_for_the_dead_node_that_had_it",
+    ),
     "a stale .no_exist hides an input": Fault(
         "079e932b",
         "p2p/worker/agent/inputs/hub_view.py",
