@@ -446,7 +446,7 @@ class NodeFiles:
         while (lacking := wanted - len(has & risks.keys())) > 0 and candidates:
             holders = [CopyTarget(risks[node]) for node in has if node in risks]
             ranks = {node: preference(CopyTarget(risks[node], self._shortage(node)), holders) for node in candidates}
-            candidates.sort(key=lambda node: (ranks[node][:2], node not in near, ranks[node]))
+            candidates.sort(key=lambda node: (ranks[node][0], node not in near, ranks[node]))
             asked, candidates = candidates[:lacking], candidates[lacking:]
             taken = await asyncio.gather(*(self._give_own(root, node) for node in asked))
             has.update(node for node, why in zip(asked, taken, strict=True) if not why)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from types import SimpleNamespace
@@ -120,6 +121,13 @@ async def test_spot_node_gives_its_copy_to_a_node_that_is_not_spot(here: SimpleN
     for number in (1, 2, *range(4, 30)):
         here.cluster.put(f"n{number}", spot=True)
     assert await here.files.spread(here.root, near=["n4"]) == ["n1", "n3"]
+
+
+async def test_node_with_the_previous_snapshot_gets_the_next_although_that_has_used_its_space(here) -> None:
+    here.cluster.put("n4")
+    here.files._free_on["n3"] = 1 << 30, time.monotonic()
+    here.cluster.put("n2", leaving=True)
+    assert await here.files.spread(here.root, near=["n3"]) == ["n1", "n3"]
 
 
 async def test_missing_copy_comes_with_its_reason(here: SimpleNamespace) -> None:
