@@ -88,9 +88,14 @@ class Dispatcher(LeaderCore):
         self.steady_offset = self.clock.now_ms() - self.clock.mono_ms()
         self.took_over_ms = self.state.now_ms
         self._unsubscribe = self.bus.subscribe(self.on_events, joined=True)
-        await self.placement.restores.read_jobs(None)
-        rows, marks, quotas, trust = await self.ask(
-            lambda reader: (reader.held(), reader.nodes(), quota_rules.stored(reader), trust_rules.stored(reader))
+        rows, marks, quotas, trust, resuming = await self.ask(
+            lambda reader: (
+                reader.held(),
+                reader.nodes(),
+                quota_rules.stored(reader),
+                trust_rules.stored(reader),
+                reader.next_attempts(None),
+            )
         )
         self.rounds.set_trust(*trust)
         self.placement.set_quotas(*quotas)
@@ -98,6 +103,7 @@ class Dispatcher(LeaderCore):
         for row in rows:
             self.attempts.restore(row)
         self.maintenance.take(marks)
+        self.placement.restores.note(resuming)
         self.leads = True
         self._job_waits()
 

@@ -12,6 +12,7 @@ from coordination.leader.core import LeaderCore
 from coordination.leader.files.lost import LOST
 from coordination.queue.pending_lanes import ChangedLanes, ReadyLane
 from coordination.queue.tables.files import Outputs
+from coordination.queue.state_machine import Claimed
 from coordination.scheduling.fit import need_of, without_hints
 from coordination.scheduling.reasons import Miss
 from coordination.wording import size_of
@@ -85,8 +86,7 @@ class Restores:
         """The lanes that `read` returns, after the split. Nothing is awaited after `read`, or they would be stale."""
         for _ in range(READS):
             if self.unread:
-                ids, self.unread = self.unread, set()
-                await self.read_jobs(ids)
+                await self._read_jobs()
             if self._is_due and (self._jobs or self._lacking):
                 by_room, before, self._is_due = self._by_room(), self._lacking, False
                 self._lacking = {job.seq: few for job in self._jobs.values() if (few := self._short_of(job, by_room))}
@@ -100,8 +100,12 @@ class Restores:
         parts = (part for lane in changed.lanes for part in self._split(lane))
         return changed._replace(lanes=sorted(parts, key=lambda part: bool(part.heads)))  # a job may change its lane
 
-    async def read_jobs(self, ids: Iterable[str] | None) -> None:
-        for job in await self._leader.ask(lambda reader: reader.next_attempts(ids)):
+    async def _read_jobs(self) -> None:
+        ids, self.unread = self.unread, set()
+        self.note(await self._leader.ask(lambda reader: reader.next_attempts(ids)))
+
+    def note(self, jobs: Iterable[Claimed]) -> None:
+        for job in jobs:
             trees = [member.whole for snapshot in job.snapshots for member in snapshot.members.values()]
             if sum(tree.size for tree in trees) >= LARGE_BYTES and job.id not in self._leader.leases.by_job:
                 total = min if json.loads(job.spec).get("restore") == "own" else sum  # the ranks are not known yet

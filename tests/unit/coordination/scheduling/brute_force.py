@@ -64,6 +64,7 @@ FIELDS = {
     "min_compute_capability": Field(
         ["8.0", "8.6", "10.0"], gpu=lambda least, gpu: tuple(map(int, least.split("."))) <= gpu.capability
     ),
+    "lacks_room": Field([["n0"], ["n1", "n3"]], node=lambda names, node: node.name not in names),
     "avoid": Field([["n0"], ["n1", "n2"], ["n0", "n2", "n3"]], node=lambda names, node: node.name not in names),
     "gpu_memory_above_mb": Field([16_000, 40_000], gpu=lambda mb, gpu: mb < gpu.total_mb),
     # These exclude no node. They specify how many nodes are needed and which are preferred.

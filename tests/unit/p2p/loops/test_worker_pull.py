@@ -97,6 +97,8 @@ class FakeRunner:
 class FakeDispatcher:
     """A fake dispatcher with scripted responses."""
 
+    notice_seconds = 0.0
+
     def __init__(self) -> None:
         self.claims: asyncio.Queue[tuple[list[dict[str, Any]], list[Notice]]] = asyncio.Queue()
         self.beats: list[tuple[list[AttemptId], bool]] = []
@@ -118,7 +120,7 @@ class FakeDispatcher:
         return await self.claims.get()
 
     async def heartbeat(
-        self, worker: str, beats: list[Beat], *, first: bool, whole: bool = False, moving: Any = (), warnings: Any = ()
+        self, worker: str, beats: list[Beat], *, first: bool, whole: bool = False, **reports: Any
     ) -> tuple[list[AttemptId], list[AttemptId]]:
         self.beats.append(([AttemptId(beat.activity.job, beat.activity.attempt) for beat in beats], first))
         return list(self.stale), []
