@@ -25,6 +25,7 @@ FIRST_BATCH_BYTES, MOST_BATCH_BYTES = 8 << 20, 32 << 20
 BATCH_SPANS = 300  # ranges in one request: its first line may have 8,000 characters
 GROUP_BYTES, GROUP_PARTS = 1 << 20, 512  # small parts are read, verified and written together
 STREAMS = 4  # concurrent requests
+FAST_SHARE = 0.6  # of the largest batch, per second. On a slower link, more requests would only delay the journal.
 TRIES = 4  # consecutive failures before a source is dropped
 PAUSE_SECONDS = 0.2
 LATE_SECONDS = 3.0  # a slower batch may also be requested from another node
@@ -174,6 +175,8 @@ class Download:
                     self._fetch(link, batch, buffer)
                     failures, taken = 0, time.monotonic() - began
                     size = min(max(int(size / max(taken, 0.001)), CHUNK_BYTES), 2 * size, MOST_BATCH_BYTES)
+                    if not is_extra and size >= FAST_SHARE * MOST_BATCH_BYTES:
+                        self._is_fast[source.node] = True
                 except _Enough:
                     pass
                 except (LinkBroken, LinkRefused, BadPart) as error:
@@ -218,7 +221,7 @@ class Download:
             batch = self._asked.pop(link, None)
             if batch is not None:
                 if link.address.node in self._is_fast:
-                    self._is_fast[link.address.node] = not batch.parts and time.monotonic() < batch.late_at
+                    self._is_fast[link.address.node] &= not batch.parts and time.monotonic() < batch.late_at
                 elsewhere = {number for one in self._asked.values() for number in one.parts}
                 self._left.extend(n for n in batch.parts if n in self._missing and n not in elsewhere)
                 for one in self._asked.values() if batch.parts else ():

@@ -19,7 +19,7 @@ from p2p.transfer.tree import BadTree
 
 BATCH_BYTES = 64 << 20
 BATCH_SPANS = 300
-STREAMS, QUICK_SECONDS = 4, 10.0  # connections after a first batch this quick; on a slow link they would time out
+STREAMS, QUICK_SECONDS = 4, 4.0  # connections after a first batch this quick; one fills a slower link
 GROUP_BYTES = 256 << 10  # smaller parts are sent together
 TRIES, PAUSE_SECONDS = 6, 0.2  # a restarting node is back within about ten seconds
 MOST_REFUSALS = 3  # consecutive, about eight seconds each
