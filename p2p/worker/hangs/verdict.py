@@ -146,7 +146,10 @@ class _Case:
         is_new = thread.started_at > self._silent_since
         if wait.kind == "pause" and (not activity.is_steady(id) or any(map(self._awaits_producer, self.drivers))):
             return "one of its threads waits for a timer"
-        if wait.has_timeout and (not activity.is_steady(id) or any(map(self._awaits_input, self.drivers))):
+        # A thread of Gloo carries out each collective, with a timeout that only serves to detect failures.
+        awaits_ranks = self.is_in_collective(thread.pid) and not self._awaits_producer(thread.pid)
+        is_unusual = not (activity.is_steady(id) or awaits_ranks)
+        if wait.has_timeout and (is_unusual or any(map(self._awaits_input, self.drivers))):
             return "one of its threads waits for a timer"
         if is_new and id != thread.pid and (wait.has_timeout or wait.kind == "input"):
             return "a thread that started during the silence waits for a timer or for input"

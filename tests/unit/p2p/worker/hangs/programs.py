@@ -473,6 +473,24 @@ def torch_gang_rank_0_is_deadlocked():
     gang_steps(0, deadlock)
 
 
+@hung
+def torch_gang_rank_0_spins_before_backward():
+    import torch
+    import torch.distributed as dist
+
+    def is_over():
+        model(torch.ones(4)).sum().backward()
+        dist.broadcast(vote := torch.tensor([int(GO.exists())]), 0)
+        return vote.item()
+
+    dist.init_process_group("gloo")
+    model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(4, 1))
+    steps(is_over=is_over)
+    if RANK == 0:
+        spin()
+    is_over()
+
+
 @unclear
 def blocked_on_a_socket():
     steps()

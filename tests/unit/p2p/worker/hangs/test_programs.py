@@ -163,6 +163,7 @@ EVIDENCE = {
     "curl_waits_for_a_paused_server": "It is not restarted, because `curl -s http://127.0.0.1:",
     "torch_gang_rank_1_spins": "rank 1 on n1 is not in the collective",
     "torch_gang_rank_0_is_deadlocked": "rank 0 on n0 is not in the collective",
+    "torch_gang_rank_0_spins_before_backward": "rank 0 on n0 is not in the collective",
 }
 
 
