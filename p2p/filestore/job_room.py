@@ -1,11 +1,11 @@
 """Keeps the node's own files from filling the disk that its running jobs and its journal need. Blocks.
 
-The size of a job's next save is an estimate, so it only frees what nobody loses: caches, unneeded trees, folders of
+The size of a job's next save is an estimate, so it only frees what no user loses: caches, unneeded trees, folders of
 finished attempts, and the job's own snapshots where its files or another node can stand in. The rest goes only while
 something is seen to write, and the free space is near the reserve:
 
 1. Deleted files that are still lent, and copies of files that a job still has, which become `loans`.
-2. Large trees of which another node has a real copy. The leader repairs them elsewhere, so they also make way for the
+2. Large trees of which another node has a real copy. The leader repairs them elsewhere, so they also go before the
    next save of a program that has saved repeatedly.
 3. Below the reserve: spare snapshots, and the only copies of the running jobs' own.
 """

@@ -143,7 +143,7 @@ class Keeper:
                 raise NoRoom(f"{problem}; {why}")
 
     def free_unneeded(self, size: int) -> None:
-        """Deletes up to `size` bytes of what nobody needs."""
+        """Deletes up to `size` bytes that no job or name needs."""
         with self._lock:
             wanted, free = self._room() + size, shutil.disk_usage(self._store.folder).free
             self._free_unneeded(wanted)

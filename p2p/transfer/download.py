@@ -111,7 +111,7 @@ class Download:
         turn: Callable[[bool], bool] = lambda is_idle: True,
     ) -> None:
         """`done` is called with the size of new parts, by one thread at a time. Ending `links` cancels the download.
-        `turn` is told whether no request is open, and returns whether the next one may be sent now."""
+        `turn` gets whether no request is open, and returns whether the next one may be sent now."""
         self._arrival, self._links, self._pace, self._done = arrival, links or Links(), pace or Pace(), done
         self._turn = turn
         self._changed = threading.Condition()  # guards all that follows

@@ -223,8 +223,11 @@ class Activity:
         now = self._clock()
         has_moved_on = any(one.has_repeated and not one.is_chatter for one in self.rhythm.changed.values())
         for sign in self._signs(drafts, after_crash=False):
-            since = self._doubts.setdefault(names.series_of(sign.path), now)
-            if now - since < (CUT_OFF_SECONDS if sign.is_certain else 0.0 if has_moved_on else DOUBT_SECONDS):
+            # A directory is compared with its neighbour and not with the last snapshot, so each is a new doubt.
+            is_directory = sign.path in self.listing and self.listing[sign.path].is_directory
+            since = self._doubts.setdefault(sign.path if is_directory else names.series_of(sign.path), now)
+            patience = 0.0 if has_moved_on and not is_directory else DOUBT_SECONDS
+            if now - since < (CUT_OFF_SECONDS if sign.is_certain else patience):
                 return sign.reason
         return ""
 

@@ -38,7 +38,7 @@ def loan_of(places: Places, entry: Entry, stamp: Stamp, handle: int) -> Loan:
 
 def lend(places: Places, store: Store, files: Iterable[tuple[Stamp, Entry]], roots: Collection[str]) -> bool:
     """Lets these trees rely on those of the `files` that are unchanged, so that a sweep deletes the store's copies.
-    Returns whether any tree does so anew. Call it on the job's behalf."""
+    Returns whether any did not before. Call it on the job's behalf."""
     has_lent, objects = False, by_node(_objects_by_root, store, roots)
     for stamp, entry in files:
         users = [root for root, ids in objects.items() if entry.object in ids - store.loans.of(root)]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 from types import SimpleNamespace
 
@@ -132,3 +133,27 @@ def renames(host, number):
 def test_save_that_the_program_may_still_need_is_sent(tmp_path, monkeypatch, save):
     paths = files_after(Host(tmp_path, monkeypatch), save)
     assert len([path for path in paths if path.endswith(".bin")]) == 2
+
+
+@pytest.mark.parametrize("stalls_after", ["mkdir", "weights"])
+def test_save_that_stalls_while_the_link_is_behind_is_in_no_snapshot(tmp_path, stalls_after):
+    attempt = Attempt(tmp_path)
+
+    def program():
+        for number in itertools.count(1):
+            (folder := attempt.out / f"checkpoint-{number}").mkdir(parents=True)
+            attempt._touch(folder)
+            yield 8 if (number, stalls_after) == (9, "mkdir") else 0.01
+            attempt.write(f"{folder.name}/model.bin", weights(number, 10_000))
+            yield 8 if (number, stalls_after) == (9, "weights") else 0.01
+            attempt.write(f"{folder.name}/optimizer.bin", weights(number, 10_000))
+            attempt.delete(f"checkpoint-{number - 2}")
+            yield 6
+
+    attempt.start(program())
+    attempt._due_at = attempt.now + 49  # the previous snapshot is being sent
+    attempt.run(80)
+    for taken in attempt.snapshots:
+        restored = attempt.next_attempt(taken).out
+        assert all(len(read(folder)) == 2 for folder in restored.iterdir())
+    assert attempt.snapshots
