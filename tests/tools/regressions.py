@@ -20,6 +20,27 @@ class Fault(NamedTuple):
 
 FAULTS: dict[str, Fault] = {
     # Large checkpoints and models
+    "a hung Gloo gang is not restarted": Fault(
+        "139cb7d9",
+        "p2p/worker/hangs/verdict.py",
+        "not (activity.is_steady(id) or awaits_ranks)",
+        "not activity.is_steady(id)",
+        "tests/unit/p2p/worker/hangs/test_verdict.py::test_timeout_of_a_thread_is_a_doubt_unless_a_collective_waits",
+    ),
+    "an unfinished folder is snapshotted on a slow link": Fault(
+        "55594fad",
+        "p2p/worker/snapshots/activity.py",
+        "0.0 if has_moved_on and not is_directory else",
+        "0.0 if has_moved_on else",
+        "tests/unit/p2p/worker/snapshots/test_backlog.py::test_save_that_stalls_while_the_link_is_behind_is_in_no_snapshot",
+    ),
+    "snapshots alternate between two small disks": Fault(
+        "07587469",
+        "p2p/filestore/node_files.py",
+        "(ranks[node][0], node not in near,",
+        "(ranks[node][:2], node not in near,",
+        "tests/unit/p2p/filestore/test_node_files.py::test_node_with_the_previous_snapshot_gets_the_next_although_that_has_used_its_space",
+    ),
     "the older snapshot of a job is repaired": Fault(
         "52e56341",
         "p2p/loops/file_copies.py",
