@@ -107,7 +107,8 @@ def write(text: str, to: TextIO, *, end: str = "\n") -> bool:
     discarded, and the call that notices it returns False."""
     encoding = to.encoding or "utf-8"
     try:
-        print(text.encode(encoding, "backslashreplace").decode(encoding), file=to, end=end, flush=True)
+        # One write, or the job's output could come between a line and its end on an unbuffered stream.
+        print(text.encode(encoding, "backslashreplace").decode(encoding) + end, file=to, end="", flush=True)
     except OSError as error:
         if not is_broken_pipe(error):
             raise
