@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.lost import LOST
+from coordination.leader.next_hosts import LARGE_BYTES
 from coordination.queue.pending_lanes import ChangedLanes, ReadyLane
 from coordination.queue.state_machine import Claimed
 from coordination.queue.tables.files import Outputs
@@ -18,7 +19,6 @@ from coordination.scheduling.reasons import Miss
 from coordination.wording import size_of
 
 READS = 3  # in one round, while jobs keep returning to the queue
-LARGE_BYTES = 16 << 20  # a smaller snapshot does not affect placement
 
 
 class _Restore(NamedTuple):

@@ -63,10 +63,8 @@ class OwnCopies:
         gang = self._job.spec.gang["members"] if self._job.spec.gang else ()  # whose loss makes a restore necessary
         for at, oldest in enumerate(snapshots if coming or is_short else snapshots[:-1]):
             sizes = {id: size for one in snapshots[at:] for id, size in one.large.items()}
-            if (
-                coming + sum(size for id, size in sizes.items() if id in deleted or self._store.content.size(id))
-                <= limit
-            ):
+            extra = sum(size for id, size in sizes.items() if id in deleted or self._store.content.size(id))
+            if coming + extra <= limit:
                 break
             later = {root for one in snapshots[at + 1 :] for root in one.roots}
             if not all(self._room.give_up(root, gang) for root in oldest.roots - later):

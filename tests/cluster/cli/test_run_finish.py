@@ -1,4 +1,4 @@
-"""What happens between a program's exit and its job's result. Links between nodes stall, so the order is certain."""
+"""What happens between a program's exit and its job's result. Links between nodes stall, so the steps cannot race."""
 
 from __future__ import annotations
 
