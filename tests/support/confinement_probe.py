@@ -4,9 +4,10 @@
 
 The outcome is "done", or the error. Every target is one that the test has set up, and no action harms it.
 """
-# ruff: noqa: PTH102, PTH104, PTH123, PTH208, PTH211
+# ruff: noqa: PTH102, PTH104, PTH105, PTH123, PTH208, PTH211
 
 import asyncio
+import contextlib
 import ctypes
 import json
 import multiprocessing
@@ -148,6 +149,63 @@ def name_thread():
     """As NVIDIA's driver does."""
     with open(f"/proc/self/task/{threading.get_native_id()}/comm", "w") as name:
         name.write("cuda-EvtHandlr")
+
+
+@contextlib.contextmanager
+def _fast_timer():
+    """As a sampling profiler sets it. Python's handlers do not make the kernel restart an interrupted call."""
+    ticks = []
+    earlier = signal.signal(signal.SIGALRM, lambda *_: ticks.append(None))
+    signal.setitimer(signal.ITIMER_REAL, 0.001, 0.001)
+    try:
+        yield ticks
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, earlier)
+
+
+def _repeat_under_timer(step, times):
+    errors = []
+    with _fast_timer() as ticks:
+        for number in range(times):
+            try:
+                step(number)
+            except OSError as error:
+                errors.append(error)
+    if errors or not ticks:
+        raise OSError(f"{len(errors)} of {times} failed during {len(ticks)} signals: {errors[:1]}")
+
+
+def connect_under_timer(times=10_000):
+    """In turn to a socket in the temporary folder, an abstract socket and a TCP port. Each connection carries a byte,
+    because Python reports an interrupted ``connect`` as a success."""
+    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
+        unix = [(socket.AF_UNIX, name) for name in (f"{folder}/socket", f"\0probe-{os.urandom(8).hex()}")]
+        places = [*unix, (socket.AF_INET, ("127.0.0.1", 0))]
+        servers = [stack.enter_context(socket.create_server(address, family=family)) for family, address in places]
+
+        def step(number):
+            server = servers[number % len(servers)]
+            with socket.socket(server.family) as client:
+                client.connect(server.getsockname())
+                client.sendall(b"x")
+                with server.accept()[0] as accepted:
+                    accepted.recv(1)
+
+        _repeat_under_timer(step, times)
+
+
+def rename_under_timer(times=10_000, source=".", target="."):
+    """Between a new folder in `source` and one in `target`."""
+    with tempfile.TemporaryDirectory(dir=source) as one, tempfile.TemporaryDirectory(dir=target) as other:
+        paths = [f"{one}/file", f"{other}/file"]
+        open(paths[0], "w").close()
+
+        def step(_):
+            os.replace(*paths)
+            paths.reverse()
+
+        _repeat_under_timer(step, times)
 
 
 def outcome(action, *arguments):
