@@ -110,8 +110,8 @@ def ownership(grants: Iterable[GpuGrant]) -> Callable[[Holder], Key | None]:
 def utilization(grant: GpuGrant, reading: Reading, owner: Callable[[Holder], Key | None]) -> float | None:
     """The attempt's utilization of its busiest GPU in percent, or None unless all its GPUs can be measured.
 
-    Per-process samples are used if NVML has them and the processes are visible, and otherwise the figure for the whole
-    GPU. A lost GPU counts as idle.
+    Per-process samples are used if NVML has them and the processes are visible. Otherwise, and under MPS, it is the
+    figure for the whole GPU. A lost GPU counts as idle.
     """
     if reading.error is not None or not reading.sampled:
         return None

@@ -19,6 +19,7 @@ K = TypeVar("K", bound=Hashable)
 UNIDENTIFIED = "GPU-at-index-"  # and its index: the name of a GPU that has never reported its uuid
 MAX_HOLDERS = 16  # per GPU in a response
 IDLE_BELOW = 5.0  # percent; a GPU below this counts as idle
+MPS = "nvidia-cuda-mps"  # the name of its server, which the kernel cuts after 15 characters
 
 
 class ProcessInfo(NamedTuple):
@@ -87,7 +88,12 @@ class Gpu:
     @property
     def uses_by_process(self) -> bool:
         """Whether NVML reports utilization per process."""
-        return any(holder.utilization is not None for holder in self.holders)
+        return any(holder.utilization is not None for holder in self.holders) and not self.has_mps
+
+    @property
+    def has_mps(self) -> bool:
+        """Whether an MPS server uses it. NVML attributes the utilization of all clients to that process."""
+        return any(holder.process is not None and holder.process.name.startswith(MPS) for holder in self.holders)
 
 
 class Fault(NamedTuple):

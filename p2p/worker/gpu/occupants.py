@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from coordination.job_warnings import first_of
 from coordination.wording import size
-from p2p.worker.gpu.devices import Gpu, Holder
+from p2p.worker.gpu.devices import MPS, Gpu, Holder
 
 CONTEXT_MB = 48  # a CUDA context takes more
 DISPLAY_MB = 1024  # the most that a browser, a remote desktop or an idle daemon is expected to hold
@@ -19,7 +19,7 @@ DESKTOP_MB = 2048  # the most that a whole desktop is expected to hold
 BUSY_PERCENT = 50.0
 # These may have a CUDA context without doing work. The kernel cuts a name after 15 characters.
 DISPLAY_SERVERS = ("Xorg", "Xwayland", "gnome-shell", "kwin_")
-DAEMONS = ("nvidia-cuda-mps", "nv-hostengine", "dcgm-exporter")
+DAEMONS = (MPS, "nv-hostengine", "dcgm-exporter")
 _UNUSUAL = re.compile(r"[^\w .@:+-]")
 
 

@@ -109,7 +109,8 @@ class Activity:
     def _gpu_state(self, gpu: int) -> GpuState:
         readings = [sample.gpus[gpu] for sample in self._silent]
         percents = [one.percent for one in readings if one.percent is not None]
-        watts, limit = [one.watts for one in readings if one.watts is not None], readings[-1].limit_watts
+        watts = [one.watts for one in readings if one.watts is not None]
+        limit = readings[-1].limit_watts or self.earlier_watts(gpu)  # a GB10 has none; the lower figure is stricter
         if len(percents) < len(readings):
             return "unknown"
         if max(percents) < IDLE_BELOW:

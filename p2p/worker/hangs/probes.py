@@ -73,6 +73,8 @@ async def take(activity: Activity) -> Probe:
 
 
 def waits_for_gpu(activity: Activity, pid: int) -> bool:
+    if pid in activity.last.on_any_gpu:
+        return set(activity.gpus) == {"stuck"}
     gpus = zip(activity.gpus, activity.last.gpus, strict=True)
     return any(state == "stuck" and pid in gpu.pids for state, gpu in gpus)
 

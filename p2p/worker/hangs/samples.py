@@ -13,6 +13,8 @@ from p2p.worker.gpu.accounting import GpuGrant, ownership, utilization
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.inspection.processes import threads_of
 
+CONTEXT_THREAD = "cuda-EvtHandlr"  # the driver starts it. Unlike an open device, it is not inherited by a fork
+
 
 class Counters(NamedTuple):
     """What a thread has used: in total, or per second."""
@@ -47,6 +49,7 @@ class Sample(NamedTuple):
     processes: Mapping[int, Stat]
     threads: Mapping[int, Thread]
     gpus: tuple[GpuSample, ...] = ()
+    on_any_gpu: frozenset[int] = frozenset()  # processes that use one of `gpus`, under a pid of another namespace
 
     @property
     def is_paused(self) -> bool:
@@ -62,7 +65,16 @@ def take(stats: Iterable[Stat], gpus: tuple[GpuSample, ...]) -> Sample:
         for id, stat in threads_of(pid).items():
             started_at = booted_at + stat.start / processes.TICKS_PER_SECOND
             threads[id] = Thread(pid, stat.state, started_at, counters_of(pid, id))
-    return Sample(now, living, threads, gpus)
+    return Sample(now, living, threads, gpus, _under_other_pids(threads, {pid for gpu in gpus for pid in gpu.pids}))
+
+
+def _under_other_pids(threads: Mapping[int, Thread], listed: set[int]) -> frozenset[int]:
+    """In a container, older drivers list the host's pids. These are the job's processes that have a CUDA context, if
+    there are as many of those."""
+    if not listed or not listed.isdisjoint(threads):
+        return frozenset()
+    found = frozenset(thread.pid for id, thread in threads.items() if processes.name_of(id) == CONTEXT_THREAD)
+    return found if len(found) == len(listed) else frozenset()
 
 
 def counters_of(pid: int, thread: int) -> Counters:
@@ -76,7 +88,8 @@ def gpus_of(grant: GpuGrant, reading: Reading) -> tuple[GpuSample, ...]:
     found, owner = [], ownership([grant])
     for uuid in grant.gpus:
         percent, gpu = utilization(grant._replace(gpus=(uuid,)), reading, owner), reading.by_uuid(uuid)
-        pids = frozenset(holder.pid for holder in gpu.holders) if gpu else frozenset()
+        # Under MPS, a stuck kernel may be that of any client.
+        pids = frozenset(holder.pid for holder in gpu.holders) if gpu and not gpu.has_mps else frozenset()
         found.append(GpuSample(percent, gpu.watts, gpu.limit_watts, pids) if gpu else GpuSample(None))
     return tuple(found)
 

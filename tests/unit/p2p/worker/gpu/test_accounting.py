@@ -66,13 +66,14 @@ def test_ownership(holder: Holder, whose: tuple[str, int] | None) -> None:
         (reading(process(7, use=60.0, **marked("b")), process(8, use=0.0, **marked("a")), use=61.0), 0.0),
         (reading(process(7, use=30.0, **marked("a")), process(8, use=30.0, session=100), use=61.0), 60.0),
         (reading(Holder(7, 1_000, 60.0), process(8, use=0.0, **marked("a")), use=61.0), 61.0),
+        (reading(process(7, use=60.0, name="nvidia-cuda-mps"), process(8, use=0.0, **marked("a")), use=61.0), 61.0),
         (reading(use=80.0, error="NVML has not answered"), None),
         (Reading(sampled=False), None),
         (Reading(), None),
         (Reading(gpus=(Gpu(uuid="G1", fault="NVML: GPU is lost"),)), 0.0),
     ],
     ids=["the device's", "idle", "not measured", "by process", "the neighbour works", "two processes of the job",
-         "an invisible process works", "NVML hangs", "not sampled yet", "no such GPU",
+         "an invisible process works", "the MPS server works", "NVML hangs", "not sampled yet", "no such GPU",
          "a lost GPU does nothing"],
 )  # fmt: skip
 def test_use_of_a_job(told: Reading, use: float | None) -> None:
