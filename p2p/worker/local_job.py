@@ -321,10 +321,10 @@ class LocalJob:
 
     @property
     def needs_preparation(self) -> bool:
-        """Whether it must get secrets, an image or files before it starts."""
+        """Whether it must get secrets, an image, files or a confined job's GPU devices before it starts."""
         spec = self.spec
         is_needed = spec.has_work_folder or spec.may_be_restored or spec.secrets or spec.image
-        return bool(is_needed) and self.phase in (Phase.CLAIMED, Phase.PREPARING)
+        return bool(is_needed or (spec.confined and self.gpus)) and self.phase in (Phase.CLAIMED, Phase.PREPARING)
 
     @property
     def is_session(self) -> bool:

@@ -44,6 +44,7 @@ for ordinal in range(count.value):
     call("cuDeviceGetUuid_v2" if hasattr(cuda, "cuDeviceGetUuid_v2") else "cuDeviceGetUuid", name, device)
     print(uuid.UUID(bytes=name.raw))
 """
+MPS_FOLDER = "CUDA_MPS_PIPE_DIRECTORY"
 REMEDY = "Reboot the machine if its driver was upgraded, or restart the node's container if it has lost its devices"
 
 
@@ -66,15 +67,30 @@ def probe() -> str | None:
 
 def seen_by_cuda() -> list[str]:
     """The UUIDs, without prefixes, of the GPUs that CUDA shows to this node. Raises NoVerdict. Blocks."""
-    done = _run(CUDA_PROGRAM, CUDA_SECONDS)
+    return _ask_cuda(CUDA_SECONDS)
+
+
+def create_devices() -> None:
+    """The first CUDA program after a boot loads ``nvidia-uvm`` and creates its devices, through the setuid
+    ``nvidia-modprobe``. This one bypasses MPS, whose server would keep the GPUs. Raises NoVerdict. Blocks."""
+    _ask_cuda(DEADLINE_SECONDS, **{MPS_FOLDER: "/nonexistent"})
+
+
+def has_mps() -> bool:
+    """Whether CUDA finds the control daemon of MPS in the node's unconfined jobs. Blocks."""
+    return os.path.exists(f"{os.environ.get(MPS_FOLDER, '/tmp/nvidia-mps')}/control")  # noqa: S108, PTH110 - EACCES
+
+
+def _ask_cuda(seconds: float, **variables: str) -> list[str]:
+    done = _run(CUDA_PROGRAM, seconds, **variables)
     if done.returncode:
         last = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
         raise NoVerdict(last[:MOST_CHARS] or f"exit code {done.returncode}")
     return done.stdout.decode(errors="replace").split()
 
 
-def _run(program: str, seconds: float) -> subprocess.CompletedProcess[bytes]:
-    command, env = [sys.executable, "-I", "-S", "-c", program], os.environ
+def _run(program: str, seconds: float, **variables: str) -> subprocess.CompletedProcess[bytes]:
+    command, env = [sys.executable, "-I", "-S", "-c", program], os.environ | variables
     try:
         return subprocess.run(
             command, stdin=subprocess.DEVNULL, capture_output=True, cwd="/", env=env, timeout=seconds, check=False

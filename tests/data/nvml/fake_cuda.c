@@ -1,6 +1,7 @@
 // The few functions of libcuda that `doctor --gpus` calls. They select GPUs as "CUDA Environment Variables" in the CUDA
 // Programming Guide describes. tests/support/platforms/fake_cuda.py compiles this, and writes the file STATE:
 // the result of cuInit (negative: a signal to die of), and then each GPU's UUID and context error, in PCI order.
+// The file $FAKE_CUDA_DEVICE stands for /dev/nvidia-uvm: cuInit creates it, and appends a line.
 
 #include <signal.h>
 #include <stdio.h>
@@ -17,7 +18,7 @@ typedef unsigned long long CUdeviceptr;
 #endif
 
 enum { SUCCESS = 0, INVALID_VALUE = 1, NOT_INITIALIZED = 3, NO_DEVICE = 100, INVALID_DEVICE = 101, NO_CONTEXT = 201 };
-enum { MOST = 64 };
+enum { UNKNOWN = 999, MOST = 64 };
 
 static struct Gpu { char uuid[64]; int error; } all[MOST], *visible[MOST];
 static int total, whole, count;  // MIG instances follow the whole GPUs, and have no index
@@ -48,6 +49,12 @@ CUresult cuInit(unsigned int flags) {
     fclose(file);
     if (result < 0) raise(-result);
     if (result) return result;
+    const char *device = getenv("FAKE_CUDA_DEVICE");
+    if (device) {
+        if (!(file = fopen(device, "a"))) return UNKNOWN;
+        fputs("cuInit\n", file);
+        fclose(file);
+    }
     const char *list = getenv("CUDA_VISIBLE_DEVICES");
     for (; !list && count < whole; count++) visible[count] = &all[count];
     // The entries after an invalid one are ignored.
