@@ -83,6 +83,11 @@ def acting(user: JobUser | None) -> AbstractContextManager[None]:
     return nullcontext() if user is None else _as(user)
 
 
+def current() -> JobUser | None:
+    """The user that this thread is `acting` as."""
+    return _thread.user
+
+
 def as_node() -> AbstractContextManager[None]:
     """Suspends `acting`, for access to the node's own files."""
     return nullcontext() if _thread.user is None else _as(None)

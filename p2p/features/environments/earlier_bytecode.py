@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from p2p.features.environments.result import Result
+from p2p.worker import job_moves
 
 _CACHE = b"__pycache__/"
 _OWN_NAME = re.compile(rb"(.+)\.[a-z]+-?\d+(\.opt-\d)?\.pyc")  # pytest and others add a tag to code that they rewrite
@@ -40,4 +41,4 @@ def _move_folder(modules: set[bytes], source: bytes, target: bytes) -> None:
     os.makedirs(target + _CACHE, exist_ok=True)  # noqa: PTH103
     for name in files:
         if (found := _OWN_NAME.fullmatch(name)) and found[1] + b".py" in unchanged:
-            os.rename(source + _CACHE + name, target + _CACHE + name)  # noqa: PTH104
+            job_moves.rename(source + _CACHE + name, target + _CACHE + name)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import shutil
 import stat
 import tempfile
 from collections.abc import Collection, Mapping
@@ -24,6 +23,7 @@ from p2p.transfer import project_manifest
 from p2p.transfer.content import hash_file
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Entry, Tree, check_entry
+from p2p.worker import job_moves
 from p2p.worker.folder_scan import Stamp
 from p2p.worker.image_layout import DIRECTORY
 from p2p.worker.snapshots import manifest
@@ -183,7 +183,7 @@ class Restore:
         target = aside / path.relative_to(top.parent)
         target.parent.mkdir(parents=True, exist_ok=True)
         with suppress(FileNotFoundError):  # another member of a gang, on the same disk, was first
-            shutil.move(path, f"{target}.{secrets.token_hex(4)}" if os.path.lexists(target) else target)
+            job_moves.move(path, Path(f"{target}.{secrets.token_hex(4)}") if os.path.lexists(target) else target)
             self.moved_to.add(aside)
 
     def _write(self, entry: Entry, mtime_ns: int | None, aside: Path | None) -> None:
@@ -202,7 +202,7 @@ class Restore:
         if mtime_ns is not None:
             os.utime(draft, ns=(mtime_ns, mtime_ns), follow_symlinks=False)
         if draft != target:
-            shutil.move(draft, target)
+            job_moves.move(draft, target)
 
     def _lend(self) -> bool:
         job, large, self._large = self._places.job, self._large, []

@@ -41,6 +41,7 @@ from p2p.system.reach import Reach
 from p2p.transfer.content import digest_of
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Entry, Tree
+from p2p.worker import job_moves
 from p2p.worker.job_folders import INPUT_COPIES
 
 BLOCK_BYTES = 4096
@@ -275,7 +276,7 @@ def _move(copy: Copy, top: bytes) -> dict[bytes, Stamp]:
     moved = {}
     for path, source in _unchanged(copy):
         try:
-            os.rename(source, _at(top, path))  # noqa: PTH104
+            job_moves.rename(source, _at(top, path))
         except OSError as error:  # the attempt's folder is being deleted, or the job has made a directory read-only
             if error.errno == errno.ENOSPC:
                 raise

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import shutil
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,6 +15,7 @@ from p2p.filestore.remote_fetch import Revision
 from p2p.runner.containers.hub_home import link_entries
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Tree
+from p2p.worker import job_moves
 
 Placed = tuple[Revision, Tree, Path]  # an input, and where the job has it
 
@@ -67,7 +67,8 @@ def keep(view: Path, base: Path) -> None:
                 target.parent.mkdir(parents=True, exist_ok=True)
                 draft = target.with_name(f"{secrets.token_hex(8)}.incomplete")  # it may be copied to another disk
                 try:
-                    Path(shutil.move(source, draft)).rename(target)
+                    job_moves.move(source, draft)
+                    draft.rename(target)
                 finally:
                     draft.unlink(missing_ok=True)
 
