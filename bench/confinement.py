@@ -31,7 +31,12 @@ from p2p.worker.hooks import Hooks
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.start_specs import StartSpecs
 
-CASES = {"newest_landlock": (sys.maxsize, False), "landlock_4": (4, False), "with_overlay": (sys.maxsize, True)}
+CASES = {
+    "newest_landlock": (sys.maxsize, False),
+    "landlock_4": (4, False),
+    "landlock_1": (1, False),
+    "with_overlay": (sys.maxsize, True),
+}
 
 
 class Node:
@@ -71,6 +76,7 @@ async def measure(folder: Path, jobs: int) -> dict[str, dict[str, float]]:
     try:
         for name, (abi, has_overlay) in CASES.items():
             node.site.host = host.examine(None, most_abi=abi)
+            node.site.refresh()
             pairs = [
                 [await node.start_ms(confined=confined, has_overlay=has_overlay) for confined in (False, True)]
                 for _ in range(jobs)

@@ -28,7 +28,7 @@ from p2p.runner.confinement.policy import Policy
 from p2p.runner.environment import NOTHING, Added, Environment
 
 PROTOCOL = 1  # increment when an older peer could misunderstand a newer one
-VERSION = "0.11.0"  # of the runner's code; the orchestrator replaces a runner of another version once that is idle
+VERSION = "0.12.0"  # of the runner's code; the orchestrator replaces a runner of another version once that is idle
 
 MAX_FRAME_BYTES = 32 * 1024 * 1024
 MAX_REPORTS_PER_FRAME = 1_000  # with 5 KB of error each, 5 MB: far below a frame

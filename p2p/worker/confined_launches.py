@@ -23,27 +23,32 @@ class Launch(NamedTuple):
 
 
 def of_job(job: LocalJob, command: Sequence[str], env: Mapping[str, str], cwd: str, view: View | None) -> Launch:
-    """The runner confines the process itself, unless mounts come first, which Landlock would forbid."""
+    """The runner confines the process itself, unless mounts come first, which Landlock would forbid, or it is of
+    another release, which would skip parts of the policy."""
+    assert job.confinement is not None, "a node without it starts no confined job"
     folders = [f"{job.directory}/{name}" for name in (OUTPUTS, CHECKPOINTS) if job.spec.folder]
     policy = _policy(job, job.directory if view is None else view.paths[0])
-    if not job.launch.mounts and view is None:
+    has_mounts, for_link = bool(job.launch.mounts) or view is not None, Policy(abi=policy["abi"], is_in_command=True)
+    if not has_mounts:
         policy["handed_over"] = folders
-        return Launch([*command], env, cwd, policy)
+        if job.confinement.site.is_runner_current():
+            return Launch([*command], env, cwd, policy)
     argv = host.launch_command(policy, cwd, command, has_door=True)
+    if not has_mounts:
+        return Launch(argv, variables.disguised(env), "/", for_link)
     argv, env = overlays.command_line(job.launch.mounts, "/", argv, view, runs_script=True), variables.disguised(env)
     if job.user is not None:
         argv = user_processes.command_line(job.user, [job.directory, *folders], "/", argv)
         env = user_processes.disguised(env) | variables.libraries()
-    return Launch(argv, env, "/", _for_link(policy))
+    return Launch(argv, env, "/", for_link)
 
 
-def beside(job: LocalJob, command: Sequence[str], env: Mapping[str, str], cwd: str) -> Launch:
-    """Of a program that runs for the job before it starts, such as its setup."""
-    policy = _policy(job, job.directory)
-    argv = host.launch_command(policy, cwd, command)
+def beside(job: LocalJob, command: Sequence[str], env: Mapping[str, str], cwd: str) -> tuple[list[str], dict[str, str]]:
+    """The command line and variables of a program that runs for the job before it starts, such as its setup."""
+    argv = host.launch_command(_policy(job, job.directory), cwd, command)
     if job.launch.mounts:
         argv = overlays.command_line(job.launch.mounts, "/", argv, runs_script=True)
-    return Launch(argv, variables.disguised(env), "/", _for_link(policy))
+    return argv, variables.disguised(env)
 
 
 def own_variables(job: LocalJob) -> Mapping[str, str]:
@@ -58,9 +63,4 @@ def _policy(job: LocalJob, directory: str) -> Policy:
 
 
 def _seen_at(job: LocalJob) -> Sequence[str]:
-    return () if job.launch.view is None else job.launch.view.paths
-
-
-def _for_link(policy: Policy) -> Policy:
-    abi, has_broker, sockets, user = policy["abi"], policy["has_broker"], policy["sockets"], policy["user"]
-    return Policy(abi=abi, has_broker=has_broker, sockets=sockets, user=user, is_in_command=True)
+    return () if job.launch.view is None else (*job.launch.view.paths, job.directory)

@@ -6,20 +6,17 @@ The program runs under a small subreaper, `main`, which watches a pipe that clos
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import signal
 import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
 from p2p.runner import memory
-from p2p.runner.confinement.link import Link
-from p2p.runner.confinement.policy import Policy
 from p2p.runner.linux import process_tree, processes
 from p2p.runner.masker import Masker
 from p2p.startup import import_path
@@ -27,7 +24,6 @@ from p2p.system.exit_codes import as_shell, of_failed_start
 from p2p.system.syscalls import ProcessHandle, first_ready
 
 MEMORY_POLL_SECONDS = 0.1
-_LINK = "--link"
 
 
 class OverMemory(Exception):
@@ -62,11 +58,6 @@ async def run_into(
 ) -> int:
     """Like `run`, with the output in a stream that this closes."""
     return await _run(command, env, cwd, output, seconds, 0)
-
-
-def linked(policy: Policy, command: Sequence[str]) -> list[str]:
-    """What to run for a `command` that confines itself, so that it gets its link and its broker."""
-    return [_LINK, json.dumps(policy), *command]
 
 
 def output(command: Sequence[str], env: Mapping[str, str], *, seconds: float, most_bytes: int = 1 << 20) -> bytes:
@@ -120,11 +111,9 @@ def _used_mb(pid: int, limit_mb: int) -> float:
 def main() -> int:
     """Runs the command in the arguments until it exits or standard input closes."""
     processes.adopt_orphans()
-    link, command = (Link(json.loads(sys.argv[2])), sys.argv[3:]) if sys.argv[1] == _LINK else (None, sys.argv[1:])
+    command = sys.argv[1:]
     try:
-        with nullcontext(subprocess.DEVNULL) if link is None else link.open() as theirs:
-            stdin = theirs if isinstance(theirs, int) else theirs.fileno()
-            child = subprocess.Popen(command, stdin=stdin, start_new_session=True)
+        child = subprocess.Popen(command, stdin=subprocess.DEVNULL, start_new_session=True)
     except OSError as error:
         sys.stderr.write(f"cannot run {command[0]!r}: {error.strerror}\n")
         return of_failed_start(error)

@@ -32,8 +32,10 @@ def write(path):
     os.close(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_NOCTTY))
 
 
-def names(folder):
-    os.listdir(folder)
+def names(folder, closed=None):
+    """A job with a root of its own can list the folders above its paths, but finds no `closed` name there."""
+    if closed not in (None, *os.listdir(folder)):
+        raise FileNotFoundError(closed)
 
 
 def create(folder):
@@ -102,7 +104,8 @@ def use_keyring():
 def have_privileges():
     """Those of root, or of a setuid program."""
     with open("/proc/self/status") as status:
-        if "NoNewPrivs:\t1" in (text := status.read()) and "CapPrm:\t0000000000000000" in text:
+        capabilities = int((text := status.read()).partition("CapPrm:")[2].split()[0], 16)
+        if "NoNewPrivs:\t1" in text and capabilities in (0, 1 << 14):  # the latter only locks memory
             raise PermissionError
 
 

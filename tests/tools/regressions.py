@@ -638,9 +638,9 @@ FAULTS: dict[str, Fault] = {
     # Confinement
     "a confined job reaches its user's sockets on an older kernel": Fault(
         "51e0d37d",
-        "p2p/runner/confinement/broker_sockets.py",
-        "if not is_below(folder, self._folders):",
-        "if False:",
+        "p2p/runner/confinement/restriction.py",
+        'elif "kept" in policy:',
+        "elif False:",
         "tests/unit/p2p/runner/test_confinement.py::test_each_version_closes_all_that_it_does_not_report_as_open",
     ),
     "the runner serves a confined job": Fault(

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 from p2p.features.containers.engines import APPTAINER, Engine, Mount
 from p2p.features.containers.node_python import HOST, NodePython
+from p2p.runner.confinement import landlock
 from p2p.runner.confinement.policy import Policy
 from p2p.system.disk import write_atomically
 from p2p.worker.confinement.site import SERVICES, TMP
@@ -57,6 +58,7 @@ def of(
     site, top = job.confinement.site, f"/.p2p-{secrets.token_hex(8)}"
     own = [Mount(str(commands), f"{top}/bin", writable=False)]
     policy = Policy(abi=site.host.abi, write=["/", job.directory], sockets=SERVICES)
+    policy["has_own_root"] = site.host.abi < landlock.TRUNCATION
     plan: dict[str, Any] = {"confinement": policy, "proof": own[0].target}
     if engine.name == APPTAINER:  # it shows the host's /dev and /sys
         own += [Mount(job.confinement.temporary, TMP)] * all(mount.target != TMP for mount in mounts)
@@ -70,6 +72,10 @@ def of(
     shared_memory = os.statvfs("/dev/shm")  # noqa: S108
     options = [f"--env={name}={value}" for name, value in masked.items()]
     options += ["--ipc=private", f"--shm-size={shared_memory.f_blocks * shared_memory.f_frsize or 1 << 40}"]
+    if site.host.abi < landlock.RENAMES and not engine.rootless:  # the other engines make a user namespace themselves
+        # Unless the init must recognize root, it makes one. It drops these capabilities before the image's code runs.
+        policy["has_own_root"] = policy["needs_user_namespace"] = job.user is None
+        options += ["--cap-add=SYS_ADMIN", "--cap-add=SETFCAP"] * (job.user is None)
     return Confined(_moved(python, top), own, options, plan)
 
 

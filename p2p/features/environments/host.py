@@ -123,11 +123,9 @@ def _query(command: list[str], env: Mapping[str, str], job: LocalJob) -> Any:
     ids: dict[str, Any] = {"user": user.uid, "group": user.gid, "extra_groups": user.groups} if user else {}
     with suppress(OSError, ValueError, subprocess.SubprocessError):
         if job.spec.confined:  # without the job's folder, which the node is still preparing
-            launch = confined_launches.beside(
-                replace(job, directory=job.home or "", launch=Launch()), command, env, "/"
-            )
-            linked = side_process.linked(launch.policy, launch.argv)
-            return json.loads(side_process.output(linked, launch.env, seconds=QUERY_SECONDS))
+            in_home = replace(job, directory=job.home or "", launch=Launch())
+            command, env = confined_launches.beside(in_home, command, env, "/")
+            return json.loads(side_process.output(command, env, seconds=QUERY_SECONDS))
         done = subprocess.run(command, env=env, cwd="/", capture_output=True, check=True, timeout=QUERY_SECONDS, **ids)
         return json.loads(done.stdout)
     return None

@@ -58,8 +58,7 @@ class Scratch:
             if job.spec.confined:  # the wrapper starts among the job's files
                 env = {name: env[name] for name in env if name != "LD_LIBRARY_PATH"} | variables.libraries()
         elif job.spec.confined:
-            command, env, _, policy = confined_launches.beside(job, [*wrapper, *command], env, work)
-            command, cwd = side_process.linked(policy, command), Path("/")
+            (command, env), cwd = confined_launches.beside(job, [*wrapper, *command], env, work), Path("/")
         elif job.user is not None:
             command = user_processes.command_line(job.user, (), work, [*wrapper, *command])
             env = user_processes.disguised(env)

@@ -6,6 +6,7 @@ outside its *domain*, which consists of the restricted process and its descendan
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 from collections.abc import Iterable
@@ -29,23 +30,39 @@ WRITE = DEVICE | _REFER | (_OF_FIRST_VERSION & ~_MAKE_DEVICES)
 
 
 def version() -> int:
-    """The kernel's. Raises OSError if it has no Landlock."""
+    """The newest that works: some kernels of RHEL 9 report 6, and reject its scopes. Raises OSError if none does."""
     if not NUMBERS:
         raise OSError(0, f"the system calls of {os.uname().machine} are not known")
-    return call("landlock_create_ruleset", 0, 0, 1)
+    abi = call("landlock_create_ruleset", 0, 0, 1)
+    while True:
+        try:
+            os.close(_new_ruleset(abi))
+        except OSError as error:
+            if error.errno not in (errno.EINVAL, errno.E2BIG) or abi == 1:
+                raise
+            abi -= 1
+        else:
+            return abi
 
 
 def restrict(abi: int, rules: Iterable[tuple[int, Iterable[str]]]) -> None:
     """Allows this thread only these rights at these paths. It must have ``no_new_privs``. Raises OSError."""
-    handled = _OF_FIRST_VERSION | sum(right for since, right in _ADDED if abi >= since)
-    scoped = _SIGNALS_AND_ABSTRACT_SOCKETS if abi >= SCOPES else 0
-    attributes = handled.to_bytes(16, "little") + scoped.to_bytes(8, "little")
-    ruleset = call("landlock_create_ruleset", attributes, len(attributes), 0)
+    handled, ruleset = _handled(abi), _new_ruleset(abi)
     for rights, paths in rules:
         for path in paths if rights & handled else ():
             _allow(ruleset, path, rights & handled)
     call("landlock_restrict_self", ruleset, 0)
     os.close(ruleset)
+
+
+def _handled(abi: int) -> int:
+    return _OF_FIRST_VERSION | sum(right for since, right in _ADDED if abi >= since)
+
+
+def _new_ruleset(abi: int) -> int:
+    scoped = _SIGNALS_AND_ABSTRACT_SOCKETS if abi >= SCOPES else 0
+    attributes = _handled(abi).to_bytes(16, "little") + scoped.to_bytes(8, "little")
+    return call("landlock_create_ruleset", attributes, len(attributes), 0)
 
 
 def _allow(ruleset: int, path: str, rights: int) -> None:

@@ -2,9 +2,9 @@
 
 Usage: launcher.py ORDER [COMMAND...]
 
-This file runs as a script, with a `link` as its standard input. ORDER is JSON: ``{"policy", "cwd", "has_door"}``. The
-job's variables arrive with `PREFIX`, so that ``LD_PRELOAD`` and the like take no effect before the restriction. Without
-a command, it only tests the restriction.
+This file runs as a script. ORDER is JSON: ``{"policy", "cwd", "has_door"}``. A door needs a `link` as standard input.
+The job's variables arrive with `PREFIX`, so that ``LD_PRELOAD`` and the like take no effect before the restriction.
+Without a command, it only tests the restriction.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import json
 import os
 import signal
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 PREFIX = "P2P_CONFINED_"
 NOT_RUNNABLE, NOT_FOUND = 126, 127  # the exit codes of shells
@@ -29,16 +29,14 @@ def main(text: str, *command: str) -> int:
     env = undisguised(os.environ)
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these, and exec would keep that
         signal.signal(number, signal.SIG_DFL)
-    test = None if command else _new_test()
     try:
-        restriction.apply(order["policy"], link)
+        restriction.apply(order["policy"])
         if order["has_door"]:
             door.start(link)
-        if test is not None:
-            test()
-            return 0
     except OSError as error:
         return _fail("cannot confine the job", error.strerror, NOT_RUNNABLE)
+    if not command:
+        return 0
     try:
         os.chdir(order["cwd"])
     except OSError as error:
@@ -59,22 +57,9 @@ def _execute(command: tuple[str, ...], env: dict[str, str]) -> int:
         try:
             os.execve(place, command, env)  # noqa: S606 - this is the job
         except OSError as error:
-            if place == program or os.path.isfile(place):  # noqa: PTH113 - pathlib is slow to import
+            if place == program or os.path.isfile(place):
                 code, program = error.errno or code, place
     return _fail(f"cannot run {program!r}", os.strerror(code), NOT_FOUND if code == errno.ENOENT else NOT_RUNNABLE)
-
-
-def _new_test() -> Callable[[], None]:
-    """The test shows whether the broker works. It raises OSError."""
-    import _socket
-
-    def connect_to_itself() -> None:
-        server, client = _socket.socket(_socket.AF_UNIX), _socket.socket(_socket.AF_UNIX)
-        server.bind("")
-        server.listen()
-        client.connect(server.getsockname())
-
-    return connect_to_itself
 
 
 def _fail(what: str, why: str | None, code: int) -> int:

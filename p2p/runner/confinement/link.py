@@ -1,4 +1,4 @@
-"""The unconfined end of a confined process: the socket to its `door`, and its `broker`."""
+"""The unconfined end of a confined process: the socket to its `door`."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import shlex
 import socket
 import struct
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from typing import BinaryIO
 
 from p2p.runner.address import CONNECTED
-from p2p.runner.confinement import broker, door, kernel, launcher
+from p2p.runner.confinement import door, kernel, launcher
 from p2p.runner.confinement.policy import Policy
 
 _CLOSE_ON_EXEC = 1
@@ -23,17 +23,10 @@ class Link:
         self.policy = policy
         self._socket: socket.socket | None = None
 
-    @contextmanager
-    def open(self) -> Iterator[socket.socket]:
-        """Yields the other end, with which the caller starts the process. Its broker starts afterwards, so that it
-        does not delay that. Raises OSError."""
+    def open(self) -> socket.socket:
+        """Returns the other end, which the caller gives to the process and then closes. Raises OSError."""
         self._socket, theirs = socket.socketpair()
-        with theirs, ExitStack() as on_error:
-            ours = on_error.enter_context(self._socket.dup())
-            yield theirs
-            if self.policy.get("has_broker"):
-                broker.start(ours, self.policy)
-                on_error.pop_all()
+        return theirs
 
     def close(self) -> None:
         if self._socket is not None:

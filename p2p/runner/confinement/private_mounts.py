@@ -1,4 +1,7 @@
-"""Gives a process its own ``/tmp``, ``/dev/shm`` and terminals, which Landlock could only open or close as a whole."""
+"""Gives a process its own ``/tmp``, ``/dev/shm`` and terminals, which Landlock could only open or close as a whole.
+
+The process must have a mount namespace of its own. All functions raise OSError.
+"""
 
 from __future__ import annotations
 
@@ -8,13 +11,13 @@ from collections.abc import Iterable, Mapping
 from p2p.runner.confinement.kernel import call
 
 TERMINALS = "/dev/pts"
-_NEW_MOUNTS, _NEW_USERS = 0x20000, 0x10000000
+SCRATCH = "/.."  # leads into a file system that is mounted on top of the root, which ``/`` does not
 _READ_ONLY, _NO_SUID, _NO_DEVICES, _REMOUNT, _BIND, _RECURSIVE, _SLAVE = 1, 2, 4, 0x20, 0x1000, 0x4000, 0x80000
+_DETACH = 2
 
 
 def make(places: Mapping[str, str], read_only: Iterable[str]) -> None:
-    """Covers each of the `places` with the given folder, or else with an empty file system. Raises OSError."""
-    _unshare()
+    """Covers each of the `places` with the given folder, or else with an empty file system."""
     _mount("none", "/", "", _RECURSIVE | _SLAVE)  # the host's later mounts show here, but not the reverse
     sources = {place: os.open(folder, os.O_PATH | os.O_NOFOLLOW) for place, folder in places.items() if folder}
     for place in places:
@@ -30,19 +33,29 @@ def make(places: Mapping[str, str], read_only: Iterable[str]) -> None:
         _mount("none", path, "", _REMOUNT | _BIND | _READ_ONLY | _NO_SUID | _NO_DEVICES)
 
 
-def _unshare() -> None:
-    """Uses a user namespace only if this process may not mount without one."""
-    try:
-        call("unshare", _NEW_MOUNTS)
-    except PermissionError:
-        if not (uid := os.geteuid()):
-            raise
-        gid = os.getegid()
-        call("unshare", _NEW_USERS | _NEW_MOUNTS)
-        for name, text in (("setgroups", "deny"), ("uid_map", f"{uid} {uid} 1"), ("gid_map", f"{gid} {gid} 1")):
-            handle = os.open(f"/proc/self/{name}", os.O_WRONLY)
-            os.write(handle, text.encode())
-            os.close(handle)
+def adopt(files: Iterable[str]) -> None:
+    """Covers each file whose owner a user namespace hides with a copy that belongs to this process's user."""
+    readable = (file for file in files if os.access(file, os.R_OK))
+    if foreign := [file for file in readable if os.stat(file).st_uid not in (0, os.geteuid())]:
+        mount_scratch()
+        for number, file in enumerate(foreign):
+            with open(file, "rb") as original, open(f"{SCRATCH}/{number}", "wb") as copy:
+                copy.write(original.read())
+                os.fchmod(copy.fileno(), 0o444)
+            bind(f"{SCRATCH}/{number}", file)
+        unmount(SCRATCH)
+
+
+def mount_scratch() -> None:
+    _mount("tmpfs", "/", "tmpfs", _NO_SUID | _NO_DEVICES, "mode=755")
+
+
+def bind(source: str, target: str) -> None:
+    _mount(source, target, "", _BIND | _RECURSIVE)
+
+
+def unmount(path: str) -> None:
+    call("umount2", os.fsencode(path), _DETACH)
 
 
 def _size_of(place: str) -> str:

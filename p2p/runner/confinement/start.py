@@ -142,7 +142,7 @@ def _wait_and_become(runner: socket.socket) -> NoReturn:
         for number, handle in enumerate(pipes or [os.open(log, LOG_FLAGS, 0o666) for log in logs], 1):
             os.dup2(handle, number)
         step = _CONFINING
-        restriction.apply(policy, link)
+        restriction.apply(policy)
         door.start(link)
         step = _ENTERING
         os.chdir(directory)

@@ -13,32 +13,31 @@ from p2p.runner.confinement.kernel import MACHINE, NUMBERS, call
 _ARCHITECTURES = {"x86_64": 0xC000003E, "aarch64": 0xC00000B7}  # <linux/audit.h>
 _X32 = 0x40000000
 _LOAD, _AND, _IF_EQUAL, _IF_AT_LEAST, _RETURN = 0x20, 0x54, 0x15, 0x35, 0x06  # <linux/bpf_common.h>
-_ALLOW, _NOTIFY, _FAIL = 0x7FFF0000, 0x7FC00000, 0x00050000  # <linux/seccomp.h>
+_ALLOW, _FAIL = 0x7FFF0000, 0x00050000  # <linux/seccomp.h>
 _FORBID, _HIDE = _FAIL | errno.EPERM, _FAIL | errno.ENOSYS
-_SPECULATE, _LISTENER = 4, 8  # without the first, kernels before 5.16 slow a filtered process down
+_SPECULATE = 4  # without it, kernels before 5.16 slow a filtered process down
 _TIOCSTI, _ALL_BITS = 0x5412, 0xFFFFFFFF
-RENAMING = ("rename", "renameat", "renameat2", "link", "linkat")
-CONNECTING = ("connect", "listen")
 
 
-def install(program: bytes, *, has_broker: bool) -> int:
-    """Returns the descriptor for the broker, if there is one. Raises OSError."""
+def install(program: bytes) -> None:
+    """Raises OSError."""
     buffer = ctypes.create_string_buffer(program)
     header = struct.pack("HP", len(program) // 8, ctypes.addressof(buffer))
-    return call("seccomp", 1, _SPECULATE | _LISTENER * has_broker, header)
+    call("seccomp", 1, _SPECULATE, header)
 
 
-def compiled(abi: int, *, has_broker: bool) -> bytes:
+def compiled(abi: int, *, is_enclosed: bool) -> bytes:
+    """`is_enclosed`: the process sees no file that is closed to it, so no rule has to protect one."""
     # The calls of 32-bit programs have other numbers, and would pass every rule.
     program = _op(_LOAD, 4) + _op(_IF_EQUAL, _ARCHITECTURES[MACHINE], 1, 0) + _op(_RETURN, _HIDE)
     program += _op(_LOAD, 0) + _op(_IF_AT_LEAST, _X32, 0, 1) + _op(_RETURN, _HIDE)
-    for name, steps in _rules(abi, has_broker).items():
+    for name, steps in _rules(abi, is_enclosed).items():
         if name in NUMBERS:
             program += _op(_IF_EQUAL, NUMBERS[name], 0, len(steps) // 8) + steps
     return program + _op(_RETURN, _ALLOW)
 
 
-def _rules(abi: int, has_broker: bool) -> dict[str, bytes]:
+def _rules(abi: int, is_enclosed: bool) -> dict[str, bytes]:
     allow, hide = _op(_RETURN, _ALLOW), _op(_RETURN, _HIDE)
     # The keyrings of the Unix user may have its Kerberos tickets.
     rules = dict.fromkeys(("keyctl", "add_key", "request_key"), hide)
@@ -47,19 +46,15 @@ def _rules(abi: int, has_broker: bool) -> dict[str, bytes]:
     # Setting the limits of another process, which can kill it.
     is_reading = _op(_LOAD, 32) + _op(_IF_EQUAL, 0, 0, 3) + _op(_LOAD, 36) + _op(_IF_EQUAL, 0, 0, 1) + allow
     rules["prlimit64"] = _if(0, _ALL_BITS, 0, _ALLOW) + is_reading + _op(_RETURN, _FORBID)
-    if abi < landlock.SOCKET_PATHS:  # its operations pass no filter
-        rules["io_uring_setup"] = hide
+    if is_enclosed:
+        return rules
     if abi < landlock.DEVICE_CONTROL:  # Landlock does not check an open for neither reading nor writing
         for name, flags in (("open", 1), ("openat", 2)):
             truncates = _if(flags, os.O_ACCMODE | os.O_TRUNC, os.O_TRUNC, _FORBID) * (abi < landlock.TRUNCATION)
             rules[name] = _if(flags, os.O_ACCMODE, os.O_ACCMODE, _FORBID) + truncates + allow
-        rules["openat2"] = hide
+        rules["openat2"] = rules["io_uring_setup"] = hide  # a filter cannot read their arguments
     if abi < landlock.TRUNCATION:
         rules["truncate"] = _op(_RETURN, _FORBID)
-    if has_broker:
-        rules |= dict.fromkeys(CONNECTING + RENAMING * (abi < landlock.RENAMES), _op(_RETURN, _NOTIFY))
-        # Once the broker is dead, a job could be its own.
-        rules["seccomp"] = _if(1, _LISTENER, _LISTENER, _FORBID) + allow
     return rules
 
 

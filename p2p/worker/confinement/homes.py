@@ -5,6 +5,7 @@ A job controls everything in its home, so nothing is deleted there. A cache is f
 
 from __future__ import annotations
 
+import hashlib
 import secrets
 import shutil
 from collections.abc import Callable, Collection
@@ -14,17 +15,24 @@ from pathlib import Path
 
 from p2p.filestore.keeper import size_text
 from p2p.filestore.package_caches import Deletable, measure_folder
+from p2p.runner.linux.processes import boot_id
 from p2p.transfer.durable import delete
 
-CACHE, DELETED = ".cache", ".deleted-"
+CACHE, DELETED, TEMPORARY = ".cache", ".deleted-", ".tmp-"
 LARGE_SHARE = 0.1  # of the disk
+
+
+def temporary_prefix() -> str:
+    """Of the users' temporary folders beside the homes. Like ``/tmp``, they last until the machine boots again."""
+    return f"{TEMPORARY}{hashlib.sha256(boot_id().encode()).hexdigest()[:4]}-"
 
 
 def caches(homes: Path, in_use: Callable[[], Collection[str | None]]) -> list[Deletable]:
     """They are evicted like the node's other caches, while their user has no job here."""
-    for left in homes.glob(f"{DELETED}*"):
+    of_other_boots = (one for one in homes.glob(f"{TEMPORARY}*") if not one.name.startswith(temporary_prefix()))
+    for left in (*homes.glob(f"{DELETED}*"), *of_other_boots):
         delete(left)
-    found = (cache for cache in homes.glob(f"*/{CACHE}") if not cache.is_symlink())
+    found = (cache for cache in homes.glob(f"[!.]*/{CACHE}") if not cache.is_symlink())
     return [Deletable(*measure_folder(cache), partial(_delete, cache, in_use)) for cache in found]
 
 
@@ -41,7 +49,7 @@ def too_large(homes: Path) -> list[str]:
     """A message for each home that takes much of the disk. It has no exact size, because a change is gossiped."""
     with suppress(OSError):
         limit = int(shutil.disk_usage(homes).total * LARGE_SHARE)
-        large = (home for home in sorted(homes.iterdir()) if measure_folder(home)[1] > limit)
+        large = (home for home in sorted(homes.glob("[!.]*")) if measure_folder(home)[1] > limit)
         return [
             f"the home {home} takes more than {size_text(limit)}, and only its {CACHE} is limited" for home in large
         ]

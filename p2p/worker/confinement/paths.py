@@ -21,13 +21,14 @@ from p2p.worker.job_environment import ROOT
 # Not all of /run and /var, which have credentials such as that of a Kubernetes service account.
 SYSTEM = (
     "/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/etc", "/opt", "/nix", "/gnu", "/var/cache/fontconfig",
-    "/var/lib/dpkg", "/var/lib/sss/mc", "/var/lib/ca-certificates", "/run/nvidia", "/run/opengl-driver",
-    "/run/systemd/resolve", "/run/resolvconf", "/etc/resolv.conf",
+    "/var/lib/dpkg", "/var/lib/sss/mc", "/var/lib/ca-certificates", "/run/nvidia", "/run/nvidia-topologyd",
+    "/run/opengl-driver", "/run/systemd/resolve", "/run/resolvconf", "/etc/resolv.conf",
 )  # fmt: skip
 KERNEL = ("/proc", "/sys", "/dev")  # the policy has rules for these; the node never uses them on a job's behalf
+DEV = Path("/dev")
 DEVICES = (
     "null", "zero", "full", "random", "urandom", "tty", "ptmx", "pts", "nvidia*", "dri", "kfd", "dxg", "accel*",
-    "infiniband", "gdrdrv", "hfi1*", "cxi*", "xpmem", "knem",
+    "infiniband", "gdrdrv", "hfi1*", "cxi*", "xpmem", "knem", "nvmap", "nvhost-*", "nvgpu", "nvsciipc", "tegra*",
 )  # fmt: skip
 _PACKAGES = ("p2p", "coordination", "examples", "config/__pycache__", "config/jobs.yaml")
 _SEARCH_PATHS = ("PATH", "LD_LIBRARY_PATH", "PYTHONPATH")
@@ -40,14 +41,16 @@ class Paths(NamedTuple):
     listed: tuple[str, ...] = ()  # folders whose names can be read, so that Python can import from them
     devices: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()  # with `work.shared_paths`, for the operator
+    given: tuple[str | Path, ...] = ()  # the names by which jobs know these paths, which may pass through links
 
 
-def find(settings: Settings, storage: Path, own: Iterable[Path]) -> Paths:
+def find(settings: Settings, storage: Path, own: Collection[Path]) -> Paths:
     """`own` are the node's files that jobs need, such as their commands."""
     sealed = _real([settings.data_dir, settings.log_dir, storage, settings.data_dir / "jobs", *KERNEL])
     private = [*sealed, *_real([job_environment.home(), f"/run/user/{os.getuid()}"]), *_credentials(settings)]
     private = [path for path in private if path != Path("/")]
-    software = [path for path in _real([*SYSTEM, *_software()]) if not _is_within(path, sealed)]
+    named = [*SYSTEM, *_software()]
+    software = [path for path in _real(named) if not _is_within(path, sealed)]
     read = [one for path in software for one in _without(path, private)] + _real([*own, *_project()])
     write: list[Path] = []
     problems: list[str] = []
@@ -63,11 +66,12 @@ def find(settings: Settings, storage: Path, own: Iterable[Path]) -> Paths:
         if opened != [path] and os.path.exists(path):  # noqa: PTH110 - Path raises EACCES
             how = "open only in part, and takes no new entries" if opened else "not open"
             problems.append(f"work.shared_paths has {path}, which is {how}, because it overlaps the node's own files")
-    return Paths(_outermost(read), _outermost(write), (os.path.realpath(ROOT),), devices(), tuple(problems))
+    listed, names = (os.path.realpath(ROOT),), (*named, *own, *shared, ROOT, sys.executable, storage, settings.data_dir)
+    return Paths(_outermost(read), _outermost(write), listed, devices(), tuple(problems), names)
 
 
 def devices() -> tuple[str, ...]:
-    return tuple(str(path) for name in DEVICES for path in sorted(Path("/dev").glob(name)))
+    return tuple(str(path) for name in DEVICES for path in sorted(DEV.glob(name)))
 
 
 def _credentials(settings: Settings) -> list[Path]:
@@ -96,9 +100,10 @@ def _software() -> Iterator[str | Path]:
     wheels = (pip_config.of_machine(env) | pip_config.of_variables(env)).get("find-links", "").split()
     yield from (one for one in (*wheels, *env.get("UV_FIND_LINKS", "").split(",")) if one.startswith("/"))
     for name in _SEARCH_PATHS:
-        for folder in _real(one for one in env.get(name, "").split(os.pathsep) if one.startswith("/")):
+        for entry in (one for one in env.get(name, "").split(os.pathsep) if one.startswith("/")):
+            (folder,) = _real([entry])
             if not ROOT.is_relative_to(folder):
-                yield folder
+                yield entry
                 yield folder.parent if folder.name == "shims" else _installation(folder.parent)  # as of pyenv
             if name == "PATH" and os.path.islink(folder / "python3"):  # noqa: PTH114 - Path raises EACCES
                 yield _installation(Path(os.path.realpath(folder / "python3")).parent.parent)

@@ -5,22 +5,26 @@ from __future__ import annotations
 import hashlib
 import os
 import stat
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote
 
 from config.settings import WRITABLE, Settings
+from p2p.filestore.job_storage import JOBS
 from p2p.runner.confinement import landlock
 from p2p.runner.confinement.policy import Policy
 from p2p.runner.confinement.private_mounts import TERMINALS
 from p2p.system.job_user import JobUser
 from p2p.system.reach import Reach, is_within
-from p2p.worker.confinement import host, paths, variables
+from p2p.worker.confinement import gaps, homes, host, layout, paths, variables
 from p2p.worker.confinement.host import SHARED_MEMORY, Host
 
 HOMES = "homes"  # in the storage folder
 TMP, VAR_TMP = "/tmp", "/var/tmp"  # noqa: S108
+# Short links to a folder on the mount of the job's own, so that its temporary files can be renamed into that.
+_IN_TMP, _IN_ROOT, _OF_ATTEMPT = f"{TMP}/.p2p", "/.p2p-tmp", "tmp"
+_SPARED = ("/dev", "/etc", "/opt", "/usr")  # they have no sockets, and may be open only in part
 # The lookup of users and hosts, and NVIDIA's daemons.
 SERVICES = (
     "/run/nscd", "/var/lib/sss/pipes", "/run/systemd/resolve", "/run/systemd/userdb", "/run/nvidia-persistenced",
@@ -37,7 +41,8 @@ class ConfinementSite:
         self._settings, self._storage, self._own = settings, storage, own
         self.homes, self.user = storage.resolve() / HOMES, user
         self.host = Host(problem="it has no token") if settings.auth_token is None else host.examine(user)
-        self._is_root = user is None and not os.getuid()
+        self._is_root, self._temporary_prefix = user is None and not os.getuid(), homes.temporary_prefix()
+        self.is_runner_current: Callable[[], bool] = lambda: True
         if user is not None:
             self.homes.mkdir(exist_ok=True)
             self.homes.chmod(0o711)
@@ -46,7 +51,7 @@ class ConfinementSite:
     def refresh(self) -> None:
         """Notices new devices, folders and sockets. Blocks."""
         self.paths = found = paths.find(self._settings, self._storage, self._own)
-        self.obstacle = host.obstacle(self.host, self.user)
+        self.obstacle, self.ways_out = self.host.problem, gaps.ways_out(self.host, self.user)
         own = (self.homes, self._settings.data_dir, self._settings.auth_token_file, self._settings.tls_key)
         if any(path.resolve().is_relative_to(SHARED_MEMORY) for path in own if path is not None):
             self.obstacle = f"the node keeps files in {SHARED_MEMORY}, which jobs need"
@@ -56,12 +61,30 @@ class ConfinementSite:
         self._can_name_threads = (
             not self._is_root or bool(self._private) or not os.access("/proc/sys/vm/swappiness", os.W_OK)
         )
+        # Landlock lets no file move to a folder with more rights, such as from a shared folder into the job's.
+        self._with_sockets = [path for path in found.write if path not in (TMP, VAR_TMP)]
+        is_on_one_disk = TMP in self._private and Path(TMP).stat().st_dev == self._storage.stat().st_dev
+        self.moves_tmp = is_on_one_disk and not self.host.replaces_root  # into `homes`, which is on the jobs' mount
+        of_mounts = Policy(adopted=layout.ssh_includes()) if self.host.has_mounts else Policy()
+        if self.host.replaces_root or self.host.covers_sockets:
+            opened = (*found.read, *found.write, *found.devices, *self._private, str(self.homes))
+            of_mounts["links"] = layout.links((*found.given, *SERVICES), opened)
+        if self.host.covers_sockets:
+            of_mounts["kept"] = [os.path.realpath(self._storage / JOBS)]  # it may have thousands of entries
+            of_mounts["spared"] = [*_SPARED, *layout.remote_mounts()]
+        self._of_mounts = of_mounts
 
     def gaps(self) -> list[str]:
-        """See `host.gaps`."""
-        found = list(host.gaps(self.host, self.user))
+        """See `gaps.of`."""
+        found = list(gaps.of(self.host, self.user))
+        if self.ways_out:
+            found.insert(
+                0, f"leave its confinement through {', '.join(self.ways_out)}, and read the node's credentials"
+            )
         if self.host.has_mounts and SHARED_MEMORY not in self._private:
             found.append(f"use the {SHARED_MEMORY} files of other jobs, because the node or work.shared_paths uses it")
+        if self._with_sockets and self.host.abi >= landlock.SOCKET_PATHS:
+            found.append("connect to Unix sockets in the shared folders that are marked :rw")
         if TMP in self.paths.write:
             found.append(f"change the files of admins' jobs in {TMP}, because work.shared_paths has it")
         return found
@@ -73,8 +96,15 @@ class ConfinementSite:
             found.append(f"members' jobs do not inherit {', '.join(names)}, because the address has a password")
         if self.host.has_mounts and TMP not in self._private and TMP not in self.paths.write:
             found.append(f"members' jobs can use only $TMPDIR in {TMP}, because the node has files there")
-        if self.host.abi < landlock.RENAMES:
-            found.append("a member's job in an image cannot rename a file into another folder (fixed in Linux 5.19)")
+        if self.host.replaces_root:
+            found.append(
+                "to members' jobs, their own folder, their home, /tmp and each shared folder are separate file systems "
+                "(fixed in Linux 6.2)"
+            )
+        elif self.host.abi < landlock.TRUNCATION:
+            found.append("members' jobs can truncate only files that they have opened (fixed in Linux 6.2)")
+        if self.host.abi < landlock.RENAMES and self.user is not None:
+            found.append("in Docker or Podman, members' jobs cannot rename files between folders (fixed in Linux 5.19)")
         if not self._can_name_threads:
             found.append(
                 "CUDA may fail in members' jobs, which run as root and cannot write to /proc; set work.job_user"
@@ -90,7 +120,8 @@ class ConfinementSite:
         """Does not block."""
         home = f"{self.homes}/{quote(name or '_', safe='').replace('.', '%2E')}"
         # It is short, because programs create Unix sockets there, whose paths have at most 107 bytes.
-        return Confinement(self, home, f"{TMP}/p2p-{hashlib.sha256(os.fsencode(home)).hexdigest()[:12]}")
+        prefix = f"{self.homes}/{self._temporary_prefix}" if self.moves_tmp else f"{TMP}/p2p-"
+        return Confinement(self, home, prefix + hashlib.sha256(os.fsencode(home)).hexdigest()[:12])
 
     def private(self, seen_at: Sequence[str]) -> list[str]:
         """The places that a job has for itself, unless it must see its folder in one that is otherwise closed."""
@@ -98,22 +129,29 @@ class ConfinementSite:
         return [place for place in self._private if place not in needed]
 
     def policy(self, of: Confinement, directory: str, *, has_gpus: bool, seen_at: Sequence[str] = ()) -> Policy:
-        """Does not block."""
+        """`seen_at` are all paths that lead to `directory`, if there are several. Does not block."""
         private = {place: of.temporary if place in (TMP, VAR_TMP) else "" for place in self.private(seen_at)}
         writes_proc = has_gpus and self._can_name_threads  # NVIDIA's driver writes /proc/self/task/*/comm
-        return Policy(
-            abi=self.host.abi,
+        policy = self.host.policy(self.user) | self._of_mounts
+        policy |= Policy(
             read=[*self.paths.read, "/proc", "/sys"],
             write=[*self.paths.write, *[SHARED_MEMORY] * (SHARED_MEMORY not in private)],
             own=[directory, of.home, of.temporary],
             listed=self.paths.listed,
             devices=[*self.paths.devices, *["/proc"] * writes_proc],
-            sockets=SERVICES,
+            sockets=[*SERVICES, *self._with_sockets],
             private=private,
             read_only=_OF_ROOT if writes_proc and self._is_root else (),
-            has_broker=self.host.has_broker,
-            user=host.ids(self.user),
         )
+        if self.host.replaces_root:
+            policy["temporary"] = {_IN_ROOT: f"{directory}/{_OF_ATTEMPT}"}
+            aliases = {path: directory for path in seen_at if path != directory}
+            policy["links"] = {**policy["links"], **aliases, **policy["temporary"]}
+        elif self.moves_tmp and TMP in private:
+            policy["temporary"] = {_IN_TMP: of.temporary}
+        if self.host.covers_sockets:
+            policy["kept"] = [*policy["kept"], *seen_at]
+        return policy
 
 
 class Confinement(NamedTuple):
@@ -129,9 +167,13 @@ class Confinement(NamedTuple):
 
     def variables(self, seen_at: Sequence[str] = ()) -> Mapping[str, str]:
         own = {"HOME": self.home, "UV_CACHE_DIR": f"{self.home}/.cache/uv"}
-        if TMP in self.site.private(seen_at):
-            return own
-        return own | dict.fromkeys(("TMPDIR", "TMUX_TMPDIR", "P2P_TMP_DIR"), self.temporary)
+        if TMP not in self.site.private(seen_at):
+            own |= dict.fromkeys(("TMPDIR", "TMUX_TMPDIR", "P2P_TMP_DIR"), self.temporary)
+        elif self.site.moves_tmp:
+            own["TMPDIR"] = _IN_TMP
+        if self.site.host.replaces_root:  # uv would warn that it cannot link files from the home
+            own |= {"TMPDIR": _IN_ROOT, "UV_LINK_MODE": "copy"}
+        return own
 
     def make_folders(self) -> None:
         """Blocks. Raises OSError."""

@@ -10,6 +10,7 @@ import re
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from pathlib import Path
 
 from p2p.system.reach import is_within, outside
 from p2p.worker.confinement.paths import KERNEL
@@ -19,9 +20,10 @@ from p2p.worker.reports.small_files import read_end
 
 TAIL_BYTES, TAIL_LINES, MOST_PATHS, MOST_CHARACTERS = 16_384, 40, 50, 400
 MOST_SECONDS = 2.0
-_DENIED = re.compile(r"permission ?denied|EACCES|os error 13|errno:? 13|not readable", re.IGNORECASE)
+_DENIED = re.compile(r"permission ?denied|EACCES|os error 13|errno:? 13|not readable|read-only file", re.IGNORECASE)
 _MISSING = re.compile(r"no such file|not found|does not exist|nonexistent", re.IGNORECASE)
 _PATHS = re.compile(r"""['"`‘]([^'"`’\0]+)['"`’](?!\w)|(?<![\w/:])([\w.~-]*/[^\s'"`:,;()\0]+)""")  # noqa: RUF001
+_CROSSES = re.compile(r"cross-device link|EXDEV")
 _SETUID = re.compile(r'"no new privileges" flag|sudo: .*(owned by uid|setuid)')
 _UPLOAD = "to run it in a copy of your folder instead, pass --working-dir ."
 _ENVIRONMENT = "to install packages, pass --environment FILE"
@@ -50,7 +52,11 @@ def _explanations(job: LocalJob, lines: Sequence[str]) -> Iterator[str]:
         yield "a member's job cannot use sudo or other setuid programs"
     if job.spec.image:
         return
-    reach, private = job.reach, job.confinement.site.private(())
+    site = job.confinement.site
+    if site.host.has_mounts and any(map(_CROSSES.search, lines)):
+        places = "its folder, its home, /tmp and shared folders" if site.host.replaces_root else "its folder and /tmp"
+        yield f"on this node, a member's job cannot rename or link files between {places}; use $TMPDIR or shutil.move"
+    reach, private = job.reach, site.private(())
     writable, cwd = (*reach.write, job.confinement.temporary), os.path.realpath(job.cwd)
     said = [(line, bool(_DENIED.search(line))) for line in lines if _DENIED.search(line) or _MISSING.search(line)]
     if said and not is_within(cwd, (*reach.read, *writable)):
@@ -64,7 +70,7 @@ def _explanations(job: LocalJob, lines: Sequence[str]) -> Iterator[str]:
         if is_within(real, private):
             if not is_denied and exists:  # the job has its own such folder
                 yield outside(path, real)
-        elif not is_denied or is_within(real, writable):
+        elif is_within(real, writable) or not (is_denied or _is_hidden(job, real)):
             continue
         elif is_within(real, KERNEL):
             yield f"{real!r} is closed to members' jobs"
@@ -77,7 +83,16 @@ def _explanations(job: LocalJob, lines: Sequence[str]) -> Iterator[str]:
     if any(is_denied for _, is_denied in said) and not is_within(cwd, writable):
         yield f"its directory {outside(str(job.cwd), cwd, writing=True)}; {_UPLOAD}"
     for path, real in reversed(read_only):
-        if job.confinement.site.is_shared(real):
+        if site.is_shared(real):
             yield outside(path, real, writing=True)
         else:  # a job that could change it could become the node
             yield f"{path!r} is installed software, which a member's job cannot change; {_ENVIRONMENT}"
+
+
+def _is_hidden(job: LocalJob, real: str) -> bool:
+    """Whether the job finds nothing at this path because its mounts hide the host's folder."""
+    assert job.reach is not None and job.confinement is not None
+    host, folder = job.confinement.site.host, Path(real).parent
+    is_closed = not job.reach.allows(real) and not is_within(real, ("/proc", "/sys"))
+    is_there = os.path.exists(real if folder == folder.parent else folder)  # noqa: PTH110 - Path raises EACCES
+    return (host.replaces_root or host.covers_sockets) and is_closed and is_there

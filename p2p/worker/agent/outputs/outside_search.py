@@ -158,7 +158,7 @@ class Search:
             return True
         if is_within(path, [self._jobs]):
             return not _ATTEMPT.fullmatch(path[len(self._jobs) + 1 :].partition("/")[0])
-        return (job.confinement is not None and is_within(path, [self._home])) or not self._is_of_a_node(path)
+        return is_within(path, self._own_directories) or not self._is_of_a_node(path)
 
     def _is_of_a_node(self, path: str) -> bool:
         storage = os.path.dirname(self._jobs)

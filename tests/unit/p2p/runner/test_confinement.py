@@ -16,7 +16,7 @@ import pytest
 
 from p2p.runner.confinement import door
 from p2p.runner.confinement.link import Link
-from p2p.worker.confinement import host, paths
+from p2p.worker.confinement import gaps, host, layout, paths
 from tests.support import confinement_probe
 from tests.support.patience import HUNG
 from tests.support.platforms.programs import lack
@@ -31,9 +31,9 @@ def policy_of(spec, abi=NEWEST, **changes):
     if found.problem or not found.has_mounts:
         lack(found.problem or "this machine allows no mounts")
     places = {"private": {"/dev/shm": "", "/dev/pts": ""}, "devices": [*paths.devices(), "/proc"]}
-    return (
-        {"abi": found.abi, "has_broker": found.has_broker, "read": SOFTWARE, "own": [spec.directory]} | places | changes
-    )
+    places |= {"links": layout.links([sys.executable], [*SOFTWARE, "/dev/null"])}
+    places |= {"kept": [], "spared": ["/dev"]} if found.covers_sockets else {}
+    return found.policy(None) | {"read": SOFTWARE, "own": [spec.directory]} | places | changes
 
 
 async def outcomes(node, job, table, abi, **changes):
@@ -64,7 +64,7 @@ def forbidden(running, tmp_path):
         yield {
             "read": ["read", str(token)],
             "write": ["write", str(token)],
-            "list": ["names", str(tmp_path)],
+            "list": ["names", str(tmp_path), "token"],
             "create": ["create", str(tmp_path)],
             "symbolic link": ["read_through_link", str(token)],
             "hard link": ["hard_link", str(token)],
@@ -88,14 +88,15 @@ def forbidden(running, tmp_path):
 
 async def test_each_version_closes_all_that_it_does_not_report_as_open(running, forbidden):
     assert set((await outcomes(running, "control", forbidden, None)).values()) == {"done"}
-    for abi in (1, 4, 6, NEWEST):
+    for abi in (1, 2, 4, 6, NEWEST):
         found = await outcomes(running, f"abi-{abi}", forbidden, abi)
-        is_reported = any("kill" in gap for gap in host.gaps(host.examine(None, most_abi=abi), None))
-        assert [name for name in found if found[name] == "done"] == ["signal"] * is_reported, abi
+        said = " ".join(gaps.of(host.examine(None, most_abi=abi), None))
+        reported = ["abstract socket"] * ("abstract" in said) + ["signal"] * ("kill" in said)
+        assert [name for name in found if found[name] == "done"] == reported, abi
 
 
 async def test_runner_rejects_a_confined_peer_that_reaches_its_socket(running, forbidden):
-    found = await outcomes(running, "old", forbidden, 4, has_broker=False)
+    found = await outcomes(running, "old", forbidden, 4, private={}, write=["/dev/shm"])
     assert found["socket"] == "done" != found["runner's socket"]
 
 
@@ -103,7 +104,8 @@ async def test_runner_rejects_a_confined_peer_that_reaches_its_socket(running, f
 async def test_job_keeps_what_training_needs(running, tmp_path, abi):
     (shared := tmp_path / "shared").mkdir()
     table = {name: [name] for name in ("share_between_processes", "use_own_sockets", "use_terminal", "name_thread")}
-    table |= {"move": ["move_between", ".", str(shared)], "log": ["write", "/dev/stderr"]}
+    table |= {name: [name, 1_000] for name in ("connect_under_timer", "rename_under_timer")}
+    table |= {"move": ["move_between", ".", str(shared) if abi > 2 else "."], "log": ["write", "/dev/stderr"]}
     assert await outcomes(running, "job", table, abi, write=[str(shared)]) == dict.fromkeys(table, "done")
 
 

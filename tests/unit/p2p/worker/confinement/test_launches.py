@@ -90,7 +90,7 @@ async def test_no_variable_of_the_job_takes_effect_before_the_restriction(new_wo
     assert Path(variables["CLOSED"]).exists()
 
 
-async def test_uv_installs_where_landlock_forbids_renames_between_folders(new_worker):
+async def test_uv_installs_where_landlock_would_forbid_renames_between_folders(new_worker):
     (wheels := new_worker.top / "wheels").mkdir()
     with zipfile.ZipFile(wheels / "one-1-py3-none-any.whl", "w") as wheel:
         wheel.writestr("one.py", "print('installed')")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 import socket
 import sys
 from pathlib import Path
@@ -16,7 +17,7 @@ from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.protocol import StartSpec
 from p2p.worker.agent.confinement_watch import OLD_RUNNER, ConfinementWatch
 from p2p.worker.agent.outputs import denials
-from p2p.worker.confinement import homes, host
+from p2p.worker.confinement import gaps, homes
 from p2p.worker.confinement.host import Host
 
 
@@ -50,14 +51,14 @@ def test_confined_job_inherits_settings_of_software_but_no_credential(new_worker
     assert any("PIP_INDEX_URL" in problem for problem in worker.site.problems())
 
 
-def test_old_kernel_without_a_broker_does_not_confine_while_a_way_out_exists(monkeypatch, tmp_path):
+def test_way_out_is_reported_only_while_it_exists_and_a_job_could_reach_it(monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(host, "_WAYS_OUT", ("bus",))
-    assert host.obstacle(Host(4), None) == ""
-    assert "move files" in host.obstacle(Host(1), None)
-    with socket.create_server("bus", family=socket.AF_UNIX):
-        assert "through bus" in host.obstacle(Host(4), None)
-        assert host.obstacle(Host(4, has_broker=True), None) == host.obstacle(Host(9), None) == ""
+    monkeypatch.setattr(gaps, "_SOCKETS", {"systemd": ("bus",)})
+    monkeypatch.setattr(gaps, "_ABSTRACT_SOCKETS", {"X11": b" @" + (name := secrets.token_hex(8).encode())})
+    assert gaps.ways_out(Host(4), None) == []
+    with socket.create_server("bus", family=socket.AF_UNIX), socket.create_server(b"\0" + name, family=socket.AF_UNIX):
+        found = [gaps.ways_out(one, None) for one in (Host(4), Host(4, True), Host(6), Host(6, True), Host(9))]
+    assert found == [["systemd", "X11"], ["X11"], ["systemd"], [], []]
 
 
 def test_node_with_its_data_in_shared_memory_does_not_confine(new_worker, monkeypatch):
@@ -80,7 +81,7 @@ def test_node_with_an_older_runner_neither_advertises_confinement_nor_starts_a_c
 
 def test_doctor_prints_what_stays_open_on_each_host(new_worker):
     site, members = new_worker().site, []
-    for name, found in (("a", Host(4, True, True)), ("b", Host(4, True, True)), ("c", Host(problem="it is old"))):
+    for name, found in (("a", Host(4, True)), ("b", Host(4, True)), ("c", Host(problem="it is old"))):
         site.host = found
         site.refresh()
         report = ConfinementWatch(site, tuple, lambda: None).report()

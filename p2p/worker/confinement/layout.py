@@ -1,0 +1,63 @@
+"""What a confined job's mounts must preserve of this machine's files, so that its programs notice nothing. Blocks."""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+
+import psutil
+
+from p2p.runner.confinement.hiding import MOST_ENTRIES
+
+SSH_CONFIG = Path("/etc/ssh/ssh_config")
+_LOCAL = frozenset(("ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "bcachefs", "tmpfs", "ramfs", "overlay"))
+_INCLUDE = re.compile(r"^\s*include[\s=]+([^#\n]+)", re.IGNORECASE | re.MULTILINE)
+
+
+def links(given: Iterable[str | Path], opened: Collection[str]) -> dict[str, str]:
+    """The targets of the links on the way to the `given` paths, and of those in the folders above the `opened` ones."""
+    found: dict[str, str] = {}
+    waiting = [Path(path) for path in given]
+    for folder in {parent for path in opened for parent in Path(path).parents}:
+        with suppress(OSError), os.scandir(folder) as listing:
+            entries = [entry for entry in islice(listing, 2 * MOST_ENTRIES) if entry.is_symlink()]
+            found |= {entry.path: str(Path(entry).readlink()) for entry in entries}
+    followed: set[Path] = set()
+    while waiting:
+        path = waiting.pop()
+        for step in (path, *path.parents):
+            link = Path(os.path.realpath(step.parent), step.name)
+            with suppress(OSError):
+                if link not in followed:
+                    followed.add(link)
+                    found[str(link)] = str(target := link.readlink())
+                    waiting.append(link.parent / target)
+    return found
+
+
+def remote_mounts() -> list[str]:
+    """Covering one would wait for its server, or have an automounter mount it."""
+    with suppress(OSError):
+        types = {one.mountpoint: one.fstype for one in psutil.disk_partitions(all=True)}
+        return [point for point, kind in types.items() if kind not in _LOCAL and not point.startswith("/run/")]
+    return []
+
+
+def ssh_includes() -> list[str]:
+    """ssh rejects these files if they seem to belong to ``nobody``, as root's do in a user namespace."""
+    found = [SSH_CONFIG]
+    for file in found:
+        found += [one for one in dict.fromkeys(_included_by(file)) if one not in found]
+    return [str(file) for file in found[1:]]
+
+
+def _included_by(file: Path) -> Iterator[Path]:
+    with suppress(OSError):
+        for words in _INCLUDE.findall(file.read_text(errors="replace")):
+            for pattern in (SSH_CONFIG.parent / word.strip('"') for word in words.split()):
+                yield from (Path(one).resolve() for one in glob.glob(str(pattern)) if Path(one).is_file())  # noqa: PTH207
