@@ -24,6 +24,7 @@ from p2p.api.routes import (
     node,
     package_settings,
     peer,
+    withheld_variables,
 )
 from p2p.api.routes.access import audit, authority, cluster_token, confinement, invites, quotas, removal, secrets, users
 from p2p.api.routes.files import directory, disk, downloads, job_space, outputs, trees, untrusted
@@ -158,6 +159,7 @@ def routes(of_features: Iterable[Routes]) -> list[web.RouteDef]:
         directory, files, graph, retention, removal, cluster_token, authority,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
         job_space, audit, quotas, confinement, users, invites, specs, dashboard, untrusted, package_settings,
+        withheld_variables,
     )  # fmt: skip
     tables = [*(part.routes for part in parts), *of_features]
     return [route for table in tables for route in table]

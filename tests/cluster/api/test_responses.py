@@ -330,6 +330,7 @@ def test_node_status_cordon_and_drain(api: Described) -> None:
     assert [gpu["index"] for gpu in wait_until(lambda: api.ask("GET", "/gpus/timeline?hours=1")["gpus"])] == [0, 1]
     assert api.ask("GET", "/directory?path=/no/such/folder") == {"exists": False}
     api.ask("GET", "/package-settings")
+    api.ask("GET", "/withheld-variables")
     assert api.ask("GET", "/gpus/hours?by=user&days=1")["present_hours"] > 0
     assert api.ask("GET", "/costs?by=job&days=1&limit=5")["rows"] == []
     api.ask("GET", "/nodes/n1/files")
