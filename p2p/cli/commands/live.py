@@ -30,7 +30,8 @@ def doctor(
     there is a problem or no node responds, and with 2 for invalid usage.
 
     --gpus takes up to a minute. CUDA must see exactly the GPU that each job was given, named by UUID and by index, and
-    allocate memory on it. GPUs that are in use or unhealthy are reported as not checked.
+    allocate memory on it. While confinement is on, a confined job checks this first. GPUs that are in use or unhealthy
+    are reported as not checked.
     """
     from p2p.cli import doctor as examination
     from p2p.cli.doctor import show

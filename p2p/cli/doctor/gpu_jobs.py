@@ -2,6 +2,9 @@
 
 A job cannot ask for a certain GPU. Each node therefore gets as many jobs as it has free GPUs, and each job keeps its
 GPU until all have reported. They have the lowest priority, so they preempt nothing.
+
+The first jobs are confined, as those of members are. An unconfined one can create devices that were missing, and would
+so hide that fault.
 """
 
 from __future__ import annotations
@@ -38,6 +41,7 @@ def check(client: Client, progress: Progress) -> list[Finding]:
     """Checks each free GPU under both kinds of names. Raises CliError."""
     listed = client.get("/gpus")
     counts = Counter(gpu["node"] for gpu in listed["gpus"] if gpu["state"] == "free")
+    confined, skipped = _check_confined(client, counts, progress) if counts else ([], [])
     probes: list[Probe] = []
     for naming in ("uuid", "index"):
         if counts:
@@ -45,7 +49,28 @@ def check(client: Client, progress: Progress) -> list[Finding]:
             with _signals_as_interrupts(), _submitted(client, counts, naming) as jobs:
                 probes += (found := _collect(client, jobs, naming))
             counts = Counter(probe.node for probe in found if probe.report is not None)
-    return judge_gpus.findings(listed["gpus"], listed["unreachable"], probes)
+    return judge_gpus.findings(listed["gpus"], listed["unreachable"], probes, confined, skipped)
+
+
+def _check_confined(client: Client, counts: Mapping[str, int], progress: Progress) -> tuple[list[Probe], list[Finding]]:
+    """Also returns the reasons for which nodes were left out. Both are empty while confinement is off."""
+    try:
+        state = client.get("/confinement")
+        if not (state["enabled"] and state["has_token"]):
+            return [], []
+        unable = {
+            row["node"]: why for row in state["nodes"] if row["node"] in counts and (why := row["cannot_confine"])
+        }
+        skipped = [judge_gpus.not_confined(f"it cannot confine jobs: {why}", node) for node, why in unable.items()]
+        if not (counts := {node: count for node, count in counts.items() if node not in unable}):
+            return [], skipped
+        progress(f"running a confined job on each of {sum(counts.values())} GPUs")
+        with _signals_as_interrupts(), _submitted(client, counts, "uuid", confine=True) as jobs:
+            return _collect(client, jobs, "uuid"), skipped
+    except Failed as error:
+        if error.status not in (404, 409, 422):
+            raise
+        return [], [judge_gpus.not_confined(f"the cluster may run an older release ({error})")]
 
 
 def _array(node: str, count: int, naming: str) -> JsonObject:
@@ -64,9 +89,9 @@ def _array(node: str, count: int, naming: str) -> JsonObject:
 
 
 @contextmanager
-def _submitted(client: Client, counts: Mapping[str, int], naming: str) -> Iterator[dict[str, str]]:
+def _submitted(client: Client, counts: Mapping[str, int], naming: str, **fields: object) -> Iterator[dict[str, str]]:
     """The node of each job, by its id. The jobs are cancelled at the end."""
-    body, key = {"jobs": [_array(node, count, naming) for node, count in counts.items()]}, new_key()
+    body, key = {"jobs": [_array(node, count, naming) | fields for node, count in counts.items()]}, new_key()
     arrays: list[str] = []
     try:
         try:
@@ -117,7 +142,9 @@ def _collect(client: Client, jobs: Mapping[str, str], naming: str) -> list[Probe
                 states[id], progressed = record["state"], time.monotonic()
             patience = START_SECONDS + cuda_probe.PROBE_SECONDS * (record["state"] in ("claimed", "running"))
             if report is not None:
-                probes[id] = Probe(jobs[id], naming, record["gpus"][0], report)
+                probes[id] = Probe(
+                    jobs[id], naming, record["gpus"][0], report, was_unconfined=bool(record.get("unconfined_on"))
+                )
             elif outcome.is_over(record) or time.monotonic() - progressed > patience:
                 probes[id] = _without_report(jobs[id], naming, record)
         if len(probes) == len(jobs):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -19,6 +19,8 @@ _RESET = "read the kernel's messages with `dmesg | grep NVRM`, then drain the no
 _IN_USE = "stop the other program that nvidia-smi shows on this GPU"
 _DEVICES = "check that the job's user can open /dev/nvidia*, and that nvidia-uvm is loaded (nvidia-modprobe -u -c 0)"
 _NOT_FOUND = f"compare `nvidia-smi -L` with `p2pctl nodes gpus`; if they agree, {_DEVICES}"
+_READ_LOGS = "read that job's output with `p2pctl logs`"
+_MEMBERS = "members' jobs are affected"
 _FIX_BY_STATE = {"unhealthy": see(GPUS, "An unhealthy GPU"), "unknown": "run `p2pctl cluster doctor`"}
 ERRORS = {  # by CUresult: its name in cuda.h, and the remedy
     2: ("OUT_OF_MEMORY", _IN_USE),
@@ -47,11 +49,20 @@ class Probe(NamedTuple):
     report: Report | None = None
     why: str = ""
     has_failed: bool = False
+    was_unconfined: bool = False  # although it should have been confined
 
 
-def findings(gpus: Sequence[JsonObject], unreachable: Sequence[str], probes: Sequence[Probe]) -> list[Finding]:
+def findings(
+    gpus: Sequence[JsonObject],
+    unreachable: Sequence[str],
+    probes: Sequence[Probe],
+    confined: Sequence[Probe] = (),
+    skipped: Sequence[Finding] = (),
+) -> list[Finding]:
     """`gpus` and `unreachable` are from ``GET /gpus`` before the check. The worst finding is first."""
     found = [_of_gpu(gpu, [probe for probe in probes if probe.node == gpu["node"]]) for gpu in gpus]
+    found = [_with_confined(one, gpu, confined) for one, gpu in zip(found, gpus, strict=True)]
+    found += [*skipped, *_without_confined_report(confined)]
     says, fix = "its GPUs were not checked, because it does not respond", "run `p2pctl cluster doctor`"
     found += [warning(CHECK, says, fix, node) for node in unreachable if all(gpu["node"] != node for gpu in gpus)]
     if not any(probe.report for probe in probes):
@@ -61,8 +72,38 @@ def findings(gpus: Sequence[JsonObject], unreachable: Sequence[str], probes: Seq
     return sorted((replace(one, says=plain(one.says)) for one in found), key=lambda one: order.index(one.level))
 
 
+def not_confined(why: str, node: str | None = None) -> Finding:
+    return warning(CHECK, f"not checked for members' jobs, because {why}", "run `p2pctl cluster confinement`", node)
+
+
+def _without_confined_report(confined: Sequence[Probe]) -> Iterator[Finding]:
+    """One finding for each node."""
+    for node, job in {one.node: one for one in confined if one.report is None or one.was_unconfined}.items():
+        if job.has_failed:
+            yield problem(CHECK, f"{_MEMBERS}: the confined {job.why}", _READ_LOGS, node)
+        else:
+            yield not_confined(job.why or "it ran the job unconfined", node)
+
+
+def _with_confined(found: Finding, gpu: JsonObject, confined: Sequence[Probe]) -> Finding:
+    """Adds the result of the confined job to that of the others."""
+    own = (one for one in confined if (one.node, one.uuid) == (gpu["node"], gpu["uuid"]) and not one.was_unconfined)
+    if (report := next((one.report for one in own), None)) is None:
+        return found
+    if (fault := _fault(gpu["uuid"], report)) is None:
+        return replace(found, says=f"{found.says}; it works in a confined job")
+    if found.level is Level.PROBLEM:
+        return replace(found, says=f"{found.says}; {_MEMBERS} too")
+    says = f"{_name(gpu)}: {_MEMBERS}, because in a confined job {fault[0]}"
+    return problem(CHECK, says, see(GPUS, "CUDA fails only for members"), gpu["node"])
+
+
+def _name(gpu: JsonObject) -> str:
+    return f"GPU {gpu['index']} ({gpu['uuid']})"
+
+
 def _of_gpu(gpu: JsonObject, of_node: Sequence[Probe]) -> Finding:
-    node, name = gpu["node"], f"GPU {gpu['index']} ({gpu['uuid']})"
+    node, name = gpu["node"], _name(gpu)
     reports = {one.naming: one.report for one in of_node if one.uuid == gpu["uuid"] and one.report is not None}
     for naming, report in reports.items():
         if fault := _fault(gpu["uuid"], report):
@@ -74,7 +115,7 @@ def _of_gpu(gpu: JsonObject, of_node: Sequence[Probe]) -> Finding:
             return warning(CHECK, f"{says}: {_why_not_free(gpu)}", fix, node)
         job = next((one for one in of_node if one.naming == missing[0] and one.why), None)
         if job is not None and job.has_failed:
-            return problem(CHECK, f"{says}: {job.why}", "read that job's output with `p2pctl logs`", node)
+            return problem(CHECK, f"{says}: {job.why}", _READ_LOGS, node)
         why = job.why if job is not None else "no job of the check was placed on it"
         return warning(CHECK, f"{says}: {why}", "run the check again when the node can take jobs", node)
     if not _UUID.search(gpu["uuid"].lower()):
