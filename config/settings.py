@@ -115,8 +115,8 @@ class QueueSettings(Section):
     keep_finished: int | None = Field(
         None,
         ge=0,
-        description="number of finished jobs to keep; older unpinned ones are deleted with their files, without a "
-        "day's warning; null: 200,000, plus all jobs that have outputs",
+        description="number of finished jobs to keep; older unpinned ones are deleted with their files; results that "
+        "were never fetched first get a day's warning; null: 200,000, plus all jobs that have outputs",
     )
     keep_finished_hours: FiniteFloat | None = Field(
         None,

@@ -120,8 +120,8 @@ SNAPSHOTS_FAILING = AlertType("snapshots_failing", "snapshots", UNRANKED, WARNIN
     "[full](../concepts/files.md#when-disks-are-full). An interruption would lose the job's recent work.",
     "Free space with `p2pctl jobs rm` or `p2pctl files drop`, raise `files.disk_share`, or add a node.")
 OUTPUTS_EXPIRING = AlertType("outputs_expiring", "retention", UNRANKED, WARNING, None,
-    "Results that were never fetched [will be deleted](../concepts/files.md#retention) after a day, or "
-    "are close to `queue.keep_finished`.", "Run `p2pctl fetch` or `p2pctl jobs keep`.")
+    "Results that were never fetched [will be deleted](../concepts/files.md#retention) after a day.",
+    "Run `p2pctl fetch` or `p2pctl jobs keep`.")
 OUTPUTS_DELETED = AlertType("outputs_deleted", "pruning", UNRANKED, WARNING, None,
     "Results that were never fetched have been deleted. The alert clears a day after the last deletion.",
     "Fetch results sooner, or raise `queue.keep_finished`.")

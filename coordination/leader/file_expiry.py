@@ -1,8 +1,8 @@
 """Deletes the files of finished jobs when nodes need the space, and warns before unfetched outputs are deleted.
 
 Each node reports how many bytes it lacks beyond what it can drop itself (`p2p.filestore.keeper`). The start of a
-warning is stored in the queue, so a change of leader does not restart its day. An explicit count limit does not wait
-for a warning: its alert starts when jobs are close to the limit, and a second alert names those deleted unfetched.
+warning is stored in the queue, so a change of leader does not restart its day. For an explicit count limit, the
+warning starts when jobs are close to the limit, and a second alert names those that were deleted unfetched.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ class FileExpiry:
 
     async def run(self, alive: Collection[str]) -> str | None:
         """Deletes what is due. Returns the message of the alert if unfetched outputs are to be deleted."""
-        leader, hours = self._dispatcher, self._policy.keep_finished_hours
+        leader, hours, count = self._dispatcher, self._policy.keep_finished_hours, self._policy.keep_finished
         if leader.level() < c.KEEPING:
             return None
         lacking = {node: size for node in alive if (size := leader.files.lacking_bytes.get(node, 0)) > 0}
         if len(alive) - len(lacking) >= min(self._copies, len(alive)) or leader.files.awaits_archive:
             lacking = {}  # new files still find enough nodes
-        has_limit = hours is not None or self._policy.keep_finished is not None
+        has_limit = hours is not None or count is not None
         jobs = await self._with_results() if lacking or has_limit else []
         causes, now = [], leader.now_ms()
         expiring = await self._free(jobs, lacking) if lacking else []
@@ -53,25 +53,23 @@ class FileExpiry:
             if old := [job for job in jobs if not job.is_fetched and job.finished_ms < before]:
                 causes.append(f"queue.keep_finished_hours is {hours:g}")
                 expiring += old
+        if count is not None and (near := await self._near_count_limit(jobs, count)):
+            causes.append(f"only the newest {count:,} finished jobs are kept (queue.keep_finished)")
+            expiring += near
         warned = await leader.ask(lambda reader: reader.retention.warned())
         if leader.led_for_seconds() < REPORT_SECONDS:  # the nodes may not have reported their space to this leader yet
             expiring += [job for job in warned if job.has_results and job.warned_ms is not None and not job.is_pinned]
         by_id = {job.id: job for job in sorted(expiring, key=lambda job: job.finished_ms)}
         await leader.retention.mark([job.id for job in warned if job.id not in by_id], UNWARN)
         await leader.retention.mark([job.id for job in by_id.values() if job.warned_ms is None], WARN)
-        warnings = [_after_a_day(list(by_id), causes)] if by_id else []
-        warnings += await self._near_count_limit(jobs)
-        return ". ".join([*warnings, ADVICE]) if warnings else None
+        return f"{_after_a_day(list(by_id), causes)}. {ADVICE}" if by_id else None
 
-    async def _near_count_limit(self, jobs: list[FinishedJob]) -> list[str]:
-        """The warning about the unfetched results that the count limit deletes next, if there are any."""
-        count, unfetched = self._policy.keep_finished, sorted(job for job in jobs if job.has_unfetched)
-        if count is None or not unfetched:
+    async def _near_count_limit(self, jobs: list[FinishedJob], count: int) -> list[FinishedJob]:
+        """The jobs with unfetched results that the count limit deletes next."""
+        if not (unfetched := [job for job in jobs if job.has_unfetched]):
             return []
         edge = await self._dispatcher.ask(lambda reader: reader.retention.behind_newest(int(count * NEAR_LIMIT)))
-        ids = [job.id for job in unfetched if edge is not None and (job.finished_ms, job.seq) <= edge]
-        when = f"as soon as {count:,} newer jobs have finished (queue.keep_finished)"
-        return [f"results that were never fetched will be deleted {when}: {few(ids, SHOWN)}"] if ids else []
+        return [job for job in unfetched if edge is not None and (job.finished_ms, job.seq) <= edge]
 
     def report_deletions(self, alerts: AlertBook) -> None:
         """Raises the alert about results that the count limit has deleted, and clears it a day after the last one."""

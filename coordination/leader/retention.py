@@ -86,17 +86,19 @@ class Retention:
             """The record also stays for a while to explain why the files are gone."""
             return job.has_results or (job.deleted_ms is not None and job.deleted_ms > now - DEFAULT_AGE_MS)
 
+        def needs_warning(job: FinishedJob) -> bool:
+            return job.needs_warning(now)
+
         # After a pause another node may have led, so the cursors are out of date.
         is_stale, self._pruned_ms = not 0 <= now - self._pruned_ms < HOUR_MS, now
         self._by_age, self._by_count = (
             _Cursor(now) if is_stale or cursor.spared < PAGE or now - cursor.started_ms >= HOUR_MS else cursor
             for cursor in (self._by_age, self._by_count)
         )
-        stays = has_files if hours is None else lambda job: job.needs_warning(now)
-        deleted = await self._sweep(self._by_age, before, NEVER, stays)
+        deleted = await self._sweep(self._by_age, before, NEVER, has_files if hours is None else needs_warning)
         total = await self._leader.ask(lambda reader: reader.retention.finished_count())
         excess = total - self._by_count.spared - (DEFAULT_COUNT if count is None else count)
-        deleted += await self._sweep(self._by_count, NEVER, excess, has_files if count is None else lambda job: False)
+        deleted += await self._sweep(self._by_count, NEVER, excess, has_files if count is None else needs_warning)
         await self._delete(c.Prune(now, (), before, -1, PAGE, now - AGE_MS))  # empty arrays, old keys and sums
         return deleted
 
@@ -133,7 +135,7 @@ class Retention:
         return gone
 
     async def _note_unfetched(self, cursor: _Cursor, chosen: list[FinishedJob]) -> None:
-        """The count limit cannot wait for a warning, so what it has deleted unfetched is reported afterwards."""
+        """A warning cannot say when the count limit will be reached, so its deletions are also reported afterwards."""
         ids = [job.id for job in chosen if job.has_unfetched]
         if cursor is not self._by_count or not ids:
             return

@@ -199,7 +199,7 @@ def job(record: AnyRecord, now: float, node_trouble: str = "") -> list[str | Tab
         when = time.strftime("%Y-%m-%d %H:%M", time.localtime(expires))
         lines.append(_fact("warning", f"{_unfetched(record)} and may be deleted from {when}; see p2pctl jobs keep"))
     if (limit := record.get("files_expire_after_jobs")) is not None:
-        when = f"once {limit:,} newer jobs have finished (queue.keep_finished)"
+        when = f"after a day's warning, once {limit:,} newer jobs have finished (queue.keep_finished)"
         lines.append(_fact("warning", f"{_unfetched(record)} and will be deleted {when}; see p2pctl jobs keep"))
     if node_trouble:
         lines.append(_fact("but", node_trouble))

@@ -84,6 +84,7 @@ async def test_only_an_explicit_count_limit_deletes_results(leader, monkeypatch)
     monkeypatch.setattr(retention, "DEFAULT_COUNT", 2)
     for id, size in {"model": 5, "a": 0, "b": 0, "c": 0}.items():
         leader.run(id, size)
+    await leader.mark(FETCHED, "model")
     await leader.prune()
     assert leader.known("model", *"abc") == ["model", "b", "c"]
     await leader.prune(keep_finished=2)
@@ -179,7 +180,8 @@ async def test_explicit_count_limit_warns_about_unfetched_outputs_and_reports_th
     assert await leader.prune(keep_finished=5) == 0
     for id in "bc":
         leader.run(id)
-    assert await leader.prune(keep_finished=5) == 2, "the warning does not delay the deletion"
+    leader.clock.advance(DAY)
+    assert await leader.prune(keep_finished=5) == 2, "the warning began before the limit was reached"
     assert "never fetched: unseen" in caplog.text
 
     alerts = AlertBook(EventBus())
@@ -192,6 +194,22 @@ async def test_explicit_count_limit_warns_about_unfetched_outputs_and_reports_th
     leader.clock.advance(1)
     expiry.report_deletions(alerts)
     assert alerts.standing() == []
+
+
+async def test_burst_of_jobs_does_not_delete_unfetched_outputs_before_a_day_of_warning(leader):
+    for id, size in {"unseen": 5, "seen": 5, "a": 0, "b": 0, "c": 0}.items():
+        leader.run(id, size)
+    await leader.mark(FETCHED, "seen")
+    await leader.prune(keep_finished=2)
+    assert leader.known("unseen", "seen", *"abc") == ["unseen", "b", "c"]
+    assert ": unseen." in await leader.expire(keep_finished=2)
+    assert "files_expire_at" in leader.reader.retention.fields("unseen")
+    leader.clock.advance(DAY - 1)
+    assert ": unseen." in await leader.expire(keep_finished=2)
+    assert await leader.prune(keep_finished=2) == 0
+    leader.clock.advance(1)
+    await leader.prune(keep_finished=2)
+    assert leader.known("unseen", *"bc") == ["b", "c"]
 
 
 async def test_fetch_of_one_part_before_a_retry_does_not_count(leader):
