@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -29,6 +30,7 @@ log = logging.getLogger(__name__)
 
 LEADER_ONLY = frozenset({"secret", "secret_key", "invite", "pool", "machine", "past_machine", "machine_counter"})
 REQUEST_SECONDS = 2.0
+MOST_DELETED = 1_024
 UNREACHED = (PeerUnreachable, PeerRefused, Deposed)
 
 Record = Mapping[str, Any]
@@ -84,6 +86,8 @@ class AccessRecords:
         self._changed = asyncio.Event()
         self._saving, self._refreshing = asyncio.Lock(), asyncio.Lock()
         self._refreshes = 0  # the number that have begun
+        self._is_refreshed = False  # whether the last one has succeeded
+        self.deleted = deque[tuple[str, str]](maxlen=MOST_DELETED)  # the kinds and names of recently deleted records
 
     def load(self) -> None:
         """Reads the copy of the previous run, if there is one. Blocks."""
@@ -112,14 +116,17 @@ class AccessRecords:
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 
-    async def refresh(self) -> None:
-        """Brings the copy up to date if the leader responds in time. Concurrent calls share a request."""
+    async def refresh(self) -> bool:
+        """Updates the copy, and returns whether the leader responded in time. Concurrent calls share a request."""
         begun = self._refreshes
         async with self._refreshing:
             if self._refreshes == begun:
-                self._refreshes += 1
-                with suppress(*UNREACHED):
-                    await self.sync()
+                self._refreshes, self._is_refreshed = self._refreshes + 1, False
+                try:
+                    self._is_refreshed = await self.sync()
+                except UNREACHED as error:  # a leader that responds with 404 runs a release without access records
+                    self._is_refreshed = isinstance(error, PeerRefused) and error.status == 404
+            return self._is_refreshed
 
     async def sync(self, wait_seconds: int = 0) -> bool:
         """Takes the leader's records, and returns whether there is a leader. A remote leader holds the request for
@@ -185,6 +192,8 @@ class AccessRecords:
         if found.cluster == before.cluster and found.version <= before.version:
             return  # a late response, or a deposed leader's
         self.copy = found
+        for kind, records in before.records.items():
+            self.deleted.extend((kind, name) for name in records.keys() - self.all(kind).keys())
         self.wake()
         for callback in self._subscribers:
             callback()

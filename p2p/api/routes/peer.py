@@ -124,9 +124,11 @@ async def access(request: web.Request) -> web.Response:
         return answer(request, _for_caller(node_context.access.copy)._asdict())
     version = request.query.get("version")
     node_context.dispatcher.check_leads()
+    if not (wait := query_int(request, "wait", least=0, most=60) or 0):
+        await node_context.read_point(request)  # the caller may reject a token because of this response
     await node_context.access.refresh()
     if version == node_context.access.copy.tag and not node_context.stopping.is_set():
-        await node_context.access.changed(query_int(request, "wait", least=0, most=60) or 0)
+        await node_context.access.changed(wait)
     copy = node_context.access.copy
     return answer(request, {} if version == copy.tag else _for_caller(copy)._asdict())
 

@@ -37,6 +37,7 @@ from p2p.api.server import caller_header
 from p2p.api.server.bad_tokens import BadTokens
 from p2p.api.server.context import Context
 from p2p.api.server.errors import Problem
+from p2p.api.server.new_tokens import NewTokens
 from p2p.api.server.open_reads import OpenReads
 from p2p.api.server.policy import NODE, OPEN, VIEWER, Permission
 from p2p.api.server.socket_owner import socket_owner
@@ -82,12 +83,12 @@ class Gate:
         self._token, self._access, self._jobs = token, access, jobs
         self._names = {name.lower() for name in names} | {"localhost"}
         self._owners: weakref.WeakKeyDictionary[Any, int | None] = weakref.WeakKeyDictionary()
-        self._bad_tokens, self.open_reads = BadTokens(), OpenReads()
+        self._bad_tokens, self._new_tokens, self.open_reads = BadTokens(), NewTokens(), OpenReads()
         self._workers = untrusted.Holders(access)
         self._is_untrusted = (token.current or "").startswith(untrusted.PREFIX)  # this node itself
 
     async def check(self, request: web.Request, needed: Permission, *, for_workers: bool = False) -> Caller:
-        """Returns who makes the request. Raises Problem (400, 401, 403, 413, 429) if the request is not allowed."""
+        """Returns who makes the request. Raises Problem (400, 401, 403, 413, 429, 503) unless it is allowed."""
         self._check_host(request)
         self._check_origin(request)
         if needed is OPEN:
@@ -135,7 +136,7 @@ class Gate:
         return self.open_reads.watching(request.transport, is_allowed)
 
     async def _authenticate(self, request: web.Request, given: str) -> Caller:
-        """Returns the holder of a token. Raises Problem (401), which is delayed after repeated failures."""
+        """Returns the holder of a token. Raises Problem (503, or 401, which is delayed after repeated failures)."""
         if self._token.accepts(given):
             return _unrestricted(request, "cluster")
         if self._is_untrusted:
@@ -148,7 +149,7 @@ class Gate:
             return await self._worker_caller(request, given)
         holder = users.identify(self._access, given)
         if holder is None and given.startswith(users.PREFIX):  # it may be newer than this node's copy
-            await self._access.refresh()
+            await self._new_tokens.look_up(request, given, lambda: users.identify(self._access, given), patient=True)
             holder = users.identify(self._access, given)
         if holder is not None and not holder.is_expired:
             return Caller(holder.name, holder.role, "token", request.remote or "")
@@ -177,10 +178,10 @@ class Gate:
         return Caller(claim.user, role, "job", request.remote or "")
 
     async def _worker_caller(self, request: web.Request, given: str) -> Caller:
-        """Raises Problem (401, 403)."""
+        """Raises Problem (401, 403, 503). It does not wait for a leader, because a node's requests time out soon."""
         node, is_valid = self._workers.find(given)
         if node is None:  # it may be newer than this node's copy
-            await self._access.refresh()
+            await self._new_tokens.look_up(request, given, lambda: self._workers.find(given)[0], patient=False)
             node, is_valid = self._workers.find(given)
         if node is None:
             await self._bad_tokens.delay(request.remote or "", from_peer=request.path.startswith(PEER_PATHS))
