@@ -31,7 +31,7 @@ from p2p.cluster.bootstrapper import Bootstrapper
 from p2p.cluster.clocks import Clocks
 from p2p.cluster.founding import Founding
 from p2p.cluster.leader_tracker import Leader, LeaderTracker
-from p2p.cluster.membership import untrusted
+from p2p.cluster.membership import anchors, untrusted
 from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.events import Conflict, Joined
 from p2p.cluster.membership.hint import LeaderHint
@@ -59,6 +59,8 @@ log = logging.getLogger(__name__)
 
 PROTOCOL = 1
 TURN_SECONDS = 1.0  # the interval of `_run_turns`
+MAX_FAILED_TURNS = 10  # in a row, after internal errors
+NEW_SECONDS = 5.0  # a node opens its tunnels within two seconds of joining, unless it is overloaded
 LEADERSHIP_RETRY_SECONDS = 0.5
 # A restarted outbound-only node can conflict with its previous process for this long: anchors vouch for that process
 # for 3 s, and joins are retried within 5 s.
@@ -80,6 +82,7 @@ class ClusterCallbacks(NamedTuple):
     capabilities: Callable[[], Mapping[str, Any] | None]
     alert: Callable[[AlertName, str], None]  # raises an alert, or clears it if the message is empty
     refused: Callable[[str], None]  # the cluster rejected this node, with this message
+    broken: Callable[[str], None]  # a part that the node cannot do without has stopped, for this reason
 
 
 class Cluster:
@@ -129,6 +132,7 @@ class Cluster:
         )
         own_url = f"{settings.scheme}://127.0.0.1:{port}"
         self.tunnel = Tunnel(self.links, base_url=own_url, token=token, tls=tls)
+        self.tunnel.is_opening = self._is_opening_tunnel
         self._book = AddressBook(settings.data_dir / "members.json")
         self.gossip = Gossip(
             identity.node,
@@ -177,6 +181,7 @@ class Cluster:
         self.gossip.on_conflict = self._on_conflict
         self.gossip.on_refused = self._on_join_refused
         self.gossip.on_joined = self._on_joined
+        self.gossip.on_broken = lambda error: callbacks.broken(f"gossip has stopped: {error!r}")
         self.gossip.on_turned_away = lambda turned_away: self.refused.note(
             str(turned_away.node), f"{turned_away.detail}; {turned_away.fix}"
         )
@@ -209,8 +214,10 @@ class Cluster:
 
     def _ended(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
-        if not task.cancelled() and task.exception() is not None:
-            log.error("%s failed", task.get_name(), exc_info=task.exception())
+        if not task.cancelled() and (error := task.exception()) is not None:
+            log.error("%s failed", task.get_name(), exc_info=error)
+            if not isinstance(error, MembershipError):  # a taken name is reported to `refused`, not as a crash
+                self._callbacks.broken(f"{task.get_name()} has stopped: {error!r}")
 
     def _publish(self, type: E, **fields: Any) -> None:
         self._bus.publish([Event(type, self._clock.now_ms(), fields)])
@@ -429,13 +436,27 @@ class Cluster:
 
     def routes_to(self, node: str, *, open_tunnel: bool = False) -> list[Route]:
         """The routes to a node, in the order to try them. They include its tunnel to this node if it announces one, or
-        with `open_tunnel` if one is open now. Raises Refused (404)."""
+        with `open_tunnel` if one is open or about to open. Raises Refused (404)."""
         member, me = self._member(node), node_of(self.me)
         if node in self.lock_out.nodes:
             return []
-        anchors = (self.address_of(anchor) for anchor in member.via if anchor != me)
-        has_tunnel = self.tunnel.reaches(member.node) if open_tunnel else me in member.via
-        return routes(node, member.address, filter(None, anchors), has_tunnel=has_tunnel)
+        via, is_new = member.via, self._is_new(member)
+        if is_new and not via:  # it has not announced its anchors yet, but every node can compute its choice
+            candidates = (one.node for one in self.members() if one.address and one.state is State.ALIVE)
+            via = anchors.choose(member.node, candidates, MembershipConfig().anchors)
+        addresses = (self.address_of(anchor) for anchor in via if anchor != me)
+        has_tunnel = (self.tunnel.reaches(member.node) or (is_new and me in via)) if open_tunnel else me in via
+        return routes(node, member.address, filter(None, addresses), has_tunnel=has_tunnel)
+
+    def _is_new(self, member: Member) -> bool:
+        """Whether this is an outbound-only node that has just joined or returned, and may have no tunnels yet."""
+        is_alive = member.state is State.ALIVE and member.node not in self.lock_out.nodes
+        return member.address is None and is_alive and self._durations.seconds(member)[0] < NEW_SECONDS
+
+    def _is_opening_tunnel(self, node: NodeId) -> bool:
+        """Whether a tunnel from the node is expected soon. A request for a new node can arrive before its record."""
+        member = self.gossip.member(node)
+        return member is None or (self._is_new(member) and (not member.via or node_of(self.me) in member.via))
 
     def capabilities_of(self, node: str) -> Mapping[str, Any] | None:
         if node == node_of(self.me):
@@ -627,14 +648,20 @@ class Cluster:
     # -- once a second ---------------------------------------------------------------------------------------------
 
     async def _run_turns(self) -> None:
+        failures = 0
         while True:
             await asyncio.sleep(TURN_SECONDS)
             if not self.cluster:
                 continue
             try:
                 await self._turn()
+                failures = 0
             except (MembershipError, OSError) as error:
                 log.warning("cluster maintenance failed and will be retried: %s", error)
+            except Exception:
+                if (failures := failures + 1) >= MAX_FAILED_TURNS:
+                    raise
+                log.exception("cluster maintenance failed and will be retried")
 
     async def _turn(self) -> None:
         self.refresh()

@@ -121,6 +121,7 @@ def _make_cluster(node: NodeParts, loaded: Loaded) -> Cluster:
             capabilities=node.info.capabilities,
             alert=lambda name, message: node.alerts.update(name, message, node.clock.now_ms()),
             refused=on_rejected,
+            broken=die,  # the supervisor restarts the node, and its jobs continue under the runner
         ),
         tls=node.tls.client if node.tls else None,
     )

@@ -16,6 +16,7 @@ from coordination.errors import in_words
 from coordination.wording import span
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.node.parts import NodeParts, log
+from p2p.raft.driver import die
 from p2p.runner.client import RunnerBusy, RunnerClient, RunnerUnavailable
 from p2p.runner.protocol import RunnerError
 from p2p.system.tasks import cancel_all
@@ -54,7 +55,14 @@ class Silence:
 def watch(node: NodeParts) -> None:
     if (limit := node.settings.cluster.lost_seconds) is not None:
         task = asyncio.create_task(_watch(node, limit), name="lost-watch")
+        task.add_done_callback(_exit_if_failed)
         node.on_stop.append(lambda: cancel_all([task]))
+
+
+def _exit_if_failed(task: asyncio.Task[None]) -> None:
+    if not task.cancelled() and (error := task.exception()) is not None:
+        log.error("%s failed", task.get_name(), exc_info=error)
+        die(f"{task.get_name()} has stopped: {error!r}")
 
 
 async def _watch(node: NodeParts, limit: float) -> None:

@@ -78,6 +78,9 @@ class Capabilities:
                 return False
             log.info("no capabilities of %s until it announces others: %s", node, error)
             self._wanted.pop(node, None)
+        except Exception:  # `run` must continue for the other members
+            log.exception("no capabilities of %s until it announces others", node)
+            self._wanted.pop(node, None)
         return True
 
     async def fetch(self, node: NodeId) -> dict[str, Any]:

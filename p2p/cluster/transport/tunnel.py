@@ -54,6 +54,7 @@ MAX_STREAMS = 512  # on one link, each way; each warm worker of an executor hold
 MAX_HEAD_BYTES = 64 * 1024
 MAX_UNTRUSTED_BYTES = 4 << 20  # of an untrusted node's response that is read whole
 LOOPBACK_CONNECT_SECONDS = 5.0
+OPENING_SECONDS, LOOK_SECONDS = 3.0, 0.05  # the longest wait for a tunnel that is about to open, and its steps
 CONNECT, CONNECTED = "CONNECT", 101
 _METHOD = re.compile(r"[A-Z]{1,16}")
 _PATH = re.compile(r"/[!-~]*")
@@ -142,6 +143,7 @@ class Tunnel:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._session: aiohttp.ClientSession | None = None
         self.on_connect: Callable[[str, Stream], Awaitable[None]] | None = None  # gets the path
+        self.is_opening: Callable[[NodeId], bool] = lambda node: False  # whether a missing tunnel is worth a wait
         links.carry(CHANNEL, self)
 
     async def start(self) -> None:
@@ -184,12 +186,17 @@ class Tunnel:
         only_trusted: bool = False,
     ) -> TunnelResponse:
         """Sends a request and waits up to `timeout` seconds for the response's head. The body has no timeout.
+        If the node is about to open its tunnel, the request first waits for that, for no longer than `timeout`.
 
         After NoTunnel, TunnelBusy or ValueError nothing was sent. After TunnelTimeout, TunnelLost or TunnelFailed the
         request may have been executed.
         """
         if not _METHOD.fullmatch(method) or not _PATH.fullmatch(path_qs):
             raise ValueError(f"not a request: {method!a} {path_qs!a}")
+        with suppress(TimeoutError):
+            async with asyncio.timeout(min(timeout, OPENING_SECONDS)):
+                while not self.reaches(node) and self.is_opening(node):  # noqa: ASYNC110 - time is one of the conditions
+                    await asyncio.sleep(LOOK_SECONDS)
         link = self._links.newest(node, CHANNEL)
         if link is None or (only_trusted and link.untrusted):
             raise NoTunnel(f"node {node} holds no tunnel open to this node")

@@ -155,6 +155,7 @@ class LocalNode(Cluster):
             lambda: None,
             lambda *alert: self.alerts.append(alert),
             self.refusals.append,
+            pytest.fail,
         )
         self._alerts = VoterAlerts(self.me, self._callbacks.alert)
         self._voter_admin = VoterAdmin(

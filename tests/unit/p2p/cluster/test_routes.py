@@ -16,6 +16,7 @@ def cluster(*via: str, address: str | None = None, is_open: bool = False, remove
     return SimpleNamespace(
         me="me",
         _member=lambda node: SimpleNamespace(node=node, address=address, via=via),
+        _is_new=lambda member: False,
         address_of={"me": "me:1", "a": "a:1"}.get,
         lock_out=SimpleNamespace(nodes=removed),
         tunnel=SimpleNamespace(reaches=lambda node: is_open),

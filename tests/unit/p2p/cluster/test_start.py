@@ -53,7 +53,13 @@ async def test_single_node_founds_a_cluster_and_leads_it(tmp_path: Path, monkeyp
         clock=SystemClock(),
         version="1",
         callbacks=ClusterCallbacks(
-            lambda: leads.put(True), lambda: leads.put(False), lambda: {"zone": "z"}, dict, lambda *_: None, pytest.fail
+            lambda: leads.put(True),
+            lambda: leads.put(False),
+            lambda: {"zone": "z"},
+            dict,
+            lambda *_: None,
+            pytest.fail,
+            pytest.fail,
         ),
     )
     assert cluster.waiting_for == "querying its peers"
