@@ -49,6 +49,7 @@ class AnyRecord(_Sources, total=False):
     gpus: list[str]
     resumed_with: list[str]
     unconfined_on: list[str]
+    confined_because: str
     published: int
     outputs: list[LeftFiles]
     files_deleted: FilesDeleted
@@ -92,6 +93,7 @@ class AnyRecord(_Sources, total=False):
     env: dict[str, str]
     secrets: dict[str, str]
     trusted_only: bool
+    confine: bool
     cwd: str | None
     grace_seconds: float
     lost_after_seconds: float | None

@@ -44,6 +44,7 @@ ROUTE_CHECKS = "route_checks"
 PINS = "image_pins"
 # Likewise: the worker can confine a job. `coordination.scheduling.trust` decides which jobs need that.
 CONFINE = "confine"
+CONFINE_ANY = "confine_any"  # the feature of the field `confine`: the worker follows `confined_because`
 # Added to the features of a worker that claims jobs through the HTTP API. Upgrading the cluster does not change it.
 EXTERNAL = "external_worker"
 

@@ -223,6 +223,15 @@ class DeclaredFields(StrictModel, defer_build=True):
         feature=Feature("trusted_only", "trusted-only jobs", level=19),
         in_shell=True,
     )
+    confine: bool = job_field(
+        "whether the job is confined whoever owns it, and cannot use `P2P_TOKEN`; a node that cannot confine "
+        "jobs runs it with a warning",
+        False,
+        route=Route.RECORD,
+        feature=Feature("confine_any", "confining any job", level=23),
+        in_shell=True,
+        is_keyword=False,
+    )
     cwd: Annotated[Text, Field(min_length=1, max_length=4096)] | None = job_field(
         "where the job starts: an absolute path, ~/… in the home of the node's user, or with `working_dir` a path "
         "inside that directory; by default `working_dir`, or else the attempt's own folder",

@@ -333,6 +333,7 @@ class _QueuedJob(TypedDict):
     unconfined_on: NotRequired[
         Annotated[list[str], says("only if its newest attempt had to be confined: the nodes where it could not be")]
     ]
+    confined_because: NotRequired[Annotated[str, says("with `unconfined_on`: any reason besides its owner's role")]]
     published: NotRequired[Annotated[int, says("the version of the name `publish` that holds its outputs")]]
     outputs: Annotated[list[LeftFiles], says("outputs of each attempt, newest first")]
     files_deleted: NotRequired[Annotated[FilesDeleted, says("only if its files were deleted")]]

@@ -55,6 +55,7 @@ class SpecFields(TypedDict, total=False):
     env: dict[str, str]
     secrets: dict[str, str]
     trusted_only: bool
+    confine: bool
     cwd: str
     grace_seconds: float
     lost_after_seconds: float
@@ -100,6 +101,7 @@ class RecordFields(TypedDict):
     env: dict[str, str]
     secrets: dict[str, str]
     trusted_only: bool
+    confine: bool
     cwd: str | None
     grace_seconds: float
     lost_after_seconds: float | None

@@ -176,6 +176,7 @@ class Attempts:
                 found[key]["members"] = record.get("members", [])
                 if (exempt := record.get("unconfined_on")) is not None:  # as it was claimed, whatever has changed since
                     found[key] |= {"confined": bool(record.get("members")) or not exempt, "unconfined_on": exempt}
+                    found[key]["confined_because"] = record.get("confined_because")
         return found
 
     async def secrets_of(self, job: str, attempt: int, worker: str) -> job_secrets.SecretValues:

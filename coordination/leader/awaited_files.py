@@ -22,7 +22,7 @@ from coordination.leader.core import LeaderCore
 from coordination.leader.ended_services import Exits
 from coordination.leader.proposals import entry_slices
 from coordination.queue import commands as c
-from coordination.queue import specs
+from coordination.queue import origins, specs
 from coordination.queue.tables import deleted_files
 from coordination.reads.experiments import choice
 from coordination.reads.reader import QueueReader
@@ -77,7 +77,9 @@ def _bound(job: Unbound, sources: _Sources) -> tuple[bytes, tuple[str, ...]]:
     carried = json.loads(job.spec)
     received = _each(carried.get("from", {}), partial(sources.outputs, job))
     inputs = _each(carried.get("inputs", {}), sources.version)
-    spec = specs.changed(job.spec, {"from": received or None, "inputs": inputs or None, specs.AWAITS: None})
+    changes = {"from": received or None, "inputs": inputs or None, specs.AWAITS: None}
+    untrusted = (path for path, one in (*received.items(), *inputs.items()) if sources.is_untrusted(one))
+    spec = specs.changed(job.spec, changes | {origins.INPUT: carried.get(origins.INPUT) or next(untrusted, None)})
     if len(spec) > 2 * MAX_JOB_BYTES or len(spec) * job.size > 2 * MAX_ARRAY_BYTES:
         raise NoFiles("the list of its sources' outputs is too long; collect them in a single job first")
     roots = {root for one in received.values() for ranks in one["trees"].values() for root in ranks.values()}
@@ -95,7 +97,7 @@ def _each(by_path: Mapping[str, JsonObject], bind: Callable[[JsonObject], JsonOb
 
 
 class _Sources:
-    """Reads sources from one snapshot of the queue. Each method returns the keys to add to the source in the spec."""
+    """Reads sources from one snapshot of the queue. `version` and `outputs` return the keys to add to one."""
 
     def __init__(self, reader: QueueReader, exits: Exits) -> None:
         self._reader, self._exits = reader, exits
@@ -114,6 +116,14 @@ class _Sources:
         if found is None:
             raise NoFiles(f"{', '.join(input['published_by'])} did not publish {name}")
         return {"version": found.version, "root": found.root}
+
+    def is_untrusted(self, bound: JsonObject) -> bool:
+        """Whether a source or an input, with the keys that were added, may come from an untrusted node."""
+        if "trees" in bound:
+            ids = (f"{bound['job']}.{at}" if at else bound.get("member") or bound["job"] for at in bound["trees"])
+            return self._reader.sources.any_is_untrusted(ids)
+        found = self._reader.files.find(bound["name"], bound["version"]) if "published_by" in bound else None
+        return found is not None and origins.TAG in found.tags.split()
 
     def outputs(self, job: Unbound, source: JsonObject) -> JsonObject:
         id, best = source["job"], source.get("best")

@@ -19,11 +19,12 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.features import EXTERNAL, needed_by
 from coordination.jobs.lane import runs_uv, with_features
+from coordination.leader import trust_rules
 from coordination.leader.core import LeaderCore
 from coordination.leader.leases import Lease
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.rounds import for_worker
-from coordination.queue.state_machine import Claimed
+from coordination.queue.claimed import Claimed
 from coordination.queue.tables.snapshots import Recorded, Snapshot
 from coordination.scheduling.fit import Need, Node, need_of
 
@@ -36,6 +37,7 @@ KEPT_MS = 120_000  # how long a job that is between two attempts keeps its hints
 RANKS_KEPT_MS = 3_600_000  # a gang may wait much longer for a new node, and its survivors keep their ranks
 LARGE_BYTES = 16 << 20  # a smaller snapshot does not affect placement
 _FILE_FIELDS = ("working_dir", "inputs", "from", "image", "snapshots")
+_CAUSE = "cause"  # a key of a hint's job until it is sent
 
 
 class Hint(NamedTuple):
@@ -80,11 +82,10 @@ class NextHosts:
         spare = self._spares.pop(worker, None)
         hints, rounds = [*self._hints.get(worker, ()), *filter(None, [spare])], self._leader.rounds
         hints = [hint for hint in hints if rounds.trust.of_job(hint.job) <= rounds.features_of(worker)]
-        confined = rounds.trust.confined_users if rounds.can_confine(worker) else ()
-        return [
-            hint._replace(job={**hint.job, "confined": True}) if hint.job["user"] in confined else hint
-            for hint in hints
-        ]
+        hints = [hint._replace(job=dict(hint.job)) for hint in hints]
+        for hint in hints:
+            trust_rules.confine(hint.job, hint.job.pop(_CAUSE), rounds.trust, rounds.features_of(worker))
+        return hints
 
     def note_snapshot(self, job: str, members: list[Snapshot]) -> None:
         self._snapshots[job] = members
@@ -186,7 +187,7 @@ class NextHosts:
             members = [lease.worker for lease in self._leader.leases.members(claimed.id)]
             if not members:
                 continue  # it has just been given up
-            job, known = for_worker(claimed, ()), self._next.get(claimed.id)
+            job, known = _hinted(claimed), self._next.get(claimed.id)
             if suspected.isdisjoint(members):
                 job.pop("snapshots", None)  # a drained job will take another
             if not any(map(job.get, _FILE_FIELDS)):
@@ -248,7 +249,7 @@ class NextHosts:
         return []
 
     def _offer_spare(self, claimed: Claimed, leaving: Collection[str]) -> None:
-        job, need = for_worker(claimed._replace(snapshots=()), ()), self._need(claimed)
+        job, need = _hinted(claimed._replace(snapshots=())), self._need(claimed)
         if job.get("image") or not (job.get("working_dir") and (job.get("environment") or runs_uv(job["command"]))):
             return
         excluded = {*leaving, *self._spares, *(lease.worker for lease in self._leader.leases.members(claimed.id))}
@@ -257,6 +258,10 @@ class NextHosts:
         for host in islice(chain(self._free_hosts(claimed, 1, excluded, {}), filter(self._may_fetch, busy)), 1):
             self._spares[host] = Hint(job, is_spare=True)
             self.uninformed.add(host)
+
+
+def _hinted(claimed: Claimed) -> dict[str, Any]:
+    return for_worker(claimed, ()) | {_CAUSE: trust_rules.cause_of(claimed)}
 
 
 def _of_ranks(snapshot: Recorded, ranks: Collection[int]) -> Recorded:

@@ -11,8 +11,8 @@ from typing import NamedTuple
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.lost import LOST
 from coordination.leader.next_hosts import LARGE_BYTES
+from coordination.queue.claimed import Claimed
 from coordination.queue.pending_lanes import ChangedLanes, ReadyLane
-from coordination.queue.state_machine import Claimed
 from coordination.queue.tables.files import Outputs
 from coordination.scheduling.fit import need_of, without_hints
 from coordination.scheduling.reasons import Miss

@@ -21,7 +21,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple, cast
 
 from config import json_text
-from coordination.jobs.features import CONFINE, FEATURES, GANG_KEY, needed_by
+from coordination.jobs.features import FEATURES, GANG_KEY, needed_by
 from coordination.jobs.fields import ALWAYS_SENT, SENT
 from coordination.jobs.lane import ONE_CPU, Head, lane_key, with_features
 from coordination.leader import trust_rules
@@ -29,9 +29,9 @@ from coordination.leader.endings import Endings
 from coordination.leader.leases import Exit, Lease, LeaseTable
 from coordination.leader.route_checks import RouteChecks
 from coordination.queue import commands as c
+from coordination.queue.claimed import Claimed
 from coordination.queue.pending_lanes import ChangedLanes, ReadyLane
 from coordination.queue.specs import StoredSpec
-from coordination.queue.state_machine import Claimed
 from coordination.reads.reader import HeldRow
 from coordination.scheduling.fit import NO_END, Need, Offer, need_of
 from coordination.scheduling.late_features import LateFeatures
@@ -301,9 +301,6 @@ class PlacementRounds:
         capacity = self.capacities.get(worker)
         return frozenset() if capacity is None else self.trust.of_node(worker, capacity.pool, capacity.free.features)
 
-    def can_confine(self, worker: str) -> bool:
-        return CONFINE in self.features_of(worker)
-
     def more_features(self, job: Mapping[str, Any]) -> frozenset[str]:
         """What placement requires for a job besides the features of its fields."""
         return self.late_features.of_job(job) | self.trust.of_job(job)
@@ -526,8 +523,9 @@ class PlacementRounds:
                     self._lanes_upto = 0  # the job may still be pending
         self._hold_back(jobs, self._forbidden(jobs, claimed.values()), "its worker may not run it")
         self._hold_back(jobs, self._unsupported(jobs), "its worker needs an upgrade to run it")
-        if self.trust.confined_users:
-            self._confine(jobs)
+        causes = {job.id: cause for job in claimed.values() if (cause := trust_rules.cause_of(job))}
+        if self.trust.confined_users or causes:
+            self._confine(jobs, causes)
         for worker, claim in decided.claims.items():
             self._answer(claim, jobs[worker], failed.get(worker))
         self.wake()
@@ -555,9 +553,9 @@ class PlacementRounds:
                     found[job["id"]] = job
         return list(found.values())
 
-    def _confine(self, jobs: Mapping[str, list[dict[str, Any]]]) -> None:
-        """Marks the members' jobs, and journals that without delaying their start."""
-        if attempts := trust_rules.confine(jobs, self.trust, self.can_confine):
+    def _confine(self, jobs: Mapping[str, list[dict[str, Any]]], causes: Mapping[str, trust_rules.Cause]) -> None:
+        """Marks the jobs that are confined, and journals that without delaying their start."""
+        if attempts := trust_rules.confine_all(jobs, causes, self.trust, self.features_of):
             self.being_noted.update(attempts)
             noting = self._own(trust_rules.note_confined(self._propose, self._now_ms(), attempts))
             noting.add_done_callback(lambda _: self.being_noted.difference_update(attempts))
@@ -677,8 +675,10 @@ def _by_entry(assignments: list[Assignment]) -> list[list[Assignment]]:
 def _command(at: int, entry: list[Assignment]) -> c.Command:
     first = entry[0]
     if _is_gang(first):
-        return c.ClaimGang(at, first.seq, tuple(c.Place(worker, _json(gpus)) for worker, gpus in first.members))
-    return c.Claim(at, first.members[0][0], tuple(c.Pick(pick.seq, _json(pick.members[0][1])) for pick in entry))
+        places = tuple(c.Place(worker, _json(gpus)) for worker, gpus in first.members)
+        return c.ClaimGang(at, first.seq, places, origins=True)
+    picks = tuple(c.Pick(pick.seq, _json(pick.members[0][1])) for pick in entry)
+    return c.Claim(at, first.members[0][0], picks, origins=True)
 
 
 def _json(gpus: Iterable[str]) -> str | None:

@@ -1,18 +1,22 @@
 """The leader's use of `coordination.scheduling.trust` outside placement: loading the rules, warning at submission,
-and recording which attempts are confined."""
+and deciding and recording which attempts are confined."""
 
 from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from typing import Any, NamedTuple
 
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.job_warnings import MOST_NAMED, first_of
+from coordination.jobs.features import CONFINE, CONFINE_ANY
 from coordination.jobs.lane import with_features
 from coordination.queue import commands as c
-from coordination.queue.tables import attempt_notes
-from coordination.queue.tables.access import USER
+from coordination.queue import origins, specs
+from coordination.queue.claimed import Claimed
+from coordination.queue.tables.access import UNTRUSTED_NODE, USER
+from coordination.queue.tables.attempt_notes import Confinement
 from coordination.reads.reader import QueueReader
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fit import need_of
@@ -23,28 +27,31 @@ log = logging.getLogger(__name__)
 
 MOST_CHECKED = 100  # jobs of a submission
 # The kinds of records that `p2p.access` writes.
-_REMOVED_USER, _UNTRUSTED_NODE, _SECRET = "removed_user", "untrusted_node", "secret"
+_REMOVED_USER, _SECRET = "removed_user", "secret"
 
-Attempts = dict[tuple[str, int], list[str]]  # by job and number: those of its nodes that cannot confine it
+Attempts = dict[tuple[str, int], Confinement]  # by job and number
 
 
 def stored(reader: QueueReader) -> tuple[int, Trust]:
     """The version of the access records, and the rules in them."""
     access = reader.access
     record = json.loads(access.body(KIND, NAME) or "{}")
-    confined: set[str] = set()
-    if record.get("enabled"):
-        roles = {user: json.loads(body)["role"] for user, body in access.of_kind(USER).items()}
-        confined = {user for user in (*roles, *access.names(_REMOVED_USER)) if roles.get(user) != "admin"}
     marked = set(map(_owner_and_name, access.names(_SECRET, containing='"trusted_only":true')))
     names = {name for _, name in marked}
     secrets = map(_owner_and_name, access.names(_SECRET)) if marked else ()
     return access.version(), Trust(
-        confined_users=frozenset(confined),
+        confined_users=_members(reader) if record.get("enabled") else frozenset(),
         allowed=frozenset(record.get("allowed", ())),
-        untrusted=frozenset(access.names(_UNTRUSTED_NODE)),
+        untrusted=frozenset(access.names(UNTRUSTED_NODE)),
+        confines_code=bool(record.get("enabled") and record.get("untrusted_code")),
         secrets={secret: secret in marked for secret in secrets if secret[1] in names},
     )
+
+
+def _members(reader: QueueReader) -> frozenset[str]:
+    """The users who are not admins, with those who were removed."""
+    roles = {user: json.loads(body)["role"] for user, body in reader.access.of_kind(USER).items()}
+    return frozenset(user for user in (*roles, *reader.access.names(_REMOVED_USER)) if roles.get(user) != "admin")
 
 
 def _owner_and_name(path: str) -> tuple[str, str]:
@@ -65,23 +72,83 @@ def warnings(trust: Trust, candidates: Candidates, jobs: Sequence[c.NewJob]) -> 
     return []
 
 
-def confine(jobs: Mapping[str, list[dict[str, Any]]], trust: Trust, can_confine: Callable[[str], bool]) -> Attempts:
-    """Sets `confined` in the members' jobs among those that are about to be sent to each worker."""
+def with_authors(
+    jobs: Sequence[c.NewJob], originals: Mapping[int, str], reader: QueueReader
+) -> tuple[tuple[c.NewJob, ...], list[str]]:
+    """Marks an admin's reruns of members' jobs, and of such reruns. Also returns warnings."""
+    marked, members, said = list(jobs), _members(reader), set()
+    for n, id in originals.items():
+        spec, original = specs.parsed(jobs[n].spec), reader.stored.find(id)
+        if original is None or spec.get("user") in members:
+            continue
+        earlier = specs.parsed(original.job.spec)
+        if author := earlier["user"] if earlier.get("user") in members else earlier.get(origins.AUTHOR):
+            marked[n] = jobs[n]._replace(spec=specs.changed(jobs[n].spec, {origins.AUTHOR: author}))
+            if names := sorted(set(spec.get("secrets", {}).values())):
+                said.add(f"the code of the member {author} gets your secrets: {first_of(names)}")
+    return tuple(marked), sorted(said)[:MOST_NAMED]
+
+
+class Cause(NamedTuple):
+    """Why an attempt should be confined, whoever owns it."""
+
+    text: str
+    remedy: str = ""  # empty if the submitter has asked for it
+
+
+def cause_of(job: Claimed) -> Cause | None:
+    """An attempt that the queue has not examined, such as a future one, is assumed to restore its job's files."""
+    if origins.ANY not in job.spec and b'"confine":' not in job.spec:
+        return None
+    spec = specs.parsed(job.spec)
+    if spec.get("confine"):
+        return Cause("it was submitted with `confine`")
+    if author := spec.get(origins.AUTHOR):
+        remedy = f"if you trust its code, pass the output of `p2pctl job {job.id} --spec` to `p2pctl submit --file`"
+        return Cause(f"it reruns a job of the member {author}", remedy)
+    if path := spec.get(origins.INPUT):
+        remedy = "to avoid that, submit the jobs that produce it with --trusted-only"
+        return Cause(f"its input {path!r} derives from an untrusted node", remedy)
+    if (mark := spec.get(origins.ATTEMPTS)) and (cause := mark["cause"] if mark["seen"] == job.attempt else "files"):
+        what = "its gang includes" if cause == "gang" else "it starts from files that derive from"
+        return Cause(f"{what} the untrusted node {mark['node']}", "to avoid that, submit it again with --trusted-only")
+    return None
+
+
+def confine(job: dict[str, Any], cause: Cause | None, trust: Trust, features: Collection[str]) -> Confinement:
+    """Sets `confined` and `confined_because` in a job that is about to be sent to a worker with these features. Returns
+    the note, in which the list of nodes is still empty."""
+    is_members, note = job["user"] in trust.confined_users, Confinement(unconfined_on=[])
+    if cause and (trust.confines_code or not cause.remedy):
+        note["because"] = "; ".join(filter(None, cause))
+    elif not is_members:
+        return Confinement(exposed_on=[], because=cause.text) if cause else {}
+    # An older worker would give an admin's job a credential with which it could submit an unconfined one.
+    if CONFINE in features and (is_members or CONFINE_ANY in features):
+        job |= {"confined": True} | ({"confined_because": note["because"]} if "because" in note else {})
+    return note
+
+
+def confine_all(
+    jobs: Mapping[str, list[dict[str, Any]]],
+    causes: Mapping[str, Cause],
+    trust: Trust,
+    features_of: Callable[[str], Collection[str]],
+) -> Attempts:
+    """`jobs` are by worker, and `causes` by job."""
     attempts: Attempts = {}
     for worker, its in jobs.items():
         for job in its:
-            if job["user"] in trust.confined_users:
-                unable = attempts.setdefault((job["id"], job["attempt"]), [])
-                if can_confine(worker):
-                    job["confined"] = True
-                else:
-                    unable.append(worker)
+            if note := confine(job, causes.get(job["id"]), trust, features_of(worker)):
+                note = attempts.setdefault((job["id"], job["attempt"]), note)
+                if not job.get("confined"):
+                    note["exposed_on" if "exposed_on" in note else "unconfined_on"].append(worker)
     return attempts
 
 
 async def note_confined(propose: Callable[[c.Command], Awaitable[Any]], at_ms: int, attempts: Attempts) -> None:
     """Without its note an attempt counts as unconfined, so that its owner cannot enter it."""
-    notes = tuple(attempt_notes.of_confinement(*attempt, unable) for attempt, unable in attempts.items())
+    notes = tuple(c.AttemptNote(*attempt, json.dumps(note)) for attempt, note in attempts.items())
     try:
         await propose(c.NoteAttempts(at_ms, notes))
     except (Refused, OutcomeUnknown) as error:

@@ -49,8 +49,9 @@ UNTRUSTED = 19  # no new entry, but a node of a lower level rejects a worker's c
 CONFINEMENT = 19  # no new entry, but a leader of a lower level would ignore `coordination.scheduling.trust`
 WARNINGS = 20  # `AttemptDone.details` and `NoteResume.details`
 PROJECTS = 21  # `Finish.projects`
+ORIGINS = 23  # `Claim.origins`
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(PROJECTS, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(ORIGINS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},
@@ -58,6 +59,8 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "Retry": {"ask": 2, "asked_ms": 3, "lost": KEEPING, "rerun": KEEPING},
     "Prune": {"made_before_ms": 2, "only": KEEPING, "only_until_ms": KEEPING},
     "Clear": {"only": TEAMS, "by": TEAMS},
+    "Claim": {"origins": ORIGINS},
+    "ClaimGang": {"origins": ORIGINS},
     "Begin": {"back": 2, "claims": UNCONFIRMED, "dated": RULINGS},
     "Expire": {"rulings": RULINGS},
     "Lapse": {"may_return": 2, "may_have_started": UNCONFIRMED},
@@ -305,11 +308,13 @@ class Lay:
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """Starts an attempt of each picked job on `worker`. Picks that are not pending are omitted from the result."""
+    """Starts an attempt of each picked job on `worker`. Picks that are not pending are omitted from the result.
+    `origins` marks the attempts whose files may come from an untrusted node (`coordination.queue.origins`)."""
 
     at_ms: int
     worker: str
     picks: tuple[Pick, ...]
+    origins: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -319,6 +324,7 @@ class ClaimGang:
     at_ms: int
     seq: int
     members: tuple[Place, ...]
+    origins: bool = False
 
 
 @dataclass(frozen=True, slots=True)

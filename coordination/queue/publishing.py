@@ -12,7 +12,7 @@ from coordination import job_warnings
 from coordination.errors import Refused
 from coordination.jobs import error_text
 from coordination.queue import commands as c
-from coordination.queue import specs
+from coordination.queue import origins, specs
 from coordination.queue.tables import warnings as warning_table
 from coordination.queue.tables.files import FileTable, Outputs
 
@@ -33,6 +33,8 @@ def publish(run: Callable[..., Any], files: FileTable, seq: int, item: c.Attempt
     elif item.outputs is not None and (left := Outputs.unpacked(item.outputs)).files:
         root, kind, tags, copies = run(_NEWEST, (name,)).fetchone() or ("", "data", "", 0)
         tags = tuple(tags.split()) if root == left.root else (f"job-{item.id}",)
+        if root != left.root and (mark := job.get(origins.ATTEMPTS)) and mark["last"] == item.attempt:
+            tags += (origins.TAG,)
         made = files.put(c.PutFiles(now_ms, name, *left, kind, tags, copies, 0, **job["publisher"]), now_ms)
         if not isinstance(made, Refused):
             run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(spec, {"published": made["version"]}), seq))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import Any, Final, NotRequired, cast
+from typing import Any, Final, Literal, NotRequired, cast
 
 import msgpack
 from typing_extensions import TypedDict
@@ -37,6 +37,16 @@ class Publisher(TypedDict):
     only_own: bool
 
 
+class UntrustedAttempts(TypedDict):
+    """The files of the attempts from `first` to `last` may come from an untrusted node (`origins`)."""
+
+    first: int
+    last: int
+    node: str  # one such node; empty if only an input has come from one
+    seen: int  # the attempt that `cause` is about
+    cause: Literal["", "files", "gang"]  # it restores such files, or only some of its nodes are trusted
+
+
 _Sources = TypedDict("_Sources", {"from": dict[str, ReceivedSource]}, total=False)
 
 
@@ -63,6 +73,9 @@ class StoredSpec(SpecFields, GridFields, _Sources, total=False):
     checkpointed: Checkpointed
     own_limit: bool  # the time limit is not that of its kind
     one_cpu: bool  # see `coordination.jobs.lane`
+    untrusted_attempts: UntrustedAttempts
+    untrusted_input: str  # the path of an input or a source that may come from an untrusted node
+    untrusted_author: str  # the member whose job an admin has rerun
 
 
 def parsed(spec: bytes) -> StoredSpec:

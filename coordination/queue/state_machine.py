@@ -30,9 +30,10 @@ from coordination.jobs.field_types import is_exit_code_of
 from coordination.jobs.states import FINISHED, IN_PROGRESS, NOT_STARTED, JobState
 from coordination.jobs.values import services
 from coordination.queue import commands as c
-from coordination.queue import publishing, retry, traits
+from coordination.queue import origins, publishing, retry, traits
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
+from coordination.queue.claimed import Claimed
 from coordination.queue.database import QueueFile, additions, fold_in, migrations, schema, statements
 from coordination.queue.dependencies import (
     DID_NOT_FAIL,
@@ -61,10 +62,10 @@ from coordination.queue.tables import metrics as metric_table
 from coordination.queue.tables import resume_checks as resume_check_table
 from coordination.queue.tables import rungs as rung_table
 from coordination.queue.tables import warnings as warning_table
-from coordination.queue.tables.files import FileTable, Saved, without_project
+from coordination.queue.tables.files import FileTable, without_project
 from coordination.queue.tables.notifications import NotificationTable
 from coordination.queue.tables.schedules import ScheduleTable
-from coordination.queue.tables.snapshots import Recorded, SnapshotTable
+from coordination.queue.tables.snapshots import SnapshotTable
 
 S = JobState
 SCHEMA_VERSION = 2
@@ -113,27 +114,6 @@ EDGES: dict[tuple[JobState | None, JobState], str] = {
     (S.CANCELLED, S.PENDING): "retried manually",
     (S.CANCELLED, S.WAITING): "retried manually while a dependency is unfinished or its array has no free slot",
 }  # An attempt that finishes before its start is reported still passes through running.
-
-
-class Claimed(NamedTuple):
-    """A claimed job, with what its worker needs to run it. `spec` is JSON."""
-
-    id: str
-    kind: str
-    attempt: int
-    token: int
-    timeout_ms: int
-    gpus: str | None
-    spec: bytes
-    requires: str  # its lane's text
-    checkpoint: bytes | None  # JSON
-    seq: int
-    priority: int
-    made_way: int  # how often the job was preempted
-    saved: tuple[Saved, ...] = ()  # checkpoints with weights, the newest first
-    snapshots: tuple[Recorded, ...] = ()  # to restore from, the newest first
-    array_seq: int = 0  # the number of its array, if it has one
-    needs_gpu_indexes: bool = False  # an earlier attempt failed with `causes.GPU_UUIDS`
 
 
 class _Row(NamedTuple):
@@ -888,13 +868,14 @@ class QueueState:
             jobs.id, jobs.kind, jobs.attempt, repeat(index), jobs.timeout_ms, jobs.gpus, jobs.spec, requires,
             jobs.checkpoint, jobs.seq, jobs.priority, jobs.made_way, saved, snapshots, arrays, jobs.needs_gpu_indexes,
         )  # fmt: skip
-        return rows_as(Claimed, given)
+        claimed = rows_as(Claimed, given)
+        return origins.note_claims(self._run, claimed, workers or [worker]) if command.origins else claimed
 
     def _on_claim_gang(self, index: int, command: c.ClaimGang) -> Claimed | None:
         first = command.members[0]
         pick = c.Pick(command.seq, first.gpus)
         workers = [member.worker for member in command.members]
-        claimed = self._on_claim(index, c.Claim(command.at_ms, first.worker, (pick,)), workers)
+        claimed = self._on_claim(index, c.Claim(command.at_ms, first.worker, (pick,), command.origins), workers)
         if not claimed:
             return None
         self._run("DELETE FROM members WHERE seq = ?", (command.seq,))

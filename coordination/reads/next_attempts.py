@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from coordination.queue.state_machine import Claimed
+from coordination.queue.claimed import Claimed
 from coordination.queue.tables.snapshots import SnapshotTable
 
 _JOB = (

@@ -57,7 +57,7 @@ from coordination.queue.tables.access import AccessReads
 from coordination.queue.tables.image_pins import ImageReads
 from coordination.queue.tables.kept_jobs import RetentionReads
 from coordination.queue.tables.notifications import NotificationReads
-from coordination.reads import resume_warnings
+from coordination.reads import confinement, resume_warnings
 from coordination.reads.cached import CachedReads
 from coordination.reads.ended_jobs import EndedJobs, Mark
 from coordination.reads.error_groups import FailedJob, Failure, error_key
@@ -175,7 +175,7 @@ class QueueReader:
         self.next_attempts = partial(next_attempts, self._execute)
         self.resume_check = partial(resume_check_table.of_attempt, self._execute)
         self.standings = partial(standings, self._execute)
-        self.unconfined_on = partial(attempt_notes.unconfined_on, self._execute)
+        self.confinement = partial(attempt_notes.confinement, self._execute)
         self.access = AccessReads(self._execute)
         self.notifications = NotificationReads(self._execute)
         self.metrics = MetricReads(self._execute)
@@ -291,12 +291,8 @@ class QueueReader:
             ]
         if record["attempt"] > 1:
             add_warnings(record, resume_warnings.of_job(self._execute, seq), first=True)
-        if record["attempt"] and record["user"] and (exempt := self.unconfined_on(seq, record["attempt"])) is not None:
-            record["unconfined_on"] = exempt
-            if exempt:
-                where = f"on {', '.join(exempt)}, where jobs cannot be confined and an admin has allowed that"
-                text = f"attempt {record['attempt']} started unconfined {where}"
-                add_warnings(record, [job_warnings.UNCONFINED(text, attempt=record["attempt"], nodes=exempt)])
+        if record["attempt"]:
+            confinement.describe(record, self.confinement(seq, record["attempt"]))
         add_warnings(record, self.files.superseded_inputs(record))
         if image := record["image"]:
             record.update(cast(JobRecord, self.images.fields(job_id, image)))
@@ -405,7 +401,7 @@ class QueueReader:
         if record is None:
             return None
         members = self._members(id)
-        warnings = resume_warnings.of_array(self._execute, *members)
+        warnings = resume_warnings.of_array(self._execute, *members) + confinement.of_array(self._execute, *members)
         warnings += [*self._member_warnings(id, *members), *self._failure_hints(*members)]
         warnings += self.files.superseded_inputs(record)
         if image := record["image"]:

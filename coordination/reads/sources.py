@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.records import PipelineFields
 from coordination.jobs.values import services
-from coordination.queue import gates, traits
+from coordination.queue import gates, origins, traits
 from coordination.queue.specs import StoredSpec, job_of_template, of_template, parsed
 from coordination.reads.dependents import listed
 from coordination.reads.numbers import JobNumbers
@@ -45,6 +45,10 @@ class SourceReads:
         """The ids of the completed members of the array with this number, by their numbers."""
         query = "SELECT seq, id FROM jobs WHERE state = 'completed' AND seq > ? AND seq <= ? ORDER BY seq"
         return dict(self._run(query, (number, number + size)))
+
+    def any_is_untrusted(self, ids: Iterable[str]) -> bool:
+        """Whether the outputs of one of these finished jobs may come from an untrusted node."""
+        return any(origins.left_untrusted_files(self._run, id) for id in ids)
 
     def patterns(self, array: str) -> list[str]:
         """The names in the field `metrics` of an array."""

@@ -16,6 +16,7 @@ from p2p.access import users
 from p2p.access.records import AccessRecords, Change
 
 KIND, NAME = trust.KIND, trust.NAME
+NEW_CLUSTER = {"enabled": True, "untrusted_code": True}
 
 
 def is_on(access: AccessRecords) -> bool:
@@ -36,15 +37,15 @@ async def turn_on_if_unset(access: AccessRecords, dispatcher: Dispatcher) -> Non
     """For a new cluster's first leader, before its dispatcher is open. A cluster without a token gets the record too,
     because it may get a token later. Raises Refused and OutcomeUnknown."""
     if not await dispatcher.ask(lambda reader: reader.access.body(KIND, NAME)):
-        command = ChangeAccess(dispatcher.now_ms(), (Change(KIND, NAME, {"enabled": True}).for_journal(),))
+        command = ChangeAccess(dispatcher.now_ms(), (Change(KIND, NAME, NEW_CLUSTER).for_journal(),))
         (sent,) = dispatcher.proposals.send_together([command], CONFINEMENT)
         await dispatcher.proposals.answer(sent)
     await access.read_queue()
 
 
-def check_voters(dispatcher: Dispatcher, what: str) -> None:
+def check_voters(dispatcher: Dispatcher, what: str, level: int = CONFINEMENT) -> None:
     """Raises Refused while a voter could become a leader that ignores `what`."""
-    if dispatcher.level() < CONFINEMENT:
-        if older := shortened_list(dispatcher.voters_below(CONFINEMENT)):
+    if dispatcher.level() < level:
+        if older := shortened_list(dispatcher.voters_below(level)):
             raise Refused(409, f"an older release would ignore {what}; first upgrade these voters: {older}")
         raise Refused(503, "the release of some voter is not known yet; nothing was done")

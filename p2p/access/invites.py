@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import json
 import secrets
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from typing import Annotated, Any, Final, Literal, NamedTuple
 
 from typing_extensions import TypedDict
@@ -39,7 +40,7 @@ _WHY = {
     "used": "was already used",
     "revoked": "was revoked, or replaced by a newer one",
     "expired": "has expired",
-    "lapsed": "has lapsed, because the cluster token was changed, the node was removed, or its creator is not an admin",
+    "lapsed": "has lapsed, because the cluster token was changed, the node was removed, or its creator lost access",
 }
 
 
@@ -49,7 +50,7 @@ class InviteRecord(TypedDict):
     node: str
     state: Annotated[
         State,
-        says("lapsed: the cluster token was rotated, the node was removed, or the creator is not an admin"),
+        says("lapsed: the cluster token was rotated, the node was removed, or the creator was revoked or demoted"),
     ]
     by: Annotated[str | None, says("the user who created it")]
     created_at: At
@@ -112,6 +113,18 @@ class Invites:
                 return self._shown(await self._close(name, record, "revoked"))
         raise Refused(404, f"there is no unused invite for {node[:80]!r}", field="node")
 
+    @asynccontextmanager
+    async def ending(self, user: str) -> AsyncIterator[dict[str, Change]]:
+        """Gives the changes that end a user's unused invites, by node. Journal them with the change of that user."""
+        own = {
+            name: one
+            for name, one in (await self._access.stored(KIND)).items()
+            if (one["state"], one["by_user"], one["by"]) == (OPEN, True, user) and one["expires_at"] > self._now()
+        }
+        yield {one["node"]: Change(KIND, name, self._closed(one, "lapsed"), one) for name, one in own.items()}
+        for name in own:
+            await self._drop_release(name)
+
     async def find(self, token: str) -> Invite:
         """Raises Refused (401) unless the token belongs to an open invite."""
         name = digest(token)
@@ -136,16 +149,22 @@ class Invites:
         return self._token.current
 
     async def _close(self, name: str, record: Record, state: str, address: str | None = None, *also: Change) -> Record:
-        closed = {**record, "state": state, "closed_at": self._now(), "used_from": address, "box": None}
+        closed = self._closed(record, state, address)
         try:
             await self._access.change(Change(KIND, name, closed, record), *also)
         except Refused as error:
             if error.field != "name":
                 raise
             raise Refused(409, f"the invite for {record['node']} was used or revoked just now") from None
+        await self._drop_release(name)
+        return closed
+
+    def _closed(self, record: Record, state: str, address: str | None = None) -> Record:
+        return {**record, "state": state, "closed_at": self._now(), "used_from": address, "box": None}
+
+    async def _drop_release(self, name: str) -> None:
         with suppress(Refused, OutcomeUnknown):  # the invite is closed, so this failure must not fail the request
             await self._dispatcher.propose(c.DropFiles(self._dispatcher.now_ms(), _file_name(name), 0))
-        return closed
 
     async def _tidy(self, replaced: str) -> None:
         """Closes the invites that cannot be used and that of the node `replaced`, and deletes old records."""

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from config.access import JOB_TOKEN_PREFIX
+from coordination.errors import Refused
 from p2p.system.disk import write_private
 
 log = logging.getLogger(__name__)
@@ -32,6 +33,7 @@ class Claim(NamedTuple):
     attempt: int
     fence: int
     user: str | None
+    is_barred: bool = False  # its code may not be its user's, and could submit or enter an unconfined job
 
 
 class JobCredentials:
@@ -42,13 +44,16 @@ class JobCredentials:
         self._key, self._running = key, running
 
     def issue(self, claim: Claim) -> str:
-        return self._signed(_encoded(json.dumps(claim, separators=(",", ":")).encode()))
+        stated = claim if claim.is_barred else claim[:-1]  # as earlier releases read it
+        return self._signed(_encoded(json.dumps(stated, separators=(",", ":")).encode()))
 
     def verify(self, credential: str) -> Claim | None:
-        """The claim of a valid credential, or None."""
+        """The claim of a valid credential, or None. Raises Refused (403) for one that is barred."""
         if not credential.isascii() or not hmac.compare_digest(credential, self._signed(_body(credential))):
             return None
         claim = claim_in(credential)
+        if claim.is_barred:
+            raise Refused(403, f"this attempt is confined and cannot use the cluster; see p2pctl why {claim.job}")
         return claim if self._running(claim.job, claim.attempt) == claim else None
 
     def _signed(self, body: str) -> str:

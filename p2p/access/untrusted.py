@@ -24,6 +24,7 @@ from coordination.errors import Refused
 from coordination.jobs.names import shortened_list
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue.commands import UNTRUSTED
+from coordination.queue.tables.access import UNTRUSTED_NODE
 from p2p.access import cluster_token
 from p2p.access.records import AccessRecords, Change, Record
 from p2p.cluster.cluster import Cluster
@@ -31,7 +32,7 @@ from p2p.cluster.membership.untrusted import is_marked
 from p2p.cluster.releases import level_of
 from p2p.system.ids import NodeId, node_of
 
-KIND = "untrusted_node"
+KIND = UNTRUSTED_NODE
 PREFIX = WORKER_PREFIX
 
 

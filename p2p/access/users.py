@@ -133,11 +133,11 @@ class Users:
             await self._access.change(Change(USER, name, user, expected=None), token, Change(REMOVED, name, None))
         return issued
 
-    async def set_role(self, name: str, role: RoleName) -> UserRecord:
+    async def set_role(self, name: str, role: RoleName, *also: Change) -> UserRecord:
         async with self._changing:
             user, tokens = await self._find(name)
             changed = {**user, "role": role}
-            await self._access.change(Change(USER, name, changed, expected=user))
+            await self._access.change(Change(USER, name, changed, expected=user), *also)
         return _shown(name, changed, tokens)
 
     async def remove(self, name: str, *also: Change) -> list[str]:
@@ -166,15 +166,15 @@ class Users:
             await self._access.change(token, *_deletions(expired))
         return issued
 
-    async def revoke(self, name: str, id: str | None) -> list[str]:
-        """Deletes one of a user's tokens, or all of them if `id` is None. Returns their ids."""
+    async def revoke(self, name: str, id: str | None, *also: Change) -> list[str]:
+        """Deletes one of a user's tokens, or all if `id` is None, in one entry with `also`. Returns their ids."""
         async with self._changing:
             _, tokens = await self._find(name)
             digests = [digest for digest in tokens if id in (None, digest[:ID_CHARS])]
-            if digests:
-                await self._access.change(*_deletions(digests))
-            elif id is not None:  # the text is not repeated, because it may be a token given by mistake
+            if not digests and id is not None:  # the text is not repeated, because it may be a token given by mistake
                 raise Refused(404, f"{name} has no token with this id", field="id")
+            if digests or also:
+                await self._access.change(*_deletions(digests), *also)
         return [digest[:ID_CHARS] for digest in digests]
 
     async def _find(self, name: str) -> tuple[Record, dict[str, Record]]:

@@ -90,6 +90,7 @@ class ClaimedSpec(SentFields):
     checkpoints: Sequence[SavedTree] = ()  # from nodes that predate snapshots; newest first
     image_start: str = ""  # the container's directory that its working directory stands for (`image_layout`)
     confined: bool = False  # see `p2p.access.confinement`
+    confined_because: str = ""  # any reason besides its owner's role; it then cannot use the cluster
     # Only with a claim:
     gang: Gang | None = None
     switched_to_indexes: bool = False  # the leader has set `cuda_devices`, because an earlier attempt needed it

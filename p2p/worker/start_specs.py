@@ -167,7 +167,7 @@ class StartSpecs:
         if spec.sources:
             env |= _source_environment(spec.sources)
         if self.credential is not None:
-            env["P2P_TOKEN"] = self.credential(job.claim)
+            env["P2P_TOKEN"] = self.credential(job.claim._replace(is_barred=bool(spec.confined_because)))
         if self.tls_ca is not None:
             env["P2P_TLS_CA"] = self.tls_ca
         if self.traces:

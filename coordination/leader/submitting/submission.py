@@ -42,6 +42,7 @@ from coordination.leader.submitting.similar_jobs import OWN, Pattern, pattern_of
 from coordination.leader.submitting.steps import Publisher, Steps
 from coordination.leader.submitting.user_names import Share
 from coordination.leader.submitting.validator import check_filled, check_size
+from coordination.queue import origins, specs
 from coordination.queue.commands import Needs, NewJob
 from coordination.reads.files.names import Version
 
@@ -98,6 +99,7 @@ class Submission:
         self.shares: list[Share] = []
         self.with_cache: set[int] = set()  # positions
         self.reruns: set[int] = set()  # positions of the jobs that may replace a cached result
+        self.originals: dict[int, str] = {}  # the `rerun_of` of jobs, by position
         self._pattern: Pattern | None = None  # the job before this one
         self._lanes: dict[tuple[Any, ...], str] = {}  # texts of lanes: most jobs of a batch have one in common
         self._tagged: dict[tuple[str, ...], str] = {}  # the same with tags, by the plain text and the tags
@@ -163,6 +165,8 @@ class Submission:
             self._jobs.append(self._resolve(spec))
         except InvalidInput as error:
             raise InvalidInput(join(self._prefix(n), error.field), error.detail) from None
+        if spec.rerun_of:
+            self.originals[n] = spec.rerun_of
         if spec.cache:
             self.with_cache.add(n)
         elif spec.rerun_of and self._jobs[-1].unique_key is None:
@@ -422,8 +426,10 @@ def _with_inputs(
             found = files[name]
             carried[path] = {"name": found.name, "version": found.version, "root": found.root}
     roots = (one["root"] for one in carried.values() if "root" in one)
-    pinned = (files[name] for path, name in inputs.items() if name in files and path not in awaited)
-    large = {one.root for one in pinned if one.size >= LARGE_BYTES}
+    pinned = {path: files[name] for path, name in inputs.items() if name in files and path not in awaited}
+    large = {one.root for one in pinned.values() if one.size >= LARGE_BYTES}
     requires = beside_files(job.requires, large) if large else job.requires
     spec = job.spec[:-1] + b',"inputs":' + json.dumps(carried, separators=(",", ":")).encode() + b"}"
+    if untrusted := [path for path, one in pinned.items() if origins.TAG in one.tags.split()]:
+        spec = specs.changed(spec, {origins.INPUT: untrusted[0]})
     return job._replace(requires=requires, spec=spec, files=tuple(dict.fromkeys((*job.files, *roots))))

@@ -89,6 +89,9 @@ class Submitter:
         jobs, about_images = image_tags.prepared(leader, jobs)
         if (trust := leader.rounds.trust).restricts:
             submission.steps.warnings += trust_rules.warnings(trust, leader.rounds.planner.candidates, jobs)
+        if submission.originals:
+            jobs, about_secrets = await leader.ask(partial(trust_rules.with_authors, jobs, submission.originals))
+            submission.steps.warnings += about_secrets
         if submission.reruns:
             jobs = await leader.ask(partial(with_rerun_keys, jobs, submission.reruns))
         if submission.service_keys:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable
+from itertools import product
 from typing import Any, Literal
 
 from typing_extensions import TypedDict
@@ -13,8 +14,7 @@ from coordination.queue.commands import AttemptNote
 
 MOST_ATTEMPTS, MOST_TRANSITIONS = 300, 1_000  # of one job, the newest
 COPY_FROM = 50  # transitions; ``history`` drops some from 100 on
-_UNCONFINED_ON = "unconfined_on"  # it is not among the `Facts`, so no worker can write it
-ONLY_CONFINED = json.dumps({_UNCONFINED_ON: []})  # the whole note of a member's short job
+ONLY_CONFINED = json.dumps({"unconfined_on": []})  # the whole note of a member's short job
 
 # "read": it read a restored checkpoint. "given": it got a ``checkpoint.json``. "restarted": it started again in spite
 # of a checkpoint. "nothing": no checkpoint was restored. "unseen": none of these was observed.
@@ -42,6 +42,14 @@ class Facts(TypedDict, total=False):
     inactive: int  # its last activity, if it was given up for that
 
 
+class Confinement(TypedDict, total=False):
+    """These keys are not among the `Facts`, so no worker can write them."""
+
+    unconfined_on: list[str]  # the attempt had to be confined, and is so except on these nodes
+    because: str  # why, if not for its owner's role
+    exposed_on: list[str]  # its nodes, if the cluster does not confine an attempt for that reason
+
+
 def add(run: Callable[..., Any], items: Iterable[AttemptNote]) -> None:
     for id, attempt, facts in items:
         job = run("SELECT seq, attempt, moves FROM jobs WHERE id = ? AND attempt >= ?", (id, attempt)).fetchone()
@@ -61,18 +69,12 @@ def of_job(run: Callable[..., Any], seq: int) -> dict[int, Facts]:
     """By attempt."""
     rows = run("SELECT attempt, facts FROM attempt_notes WHERE seq = ?", (seq,))
     notes = {attempt: json.loads(facts) for attempt, facts in rows}
-    for facts in notes.values():
-        facts.pop(_UNCONFINED_ON, None)
+    for facts, key in product(notes.values(), Confinement.__annotations__):
+        facts.pop(key, None)
     return notes
 
 
-def of_confinement(job: str, attempt: int, unconfined_on: list[str]) -> AttemptNote:
-    """The note that an attempt is confined, except on these nodes, where an admin has allowed that."""
-    return AttemptNote(job, attempt, json.dumps({_UNCONFINED_ON: unconfined_on}))
-
-
-def unconfined_on(run: Callable[..., Any], seq: int, attempt: int) -> list[str] | None:
-    """The nodes that `of_confinement` was given, or None if the attempt did not have to be confined."""
+def confinement(run: Callable[..., Any], seq: int, attempt: int) -> Confinement:
     rows = run("SELECT facts FROM attempt_notes WHERE seq = ? AND attempt = ?", (seq, attempt)).fetchall()
-    nodes: list[str] | None = json.loads(rows[0][0]).get(_UNCONFINED_ON) if rows else None
-    return nodes
+    note: Confinement = json.loads(rows[0][0]) if rows else {}
+    return note

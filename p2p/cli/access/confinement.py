@@ -8,7 +8,7 @@ import typer
 
 from coordination.jobs.names import shortened_list
 from coordination.wording import count
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, listing
+from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, listing
 from p2p.cli.client import Client
 from p2p.cli.output.terminal import Table, plain
 from p2p.system.errors import CliError, Failed
@@ -16,6 +16,7 @@ from p2p.system.errors import CliError, Failed
 app = typer.Typer(help="Show or set whether members' jobs are confined.")
 
 COMMAND = "p2pctl cluster confinement"
+TURN_ON = f"{COMMAND} on --untrusted-code"
 MOST_JOBS = 20
 Name = Annotated[str, argument("NAME", "Name of a node or a pool.")]
 
@@ -27,18 +28,27 @@ def confinement(call: Call) -> Answer:
 
 
 @command(app, "on")
-def on(call: Call) -> Answer:
+def on(
+    call: Call,
+    untrusted_code: Annotated[
+        bool, flag("--untrusted-code", "Also confine jobs that may run code of an untrusted node or a member.")
+    ] = False,
+) -> Answer:
     """Confine the jobs of users who are not admins, and give new pools and invites a worker's credential.
 
     Running attempts, and existing pools and machines, stay as they are. Every voter must run this release.
+    --untrusted-code covers jobs that start from files of an untrusted node, and an admin's reruns of members' jobs.
     """
-    return _request(call, {"enabled": True})
+    return _request(call, {"enabled": True} | ({"untrusted_code": True} if untrusted_code else {}))
 
 
 @command(app, "off")
-def off(call: Call) -> Answer:
+def off(
+    call: Call,
+    untrusted_code: Annotated[bool, flag("--untrusted-code", "Only undo `on --untrusted-code`.")] = False,
+) -> Answer:
     """Stop confining members' jobs. Any member can then read the cluster token and become an admin."""
-    return _request(call, {"enabled": False})
+    return _request(call, {"untrusted_code" if untrusted_code else "enabled": False})
 
 
 @command(app, "allow")
@@ -90,6 +100,9 @@ def _shown(state: JsonObject) -> list[str | Table]:
         if state["enabled"]
         else f"confinement is off: a member's job can read the cluster token; to turn it on: {COMMAND} on"
     ]
+    if state["enabled"]:
+        effect = "are confined" if state.get("untrusted_code") else f"only get a warning; to confine them: {TURN_ON}"
+        lines.append(f"jobs that start from files of an untrusted node, and admins' reruns of members' jobs, {effect}")
     rows = [
         [row["node"], "worker's" if row["untrusted"] else "cluster token", _verdict(row, is_on=state["enabled"])]
         for row in state["nodes"]
@@ -103,7 +116,7 @@ def _shown(state: JsonObject) -> list[str | Table]:
     if state["trusted_pools"]:
         lines.append(f"pools whose machines get the cluster token: {', '.join(state['trusted_pools'])}")
     if older := shortened_list(state["older_voters"]):
-        effect = "nothing is confined while one of them leads" if state["enabled"] else "upgrade them first"
+        effect = "jobs may run unconfined while one of them leads" if state["enabled"] else "upgrade them first"
         lines.append(f"voters on an older release: {older}; {effect}")
     return [*lines, *_unconfined_jobs([job["id"] for job in state["unconfined_jobs"]])]
 

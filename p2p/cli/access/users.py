@@ -64,8 +64,13 @@ def set_role(call: Call, name: Name, role: Annotated[RoleName, option("--role", 
     """Change a user's role. The user's tokens stay valid."""
     response = call.client().post(_path(name), {"role": role})
     _say_if_confined(call, name, role)
-    answer = Answer(response, [f"{name} has the role {role}"])
+    answer = Answer(response, [f"{name} has the role {role}", *_ended_invites(response)])
     return _with_offer(call, name, answer) if role == "viewer" else answer
+
+
+def _ended_invites(response: JsonObject) -> list[str]:
+    nodes = ", ".join(response.get("ended_invites", ()))
+    return [f"the user's invites for {nodes} have ended; machines that have already joined stay"] if nodes else []
 
 
 def _say_if_confined(call: Call, name: str, role: str) -> None:
@@ -81,7 +86,7 @@ def remove(call: Call, name: Name) -> Answer:
     pages = (client.get(f"/jobs?user={quote(name, safe='')}&state={state}&limit=1") for state in UNFINISHED)
     has_jobs = any(page["jobs"] for page in pages)
     response = client.delete(path)
-    lines = [f"{name} is removed, with {count(len(response['revoked']), 'token')}"]
+    lines = [f"{name} is removed, with {count(len(response['revoked']), 'token')}", *_ended_invites(response)]
     if has_jobs:
         lines.append(f"unfinished jobs continue; to cancel them: p2pctl cluster users stop {name}")
     lines += [f"a schedule still runs; to delete it: p2pctl jobs schedules drop {one}" for one in response["schedules"]]
@@ -109,11 +114,15 @@ def revoke(
     name: Name,
     id: Annotated[str | None, argument("[ID]", "Id of a token, as `users list` shows it (default: all).")] = None,
 ) -> Answer:
-    """Revoke one or all of a user's tokens. Every node rejects them within seconds, and closes their streams."""
+    """Revoke one or all of a user's tokens. Every node rejects them within seconds, and closes their streams.
+
+    The user's unused invites end too.
+    """
     if id == "":
         raise Usage("ID is empty", "omit it to revoke all of the user's tokens")
     response = call.client().delete(f"{_path(name)}/tokens" + ("" if id is None else f"/{quote(id, safe='')}"))
-    return _with_offer(call, name, Answer(response, [f"{count(len(response['revoked']), 'token')} of {name} revoked"]))
+    lines = [f"{count(len(response['revoked']), 'token')} of {name} revoked", *_ended_invites(response)]
+    return _with_offer(call, name, Answer(response, lines))
 
 
 def _with_offer(call: Call, name: str, answer: Answer) -> Answer:

@@ -328,9 +328,12 @@ def _with_advice(ending: str, job: LocalJob, report: AttemptReport, *, has_faile
         ending += "; for its stack trace: p2pctl logs ID --stack"
     if job.outcome.stop_reason is not None and report.reason != "exit":
         ending += f": {job.outcome.stop_reason}"
-    if has_failed and job.confinement is not None and "work.shared_paths" not in ending:
-        return error_text.joined([ending, denials.explain(job, report.error or "")]) or ""
-    return ending
+    if job.confinement is None:
+        return ending
+    is_explained = "work.shared_paths" in ending
+    denial = denials.explain(job, report.error or "") if has_failed and not is_explained else ""
+    because = (denial or is_explained) and job.spec.confined_because
+    return error_text.joined([ending, denial, f"it was confined, because {because}" if because else ""]) or ""
 
 
 def _warnings_of(job: LocalJob, report: AttemptReport, *, ok: bool, has_failed: bool) -> list[JobWarning]:

@@ -72,6 +72,7 @@ def examples(node: NodeProcess, project: Path) -> list[dict[str, Any]]:
         "params": {"lr": "1e-3", "n": 1, "x": 0.5, "on": True}, "priority": 0, "group": "g", "timeout_seconds": 1.5,
         "max_attempts": 7, "retry_backoff_seconds": 0.0, "depends_on": [f"{before}:ended"], "unique_key": "k",
         "trusted_only": True,
+        "confine": True,
         "nodes": 2, "env": {"A": "010"}, "secrets": {"HF": "HF"}, "cwd": "sub", "grace_seconds": 1.0,
         "lost_after_seconds": 99.0, "fence": "strict", "signal": "group", "cuda_devices": "index", "setup": "true",
         "working_dir": spec_of(node, before)["working_dir"], "links": {"mnt": "/mnt"}, "not_sent": {"rule": ["x"]},

@@ -13,7 +13,7 @@ from coordination.errors import InvalidInput, Refused
 from coordination.jobs import features
 from coordination.jobs.field_types import ShortWord, StrictModel
 from coordination.leader.dispatcher import Dispatcher
-from coordination.queue.commands import CONFINEMENT
+from coordination.queue.commands import CONFINEMENT, ORIGINS
 from coordination.reads.reader import QueueReader
 from coordination.responses import says
 from coordination.wording import plain
@@ -26,12 +26,17 @@ from p2p.api.server.policy import ADMIN, VIEWER, Policy, Routes
 routes = Routes()
 
 MOST_ALLOWED, MOST_JOBS = 1_000, 1_000
+_UNTRUSTED_CODE = (
+    "whether `enabled` also confines a job that starts from files of an untrusted node, and an admin's rerun of a "
+    "member's job; otherwise they get a warning"
+)
 
 
 class ConfinementChange(StrictModel):
     """What to change. Anything that is absent or null stays as it is."""
 
     enabled: bool | None = Field(None, description="whether members' jobs are confined")
+    untrusted_code: bool | None = Field(None, description=_UNTRUSTED_CODE)
     allow: ShortWord | None = Field(None, description="a node or pool that may run them unconfined if it has to")
     disallow: ShortWord | None = Field(None, description="a node or pool for which `allow` is undone")
 
@@ -54,6 +59,7 @@ class Confinement(TypedDict):
     """The state of confinement."""
 
     enabled: bool
+    untrusted_code: Annotated[bool, says(_UNTRUSTED_CODE)]
     has_token: Annotated[bool, says("false if the cluster has no token, and therefore neither users nor credentials")]
     members: Annotated[int, says("number of users who are not admins")]
     allowed: Annotated[list[str], says("nodes and pools that run members' jobs even if they cannot confine them")]
@@ -62,7 +68,7 @@ class Confinement(TypedDict):
     unconfined_jobs: Annotated[
         list[UnconfinedJob], says(f"up to {MOST_JOBS} jobs in progress that started before they had to be confined")
     ]
-    older_voters: Annotated[list[str], says("voters of an older release, which would confine nothing as the leader")]
+    older_voters: Annotated[list[str], says("voters of an older release, which would confine less as the leader")]
 
 
 @routes.get("/confinement", Policy(VIEWER))
@@ -86,9 +92,11 @@ async def change(request: web.Request, body: ConfinementChange) -> Json[Confinem
     they are."""
     node = context(request)
     if not body.model_dump(exclude_none=True):
-        raise InvalidInput("(body)", "must have at least one of enabled, allow and disallow")
+        raise InvalidInput("(body)", "must have at least one of enabled, untrusted_code, allow and disallow")
     if body.enabled:
         confinement.check_voters(node.dispatcher, "confinement")
+    if body.untrusted_code:
+        confinement.check_voters(node.dispatcher, "the confinement of untrusted code", ORIGINS)
     before = (await node.access.stored(confinement.KIND)).get(confinement.NAME)
     record = {"enabled": False, "allowed": [], **(before or {})}
     if body.disallow is not None and body.disallow not in record["allowed"]:
@@ -96,8 +104,7 @@ async def change(request: web.Request, body: ConfinementChange) -> Json[Confinem
     record["allowed"] = sorted({*record["allowed"], *filter(None, [body.allow])} - {body.disallow})
     if len(record["allowed"]) > MOST_ALLOWED:
         raise Refused(409, f"{MOST_ALLOWED} nodes and pools are allowed already", field="allow")
-    if body.enabled is not None:
-        record["enabled"] = body.enabled
+    record |= body.model_dump(include={"enabled", "untrusted_code"}, exclude_none=True)
     await node.access.change(Change(confinement.KIND, confinement.NAME, record, expected=before))
     return answer(request, await _report(node))
 
@@ -108,13 +115,14 @@ async def _report(node: Context) -> Confinement:
     has_token = node.token.current is not None
     return {
         "enabled": bool(record.get("enabled")),
+        "untrusted_code": bool(record.get("untrusted_code")),
         "has_token": has_token,
         "members": sum(user["role"] != "admin" for user in stored[users.USER].values()),
         "allowed": record.get("allowed", []),
         "nodes": _nodes(node),
         "trusted_pools": [name for name, pool in stored["pool"].items() if has_token and pool.get("trusted", True)],
         "unconfined_jobs": await _unconfined_jobs(dispatcher),
-        "older_voters": list(dispatcher.voters_below(CONFINEMENT)),
+        "older_voters": list(dispatcher.voters_below(ORIGINS if record.get("untrusted_code") else CONFINEMENT)),
     }
 
 
@@ -157,7 +165,7 @@ async def _unconfined_jobs(dispatcher: Dispatcher) -> list[UnconfinedJob]:
         return [
             {"id": job, "user": user}
             for (job, seq, attempt), user in sorted(running.items())
-            if reader.unconfined_on(seq, attempt) is None
+            if "unconfined_on" not in reader.confinement(seq, attempt)
         ]
 
     return (await dispatcher.ask(read))[:MOST_JOBS]

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Annotated, Literal
+from contextlib import AbstractAsyncContextManager
+from typing import Annotated, Literal, NotRequired
 
 from aiohttp import web
 from pydantic import Field
 from typing_extensions import TypedDict
 
-from coordination.access.callers import CALLER, RoleName
+from coordination.access.callers import CALLER, Role, RoleName
 from coordination.errors import InvalidInput, Refused
 from coordination.http import authority
 from coordination.jobs.field_types import Number, StrictModel
 from coordination.responses import AsOf, says
 from p2p.access import users
+from p2p.access.invites import Invites
 from p2p.access.records import Change
 from p2p.access.users import Expiry, Issued, UserRecord
 from p2p.api.routes.jobs.queue import Nothing
@@ -88,14 +90,22 @@ class IssuedToken(Issued):
     ]
 
 
-class RevokedTokens(TypedDict):
+class EndedInvites(TypedDict):
+    ended_invites: NotRequired[Annotated[list[str], says("the nodes whose unused invites by this user have lapsed")]]
+
+
+class ChangedUser(UserRecord, EndedInvites):
+    """A user with a new role."""
+
+
+class RevokedTokens(EndedInvites):
     """The tokens that were revoked."""
 
     user: str
     revoked: Annotated[list[str], says("their ids")]
 
 
-class RemovedUser(TypedDict):
+class RemovedUser(EndedInvites):
     """A user who was removed."""
 
     user: str
@@ -150,21 +160,36 @@ async def add(request: web.Request, body: NewUser) -> Json[IssuedToken]:
 
 @routes.post("/users/{name}", Policy(ADMIN))
 @operation("setUser", body=NewRole, example={"role": "viewer"}, path=NAME, problems=(404, 409))
-async def set_role(request: web.Request, body: NewRole) -> Json[UserRecord]:
-    """Changes a user's role. The change applies to all of the user's tokens."""
-    return answer(request, await request.app[USERS].set_role(request.match_info["name"], body.role))
+async def set_role(request: web.Request, body: NewRole) -> Json[ChangedUser]:
+    """Changes a user's role. The change applies to all of the user's tokens, and ends the user's unused invites."""
+    name = request.match_info["name"]
+    if body.role == "admin" and users.role_of(context(request).access, name) is Role.ADMIN:
+        return answer(request, {**await request.app[USERS].set_role(name, body.role), **_listed({})})
+    async with _ending_invites(request) as ended:
+        changed = await request.app[USERS].set_role(name, body.role, *ended.values())
+    return answer(request, {**changed, **_listed(ended)})
+
+
+def _ending_invites(request: web.Request) -> AbstractAsyncContextManager[dict[str, Change]]:
+    node = context(request)
+    return Invites(node.access, node.dispatcher, node.token).ending(request.match_info["name"])
+
+
+def _listed(ended: dict[str, Change]) -> EndedInvites:
+    return {"ended_invites": sorted(ended)} if ended else {}
 
 
 @routes.delete("/users/{name}", Policy(ADMIN))
 @operation("removeUser", body=Nothing, path=NAME, problems=(404, 409))
 async def remove(request: web.Request, body: Nothing) -> Json[RemovedUser]:
-    """Deletes a user with all of the user's tokens, secrets and e-mail address. The user's jobs, files and schedules
-    remain."""
+    """Deletes a user with all of the user's tokens, secrets, unused invites and e-mail address. The user's jobs, files
+    and schedules remain."""
     name = request.match_info["name"]
     schedules = await _due_schedules(context(request), name)
     secrets = await context(request).secrets.deletions_for(name)
-    revoked = await request.app[USERS].remove(name, *secrets, Change(users.EMAIL, name, None))
-    return answer(request, {"user": name, "revoked": revoked, "schedules": schedules})
+    async with _ending_invites(request) as ended:
+        revoked = await request.app[USERS].remove(name, *secrets, Change(users.EMAIL, name, None), *ended.values())
+    return answer(request, {"user": name, "revoked": revoked, "schedules": schedules, **_listed(ended)})
 
 
 @routes.post("/users/{name}/stop", Policy(ADMIN))
@@ -204,20 +229,22 @@ async def issue(request: web.Request, body: NewToken) -> Json[IssuedToken]:
 @routes.delete("/users/{name}/tokens", Policy(ADMIN))
 @operation("revokeTokens", body=Nothing, path=NAME, problems=(404, 409))
 async def revoke_all(request: web.Request, body: Nothing) -> Json[RevokedTokens]:
-    """Revokes all of a user's tokens."""
+    """Revokes all of a user's tokens, and ends the user's unused invites."""
     return await _revoke(request, None)
 
 
 @routes.delete("/users/{name}/tokens/{id}", Policy(ADMIN))
 @operation("revokeToken", body=Nothing, path=NAME | TOKEN_ID, problems=(404, 409))
 async def revoke(request: web.Request, body: Nothing) -> Json[RevokedTokens]:
-    """Revokes one token."""
+    """Revokes one token, and ends all of the user's unused invites."""
     return await _revoke(request, request.match_info["id"])
 
 
 async def _revoke(request: web.Request, id: str | None) -> Json[RevokedTokens]:
     name = request.match_info["name"]
-    return answer(request, {"user": name, "revoked": await request.app[USERS].revoke(name, id)})
+    async with _ending_invites(request) as ended:
+        revoked = await request.app[USERS].revoke(name, id, *ended.values())
+    return answer(request, {"user": name, "revoked": revoked, **_listed(ended)})
 
 
 async def _login(node_context: Context) -> tuple[list[str], str | None]:

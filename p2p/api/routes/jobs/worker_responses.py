@@ -31,6 +31,7 @@ class _Claim(TypedDict):
     array: ArrayPlace | None
     inputs: NotRequired[dict[str, Input]]
     confined: NotRequired[Annotated[bool, says("for a worker with the feature `confine`: it must confine the job")]]
+    confined_because: NotRequired[Annotated[str, says("with `confined`: any reason besides its owner's role")]]
 
 
 class ClaimedJob(_Claim, ClaimedFields, _Sources):

@@ -25,7 +25,7 @@ def shell_body(earlier: Body, record: AnyRecord) -> Body:
     body: dict[str, Any] = {
         name: earlier[name] for name, field in DECLARED.items() if field.in_shell and name in earlier
     }
-    body["interactive"] = True
+    body |= {"interactive": True, "rerun_of": record["id"]}
     values = {**earlier.get("params", {}), **record["params"], "array_index": (record["array"] or {}).get("index")}
     for name in body.keys() & {"env", "cwd", "inputs", "from"} if record["array"] or record["params"] else ():
         body[name] = _filled(body[name], values)

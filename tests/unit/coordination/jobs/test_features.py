@@ -41,6 +41,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "home_program": {"command": ["~/venv/bin/python", "train.py"]},
     "secrets": {"secrets": ["HF_TOKEN"]},
     "trusted_only": {"trusted_only": True},
+    "confine_any": {"confine": True},
     "snapshots": {"outputs": "out"},
     "links": {"working_dir": ROOT, "links": {"data": "/mnt/data"}},
     "stop_early": {"array": 1, "stop_early": "val"},

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
+from coordination.errors import Refused
 from p2p.access.cluster_token import ClusterToken
 from p2p.access.job_credentials import KEY_FILE, Claim, JobCredentials, load_key
 from p2p.api.server.errors import Problem
@@ -24,7 +25,12 @@ def node_running(claim: Claim | None, key: bytes = KEY) -> JobCredentials:
 
 
 def test_credential_names_its_attempt_and_submitter() -> None:
-    assert node_running(JOB).verify(node_running(None).issue(JOB)) == ("a.b/ü", 2, 71, "ann")
+    assert node_running(JOB).verify(node_running(None).issue(JOB)) == ("a.b/ü", 2, 71, "ann", False)
+
+
+def test_barred_credential_is_refused_even_if_a_restarted_node_does_not_know_why() -> None:
+    with pytest.raises(Refused, match="cannot use the cluster"):
+        node_running(JOB).verify(node_running(None).issue(JOB._replace(is_barred=True)))
 
 
 @pytest.mark.parametrize(

@@ -84,3 +84,17 @@ async def test_trusted_only_secret_is_not_given_to_an_untrusted_node_that_has_th
     assert (await leader.dispatcher.attempts.secrets_of(jobs["own"], 1, "own")).values == {"KEY": "third value"}
     assert leader.dispatcher.rounds.trust.secrets == {("ann", "KEY"): True}
     assert not (await team.do("ann", "POST", "/secrets/KEY", {"value": "v", "trusted_only": False}))["trusted_only"]
+
+
+async def test_untrusted_code_has_its_own_switch_which_needs_upgraded_voters(team):
+    dispatcher = team.nodes.a.dispatcher
+    assert not (await team.do("ada", "POST", "/confinement", {"enabled": True}))["untrusted_code"]
+    dispatcher.level, dispatcher.voters_below = lambda: c.ORIGINS - 1, lambda level: ["old"] * (level >= c.ORIGINS)
+    refused = await team.ask("ada", "POST", "/confinement", {"untrusted_code": True})
+    assert refused.status == 409 and "first upgrade these voters: old" in refused.detail
+    dispatcher.level = lambda: c.LEVEL
+    await team.do("ada", "POST", "/confinement", {"untrusted_code": True})
+    state = await team.do("ada", "POST", "/confinement", {"enabled": True})
+    assert state["untrusted_code"] and state["older_voters"] == ["old"] and dispatcher.rounds.trust.confines_code
+    state = await team.do("ada", "POST", "/confinement", {"untrusted_code": False})
+    assert state["enabled"] and not dispatcher.rounds.trust.confines_code

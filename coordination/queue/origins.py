@@ -1,0 +1,83 @@
+"""Records in a job's spec that it may run code of an untrusted node or of a member. `leader.trust_rules` acts on that.
+
+The leader writes `INPUT` and `AUTHOR` when it pins a job's files. The queue writes `ATTEMPTS` in the entry that claims
+an attempt, so the mark precedes whatever that attempt leaves, and outlasts the node. A published version gets `TAG`,
+which outlasts the job.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from coordination.queue import specs
+from coordination.queue.claimed import Claimed
+from coordination.queue.specs import UntrustedAttempts
+from coordination.queue.tables.access import UNTRUSTED_NODE, AccessReads
+
+ATTEMPTS: Final = "untrusted_attempts"
+INPUT: Final = "untrusted_input"
+AUTHOR: Final = "untrusted_author"
+ANY = b'"untrusted_'  # searching for it saves parsing the specs of other jobs
+TAG = "from-untrusted-node"
+
+# For attempts that were claimed without `Claim.origins`.
+_FIRST_UNTRUSTED = (
+    "SELECT attempt, worker FROM (SELECT attempt, worker FROM history WHERE seq = ?1 "
+    "UNION SELECT attempt, worker FROM members WHERE seq = ?1 "
+    "UNION SELECT attempt, worker FROM stored_logs WHERE seq = ?1) "
+    "JOIN access ON kind = ?3 AND name = worker WHERE attempt <= ?2 ORDER BY attempt, worker LIMIT 1"
+)
+
+Run = Callable[..., Any]  # executes a statement
+
+
+def note_claims(run: Run, jobs: Sequence[Claimed], workers: Sequence[str]) -> list[Claimed]:
+    """Marks the attempts that were just claimed on these workers. Returns them with their new specs."""
+    untrusted = [name for name in workers if AccessReads(run).body(UNTRUSTED_NODE, name)]
+    return [
+        _noted(run, job, untrusted, len(workers)) if untrusted or job.attempt > 1 or ANY in job.spec else job
+        for job in jobs
+    ]
+
+
+def _noted(run: Run, job: Claimed, untrusted: Sequence[str], nodes: int) -> Claimed:
+    before = _up_to(run, job.seq, job.spec, job.attempt - 1)
+    has_input = ANY in job.spec and INPUT in specs.parsed(job.spec)
+    if not (before or untrusted or has_input):
+        return job
+    mark = before or UntrustedAttempts(first=job.attempt, last=job.attempt, node="", seen=0, cause="")
+    mark |= {"node": mark["node"] or next(iter(untrusted), ""), "seen": job.attempt, "cause": ""}
+    if before and _restores(job, before):
+        mark["cause"] = "files"
+    elif 0 < len(untrusted) < nodes:  # the members of a gang load what the others send
+        mark |= {"cause": "gang", "node": untrusted[0]}
+    if mark["cause"] or untrusted or has_input:
+        mark["last"] = job.attempt
+    spec = specs.changed(job.spec, {ATTEMPTS: mark})
+    run("UPDATE jobs SET spec = ? WHERE seq = ?", (spec, job.seq))
+    return job._replace(spec=spec)
+
+
+def _restores(job: Claimed, mark: UntrustedAttempts) -> bool:
+    """Checkpoints do not name their attempt. If the previous one is unmarked, it got none, so it wrote these."""
+    if (job.checkpoint is not None or job.saved) and mark["last"] == job.attempt - 1:
+        return True
+    return any(mark["first"] <= snapshot.attempt <= mark["last"] for snapshot in job.snapshots)
+
+
+def _up_to(run: Run, seq: int, spec: bytes, attempt: int) -> UntrustedAttempts | None:
+    """The job's mark. Attempts that were claimed while a voter was older count as descendants of untrusted ones."""
+    if ANY in spec and (mark := specs.parsed(spec).get(ATTEMPTS)):
+        return mark if mark["seen"] >= attempt else mark | {"last": attempt}
+    for first, node in run(_FIRST_UNTRUSTED, (seq, attempt, UNTRUSTED_NODE)).fetchall() if attempt else ():
+        return UntrustedAttempts(first=first, last=attempt, node=node, seen=attempt, cause="")
+    return None
+
+
+def left_untrusted_files(run: Run, id: str) -> bool:
+    """For a finished job. One that did not complete may pass on the files of any attempt."""
+    for seq, spec, attempt, state in run("SELECT seq, spec, attempt, state FROM jobs WHERE id = ?", (id,)).fetchall():
+        if mark := _up_to(run, seq, spec, attempt):
+            return bool(state != "completed" or mark["last"] == attempt)
+    return False

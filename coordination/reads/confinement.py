@@ -1,0 +1,44 @@
+"""What the record of a job or an array says about the confinement of its attempts."""
+
+from __future__ import annotations
+
+import json
+
+from coordination.job_warnings import CONFINED, UNCONFINED, JobWarning, about
+from coordination.jobs.records import JobRecord, add_warnings
+from coordination.queue.origins import Run
+from coordination.queue.tables.attempt_notes import Confinement
+
+_FIRST_MEMBER = (
+    "SELECT id, n.attempt, facts FROM attempt_notes n CROSS JOIN jobs j ON j.seq = n.seq AND j.attempt = n.attempt "
+    "WHERE n.seq > ? AND n.seq < ? AND instr(facts, '\"because\":') LIMIT 1"
+)
+
+
+def describe(record: JobRecord, note: Confinement) -> None:
+    """`note` is that of the newest attempt."""
+    if "unconfined_on" in note:
+        record["unconfined_on"] = note["unconfined_on"]
+        if "because" in note:
+            record["confined_because"] = note["because"]
+    add_warnings(record, _warnings(record["attempt"], note))
+
+
+def of_array(run: Run, after: int, before: int) -> list[JobWarning]:
+    """The warning of the first member that should be confined for another reason than its owner's role."""
+    rows = run(_FIRST_MEMBER, (after, before)).fetchall()
+    return [about(id, one, job=id) for id, attempt, facts in rows for one in _warnings(attempt, json.loads(facts))]
+
+
+def _warnings(attempt: int, note: Confinement) -> list[JobWarning]:
+    because, nodes = note.get("because"), note.get("exposed_on") or note.get("unconfined_on")
+    if not nodes:
+        return [CONFINED(f"attempt {attempt} is confined, because {because}", attempt=attempt)] if because else []
+    if "exposed_on" in note:
+        why = f"although {because}; to confine such jobs: p2pctl cluster confinement on --untrusted-code"
+    elif because:
+        why = f"where it cannot be confined, although {because}"
+    else:
+        why = "where jobs cannot be confined and an admin has allowed that"
+    text = f"attempt {attempt} started unconfined on {', '.join(nodes)}, {why}"
+    return [UNCONFINED(text, attempt=attempt, nodes=nodes)]

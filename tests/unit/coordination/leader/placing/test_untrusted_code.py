@@ -1,0 +1,218 @@
+"""An attempt that may run code of an untrusted node, or an admin's rerun of a member's job, is confined."""
+
+# ruff: noqa: F811 - tests take the imported fixture as a parameter
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from coordination.leader import awaited_files
+from coordination.queue import commands as c
+from coordination.queue.tables.files import Outputs
+from coordination.queue.tables.snapshots import Snapshot
+from tests.unit.coordination.leader.placing.test_next_hosts import SPEC, SUSPECT
+from tests.unit.coordination.leader.placing.test_trust import ABLE, UNABLE, team  # noqa: F401
+from tests.unit.coordination.scheduling.virtual_cluster import box
+
+GANG = {"nodes": 2, "requires": {"routes": "ignore"}}
+FROM_RENTED = "it starts from files that derive from the untrusted node rented"
+
+
+@pytest.fixture
+async def on(team):
+    await team.put("confinement", "members", enabled=True, untrusted_code=True)
+    return team
+
+
+async def claim(team, *workers, features=ABLE):
+    """Returns the job that the last of the workers gets."""
+    team.claims.clear()
+    for worker in workers:
+        await team.join(worker, features)
+    await team.settle()
+    (job,) = team.sent[workers[-1]]
+    return job
+
+
+def tree(job):
+    return Outputs(f"{job['number']:032x}{job['attempt']:032x}", 1, 1)
+
+
+async def stop(team, job, *, saves="snapshot"):
+    """Ends an attempt, and queues its job again."""
+    now, key = team.clock.now, (job["id"], job["attempt"])
+    worker = team.reader.job(job["id"])["worker"]
+    if saves == "snapshot":
+        saved = Snapshot(tree(job), tree(job), resumes=True).packed()
+        team.apply(c.KeepSnapshots(now, (c.JobSnapshot(*key, now, (saved,)),)))
+    elif saves == "checkpoint.json":
+        team.apply(c.Begin(now, worker, (c.Began(*key, now, b"{}"),)))
+    team.apply(c.Finish(now, (c.AttemptDone(*key, worker, False, None, None, None, True, 0, "preempted"),)))
+    await team.settle()
+    await team.dispatcher.begin_term()
+
+
+async def finish(team, job, *, ok=True):
+    worker, now = team.reader.job(job["id"])["worker"], team.clock.now
+    done = c.AttemptDone(job["id"], job["attempt"], worker, ok, None, None, 0, False, now, "exit")
+    team.apply(c.Finish(now, (done._replace(outputs=tree(job).packed()),)))
+    await awaited_files.bind_ready(team.dispatcher, awaited_files.ready(team.reader))
+    await team.settle()
+
+
+def said(team, job):
+    """The warnings about confinement, by code."""
+    found = team.reader.job(job["id"])["warning_details"]
+    return {one["code"]: one["message"] for one in found if one["code"].endswith("confined")}
+
+
+@pytest.mark.parametrize("saves", ["snapshot", "checkpoint.json"])
+async def test_descendants_of_an_untrusted_snapshot_are_confined_after_the_node_is_gone(on, saves):
+    id = await on.send("ada")
+    first = await claim(on, "rented")
+    assert "confined" not in first
+    await stop(on, first, saves=saves)
+    await on.put("untrusted_node", "rented")
+    for attempt in range(2, 6):  # more than a job keeps snapshots
+        job = await claim(on, "own")
+        assert job["confined"] and FROM_RENTED in job["confined_because"]
+        assert f"attempt {attempt} is confined, because {FROM_RENTED}" in said(on, job)["confined"]
+        adopted = (await on.dispatcher.attempts.describe([(id, attempt)]))[id, attempt]
+        assert adopted["confined"] and adopted["confined_because"] == job["confined_because"]
+        await stop(on, job, saves=saves)
+    await finish(on, await claim(on, "own"), ok=False)
+    on.apply(c.Retry(on.clock.now, id))
+    assert (await claim(on, "own"))["confined"]
+
+
+@pytest.mark.parametrize("saves", ["snapshot", "checkpoint.json"])
+async def test_attempt_is_not_confined_if_the_untrusted_node_has_left_nothing(on, saves):
+    await on.send("ada")
+    await stop(on, await claim(on, "rented"), saves=None)
+    for _ in range(2):
+        job = await claim(on, "own")
+        assert "confined" not in job and not said(on, job)
+        await stop(on, job, saves=saves)
+
+
+async def test_snapshot_from_before_the_untrusted_attempt_does_not_confine(on):
+    await on.send("ada")
+    await stop(on, await claim(on, "own"))
+    await stop(on, await claim(on, "rented"), saves=None)
+    assert "confined" not in await claim(on, "own")
+
+
+async def test_attempts_that_were_claimed_while_a_voter_was_older_count_too(on):
+    await on.send("ada")
+    on.dispatcher.level = lambda: 22
+    await stop(on, await claim(on, "rented"))
+    for _ in range(2):
+        await stop(on, await claim(on, "own"))
+    on.dispatcher.level = lambda: c.LEVEL
+    assert FROM_RENTED in (await claim(on, "own"))["confined_because"]
+
+
+async def test_gang_with_one_untrusted_rank_is_confined_and_so_is_its_next_attempt(on):
+    await on.send("ada", **GANG)
+    job = await claim(on, "rented", "own")
+    assert "its gang includes the untrusted node rented" in job["confined_because"]
+    await stop(on, job)
+    assert FROM_RENTED in (await claim(on, "own", "other"))["confined_because"]
+
+
+@pytest.mark.parametrize(
+    ("record", "features", "why_not"),
+    [
+        ({"enabled": True}, ABLE, "p2pctl cluster confinement on --untrusted-code"),
+        ({"enabled": False, "untrusted_code": True}, ABLE, "p2pctl cluster confinement on --untrusted-code"),
+        ({"enabled": True, "untrusted_code": True}, UNABLE, "where it cannot be confined"),
+        ({"enabled": True, "untrusted_code": True}, ABLE - {"confine_any"}, "where it cannot be confined"),
+    ],
+    ids=["existing cluster", "confinement is off", "unable host", "older worker"],
+)
+async def test_job_that_is_not_confined_starts_with_a_warning(team, record, features, why_not):
+    await team.put("confinement", "members", **record)
+    id = await team.send("ada")
+    await stop(team, await claim(team, "rented"))
+    job = await claim(team, "own", features=features)
+    assert not {"confined", "confined_because"} & job.keys()
+    (warning,) = said(team, job).values()
+    assert all(part in warning for part in ("attempt 2 started unconfined on own", FROM_RENTED, why_not))
+    assert not (await team.dispatcher.attempts.describe([(id, 2)]))[id, 2].get("confined")
+
+
+@pytest.mark.parametrize("is_on", [True, False])
+async def test_member_job_stays_confined_and_loses_its_credential_only_with_the_setting(team, is_on):
+    await team.put("confinement", "members", enabled=True, untrusted_code=is_on)
+    await team.send("ann")
+    await stop(team, await claim(team, "rented"))
+    job = await claim(team, "own")
+    assert job["confined"] and ("confined_because" in job) == is_on and "unconfined" not in said(team, job)
+
+
+@pytest.mark.parametrize("worker", ["rented", "own"])
+@pytest.mark.parametrize("array", [{}, {"array": "1"}], ids=["job", "array"])
+async def test_outputs_pass_the_mark_along_a_pipeline(on, worker, array):
+    source = await on.send("ada", **array)
+    for _ in range(2):
+        source = await on.send("ada", **{"from": {"model": source}}, **array)
+    await finish(on, await claim(on, worker))
+    for _ in range(2):
+        job = await claim(on, "own")
+        assert ("its input 'model' derives from" in job.get("confined_because", "")) == (worker == "rented")
+        await finish(on, job)
+
+
+@pytest.mark.parametrize("worker", ["rented", "own"])
+async def test_published_version_keeps_the_mark_when_its_job_is_deleted(on, worker):
+    source = await on.send("ada", publish="model")
+    await on.send("ada", inputs=["model"], depends_on=[source])
+    await finish(on, await claim(on, worker))
+    waited = await claim(on, "own")
+    await finish(on, waited)
+    on.apply(c.Prune(on.clock.now, ("completed",), on.clock.now + 1, -1, 10))
+    assert on.reader.job(source) is None
+    await on.send("ada", inputs=["model"])
+    for job in (waited, await claim(on, "own")):
+        assert job.get("confined", False) == (worker == "rented")
+
+
+@pytest.mark.parametrize("more", [{}, {"array": "1"}, {"unique_key": "key"}, {"cache": True}])
+@pytest.mark.parametrize(("owner", "is_confined"), [("ann", True), ("gone", True), ("ada", False)])
+async def test_admins_rerun_of_a_member_job_is_confined_and_so_is_its_rerun(on, owner, is_confined, more):
+    await on.send(owner)
+    job = await claim(on, "own")
+    for user in ("ada", "a login"):
+        await finish(on, job)
+        await on.send(user, rerun_of=job["id"], **more)
+        job = await claim(on, "own")
+        assert job.get("confined", False) == is_confined
+        assert (f"it reruns a job of the member {owner}" in said(on, job).get("confined", "")) == is_confined
+
+
+async def test_admin_is_told_which_secrets_the_members_code_gets(on):
+    await on.send("ada", rerun_of=await on.send("ann"), secrets=["V=KEY"])
+    assert on.response["warnings"] == ["the code of the member ann gets your secrets: KEY"]
+
+
+async def test_job_can_ask_to_be_confined_while_confinement_is_off(team):
+    await team.put("confinement", "members", enabled=False)
+    await team.send(None, confine=True)
+    job = await claim(team, "own")
+    assert job["confined"] and team.reader.job(job["id"])["unconfined_on"] == []
+
+
+async def test_next_host_prefetches_as_for_a_confined_job(on):
+    await on.start("job", "lost", spec=SPEC | {"user": "ada", "untrusted_author": "ann"})
+    on.offers = {"own": replace(box("own"), features=ABLE)}
+    await on.reclaim()
+    assert await on.pass_time(SUSPECT) == {"own": ["job"]}
+    assert on.hints["own"][0].job["confined"]
+
+
+async def test_array_shows_the_warning_of_a_member(on):
+    array = await on.send("ada", rerun_of=await on.send("ann", requires={"cpus": 999}), array="1")
+    await claim(on, "own")
+    (warning,) = on.reader.array(array)["warnings"]
+    assert warning.startswith(f"{array}.1: attempt 1 is confined, because it reruns a job of the member ann")
