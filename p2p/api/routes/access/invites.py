@@ -226,6 +226,7 @@ def _invites(node_context: Context) -> Invites:
 async def _presented(request: web.Request) -> Invite:
     """The open invite of the request's token. Raises Problem (401), which is delayed after repeated failures."""
     node_context = context(request)
+    await node_context.read_point(request)  # a deposed leader does not know the invites of its successor
     await node_context.access.refresh()  # a new leader's copy may lack a removal that makes the invite lapse
     try:
         return await _invites(node_context).find(request.headers.get(TOKEN.name, ""))

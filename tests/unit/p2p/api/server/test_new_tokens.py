@@ -75,3 +75,10 @@ async def test_only_a_limited_number_of_requests_wait_for_a_leader(team: Team, m
     assert (await team.ask("ann", "GET", "/whoami", **LONG)).status == 503
     await team.nodes.elect(team.nodes.a)
     assert (await team.ask("ann", "GET", "/whoami")).status == 200
+
+
+async def test_deposed_leader_does_not_call_an_unknown_invite_invalid(team: Team) -> None:
+    headers = {"P2P-Join-Token": "p2pjoin_" + secrets.token_urlsafe(32)}
+    assert (await team.nodes.b.ask("GET", "/join", headers=headers)).status == 401
+    lose_majority(team)
+    assert (await team.nodes.a.ask("GET", "/join", headers=headers | {"X-P2P-Deadline-Ms": "50"})).status == 503
