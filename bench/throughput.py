@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
-import orjson
 
 from bench.harness import bearer, new_folder, node, report
+from config import fast_json
 from p2p.runner.protocol import StartSpec
 from p2p.runner.spawn import Start
 from p2p.runner.starts import THREADS
@@ -33,8 +33,8 @@ NEWEST = 1_000  # jobs start in order, so the last to finish is among this many 
 
 
 async def _post(session: aiohttp.ClientSession, path: str, body: Any) -> Any:
-    async with session.post(path, data=orjson.dumps(body), headers={"Content-Type": "application/json"}) as answer:
-        told = orjson.loads(await answer.read())  # the client shares the node's cores
+    async with session.post(path, data=fast_json.dumps(body), headers={"Content-Type": "application/json"}) as answer:
+        told = fast_json.loads(await answer.read())  # the client shares the node's cores
         if answer.status >= 300:
             raise SystemExit(f"{path}: {answer.status} {told}")
         return told

@@ -11,7 +11,7 @@ import json
 import re
 from typing import Any
 
-import orjson
+from config import fast_json
 
 _TOKEN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|//[^\r\n]*|/\*.*?\*/|#[^\r\n]*', re.DOTALL)
 _COMMA = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|,(?=\s*[\]}])', re.DOTALL)
@@ -41,8 +41,8 @@ class Written(float):
 def compact(value: Any) -> bytes:
     """Encodes compact ASCII JSON like `json.dumps`, but five times faster. ``NaN`` becomes ``null``."""
     try:
-        text = orjson.dumps(value)
-    except TypeError:  # an integer beyond 64 bits, a lone surrogate, or a key that is not a string
+        text = fast_json.dumps(value)
+    except fast_json.ERRORS:  # an integer beyond 64 bits, a lone surrogate, or a key that is not a string
         text = b"\xff"
     return text if text.isascii() else json.dumps(value, separators=(",", ":")).encode("ascii")
 
@@ -50,7 +50,7 @@ def compact(value: Any) -> bytes:
 def read(text: bytes | str) -> Any:
     """Decodes JSON that `compact` or an earlier release wrote."""
     try:
-        return orjson.loads(text)
+        return fast_json.loads(text)
     except ValueError:  # a lone surrogate
         return json.loads(text)
 

@@ -14,8 +14,8 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 import apsw
-import orjson
 
+from config import fast_json
 from coordination.queue.commands import NewJob, Pick, is_plain
 
 ROWS = (100, 10, 1)  # rows per INSERT; SQLite caches one compiled statement for each size
@@ -124,4 +124,4 @@ def _for_many(statement: str, rows: int) -> str:
 
 
 def _json(value: Any) -> str:
-    return orjson.dumps(value, option=orjson.OPT_NON_STR_KEYS).decode()
+    return fast_json.dumps_with_int_keys(value).decode()

@@ -12,8 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import repeat, takewhile
 from typing import Any, NamedTuple
 
-import orjson
-
+from config import fast_json
 from coordination.jobs.lane import Head
 from coordination.queue.rows import rows_as
 
@@ -151,10 +150,10 @@ class PendingLanes:
             return {}
         # Use one statement and one row, because each of them releases the GIL and has to win it back from a busy event
         # loop.
-        ((found,),) = self._run(self._q["ready_heads"], (orjson.dumps(shapes).decode(), limit)).fetchall()
+        ((found,),) = self._run(self._q["ready_heads"], (fast_json.dumps(shapes).decode(), limit)).fetchall()
         return {
             shape: rows_as(Head, zip(numbers, priorities, repeat(shape)))
-            for shape, numbers, priorities in orjson.loads(found)
+            for shape, numbers, priorities in fast_json.loads(found)
         }
 
     def given_up(self, lanes: Iterable[ReadyLane], since_ms: int, upto_ms: int) -> list[GivenUp]:

@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-import orjson
-
+from config import fast_json
 from coordination.jobs.features import of_command
 from coordination.jobs.fields import DEFAULTS, PER_REQUEST
 from coordination.jobs.job import JobSpec
@@ -50,7 +49,7 @@ class Pattern(NamedTuple):
         if self.job.files and runs_uv(command) != self.runs_uv:
             return None
         own = {"command": command} if name is None else {"command": command, "name": name}
-        spec = orjson.dumps(own)[:-1] + self.tail
+        spec = fast_json.dumps(own)[:-1] + self.tail
         return NewJob._make((new_id(), *self.job[1:_SPEC], spec, *self.job[_SPEC + 1 :]))  # `_replace` is twice as slow
 
 
@@ -64,7 +63,7 @@ def pattern_of(body: Any, spec: JobSpec, job: NewJob) -> Pattern | None:
     if others is None or len(job.spec) > MAX_JOB_BYTES // 2:
         return None
     own = {"command": spec.command} if spec.name is None else {"command": spec.command, "name": spec.name}
-    head = orjson.dumps(own)[:-1]
+    head = fast_json.dumps(own)[:-1]
     pinned = spec.requires is not None and (spec.requires.node is not None or bool(spec.requires.not_nodes))
     lasts = not pinned and all(getattr(spec, name) == DEFAULTS[name] for name in PER_REQUEST)
     if not job.spec.startswith(head):
@@ -75,8 +74,8 @@ def pattern_of(body: Any, spec: JobSpec, job: NewJob) -> Pattern | None:
 def _others(body: dict[str, Any]) -> bytes | None:
     """Unlike ``==``, comparing these bytes distinguishes 1 from 1.0 and from true."""
     try:
-        return orjson.dumps(body | _OWN_BLANKED)
-    except TypeError:
+        return fast_json.fingerprint(body | _OWN_BLANKED)
+    except fast_json.ERRORS:
         return None
 
 

@@ -14,7 +14,7 @@ from p2p.deploy.ssh.output import last_lines
 from p2p.deploy.ssh.remote import Broken, Remote
 from p2p.system.errors import CliError, Failed, Unreachable
 
-PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11", "python")
+PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11", "python3.15", "python")
 PROBE_SECONDS = 20.0  # after login; a slower host is considered hung
 
 # Picks the first Python that has venv and ensurepip, or else the first that is new enough. The first line is

@@ -4,6 +4,7 @@ allows."""
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -14,10 +15,11 @@ import uv
 from tests.support.platforms.programs import from_conda
 from tests.support.repository import ROOT
 
-NEWEST_PYTHON = "3.14"  # the newest for which every dependency has a wheel
+NEWEST_PYTHON = "3.15"  # the newest for which every dependency has a wheel
 TOOLS = ("pytest", "pytest-asyncio", "pytest-xdist", "hypothesis")  # any version, since users do not need them
 SMOKE = (
     "tests/unit/test_packages.py",
+    "tests/unit/coordination/leader/submitting/test_validation_reuse.py",  # compares encoded JSON
     "tests/unit/coordination/leader/test_new_leader.py",  # depends on the order of asyncio's callbacks
     "tests/cluster/jobs/test_one_node.py::test_process_gets_its_exact_arguments_and_its_result_and_logs_are_kept",
     "tests/cluster/jobs/test_one_node.py::test_job_survives_a_killed_node_and_keeps_its_exit_code",
@@ -60,3 +62,15 @@ def test_lowest_versions_of_the_dependencies_work(tmp_path):
     calm = ("-W", "ignore::DeprecationWarning")  # old packages trigger these in each other
     tests = ("-m", "not campaign", *SMOKE, *USERS_OF_LIBRARIES)
     run(python, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/t", *calm, *tests)
+
+
+@pytest.mark.campaign("versions")
+@pytest.mark.parametrize("machine", ["x86_64", "aarch64"])
+@pytest.mark.parametrize("minor", range(11, int(NEWEST_PYTHON.partition(".")[2]) + 1), ids="3.{}".format)
+def test_every_dependency_has_a_wheel_for_the_documented_glibc(tmp_path, minor, machine):
+    """pip takes the newest version, and compiles it if only older ones have a suitable wheel."""
+    glibc = re.search(r"glibc 2\.(\d+)", (ROOT / "docs/reference/limits.md").read_text())[1]
+    target = ("--python-version", f"3.{minor}", "--python-platform", f"{machine}-manylinux_2_{glibc}")
+    resolve, newest = (uv.find_uv_bin(), "pip", "compile", "--python", sys.executable, *target), tmp_path / "newest.txt"
+    run(*resolve, "--extra", "traces", "--output-file", newest, "pyproject.toml")
+    run(*resolve, "--only-binary", ":all:", newest)

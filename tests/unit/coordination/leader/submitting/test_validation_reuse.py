@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from config.json_text import Written
 from coordination.errors import InvalidInput
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
@@ -56,6 +57,11 @@ def test_job_is_independent_of_the_previous_job_in_the_batch() -> None:
         some = {name: dice.choice(VALUES[name]) for name in {"command", *names}}
         bodies = [{**some, **{name: dice.choice(VALUES[name]) for name in dice.sample(names, 1)}} for _ in range(6)]
         assert made(bodies) == [made([body])[0] for body in bodies]
+
+
+def test_notation_of_a_number_is_not_taken_from_the_previous_job() -> None:
+    bodies = [{"command": ["true"], "env": {"A": number}} for number in (1.1, Written("1.10"), Written("1.100"), 1.1)]
+    assert made(bodies) == [made([body])[0] for body in bodies]
 
 
 def one_by_one(requests: list[tuple[Any, dict[str, Any]]], *, follows: bool) -> list[Any]:
