@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import hashlib
+import re
 import smtplib
 import socket
 import ssl
@@ -24,6 +25,8 @@ from p2p.monitoring.alerting.delivery.notice import DeliveryFailed, Notice
 MAX_SUBJECT_CHARS = 300
 MAX_RESPONSE_CHARS = 200
 LOGIN_REQUIRED = 530
+_FULL_NAME = re.compile(r"(?!localhost\.)((?!-)[a-zA-Z0-9-]{1,63}(?<!-)\.)+[a-zA-Z][a-zA-Z0-9-]{0,62}(?<!-)")
+_ABOUT_EHLO = re.compile(r"\s(HELO|EHLO)\s", re.IGNORECASE)  # servers often delay this rejection until a later command
 
 
 class Mail:
@@ -41,9 +44,10 @@ class Mail:
         """Each message has its own connection."""
 
     def _send(self, message: str) -> None:
-        is_ready = False
+        is_ready, name = False, ""
         try:
             with closing(self._connect()) as smtp:
+                name = smtp.local_hostname = _own_name(smtp)
                 self._prepare(smtp)
                 is_ready = True
                 smtp.sendmail(self._settings.sender or "", [self._recipient], message)
@@ -51,14 +55,14 @@ class Mail:
                     smtp.quit()
         except smtplib.SMTPRecipientsRefused as error:
             code, response = error.recipients[self._recipient]
-            why = f"the mail server rejected the address: {_text(code, response)}"
+            why = f"the mail server {_rejection(error, _text(code, response), name)}"
             raise DeliveryFailed(why, retry=code < 500 or code == LOGIN_REQUIRED, only_this=True) from None
         except smtplib.SMTPResponseException as error:
             is_final = is_ready and error.smtp_code >= 500 and error.smtp_code != LOGIN_REQUIRED
             is_login = isinstance(error, smtplib.SMTPAuthenticationError)  # its text may repeat the credentials
             is_data = isinstance(error, smtplib.SMTPDataError)
             said = _text(error.smtp_code, error.smtp_error)
-            why = f"rejected the login ({error.smtp_code})" if is_login else f"responded with {said}"
+            why = f"rejected the login ({error.smtp_code})" if is_login else _rejection(error, said, name)
             raise DeliveryFailed(f"the mail server {why}", retry=not is_final, only_this=is_data) from None
         except (OSError, UnicodeError) as error:
             why = plain(getattr(error, "strerror", None) or error)[:MAX_RESPONSE_CHARS]
@@ -67,7 +71,7 @@ class Mail:
 
     def _connect(self) -> smtplib.SMTP:
         settings, seconds = self._settings, self._timeout_seconds
-        where = (settings.host or "", settings.effective_port, socket.gethostname())
+        where = (settings.host or "", settings.effective_port, "unknown")  # without a name, smtplib would query DNS
         if settings.security == "tls":
             return smtplib.SMTP_SSL(*where, timeout=seconds, context=self._context())
         return smtplib.SMTP(*where, timeout=seconds)
@@ -91,6 +95,21 @@ class Mail:
         code, response = smtp.docmd("AUTH", f"PLAIN {credentials}")
         if code != 235:
             raise smtplib.SMTPAuthenticationError(code, response)
+
+
+def _own_name(smtp: smtplib.SMTP) -> str:
+    """The argument of EHLO, which must be a full domain name or an address literal (RFC 5321 §4.1.1.1)."""
+    if _FULL_NAME.fullmatch(name := socket.gethostname().removesuffix(".")):
+        return name
+    assert smtp.sock is not None
+    address = smtp.sock.getsockname()[0].partition("%")[0]
+    return f"[IPv6:{address}]" if ":" in address else f"[{address}]"
+
+
+def _rejection(error: smtplib.SMTPException, said: str, name: str) -> str:
+    if isinstance(error, smtplib.SMTPHeloError) or (name and _ABOUT_EHLO.search(f"{said} ")):
+        return f"rejected this node's name in EHLO, {name}: {said}"
+    return f"responded with {said}"
 
 
 def compose(notice: Notice, sender: str, recipient: str) -> str:

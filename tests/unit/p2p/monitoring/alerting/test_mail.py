@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import ssl
 from pathlib import Path
 from typing import Any
@@ -70,6 +71,65 @@ async def test_only_a_rejected_address_or_message_is_permanent(command: str, res
         server.responses[command] = response
         await send(server)
     assert failure.value.retry is retry
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        *("gpu1", "", "(none)", "gpu_1.example.org", "größe.example.org", "a b.example.org", "-a.example.org"),
+        *("a..org", "192.0.2.1", "localhost.localdomain", "a" * 64 + ".org", "a.org\n"),
+    ],
+)
+async def test_ehlo_has_an_address_literal_without_a_full_host_name(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(socket, "gethostname", lambda: name)
+    with SmtpServer() as server:
+        await send(server)
+    assert server.commands[0] == "ehlo [127.0.0.1]"
+
+
+@pytest.mark.parametrize("name", ["gpu-1.Example.org", "1.xn--bcher-kva.example."])
+async def test_ehlo_has_the_full_host_name(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(socket, "gethostname", lambda: name)
+    with SmtpServer() as server:
+        await send(server)
+    assert server.commands[0] == f"ehlo {name.removesuffix('.')}"
+
+
+async def test_ehlo_has_an_ipv6_literal_on_an_ipv6_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(socket, "gethostname", lambda: "gpu1")
+    try:
+        server = SmtpServer(host="::1")
+    except OSError:
+        pytest.skip("this host has no IPv6")
+    with server:
+        await send(server, host="::1")
+    assert server.commands[0] == "ehlo [IPv6:::1]"
+
+
+@pytest.mark.parametrize(
+    ("commands", "response"),
+    [
+        (["rcpt"], "504 5.5.2 <gpu1.lan>: Helo command rejected: need fully-qualified hostname"),
+        (["mail"], "550 Access denied - Invalid HELO name"),
+        (["ehlo", "helo"], "501 Syntactically invalid argument"),
+    ],
+)
+async def test_error_names_a_rejected_host_name(
+    commands: list[str], response: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(socket, "gethostname", lambda: "gpu1.lan")
+    with SmtpServer() as server, pytest.raises(DeliveryFailed) as failure:
+        server.responses = dict.fromkeys(commands, response)
+        await send(server)
+    assert str(failure.value) == f"the mail server rejected this node's name in EHLO, gpu1.lan: {response}"
+
+
+@pytest.mark.parametrize("response", ["554 <p2p@example.org>: Sender address rejected", "550 <helo@a.org>: unknown"])
+async def test_error_does_not_guess_why_a_recipient_was_refused(response: str) -> None:
+    with SmtpServer() as server, pytest.raises(DeliveryFailed) as failure:
+        server.responses["rcpt"] = response
+        await send(server)
+    assert str(failure.value) == f"the mail server responded with {response}"
 
 
 async def test_rejected_login_is_retried_and_does_not_reveal_the_password() -> None:
