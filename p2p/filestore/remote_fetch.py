@@ -12,6 +12,7 @@ import hashlib
 import http.client
 import json
 import os
+import re
 import shutil
 import socket
 import string
@@ -25,12 +26,17 @@ from typing import Any
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
 from config.urls import USER_AGENT, without_passwords
+from coordination.wording import span
+from p2p.system.retry_after import seconds_of
 
 ORDER, CONTENT, ANSWER = "order.json", "content", "answer.json"
-TRIES = 5  # for an interrupted download; each try resumes the last
+WAITING = "waiting"  # a file beside the content, which gives the reason while the download pauses
+TRIES = 5  # in a row without progress; each try resumes the last
+MAX_WAIT_SECONDS, SHORT_WAIT_SECONDS = 600.0, 10.0  # in all, for the pauses that a server requests between those tries
 SILENCE_SECONDS, PROBE_SECONDS = 60.0, 5.0
-NOT_FOUND, UNREACHABLE = "not found", "unreachable"  # causes of a failure
-PIECE_BYTES = 1 << 20
+NOT_FOUND, UNREACHABLE, BUSY = "not found", "unreachable", "busy"  # causes of a failure
+PIECE_BYTES = 64 << 10  # less than this does not count as progress
+_RANGE = re.compile(r"bytes (\d{1,20})-\d+/(\d{1,20})?")
 _DRIVERS = {"s3": "s3fs", "gs": "gcsfs", "gcs": "gcsfs", "hf": "huggingface_hub", "az": "adlfs", "abfs": "adlfs"}
 # The metadata keys that identify a file's version.
 _MARKS = ("etag", "md5hash", "blob_id", "generation", "lastmodified", "last_modified", "updated", "mtime", "created")
@@ -110,39 +116,63 @@ def _encoded(url: str) -> str:
 
 def _fetch_file(url: str, target: Path, mark: str) -> str | None:
     headers: dict[str, str] = json.loads(mark) if mark else {}
-    problem: Exception | None = None
     opener, encoded = urllib.request.build_opener(_BasicAuth(url)), _encoded(url)
     opener.addheaders = [("User-Agent", USER_AGENT)]
     target.touch()
-    for number in range(TRIES):
-        time.sleep(number)
-        have = target.stat().st_size
+    failures, furthest, waited, note = 0, 0, 0.0, target.with_name(WAITING)
+    while True:
+        status, pause = 0, 0.0
         try:
             request = urllib.request.Request(encoded, headers={"Accept-Encoding": "identity", **headers})  # noqa: S310
             with opener.open(request, timeout=SILENCE_SECONDS) as answer:
-                have = have if answer.status == 206 else 0
-                with target.open("ab" if have else "wb") as file:
-                    mark, headers = _read(answer.headers)
-                    shutil.copyfileobj(answer, file, PIECE_BYTES)
-                    have, wanted = file.tell(), have + int(answer.headers.get("Content-Length") or file.tell() - have)
-            if have == wanted:
-                return mark
-            problem = CannotFetch(f"ended after {have} of {wanted} bytes")
+                mark, headers = _read(answer.headers)
+                if not (problem := _store(answer, target)):
+                    return mark
         except urllib.error.HTTPError as error:
-            if error.code == 304:
+            error.close()
+            if (status := error.code) == 304:
                 return None
-            if error.code in (404, 410):
-                raise CannotFetch(f"{shown(url)}: {error.code} {error.reason}", NOT_FOUND) from None
-            problem = CannotFetch(f"{error.code} {error.reason}")
-            if error.code < 500 and error.code != 429:
-                break
+            problem, pause = f"{status} {error.reason}", seconds_of(error.headers.get("Retry-After"))
+            if status < 500 and status != 429:
+                raise CannotFetch(f"{shown(url)}: {problem}", NOT_FOUND if status in (404, 410) else "") from None
         except (OSError, http.client.HTTPException) as error:
-            problem = error
+            problem = str(error)
             if getattr(error, "errno", None) == errno.ENOSPC:
                 break
+        have, failures = target.stat().st_size, failures + 1
+        if have >= furthest + PIECE_BYTES:  # bytes that a server sends again are no progress
+            failures, furthest, waited = 0, have, 0.0
+        if failures == TRIES:
+            break
+        limit = SHORT_WAIT_SECONDS if mark and not have else MAX_WAIT_SECONDS  # the job can use the cached copy
+        if waited + pause > limit:
+            problem += f", and the server asks to wait for more than {span(limit)}"
+            break
+        waited += pause
+        if pause > failures:
+            note.write_text(f"the server responded with {status}, and asked to wait for {span(pause)}")
+        time.sleep(max(pause, failures))
+        note.unlink(missing_ok=True)
         if "Range" in headers:
-            headers["Range"] = f"bytes={target.stat().st_size}-"
-    raise CannotFetch(f"{shown(url)}: {problem}")
+            headers["Range"] = f"bytes={have}-"
+    raise CannotFetch(f"{shown(url)}: {problem}", BUSY if waited > SHORT_WAIT_SECONDS else "")
+
+
+def _store(answer: http.client.HTTPResponse, target: Path) -> str:
+    """Writes the body to the file. Returns why the file is incomplete, or "". A server may send less of a range than
+    was requested."""
+    have, total = 0, 0
+    if answer.status == 206:
+        have = target.stat().st_size
+        if given := _RANGE.match(answer.headers.get("Content-Range", "")):
+            if int(given[1]) > have:
+                return f"the server skipped from byte {have} to {given[1]}"
+            have, total = int(given[1]), int(given[2] or 0)
+    with target.open("r+b") as file:
+        file.truncate(file.seek(have))
+        shutil.copyfileobj(answer, file, PIECE_BYTES)
+        have, wanted = file.tell(), total or have + int(answer.headers.get("Content-Length") or file.tell() - have)
+    return "" if have == wanted else f"ended after {have} of {wanted} bytes"
 
 
 def _read(given: Mapping[str, str]) -> tuple[str, dict[str, str]]:
@@ -161,16 +191,41 @@ def install_command(url: str) -> str:
 
 
 def _fetch_by_driver(url: str, target: Path, mark: str) -> str | None:
+    """s3fs and adlfs read public data without credentials only on request. gcsfs and the hub's driver do it unasked."""
+    try:
+        return _fetch_with({}, url, target, mark)
+    except Exception as error:
+        # Rejected credentials stay an error. Azure's message is the same if a configured identity fails.
+        is_of_azure = str(error).startswith("DefaultAzureCredential failed") and not os.environ.get("AZURE_CLIENT_ID")
+        if not is_of_azure and type(error).__name__ != "NoCredentialsError":
+            raise
+        lack = str(error)
+    try:
+        return _fetch_with({scheme: {"anon": True} for scheme in re.findall(r"(\w+)://", url)}, url, target, mark)
+    except Exception as error:
+        problem = error if isinstance(error, CannotFetch) else f"{shown(url)}: {type(error).__name__}: {error}"
+        raise CannotFetch(f"{problem} (tried anonymously, after: {' '.join(lack.split())})") from None
+
+
+def _fetch_with(options: dict[str, Any], url: str, target: Path, mark: str) -> str | None:
     scheme = urlsplit(url).scheme
     try:
         from fsspec.core import url_to_fs
 
-        system, top = url_to_fs(url)
+        system, top = url_to_fs(url, **options)
     except ImportError:
         install = install_command(url)
         raise CannotFetch(f"{scheme}:// needs a driver in the Python environment of this node: {install}") from None
+    if type(getattr(system, "sync_credential", None)).__name__ == "DefaultAzureCredential":
+        system.sync_credential.get_token("https://storage.azure.com/.default")  # a request would retry this for minutes
     named, top, revision = _pinned(system, top) if scheme == "hf" else (top, top, "")
-    found: dict[str, dict[str, Any]] | list[str] = system.find(top, detail=True)
+    try:
+        found: dict[str, dict[str, Any]] | list[str] = system.find(top, detail=True)
+    except Exception as error:  # a public file is often in a bucket that only its owner may list
+        is_denied = isinstance(error, PermissionError) or getattr(error, "code", 0) == 401 or "Forbidden" in str(error)
+        if not is_denied or not system.isfile(top):
+            raise
+        found = [top]
     if isinstance(found, list):  # adlfs omits the details of a single file
         found = {name: system.info(name) for name in found}
     files = {name: info for name, info in found.items() if not name.endswith("/")}  # some stores keep folders as files

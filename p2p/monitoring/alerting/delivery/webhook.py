@@ -11,7 +11,6 @@ import os
 import re
 import time
 import urllib.request
-from email.utils import parsedate_to_datetime
 from urllib.parse import urlsplit
 
 import aiohttp
@@ -20,9 +19,9 @@ from yarl import URL
 from config.settings import is_loopback
 from config.urls import USER_AGENT
 from p2p.monitoring.alerting.delivery.notice import DeliveryFailed, Notice
+from p2p.system.retry_after import seconds_of
 
 MAX_TEXT = 2_000  # the limit of Discord; Slack accepts more
-MAX_RETRY_AFTER_SECONDS = 86_400.0
 LATE_SECONDS = 90.0
 _MENTION = re.compile(r"@(?=(?:all|channel|everyone|here)\b)", re.IGNORECASE)
 ICONS = {"info": ":information_source:", "warning": ":warning:", "critical": ":rotating_light:"}
@@ -127,14 +126,3 @@ def duration(seconds: float) -> str:
     if seconds < 90:
         return f"{max(seconds, 0):.0f} s"
     return f"{seconds / 60:.0f} min" if seconds < 5400 else f"{seconds / 3600:.1f} h"
-
-
-def seconds_of(retry_after: str | None) -> float:
-    """Parses Retry-After (RFC 9110 §10.2.3), which is seconds or a date. Returns 0 if it is neither."""
-    value = (retry_after or "").strip()
-    if value.isascii() and value.isdigit():
-        return min(float(value), MAX_RETRY_AFTER_SECONDS)
-    try:
-        return min(max(parsedate_to_datetime(value).timestamp() - time.time(), 0.0), MAX_RETRY_AFTER_SECONDS)
-    except (TypeError, ValueError, OverflowError):
-        return 0.0

@@ -19,7 +19,7 @@ from typing import NamedTuple
 from config.urls import is_of_hub
 from coordination.jobs.lane import url_tag
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.remote_fetch import NOT_FOUND, UNREACHABLE, Revision, shown
+from p2p.filestore.remote_fetch import BUSY, NOT_FOUND, UNREACHABLE, Revision, shown
 from p2p.filestore.shared_work import SharedWork
 from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
 from p2p.transfer.content import digest_of
@@ -145,7 +145,7 @@ class RemoteInputs:
             failure = error
         if failure.cause == DENIED:
             raise Denied(f"its input {shown(remote.url)} is not downloaded for a member's job: {failure}")
-        if may_ask and failure.cause != NOT_FOUND:
+        if may_ask and failure.cause not in (NOT_FOUND, BUSY):  # each helper would wait for a busy server again
             try:
                 node, cached = await self._helpers.ask(remote.key, remote.url, lambda n: remote.tell(f"on node {n}"))
                 return await self._get(remote, partial(self._adopt, Copy.of(cached), node))
@@ -183,7 +183,8 @@ class RemoteInputs:
         remote.tell()
         if remote.access == OF_NODE:
             remote.newest = remote.newest or await self._files.run(self._of_older_release, remote.url)
-        known, fetch = remote.newest, partial(download, self._files, remote.url, probe=probe, access=remote.access)
+        known = remote.newest
+        fetch = partial(download, self._files, remote.url, probe=probe, access=remote.access, on_wait=remote.tell)
         if probe and self._helpers.are_needed_for(remote.url):
             raise DownloadFailed(f"{shown(remote.url)}: this node could not download from there recently", UNREACHABLE)
         root, mark = await fetch(known.mark if known else "")

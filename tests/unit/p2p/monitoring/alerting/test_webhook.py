@@ -17,7 +17,8 @@ from config.settings import AlertSettings
 from coordination.events import EventBus
 from p2p.monitoring.alerting.delivery.notice import Notice
 from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
-from p2p.monitoring.alerting.delivery.webhook import Webhook, body, proxy_of, seconds_of, text
+from p2p.monitoring.alerting.delivery.webhook import Webhook, body, proxy_of, text
+from p2p.system.retry_after import seconds_of
 from tests.support.patience import HUNG
 from tests.unit.p2p.monitoring.alerting.receiver import CUT, HANG, Receiver, cleared, raised, until
 

@@ -53,9 +53,9 @@ async def files(tmp_path: Path) -> AsyncIterator[Any]:
 @pytest.mark.system
 async def test_unchanged_files_are_not_downloaded_for_a_new_commit_or_after_an_upgrade(hub: Hub, files: Any) -> None:
     hub.push("org/model", {"weights": b"123"})
-    mark = (await download(files, "hf://org/model", "", probe=False))[1]
+    mark = (await download(files, "hf://org/model", "", probe=False, on_wait=print))[1]
     commit, of_older_release = hub.push("org/model", {"weights": b"123"}), mark.partition(" ")[0]
-    root, mark = await download(files, "hf://org/model", of_older_release, probe=False)
+    root, mark = await download(files, "hf://org/model", of_older_release, probe=False, on_wait=print)
     assert (root, hub.sent["org/model"]) == (None, 3)
     assert json.loads(mark.partition(" ")[2]) == [REPOSITORY, "main", commit, ""]
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from config.settings import FileSettings
-from p2p.filestore.remote_fetch import NOT_FOUND, UNREACHABLE
+from p2p.filestore.remote_fetch import BUSY, NOT_FOUND, UNREACHABLE
 from p2p.filestore.tree_cache import TreeCache
 from p2p.transfer.content import digest_of
 from p2p.transfer.download import Unavailable
@@ -116,6 +116,15 @@ async def test_no_other_node_is_asked_for_a_url_that_does_not_exist(world):
     with pytest.raises(Unavailable, match="404"):
         await world.read("n1")
     assert world.served == [("n1", 404)]
+
+
+async def test_no_other_node_is_asked_after_a_long_wait_for_the_server(world, monkeypatch):
+    async def give_up(*_: Any, **__: Any) -> None:
+        raise DownloadFailed("429 Too Many Requests", BUSY)
+
+    monkeypatch.setattr(remote, "download", give_up)
+    with pytest.raises(Unavailable, match=r"^429 Too Many Requests$"):
+        await world.read("n1")
 
 
 async def test_url_of_the_node_itself_is_neither_shared_nor_downloaded_for_others(world):
