@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Annotated
 
 import typer
@@ -13,7 +14,10 @@ from p2p.cli.client import Client
 from p2p.cli.output.terminal import Table, plain
 from p2p.system.errors import CliError, Failed
 
-app = typer.Typer(help="Show or set whether members' jobs are confined.")
+app = typer.Typer(
+    help="Show or set whether members' jobs are confined.\n\n"
+    "With --json, an admin also gets the names of each node's variables that confined jobs do not inherit."
+)
 
 COMMAND = "p2pctl cluster confinement"
 TURN_ON = f"{COMMAND} on --untrusted-code"
@@ -24,7 +28,11 @@ Name = Annotated[str, argument("NAME", "Name of a node or a pool.")]
 @listing(app)
 def confinement(call: Call) -> Answer:
     """Show whether members' jobs are confined, and which nodes can confine them."""
-    return _request(call, None)
+    answer = _request(call, None)
+    if call.as_json:
+        with suppress(Failed):  # the caller is no admin, or the node runs an older release
+            answer.data["withheld_variables"] = call.client().get("/withheld-variables")
+    return answer
 
 
 @command(app, "on")
