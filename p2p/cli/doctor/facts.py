@@ -150,6 +150,7 @@ class ConfinementFacts:
     trusted_pools: tuple[str, ...] = ()
     older_voters: tuple[str, ...] = ()
     unconfined_jobs: int = 0
+    is_exposed: bool = False  # an admin's job may run untrusted code, which the cluster could confine
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -228,17 +228,20 @@ def archive(c: ClusterFacts) -> list[Finding]:
 def confinement(c: ClusterFacts) -> list[Finding] | None:
     """Only warnings, because a cluster of an earlier release was healthy without it."""
     state, command = c.confinement, "p2pctl cluster confinement"
-    if state is None or not (state.members or state.trusted_pools):
+    if state is None or not (state.members or state.trusted_pools or state.is_exposed):
         return None
-    if not state.is_on:
+    if not state.is_on and (state.members or state.trusted_pools):
         who = ["members' jobs"] * bool(state.members) + ["the machines of pools"] * bool(state.trusted_pools)
         fix = "upgrade every voter, and then run: " * bool(state.older_voters) + f"{command} on"
         return [warning("confinement", f"confinement is off, so {' and '.join(who)} can read the cluster token", fix)]
     if state.older_voters:
-        says = f"a leader of an older release would confine nothing: {few(list(state.older_voters))}"
+        says = f"a leader of an older release would confine less: {few(list(state.older_voters))}"
         return [warning("confinement", says, "finish the upgrade: p2pctl fleet upgrade")]
     if state.unconfined_jobs:
         return [warning("confinement", "some jobs of members started earlier, and still run unconfined", command)]
+    if state.is_exposed:
+        says = "an admin's job runs unconfined if it starts from files of an untrusted node, or reruns a member's job"
+        return [warning("confinement", says, f"{command} on --untrusted-code")]
     return []
 
 

@@ -97,12 +97,14 @@ def _sentences(value: Any) -> tuple[str, ...]:
 
 
 def _confinement(page: dict[str, Any]) -> ConfinementFacts:
+    has_untrusted = bool(whole(page.get("members"))) or any(row.get("untrusted") for row in rows(page.get("nodes")))
     return ConfinementFacts(
         is_on=page.get("enabled") is True,
         members=whole(page.get("members")),
         trusted_pools=names(page.get("trusted_pools")),
         older_voters=names(page.get("older_voters")),
         unconfined_jobs=len(rows(page.get("unconfined_jobs"))),
+        is_exposed=has_untrusted and page.get("untrusted_code") is False,  # an older release lacks the field
     )
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from config.settings import ROOT
-from p2p.cli.doctor import judge_cluster, judge_gpus, judge_machine, judge_work, judged
+from p2p.cli.doctor import judge_cluster, judge_gpus, judge_machine, judge_work, judged, reading
 from p2p.cli.doctor.facts import (
     Clock,
     ClusterFacts,
@@ -135,6 +135,13 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         WARNING,
         None,
         "members' jobs can read the cluster token",
+    ),
+    "untrusted code is not confined": (
+        cluster(confinement=reading._confinement({"enabled": True, "untrusted_code": False, "members": 1})),
+        "confinement",
+        WARNING,
+        None,
+        "starts from files of an untrusted node",
     ),
     "dead": (
         cluster(member("w4", state="dead", role="worker", last_seen_age=300.0, visit=gone(Outcome.REFUSED))),
