@@ -49,6 +49,7 @@ nav:
       - The cluster: concepts/cluster.md
       - Pools: concepts/pools.md
       - Access: concepts/access.md
+      - Confinement: concepts/confinement.md
       - Security: concepts/security.md
       - How fleet uses ssh: concepts/ssh.md
   - Operating:
@@ -145,7 +146,7 @@ extra:
     guarantees.md: concepts/failures.md
     how-to/alerts.md: operating/alerts.md
     how-to/backup.md: operating/backup.md
-    how-to/confinement.md: concepts/access.md
+    how-to/confinement.md: concepts/confinement.md
     how-to/containers.md: guides/containers.md
     how-to/costs.md: operating/pools-clouds.md
     how-to/dashboard.md: operating/monitoring.md

@@ -66,6 +66,10 @@ NODE_CORDONED = AlertType("node_cordoned:NODE", "cordon", 6, CRITICAL, None,
     "Repair the node, then run `p2pctl nodes uncordon`.")
 OTHER_CODE = AlertType("other_code", "other_code", 7, INFO, 600,
     "Nodes with the same version run different code.", "Install the same code, or run `p2pctl fleet upgrade`.")
+CONFINEMENT_OPEN = AlertType("confinement_open", "members", 15, WARNING, None,
+    "On some nodes, a member's job can reach a program that would run commands outside its confinement.",
+    "[Close the socket](../concepts/confinement.md#what-stays-open), or accept the risk with "
+    "`p2pctl cluster confinement allow NODE`.")
 NODE_LACKS = AlertType("node_lacks:NODE", "work", 8, INFO, 600,
     "Jobs run elsewhere because a node lacks a program or module.", "Install it, or cordon the node.")
 DAEMON_FAILED = AlertType("daemon_failed:DAEMON", "daemon", 9, CRITICAL, None,

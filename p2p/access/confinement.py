@@ -6,12 +6,16 @@ applies the record through `coordination.scheduling.trust`.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 from coordination.access.callers import Role
 from coordination.errors import Refused
 from coordination.jobs.names import shortened_list
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue.commands import CONFINEMENT, ChangeAccess
 from coordination.scheduling import trust
+from coordination.wording import plain
 from p2p.access import users
 from p2p.access.records import AccessRecords, Change
 
@@ -31,6 +35,14 @@ def applies_to(access: AccessRecords, user: str | None) -> bool:
     if (role := users.role_of(access, user or "")) is not None:
         return role < Role.ADMIN
     return access.get(users.REMOVED, user or "") is not None
+
+
+def reported(capabilities: Mapping[str, Any] | None, field: str) -> list[str]:
+    """A list in a node's `ConfinementReport`, which an untrusted node may have filled with anything."""
+    match capabilities:
+        case {"confinement": {**report}} if isinstance(texts := report.get(field), list):
+            return [plain(text[:500]) for text in texts[:20] if isinstance(text, str)]
+    return []
 
 
 async def turn_on_if_unset(access: AccessRecords, dispatcher: Dispatcher) -> None:

@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from coordination import removal
+from coordination import confinement_gaps, removal
 from coordination.leader.files.departures import FOR_REMOVAL
 from p2p.deploy import hand_over, lock_out, login
 from p2p.deploy import package as packages
@@ -391,7 +391,18 @@ async def upgrade(fleet: Fleet, package: Package, wheelhouse: Path | None, *, ac
         )
         await roll.run()
         await pool.all(lambda host: host.order("prune", keep=KEPT_RELEASES), todo)
-        return {"done": roll.done, "release": package.release, "notes": notes, **await _status_table(pool)}
+        table = await _status_table(pool)
+        notes += await _about_confinement(pool.hosts[todo[0]])
+        return {"done": roll.done, "release": package.release, "notes": notes, **table}
+
+
+async def _about_confinement(via: Host) -> list[str]:
+    """What stays open on a host differs between releases."""
+    try:
+        state = await via.ask("GET", "/confinement")
+    except CliError:
+        return []
+    return confinement_gaps.warning(state) if state.get("members") else []
 
 
 def _differs(look: JsonObject, package: Package) -> bool:

@@ -126,7 +126,7 @@ def _add_health_monitor(node: NodeParts, repair: RepairLines) -> None:
         alerts,
         node.bus,
         DeadNodes(node.cluster, node.dispatcher, alerts, repair, missed_after_seconds=settings.queue.lease_seconds),
-        OddNodes(node.cluster, node.peers, alerts, repair),
+        OddNodes(node.cluster, node.dispatcher, node.peers, alerts, repair),
         DeadNodeProbe(node.peers),
         settings,
     )

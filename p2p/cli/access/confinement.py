@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from coordination import confinement_gaps
 from coordination.jobs.names import shortened_list
 from coordination.wording import count
 from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, listing
@@ -86,7 +87,17 @@ def about_member(client: Client, name: str) -> list[str]:
     for is_allowed, effect in ((True, "except on"), (False, "and do not run on")):
         if unable := [row["node"] for row in state["nodes"] if row["cannot_confine"] and row["allowed"] == is_allowed]:
             line += f", {effect} {shortened_list(unable)} (see {COMMAND})"
-    return [line, *_unconfined_jobs([job["id"] for job in state["unconfined_jobs"] if job["user"] == name])]
+    running = [job["id"] for job in state["unconfined_jobs"] if job["user"] == name]
+    return [line, *confinement_gaps.warning(state), *_unconfined_jobs(running)]
+
+
+def gaps_of(client: Client, node: str) -> list[str]:
+    """What a confined job can still do on a node. Empty if the cluster does not say."""
+    try:
+        rows = client.read("/confinement")["nodes"]
+    except CliError:
+        return []
+    return [gap for row in rows if row["node"] == node for gap in row.get("gaps", ())]
 
 
 def _request(call: Call, body: JsonObject | None) -> Answer:
@@ -126,7 +137,11 @@ def _shown(state: JsonObject) -> list[str | Table]:
     if older := shortened_list(state["older_voters"]):
         effect = "jobs may run unconfined while one of them leads" if state["enabled"] else "upgrade them first"
         lines.append(f"voters on an older release: {older}; {effect}")
-    return [*lines, *_unconfined_jobs([job["id"] for job in state["unconfined_jobs"]])]
+    return [
+        *lines,
+        *confinement_gaps.warning(state),
+        *_unconfined_jobs([job["id"] for job in state["unconfined_jobs"]]),
+    ]
 
 
 def _verdict(row: JsonObject, *, is_on: bool) -> str:

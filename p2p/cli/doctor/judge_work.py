@@ -6,7 +6,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 
-from coordination.alert_catalogue import DISK_LOW, GPU_ERROR
+from coordination.alert_catalogue import CONFINEMENT_OPEN, DISK_LOW, GPU_ERROR
 from coordination.wording import few, span
 from p2p.cli.doctor.facts import ClusterFacts, LoopFacts, Member, SelfReport
 from p2p.cli.doctor.findings import (
@@ -204,7 +204,7 @@ def alerts(c: ClusterFacts) -> list[Finding] | None:
     reported_elsewhere = set(c.queue.breaches) if c.queue is not None else set()
     found = []
     for alert in c.alerts:
-        if alert.name in reported_elsewhere or alert.name in (DISK_LOW.name, GPU_ERROR.name):
+        if alert.name in reported_elsewhere or alert.name in (DISK_LOW.name, GPU_ERROR.name, CONFINEMENT_OPEN.name):
             continue
         since = f", for {span(alert.age)}" if alert.age is not None else ""
         says = f"alert {alert.name} is active{since}: {alert.message}"
@@ -256,7 +256,8 @@ def confining_hosts(c: ClusterFacts) -> list[Finding] | None:
         for report in (*reports, *member.confinement_problems):
             nodes.setdefault(report, []).append(member.node)
     return [
-        warning("isolation", f"on {few(names)}, {says}", "docs/concepts/access.md") for says, names in nodes.items()
+        warning("isolation", f"on {few(names)}, {says}", "docs/concepts/confinement.md")
+        for says, names in nodes.items()
     ]
 
 

@@ -12,6 +12,7 @@ import typer.core
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record, get_record, job_path, records_in
 from p2p.cli import follow, owner_options
+from p2p.cli.access import confinement
 from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job, a_node, a_state
@@ -187,6 +188,9 @@ def why(call: Call, id: Id) -> Answer:
         lines += [plain(f"  last {stream}: {text}") for stream, text in said.items()]
         lines += [plain(f"  warning: {note}") for note in notes]
         data["warnings"] += notes
+    if record.get("unconfined_on") == [] and (node := record.get("worker")):
+        data["confinement_gaps"] = gaps = confinement.gaps_of(client, node)
+        lines += [plain(f"  it is confined, but on {node} it can {gap}") for gap in gaps]
     lines += processes.stack_hint(client, record)
     return Answer(data, lines)
 

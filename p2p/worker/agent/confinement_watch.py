@@ -38,6 +38,7 @@ class ConfinementReport(TypedDict):
     landlock: Annotated[int, says("version of the kernel's Landlock ABI; 0 if it has none")]
     obstacle: Annotated[str, says("why it cannot confine jobs; empty if it can")]
     gaps: Annotated[list[str], says("what a confined job can do here, and cannot on every host")]
+    ways_out: Annotated[list[str], says("programs through whose sockets a confined job could leave its confinement")]
     problems: Annotated[list[str], says("what confined jobs lack here, and homes that are too large")]
 
 
@@ -64,7 +65,8 @@ class ConfinementWatch(AttemptHook):
         site, obstacle = self._site, self.obstacle
         own = [NO_MPS] * self._has_mps + self._large_homes
         gaps, problems = ([], []) if obstacle else (site.gaps(), [*site.problems(), *own])
-        return {"landlock": site.host.abi, "obstacle": obstacle, "gaps": gaps, "problems": problems}
+        ways = [] if obstacle else site.ways_out
+        return {"landlock": site.host.abi, "obstacle": obstacle, "gaps": gaps, "ways_out": ways, "problems": problems}
 
     async def prepare(self, job: LocalJob) -> None:
         if not job.spec.confined:

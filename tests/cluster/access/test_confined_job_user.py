@@ -13,7 +13,7 @@ import pytest
 from tests.cluster.access.test_job_user import USER, needs_root, public, public_python
 from tests.support import cli
 from tests.support.nodes import NodeProcess, wait_until
-from tests.support.platforms import containers
+from tests.support.platforms import containers, kernels
 from tests.support.secured import TOKEN, log_of, secured_node
 from tests.support.servers import registry
 from tests.support.servers.package_index import Index, make_wheel
@@ -38,10 +38,14 @@ class Site(NamedTuple):
         return cli.p2pctl(*words, via=self.node, P2P_TOKEN=self.token, P2P_TLS_CA=self.node.settings["tls_ca"], **more)
 
 
-@pytest.fixture(scope="module", params=[("podman", USER), ("docker", USER), ("docker", None)], ids=str)
+SITES = [("podman", USER, ""), ("docker", USER, ""), ("docker", None, "")]
+SITES += [("podman", None, "22.04"), ("docker", USER, "22.04"), ("docker", None, "22.04")]
+
+
+@pytest.fixture(scope="module", params=SITES, ids=str)
 def site(request: Any, public: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    (name, user), folder = request.param, tmp_path_factory.mktemp("served")
-    own = public / f"{name}-{user}"
+    (name, user, ubuntu), folder = request.param, tmp_path_factory.mktemp("served")
+    own = public / f"{name}-{user}{ubuntu}"
     registry.publish(folder / "registry", "tools:1", [registry.busybox_layer()], Env=["PATH=/bin"])
     (folder / "index").mkdir()
     make_wheel(folder / "index", "tiny_data")
@@ -54,6 +58,7 @@ def site(request: Any, public: Path, tmp_path_factory: pytest.TempPathFactory) -
     ):
         node.environment = engine.variables | {"XDG_STATE_HOME": str(own), "HOME": str(public / "private")}
         node.environment |= {"UV_DEFAULT_INDEX": index.url}
+        node.environment |= {"LD_PRELOAD": str(kernels.UBUNTU_22_04.library(public))} if ubuntu else {}
         with node:
             assert node.request("POST", "/confinement", {"enabled": True})[0] == 200
             token = node.request("POST", "/users", {"name": "ann", "role": "member"})[1]["token"]
@@ -72,6 +77,15 @@ def test_job_runs_its_setup_resumes_and_brings_its_files_back(site: Site, tmp_pa
 
 
 @pytest.mark.parametrize("place", ["host", "image"])
+def test_job_links_files_between_folders_unless_its_node_reports_otherwise(site: Site, place: str) -> None:
+    options = ("--image", site.image) * (place == "image")
+    script = "cd $P2P_JOB_DIR; mkdir a b; touch a/file; ln a/file b/file"
+    said = site.p2pctl("submit", "--wait", "--max-attempts", "1", "--no-cwd", *options, "--", "sh", "-ec", script)
+    is_reported = "cannot rename files between folders" in " ".join(site.p2pctl("cluster", "doctor").out.split())
+    assert (said.code != 0) == (is_reported and place == "image"), said.err
+
+
+@pytest.mark.parametrize("place", ["host", "image"])
 def test_exec_is_confined_after_a_restart_of_the_node(site: Site, place: str) -> None:
     node, options = site.node, ("--image", site.image) * (place == "image")
     script = "echo $$ > /dev/shm/pid; echo ready; exec sleep 100000"
@@ -80,6 +94,7 @@ def test_exec_is_confined_after_a_restart_of_the_node(site: Site, place: str) ->
     node.kill()
     node.start()
     look = f"id -u; kill -0 $(cat /dev/shm/pid) && echo own; cat {node.settings['auth_token_file']}"
+    look += f"; cat /proc/{node.process.pid}/environ > /dev/null && echo node"
     said = site.p2pctl("exec", job, "--", "sh", "-c", look)
     assert said.out == f"{site.uid}\nown\n" and TOKEN not in said.err, said.err
     assert site.p2pctl("cancel", job).code == 0

@@ -1,7 +1,10 @@
-"""Confinement is on in a cluster that this build founds, and off in one that a release has founded."""
+"""Confinement is on in a cluster that this build founds, and off in one that a release has founded. The admin learns
+where it is not complete."""
 
 from __future__ import annotations
 
+import secrets
+import socket
 from contextlib import closing
 
 import pytest
@@ -13,7 +16,9 @@ from p2p.raft.storage.identity import new_cluster_id
 from tests.support.cli import DONE
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
+from tests.support.platforms import kernels
 from tests.support.platforms.builds import THIRD_RELEASE, node_prefix
+from tests.support.platforms.programs import needs
 
 TOKEN = "a-token-that-only-tests-have"
 
@@ -85,3 +90,26 @@ def test_node_of_a_release_in_a_new_cluster_runs_a_members_job_only_once_that_is
     done(new, "cluster", "confinement", "allow", "old")
     new.wait_for(submitted.id, "completed")
     assert "attempt 1 started unconfined on old" in done(new, "job", submitted.id).out
+
+
+def test_way_out_raises_an_alert_until_the_admin_accepts_it_and_why_names_it(tmp_path):
+    needs("gcc")
+    (tmp_path / "token").touch(mode=0o600)
+    (tmp_path / "token").write_text(TOKEN)
+    flags = ["--no-populate", "--host", "127.0.0.1", "--auth-token-file", str(tmp_path / "token")]
+    node = NodeProcess(tmp_path / "node", flags, settings={"health": {"interval_seconds": 0.2}})
+    node.token, node.environment = TOKEN, {"LD_PRELOAD": str(kernels.UBUNTU_22_04_HWE.library(tmp_path))}
+
+    def has_alert():
+        return "confinement_open" in done(node, "--json", "cluster", "alerts").out
+
+    with socket.create_server(f"\0/tmp/dbus-{secrets.token_hex(4)}", family=socket.AF_UNIX), node:
+        wait_until(lambda: "confinement is not complete on" in done(node, "cluster", "confinement").out)
+        assert not has_alert()
+        member = done(node, "--json", "cluster", "users", "add", "ann").json["token"]
+        wait_until(has_alert)
+        job = done(node, "submit", "--no-cwd", "--", "true", token=member).out.strip()
+        node.wait_for(job, "completed")
+        assert "can leave its confinement through D-Bus" in done(node, "why", job, token=member).out
+        done(node, "cluster", "confinement", "allow", node.node_id)
+        wait_until(lambda: not has_alert())

@@ -46,6 +46,7 @@ class ConfiningNode(TypedDict):
 
     node: str
     cannot_confine: Annotated[str | None, says("why it cannot confine a job; null if it can")]
+    gaps: Annotated[list[str], says("what a confined job can do there, and cannot on every host")]
     allowed: Annotated[bool, says("whether it or its pool is in `allowed`")]
     untrusted: Annotated[bool, says("whether it has a worker's credential in place of the cluster token")]
 
@@ -132,6 +133,7 @@ def _nodes(node: Context) -> list[ConfiningNode]:
         {
             "node": name,
             "cannot_confine": _obstacle(capacity.free.features, node.cluster.capabilities_of(name)),
+            "gaps": confinement.reported(node.cluster.capabilities_of(name), "gaps"),
             "allowed": rounds.trust.allows(name, capacity.pool),
             "untrusted": name in rounds.trust.untrusted,
         }

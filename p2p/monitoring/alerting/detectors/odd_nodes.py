@@ -1,4 +1,4 @@
-"""Alerts about nodes that run different code, have a wrong clock, or were rejected when they tried to join.
+"""Alerts about nodes that run different code, have a wrong clock or `open_hosts`, or were rejected as they joined.
 
 The leader raises them, and followers report their rejections to it. Different code is normal during an upgrade, so that
 alert starts as `info` and escalates if it lasts.
@@ -11,18 +11,23 @@ from collections.abc import Callable, Iterable
 
 from coordination.alert_catalogue import CLOCK_OFF, NODE_REFUSED, OTHER_CODE, AlertName
 from coordination.alerts import AlertBook
+from coordination.leader.dispatcher import Dispatcher
 from coordination.wording import few, span
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import Member, State
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.cluster.refused_nodes import SET_CLOCK
+from p2p.monitoring.alerting.detectors import open_hosts
 from p2p.monitoring.alerting.detectors.repair_lines import RepairLines
 
 TELL_SECONDS = 2.0
 
 
 class OddNodes:
-    def __init__(self, cluster: Cluster, peers: PeerClient, alerts: AlertBook, repair: RepairLines) -> None:
+    def __init__(
+        self, cluster: Cluster, dispatcher: Dispatcher, peers: PeerClient, alerts: AlertBook, repair: RepairLines
+    ) -> None:
+        self._dispatcher = dispatcher
         self._cluster, self._peers, self._alerts, self._repair = cluster, peers, alerts, repair
 
     async def look(self, now_ms: int, *, leads: bool) -> None:
@@ -31,7 +36,7 @@ class OddNodes:
             await self._tell_leader(refused)
             return
         breaches = {NODE_REFUSED.about(node): f"node {node} cannot join: {why}" for node, why in refused.items()}
-        breaches |= self._wrong_clocks()
+        breaches |= self._wrong_clocks() | open_hosts.breaches(self._dispatcher, self._cluster.capabilities_of)
         self._alerts.reconcile(NODE_REFUSED.source, breaches, now_ms)
         code = {OTHER_CODE.name: says} if (says := other_code(self._cluster.members(), self._repair.restart)) else {}
         self._alerts.reconcile(OTHER_CODE.source, code, now_ms)

@@ -101,6 +101,7 @@ class FakeFleet:
         self.leader: str | None = None
         self.tolerance = TOLERANT
         self.missing: list[Json] = []
+        self.with_gaps: list[str] = []  # the nodes that confine jobs only in part
         self.access: Json = {"version": 0, "records": {}}
         self.users: dict[str, str] | None = {}  # token: user; None for a release without users
         self.did: list[tuple[str, str]] = []  # (host, operation), excluding read-only operations
@@ -300,6 +301,9 @@ class FakeFleet:
                 return 200, {"nodes": {name: self._member(name) for name in self.machines}}
             case "GET", ["missing-files"]:
                 return 200, {"missing": self.missing, "complete": True}
+            case "GET", ["confinement"]:
+                nodes = [{"node": name, "gaps": ["kill other jobs"]} for name in self.with_gaps]
+                return 200, {"enabled": True, "members": 1, "nodes": nodes}
             case "GET", ["admin", "voters"]:
                 return (200, self._table()) if self.leader else (503, {"detail": "nobody leads"})
             case "POST", ["admin", "leadership", "transfer"]:

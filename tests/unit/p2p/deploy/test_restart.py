@@ -38,7 +38,9 @@ def test_before_the_first_up_there_is_nothing_to_restart(bare: FakeFleet) -> Non
 
 def test_upgrade_reaches_all_hosts_and_is_idempotent(fleet: FakeFleet) -> None:
     leader, release = fleet.leader, fleet.checkout("0.1.1")
+    fleet.with_gaps = ["h2"]
     result = fleet.json("upgrade")
+    assert any("confinement is not complete on h2" in note for note in result["notes"])
     assert result["done"][-1] == leader and len(result["done"]) == 3 and result["release"] == release
     assert {(row["version"], row["release"]) for row in result["nodes"]} == {("0.1.1", release)}
     ops = [op for _, op in fleet.did]

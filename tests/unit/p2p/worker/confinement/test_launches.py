@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import subprocess
 import sys
 import zipfile
@@ -17,6 +18,7 @@ from p2p.features.environments.scratch import LOG, Scratch
 from p2p.runner.client import RunnerClient
 from p2p.system.job_user import JobUser
 from p2p.worker import overlays
+from p2p.worker.folder_paths import View
 from tests.support.patience import HUNG
 from tests.support.platforms.programs import lack, needs
 
@@ -67,12 +69,13 @@ async def run_build(worker, job, *command):
     return output
 
 
+@pytest.mark.parametrize("abi", [1, 4])
 @pytest.mark.parametrize("way", ["job", "overlay", "build", "job as another user", "build as another user"])
-async def test_no_variable_of_the_job_takes_effect_before_the_restriction(new_worker, variables, way):
+async def test_no_variable_of_the_job_takes_effect_before_the_restriction(new_worker, variables, way, abi):
     if "user" in way and os.getuid():
         lack("only root can change its user")
     user = JobUser.named("nobody") if "user" in way else None
-    worker = new_worker(abi=4, user=user, shared_paths=[f"{new_worker.top}/shared"])
+    worker = new_worker(abi=abi, user=user, shared_paths=[f"{new_worker.top}/shared"])
     command = ["/bin/sh", "-c", "ls loaded; echo > ~/kept; echo > ${TMPDIR:-/tmp}/file; echo >> /dev/stderr"]
 
     async def run(name):
@@ -88,6 +91,26 @@ async def test_no_variable_of_the_job_takes_effect_before_the_restriction(new_wo
     command[-1] = "true"
     await run("control")
     assert Path(variables["CLOSED"]).exists()
+
+
+@pytest.mark.parametrize("abi", [1, 4])
+async def test_job_finds_its_folder_at_each_earlier_path_and_no_socket_beside_those(new_worker, abi):
+    worker, top = new_worker(abi=abi), new_worker.top
+    earlier = (f"{top}/other-node/jobs/job.1", f"{top}/absent/jobs/job.2")
+    (top / "other-node/jobs").mkdir(parents=True)
+    sockets = [f"{top}/other-node/jobs/s", f"{top}/other-node/s"]
+    job = worker.job(command=["true"])
+    paths = " ".join(f"{path}/file" for path in (*earlier, job.directory))
+    job = worker.job(
+        command=["sh", "-c", f"echo > $TMPDIR/a; mv $TMPDIR/a file; ls {paths}; ! test -S $0 -o -S $1", *sockets]
+    )
+    job.make_folder()
+    job.launch.view = View(job.directory, earlier)
+    with (
+        socket.create_server(sockets[0], family=socket.AF_UNIX),
+        socket.create_server(sockets[1], family=socket.AF_UNIX),
+    ):
+        assert len((await run_job(worker, job)).split()) == 3
 
 
 async def test_uv_installs_where_landlock_would_forbid_renames_between_folders(new_worker):
