@@ -121,7 +121,7 @@ class _Sources:
         """Whether a source or an input, with the keys that were added, may come from an untrusted node."""
         if "trees" in bound:
             ids = (f"{bound['job']}.{at}" if at else bound.get("member") or bound["job"] for at in bound["trees"])
-            return self._reader.sources.any_is_untrusted(ids)
+            return any(map(self._reader.sources.origin_tags, ids))
         found = self._reader.files.find(bound["name"], bound["version"]) if "published_by" in bound else None
         return found is not None and origins.TAG in found.tags.split()
 

@@ -46,9 +46,9 @@ class SourceReads:
         query = "SELECT seq, id FROM jobs WHERE state = 'completed' AND seq > ? AND seq <= ? ORDER BY seq"
         return dict(self._run(query, (number, number + size)))
 
-    def any_is_untrusted(self, ids: Iterable[str]) -> bool:
-        """Whether the outputs of one of these finished jobs may come from an untrusted node."""
-        return any(origins.left_untrusted_files(self._run, id) for id in ids)
+    def origin_tags(self, id: str) -> tuple[str, ...]:
+        """For a version with the outputs of this finished job. Empty unless they may come from an untrusted node."""
+        return (origins.TAG,) * origins.left_untrusted_files(self._run, id)
 
     def patterns(self, array: str) -> list[str]:
         """The names in the field `metrics` of an array."""

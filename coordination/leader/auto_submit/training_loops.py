@@ -117,7 +117,7 @@ class TrainingLoopRunner:
             left["size"],
             left["files"],
             kind="loop",
-            tags=tags_of(loop, last),
+            tags=tags_of(loop, last) + await self._dispatcher.ask(lambda reader: reader.sources.origin_tags(last.id)),
             copies=0,
             keep=KEPT_VERSIONS,
         )

@@ -31,7 +31,7 @@ from coordination.leader.files.lost import LOST
 from coordination.leader.proposals import entry_slices
 from coordination.leader.submitting.image_tags import TagChecks
 from coordination.queue import commands as c
-from coordination.queue import specs
+from coordination.queue import origins, specs
 from coordination.queue.dependencies import renamed, split
 from coordination.queue.specs import StoredSpec, parsed
 from coordination.reads.cached import Earlier
@@ -53,6 +53,7 @@ class Reuse:
         self._first: dict[str, str] = {}  # key -> the job of this submission that is created with it
         self._reused: dict[int, str] = {}  # by position
         self._published: dict[str, Input] = {}  # by reused job: the version that now has its outputs
+        self._untrusted: set[str] = set()  # the roots of those versions that have `origins.TAG`
         self._retried: dict[str, tuple[Earlier, c.NewJob]] = {}  # the reused arrays of which members run again
         self._warnings: dict[int, list[str]] = {}  # about reused jobs, by position
         self._passed_over: list[str] = []  # warnings about jobs that have results, but are not reused
@@ -81,7 +82,7 @@ class Reuse:
             await self._publish(id, spec)
         for earlier, job in self._retried.values():
             await self._retry(earlier, job)
-        return tuple(_with_versions(job, self._published) for job in remaining)
+        return tuple(_with_versions(job, self._published, self._untrusted) for job in remaining)
 
     def response(self, made: Mapping[str, Any]) -> JsonObject:
         """The response to the whole submission, from the queue's response to the `remaining` jobs."""
@@ -162,6 +163,7 @@ class Reuse:
         if command is not None:
             made = await self._leader.propose(command)
             self._published[id] = {"name": command.name, "version": made["version"], "root": command.root}
+            self._untrusted.update([command.root] * (origins.TAG in command.tags))
 
 
 def _publication(id: str, spec: StoredSpec, now_ms: int, reader: QueueReader) -> c.PutFiles | None:
@@ -180,13 +182,14 @@ def _publication(id: str, spec: StoredSpec, now_ms: int, reader: QueueReader) ->
         raise Refused(409, f"the same step has run as {id}, and left no outputs to publish", field="publish")
     newest = reader.files.find(name, 0)
     kind, copies = (newest.kind, newest.copies) if newest else ("data", 0)
-    tags = tuple(newest.tags.split()) if newest and newest.root == left["root"] else (f"job-{id}",)
+    own = (f"job-{id}", *reader.sources.origin_tags(id))
+    tags = tuple(newest.tags.split()) if newest and newest.root == left["root"] else own
     return c.PutFiles(
         now_ms, name, left["root"], left["size"], left["files"], kind, tags, copies, 0, **spec["publisher"]
     )
 
 
-def _with_versions(job: c.NewJob, published: Mapping[str, Input]) -> c.NewJob:
+def _with_versions(job: c.NewJob, published: Mapping[str, Input], untrusted: set[str]) -> c.NewJob:
     """Pins the inputs that only reused jobs publish. The versions in the records of those jobs may be gone."""
     if not published or not job.depends_on:
         return job
@@ -197,9 +200,10 @@ def _with_versions(job: c.NewJob, published: Mapping[str, Input]) -> c.NewJob:
             roots.append(inputs[path]["root"])
     if not roots:
         return job
-    return job._replace(
-        spec=specs.changed(job.spec, {"inputs": inputs}), files=tuple(dict.fromkeys((*job.files, *roots)))
-    )
+    changes: dict[str, Any] = {"inputs": inputs}
+    if marked := [path for path, one in inputs.items() if one.get("root") in untrusted]:
+        changes[origins.INPUT] = marked[0]
+    return job._replace(spec=specs.changed(job.spec, changes), files=tuple(dict.fromkeys((*job.files, *roots))))
 
 
 # -- arrays that lack some results -------------------------------------------------------------------------------------

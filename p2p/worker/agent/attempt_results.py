@@ -328,11 +328,10 @@ def _with_advice(ending: str, job: LocalJob, report: AttemptReport, *, has_faile
         ending += "; for its stack trace: p2pctl logs ID --stack"
     if job.outcome.stop_reason is not None and report.reason != "exit":
         ending += f": {job.outcome.stop_reason}"
-    if job.confinement is None:
+    if not has_failed or job.confinement is None:
         return ending
-    is_explained = "work.shared_paths" in ending
-    denial = denials.explain(job, report.error or "") if has_failed and not is_explained else ""
-    because = (denial or is_explained) and job.spec.confined_because
+    denial = "" if "work.shared_paths" in ending else denials.explain(job, report.error or "")
+    because = (denial or report.reason != "exit") and job.spec.confined_because  # such as a refused input
     return error_text.joined([ending, denial, f"it was confined, because {because}" if because else ""]) or ""
 
 

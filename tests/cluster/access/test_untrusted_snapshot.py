@@ -42,6 +42,9 @@ def test_job_that_resumes_from_an_untrusted_node_can_neither_read_the_token_nor_
         for result in (waited, *(inside.p2pctl(command, job, **client) for command in ("job", "why"))):
             assert cause in " ".join((result.out + result.err).split())
 
+        private = own.submit(command=["true"], inputs={"in": f"file://{token_file}"}, confine=True, max_attempts=1)
+        assert "it was confined, because it was submitted with" in own.wait_for(private, "completed", "failed")["error"]
+
         turned_off = inside.p2pctl("cluster", "confinement", "off", "--untrusted-code", **client).out
         assert "confinement is on" in turned_off and "only get a warning" in turned_off
         assert inside.p2pctl("retry", job, **client).code == cli.DONE

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Annotated, Literal, NotRequired
 
 from aiohttp import web
@@ -163,9 +163,8 @@ async def add(request: web.Request, body: NewUser) -> Json[IssuedToken]:
 async def set_role(request: web.Request, body: NewRole) -> Json[ChangedUser]:
     """Changes a user's role. The change applies to all of the user's tokens, and ends the user's unused invites."""
     name = request.match_info["name"]
-    if body.role == "admin" and users.role_of(context(request).access, name) is Role.ADMIN:
-        return answer(request, {**await request.app[USERS].set_role(name, body.role), **_listed({})})
-    async with _ending_invites(request) as ended:
+    stays_admin = body.role == "admin" and users.role_of(context(request).access, name) is Role.ADMIN
+    async with nullcontext(dict[str, Change]()) if stays_admin else _ending_invites(request) as ended:
         changed = await request.app[USERS].set_role(name, body.role, *ended.values())
     return answer(request, {**changed, **_listed(ended)})
 

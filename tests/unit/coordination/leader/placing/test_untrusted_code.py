@@ -7,10 +7,15 @@ from dataclasses import replace
 
 import pytest
 
+from coordination.jobs.kinds import Kinds
+from coordination.jobs.training_loops import TrainingLoop
 from coordination.leader import awaited_files
+from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
+from coordination.leader.files.holders import FilesReport
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
+from p2p.features.interactive.commands import reopening
 from tests.unit.coordination.leader.placing.test_next_hosts import SPEC, SUSPECT
 from tests.unit.coordination.leader.placing.test_trust import ABLE, UNABLE, team  # noqa: F401
 from tests.unit.coordination.scheduling.virtual_cluster import box
@@ -216,3 +221,38 @@ async def test_array_shows_the_warning_of_a_member(on):
     await claim(on, "own")
     (warning,) = on.reader.array(array)["warnings"]
     assert warning.startswith(f"{array}.1: attempt 1 is confined, because it reruns a job of the member ann")
+
+
+@pytest.mark.parametrize("worker", ["rented", "own"])
+async def test_reused_step_passes_the_mark_to_what_it_publishes(on, worker):
+    await on.send("ada", cache=True)
+    first = await claim(on, worker)
+    await finish(on, first)
+    await on.dispatcher.file_queries.report_files(FilesReport("own", "life", 1, (tree(first).root,), whole=True))
+    steps = [{"cache": True, "publish": "model"}, {"inputs": ["model"], "depends_on": ["#0"]}]
+    steps = [{"command": ["true"], **step} for step in steps]
+    assert (await on.dispatcher.submitter.submit(steps, batch=True, key="", digest="", user="ada"))["cached"][0]
+    await awaited_files.bind_ready(on.dispatcher, awaited_files.ready(on.reader))
+    assert (await claim(on, "own")).get("confined", False) == (worker == "rented")
+    await on.send("ada", inputs=["model"])
+    assert (await claim(on, "own")).get("confined", False) == (worker == "rented")
+
+
+@pytest.mark.parametrize("worker", ["rented", "own"])
+async def test_state_of_a_training_loop_passes_the_mark_to_the_next_iteration(on, worker):
+    on.dispatcher.kinds = Kinds({}, {}, loops={"x": TrainingLoop.model_validate({"jobs": [{"command": ["learn"]}]})})
+    loops = TrainingLoopRunner(on.dispatcher)
+    await loops.turn()
+    first = await claim(on, worker)
+    await finish(on, first)
+    await on.dispatcher.file_queries.report_files(FilesReport("own", "life", 1, (tree(first).root,), whole=True))
+    assert await loops.turn() == 1
+    assert (await claim(on, "own")).get("confined", False) == (worker == "rented")
+
+
+async def test_admins_shell_in_a_copy_of_a_member_job_is_confined(on):
+    await on.send("ann")
+    await finish(on, original := await claim(on, "own"))
+    body = reopening.shell_body({}, on.reader.job(original["id"]) | {"outputs": []})
+    await on.send("ada", **body)
+    assert (await claim(on, "own"))["confined"]
