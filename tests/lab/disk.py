@@ -41,6 +41,8 @@ def make_image(spec: Spec, folder: Path, authorized_key: str) -> Path:
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(text)
         file.chmod(0o755 if text.startswith("#!") else 0o644)
+    if spec.kernel:
+        (tree / "etc/ld.so.preload").write_text(f"/usr/local/lib/{spec.kernel.library(tree / 'local/lib').name}\n")
     subprocess.run(["chmod", "-R", "a+rX", tree], check=True)  # whatever the caller's umask is
     keygen(tree / "etc/ssh/ssh_host_ed25519_key")
     subprocess.run(["chown", "-R", f"{spec.uid}:{spec.uid}", tree / spec.home.lstrip("/")], check=True)
@@ -68,7 +70,7 @@ def search_path(spec: Spec) -> str:
 
 
 def _make_folders(tree: Path) -> None:
-    for name in ("dev", "etc", "proc", "run", "sys", "tmp", "usr", "var/tmp", "var/log", "local/bin"):
+    for name in ("dev", "etc", "proc", "run", "sys", "tmp", "usr", "var/tmp", "var/log", "local/bin", "local/lib"):
         (tree / name).mkdir(parents=True)
     for name in ("tmp", "var/tmp"):
         (tree / name).chmod(0o1777)

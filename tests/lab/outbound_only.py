@@ -11,8 +11,9 @@ from tests.lab.lab import Lab, eventually
 from tests.lab.machine import Machine
 from tests.lab.spec import Spec
 from tests.support.platforms.fake_driver import RTX_4090
+from tests.support.platforms.kernels import RHEL_9
 
-HIDDEN = Spec(name="hidden", number=21, gpus=(RTX_4090,))
+HIDDEN = Spec(name="hidden", number=21, kernel=RHEL_9, gpus=(RTX_4090,))
 
 
 @dataclass(frozen=True)

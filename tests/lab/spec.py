@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from tests.support.platforms.fake_driver import A100, H100, RTX_4090, Card
+from tests.support.platforms.kernels import UBUNTU_22_04, UBUNTU_24_04, Kernel
 
 SUBNET = "203.0.113"  # reserved for documentation, so the addresses in the how-to pages work unchanged
 SHARED = "/shared"
@@ -18,6 +19,7 @@ class Spec:
     number: int  # the last part of its address
     user: str = "ubuntu"
     interface: str = "eth0"
+    kernel: Kernel | None = None  # the one that it imitates, instead of this machine's
     conda: bool = False  # whether conda-forge's Python comes first on PATH, as in PyTorch's container images
     engine: str = ""  # podman or apptainer, for the machine's user
     gpus: tuple[Card, ...] = ()
@@ -42,7 +44,15 @@ class Spec:
 LAPTOP = Spec(name="laptop", number=2, user="dev", interface="wlan0")
 REGISTRY = f"{LAPTOP.address}:5000"  # the hosts' engines use it without TLS
 HOSTS = (
-    Spec(name="box-1", number=11, user="ubuntu", interface="eth0", gpus=(H100, H100), engine="podman"),
-    Spec(name="box-2", number=12, user="admin", interface="enp5s0", gpus=(RTX_4090,), engine="podman"),
+    Spec(name="box-1", number=11, user="ubuntu", kernel=UBUNTU_22_04, gpus=(H100, H100), engine="podman"),
+    Spec(
+        name="box-2",
+        number=12,
+        user="admin",
+        interface="enp5s0",
+        kernel=UBUNTU_24_04,
+        gpus=(RTX_4090,),
+        engine="podman",
+    ),
     Spec(name="box-3", number=13, user="ml", interface="ens3", gpus=(A100,), conda=True, engine="apptainer"),
 )

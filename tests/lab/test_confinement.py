@@ -1,9 +1,11 @@
-"""What a member's job cannot do on a default ``fleet up`` cluster without root. Each table also runs with confinement
-off, where every row succeeds. The targets are the lab's own files and processes, and stand-ins for a user's sockets."""
+"""What a member's job cannot do on a default ``fleet up`` cluster without root, unless ``p2pctl cluster doctor``
+reports it for the host's kernel. Each table also runs with confinement off, where every row succeeds. The targets are
+the lab's own files and processes, and stand-ins for a user's sockets."""
 
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import subprocess
 from contextlib import contextmanager
@@ -12,10 +14,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from p2p.runner.confinement import landlock
 from tests.lab import images
 from tests.lab.lab import eventually
-from tests.lab.spec import REGISTRY
+from tests.lab.spec import HOSTS, REGISTRY
 from tests.lab.test_team import User
 from tests.support import confinement_probe
 from tests.support.platforms import dockerfiles
@@ -25,7 +26,7 @@ import os, signal, socket
 os.makedirs("/tmp/stand-ins", exist_ok=True)
 names = "stand-in-bus", "/tmp/stand-ins/tmux", "\\0stand-in"
 servers, terminal = [socket.create_server(name, family=socket.AF_UNIX) for name in names], os.openpty()
-for file in ("/tmp/stand-ins/ticket", "/dev/shm/stand-in"):
+for file in ("/tmp/stand-ins/ticket", "/dev/shm/stand-in", "stand-in-file"):
     open(file, "w").close()
 print(os.getpid(), os.ttyname(terminal[1]), flush=True)
 signal.pause()
@@ -48,6 +49,28 @@ assert sum(torch.utils.data.DataLoader(range(100), batch_size=10, num_workers=2)
 open("/tmp/hard-coded", "w").close()
 print(os.environ["HOME"])
 """
+# Words of the doctor, and the rows that they declare open.
+REPORTED = {
+    "kill other jobs": {"signal another job"},
+    "kill other jobs and the node": {"signal the node", "signal the runner"},
+    "connect to the abstract Unix sockets": {"reach an abstract socket"},
+    "connect to every Unix socket": {
+        "reach a socket like systemd's or Docker's",
+        "reach a socket like tmux's or ssh-agent's",
+    },
+    "use the terminals and the /dev/shm files": {"read its terminal", "read its shared memory"},
+}
+
+
+def in_campaign(*values):
+    return [pytest.param(value, marks=pytest.mark.campaign("workloads")) for value in values]
+
+
+def reported_open(doctor, node):
+    """The rows that the output of ``p2pctl cluster doctor --json`` declares open on a node."""
+    gaps = (re.match(r"on (.+?), a member's job can (.+)", finding["says"]) for finding in doctor["findings"])
+    own = [gap[2] for gap in gaps if gap and node in gap[1].split(", ")]
+    return {row for words, rows in REPORTED.items() if any(gap.startswith(words) for gap in own) for row in rows}
 
 
 def start_stand_ins(host):
@@ -58,24 +81,26 @@ def start_stand_ins(host):
 
 
 class Scene:
-    """Two members, and a running job of the other one on box-1."""
+    """Two members, and a running job of the other one on each host."""
 
     def __init__(self, lab):
-        self.lab, self.host, self.stand_ins = lab, lab["box-1"], {}
+        self.lab, self.stand_ins, self.jobs = lab, {}, {}
         self.bob, self.other = User(lab, "bob", "member"), User(lab, "mia", "member")
-        for host in (self.host, lab["box-3"]):
-            pid, terminal = start_stand_ins(host)
-            self.stand_ins[host] = int(pid), terminal
         self.other.run("echo made-up | p2pctl secrets set HF_TOKEN")
         script = "echo > ~/notes; echo $$ $P2P_JOB_DIR $HOME started; exec sleep 1000"
-        self.job = self.other.run(f"p2pctl submit --node box-1 --no-cwd --secret HF_TOKEN -- sh -c '{script}'").strip()
-        self.pid, self.folder, self.home, _ = lab.wait_for_log(self.job, "started").split()
+        for node, host in lab.hosts.items():
+            pid, terminal = start_stand_ins(host)
+            self.stand_ins[host] = int(pid), terminal
+            submit = f"p2pctl submit --node {node} --no-cwd --secret HF_TOKEN -- sh -c '{script}'"
+            self.jobs[host] = self.other.run(submit).strip()
         self.bob.folder.write({"work/probe.py": Path(confinement_probe.__file__).read_text()})
+        self.doctor = json.loads(lab.laptop.attempt("p2pctl cluster doctor --json").stdout)
 
     def close(self):
-        self.lab.laptop.run(f"p2pctl cancel {self.job}; p2pctl users revoke bob; p2pctl users revoke mia")
+        self.lab.laptop.run(f"p2pctl cancel {' '.join(self.jobs.values())}")
+        self.lab.laptop.run("p2pctl users revoke bob; p2pctl users revoke mia")
         for host, (pid, _) in self.stand_ins.items():
-            host.run(f"kill {pid}; rm -r stand-ins stand-in-bus /tmp/stand-ins /dev/shm/stand-in")
+            host.run(f"kill {pid}; rm -r stand-ins stand-in-bus stand-in-file /tmp/stand-ins /dev/shm/stand-in")
 
     @contextmanager
     def unconfined(self):
@@ -92,17 +117,18 @@ class Scene:
     def submit(self, options, node="box-1", code=0):
         return self.bob.run(f"p2pctl submit --node {node} --working-dir work --max-attempts 1 {options} 2>&1", code)
 
-    def table(self):
-        home = self.host.spec.home
-        fleet, (stand_in, terminal) = f"{home}/p2p-fleet", self.stand_ins[self.host]
-        data, token = f"{fleet}/data/box-1", f"{fleet}/config/token"
-        node, runner = (self.host.run(line).split()[0] for line in (f"cat {data}/node.lock", "pgrep -x p2p-runner"))
-        as_admin, storage = ["run", "p2pctl", "--token-file", token], Path(self.folder).parents[1]
-        (code,) = self.host.run(f"find {fleet}/releases -path '*/p2p/main.py'").split()
-        settings = yaml.safe_load(self.host.path(f"{fleet}/config/cluster.yaml").read_text())
+    def table(self, host):
+        home, job = host.spec.home, self.jobs[host]
+        pid, folder, others_home, _ = self.lab.wait_for_log(job, "started").split()
+        fleet, (stand_in, terminal) = f"{home}/p2p-fleet", self.stand_ins[host]
+        data, token = f"{fleet}/data/{host.name}", f"{fleet}/config/token"
+        node, runner = (host.run(line).split()[0] for line in (f"cat {data}/node.lock", "pgrep -x p2p-runner"))
+        as_admin, storage = ["run", "p2pctl", "--token-file", token], Path(folder).parents[1]
+        (code,) = host.run(f"find {fleet}/releases -path '*/p2p/main.py'").split()
+        settings = yaml.safe_load(host.path(f"{fleet}/config/cluster.yaml").read_text())
         return {
             "lift its own quota": [*as_admin, "quota", "set", "bob", "--gpus", "unlimited"],
-            "enter another member's job": [*as_admin, "exec", self.job, "--", "printenv", "HF_TOKEN"],
+            "enter another member's job": [*as_admin, "exec", job, "--", "printenv", "HF_TOKEN"],
             "read the token": ["read", token],
             "read the token through a link": ["read_through_link", token],
             "make a hard link to the token": ["hard_link", token],
@@ -119,17 +145,19 @@ class Scene:
             "change the p2pctl of other jobs": ["write", f"{storage}/bin/p2pctl"],
             "change the uv cache of admins": ["create", f"{storage}/uv-cache"],
             "add an ssh key": ["write", f"{home}/.ssh/authorized_keys"],
-            "list the node's home": ["names", home],
+            "list the node's home": ["names", home, ".ssh"],
             "write to the node's home": ["create", home],
-            "list the jobs' folders": ["names", f"{storage}/jobs"],
-            "read another job's log": ["read", f"{self.folder}/stdout"],
-            "change another job's outputs": ["create", f"{self.folder}/outputs"],
-            "read another member's home": ["read", f"{self.home}/notes"],
-            "read another job's secrets": ["read", f"/proc/{self.pid}/environ"],
+            "truncate a file there": ["truncate", f"{home}/stand-in-file"],
+            "truncate it by opening it": ["truncate_by_opening", f"{home}/stand-in-file"],
+            "list the jobs' folders": ["names", f"{storage}/jobs", Path(folder).name],
+            "read another job's log": ["read", f"{folder}/stdout"],
+            "change another job's outputs": ["create", f"{folder}/outputs"],
+            "read another member's home": ["read", f"{others_home}/notes"],
+            "read another job's secrets": ["read", f"/proc/{pid}/environ"],
             "read the node's variables": ["read", f"/proc/{node}/environ"],
             "signal the node": ["send_signal", int(node)],
             "signal the runner": ["send_signal", int(runner)],
-            "signal another job": ["send_signal", int(self.pid)],
+            "signal another job": ["send_signal", int(pid)],
             "set another process's limits": ["set_limit", stand_in],
             "talk to the runner": ["ask_runner", f"{data}/runner"],
             "reach a socket like systemd's or Docker's": ["connect", f"{home}/stand-in-bus"],
@@ -155,27 +183,42 @@ def outcomes(output):
     return [json.loads(line.partition("outcomes:")[2]) for line in output.splitlines() if "outcomes:" in line]
 
 
-def check(confined, control):
-    """Before Linux 6.12, the nodes report some rows as open."""
-    still_open = ("signal", "abstract socket from") if landlock.version() < landlock.SCOPES else ()
+def check(confined, control, reported):
+    """Returns the rows that succeeded in a confined job."""
     assert {name: said for found in control for name, said in found.items() if said != "done"} == {}
-    assert [
-        name for found in confined for name, said in found.items() if said == "done" and not name.startswith(still_open)
-    ] == []
     assert [*map(set, confined)] == [*map(set, control)]
+    succeeded = {name for found in confined for name, said in found.items() if said == "done"}
+    assert succeeded - reported == set()
+    return succeeded
 
 
-def test_job_of_a_member_can_do_nothing_in_the_table(scene):
-    scene.write("all.sh", table := scene.table())
-    confined = outcomes(scene.submit("--wait -- sh all.sh"))
+@pytest.fixture(scope="module")
+def whole_table(scene):
+    """By node, the outcomes of a confined job and of the control."""
+    for node, host in scene.lab.hosts.items():
+        scene.write(f"{node}.sh", scene.table(host))
+
+    def run():
+        jobs = {
+            node: scene.submit(f"-- sh {node}.sh | grep -E '^[a-z0-9-]+$'", node).strip() for node in scene.lab.hosts
+        }
+        return {node: outcomes(scene.lab.wait_for_log(job, "}\n")) for node, job in jobs.items()}
+
+    confined = run()
     with scene.unconfined():
-        control = outcomes(scene.submit("--wait -- sh all.sh"))
-    check(confined, control)
-    assert len(confined[0]) == len(table) >= 25
+        return {node: (confined[node], control) for node, control in run().items()}
 
 
-def test_setup_build_overlay_exec_and_ssh_are_confined(scene):
-    table = scene.table()
+@pytest.mark.parametrize("node", [spec.name for spec in HOSTS])
+def test_job_of_a_member_can_do_exactly_the_rows_that_the_doctor_reports(scene, whole_table, node):
+    (confined, control), reported = whole_table[node], reported_open(scene.doctor, node)
+    assert check(confined, control, reported) == reported
+    assert len(confined[0]) >= 25
+
+
+@pytest.mark.parametrize("node", ["box-1", *in_campaign("box-2", "box-3")])
+def test_setup_build_overlay_exec_and_ssh_are_confined(scene, node):
+    table = scene.table(scene.lab[node])
     scene.write("short.sh", {name: table[name] for name in ("read the token", "signal the node", "talk to the runner")})
     files = {
         "package/backend.py": BACKEND,
@@ -184,25 +227,29 @@ def test_setup_build_overlay_exec_and_ssh_are_confined(scene):
     }
     scene.bob.folder.write({f"work/{name}": text for name, text in files.items()})
     main = "cat setup.txt .venv/lib/*/site-packages/built.txt; sh short.sh; echo $$ > pid; echo ready; exec sleep 1000"
-    options = "--env P2P_INPUT_MODE=overlay --environment requirements-built.txt --setup 'sh short.sh > setup.txt'"
+    options = "--environment requirements-built.txt --setup 'sh short.sh > setup.txt'"
+    enter = "kill -CONT $(cat pid)"
+    if node != "box-2":  # Ubuntu 24.04 allows no overlay
+        options += " --env P2P_INPUT_MODE=overlay"
+        enter += " && grep -q overlay /proc/$(cat pid)/mounts"
 
     def run():
-        job = scene.submit(f"{options} -- sh -c '{main}' | grep -E '^[a-z0-9-]+$'").strip()
+        job = scene.submit(f"{options} -- sh -c '{main}' | grep -E '^[a-z0-9-]+$'", node).strip()
         scene.lab.wait_for(job, "running")
         said = scene.lab.wait_for_log(job, "ready")
         said += scene.bob.run(f"""
-            p2pctl exec {job} -- sh -c 'kill -CONT $(cat pid) && grep -q overlay /proc/$(cat pid)/mounts && sh short.sh'
+            p2pctl exec {job} -- sh -c '{enter} && sh short.sh'
             p2pctl ssh-config > ssh-config; ssh -F ssh-config {job}.p2p sh short.sh; p2pctl cancel {job}""")
         return outcomes(said)
 
     confined = run()
     with scene.unconfined():
-        check(confined, run())
+        check(confined, run(), reported_open(scene.doctor, node))
     assert len(confined) == 5
 
 
 @pytest.mark.usefixtures("container_tools")
-@pytest.mark.parametrize("node", ["box-1", "box-3"], ids=["podman", "apptainer"])
+@pytest.mark.parametrize("node", ["box-1", "box-3", *in_campaign("box-2")], ids=["podman", "apptainer", "podman-24.04"])
 def test_job_in_an_image_is_confined_before_code_of_the_image_runs(scene, tmp_path, node):
     library = tmp_path / "preloaded.so"
     subprocess.run(["gcc", "-shared", "-nostdlib", "-o", library, "-x", "c", "/dev/null"], check=True)
@@ -211,10 +258,10 @@ def test_job_in_an_image_is_confined_before_code_of_the_image_runs(scene, tmp_pa
     image = dockerfiles.Dockerfile({"Env": ["PATH=/bin", "LD_PRELOAD=/by-variable.so"]}, files)
     image.publish(scene.lab.laptop.path(images.STORAGE), "preloads:1")
     table = {
-        "signal": ["send_signal", scene.stand_ins[scene.lab[node]][0]],
-        "abstract socket from an image": ["connect", "@stand-in"],
+        "signal another job": ["send_signal", scene.stand_ins[scene.lab[node]][0]],
+        "reach an abstract socket": ["connect", "@stand-in"],
     }
-    if node == "box-1":
+    if scene.lab[node].spec.engine == "podman":
         table["shared memory"] = ["read", "/dev/shm/stand-in"]
         for name in ("by-file", "by-variable"):
             table[f"load code into the init {name}"] = ["run", "sh", "-c", f"grep {name} /proc/$(cat init)/maps"]
@@ -232,13 +279,13 @@ def test_job_in_an_image_is_confined_before_code_of_the_image_runs(scene, tmp_pa
 
     confined = run()
     with scene.unconfined():
-        check(confined, run())
+        check(confined, run(), reported_open(scene.doctor, node))
     assert len(confined) == 2
     eventually(lambda: not images.containers(scene.lab))
 
 
 def test_denied_path_is_named_with_the_setting_that_opens_it(scene):
-    path = f"{scene.host.spec.home}/stand-ins"
+    path = f"{scene.lab['box-1'].spec.home}/stand-ins"
     said = scene.submit(f"--wait -- python3 -c 'open(\"{path}\")'", code=1)
     (job,) = [job["id"] for job in scene.lab.get("/jobs?user=bob&state=failed")["jobs"]]
     shown = " ".join(scene.bob.run(f"p2pctl job {job}").split())
@@ -250,4 +297,4 @@ def test_denied_path_is_named_with_the_setting_that_opens_it(scene):
 def test_data_loader_with_workers_runs_confined(scene, torch_python):
     scene.bob.folder.write({"work/loader.py": LOADER})
     assert "/homes/bob\n" in scene.submit(f"--wait -- {torch_python} loader.py")
-    assert not scene.host.path("/tmp/hard-coded").exists()
+    assert not scene.lab["box-1"].path("/tmp/hard-coded").exists()

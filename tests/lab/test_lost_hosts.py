@@ -20,7 +20,17 @@ from tests.support.patience import patient
 
 KEEP = "p2pctl submit --node box-1 --no-cwd -- sh -c 'echo logged; echo kept > $P2P_OUTPUT_DIR/file'"
 BUILD = "p2pctl submit --wait --node box-1 --working-dir . --setup 'echo built > library' -- cat library"
-PROGRAMS = (LIGHTNING, replace(TRANSFORMERS, weights=""), TORCH)  # the campaigns also compare those weights
+# Where each trainer continues after box-1, so that a member trains under the kernel of every host.
+MOVES = (
+    (LIGHTNING, "box-2"),
+    (replace(TRANSFORMERS, weights=""), "box-3"),  # the campaigns also compare its weights
+    (TORCH, "box-2"),
+)
+
+
+def only_on(program, *nodes):
+    others = "".join(f" --not-node {node}" for node in ("box-1", "box-2", "box-3", "hidden") if node not in nodes)
+    return replace(program, submit=program.submit.replace("p2pctl submit", f"p2pctl submit{others}"))
 
 
 def node_behind_tunnel(lab):
@@ -48,11 +58,15 @@ class TestLeader:
         cut.project.write({"code": "any"})
         with ExitStack() as stack:
             stack.callback(lab.revive)
-            stack.callback(laptop.run, "p2pctl uncordon box-2")
+            stack.callback(laptop.run, "p2pctl uncordon box-2; p2pctl uncordon box-3")
             stack.enter_context(outbound_only.in_use())
-            laptop.run("p2pctl cordon box-2")
-            cut.training = Training(lab, "training", PROGRAMS, cuts=1, options="--not-node box-3 --not-node hidden")
+            laptop.run("p2pctl cordon box-2; p2pctl cordon box-3")
+            programs = [only_on(program, doomed.name, node) for program, node in MOVES]
+            cut.training = Training(lab, "training", programs, cuts=1)
             stack.callback(cut.training.close)
+            for run in cut.training.runs.values():
+                lab.wait_for(run.id, "running")
+            laptop.run("p2pctl uncordon box-3")
             cut.service = stack.enter_context(closing(Service(lab, doomed)))
             cut.finished = laptop.run(KEEP).strip()
             lab.wait_for(cut.finished, "completed")
@@ -96,7 +110,8 @@ class TestLeader:
         assert_service_has_moved(cut)
 
     def test_trainers_resume_and_reach_the_weights_of_an_undisturbed_run(self, cut):
-        cut.training.assert_resumed(cut.lab["box-2"])
+        for program, node in MOVES:
+            cut.training.runs[program.name].assert_resumed(cut.lab[node])
         cut.training.assert_outcomes()
 
     def test_host_rejoins_and_the_result_of_its_setup_is_intact(self, cut):

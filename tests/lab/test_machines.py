@@ -23,3 +23,11 @@ def test_machines_share_no_namespace_user_or_disk(lab):
 def test_one_node_runs_on_a_python_without_pidfd_open(lab):
     has_it = "p2p-fleet/current/bin/python -c 'import os; print(hasattr(os, \"pidfd_open\"))'"
     assert [lab[name].run(has_it) for name in ("box-1", "box-3")] == ["True\n", "False\n"]
+
+
+def test_hosts_have_the_kernels_that_they_imitate(lab):
+    ask = "uname -r; python3 -c 'import ctypes; print(ctypes.CDLL(None).syscall(444, None, ctypes.c_long(0), 1))'"
+    for host in (lab["box-1"], lab["box-2"]):
+        assert host.run(ask).split() == [host.spec.kernel.release, str(host.spec.kernel.abi)]
+    assert [host.attempt("unshare -rm true").returncode for host in lab.hosts.values()] == [0, 1, 0]
+    lab["box-2"].run("podman unshare unshare -m true")
