@@ -63,6 +63,7 @@ def of(
     if engine.name == APPTAINER:  # it shows the host's /dev and /sys
         own += [Mount(job.confinement.temporary, TMP)] * all(mount.target != TMP for mount in mounts)
         own += [Mount(file, file, writable=False) for file in ("/etc/hosts", "/etc/localtime") if os.path.exists(file)]  # noqa: PTH110
+        policy["has_own_root"] &= bool(os.getuid()) or job.user is not None  # root could write to all of /sys
         policy["read"], policy["devices"] = ["/"], [*site.paths.devices, *["/proc"] * bool(job.gpus)]
         policy["write"] = ["/dev/shm", *(mount.target for mount in (*mounts, *own) if mount.writable)]  # noqa: S108
         return Confined(python, own, ["--userns", "--no-mount", "tmp,hostfs,bind-paths"], plan)

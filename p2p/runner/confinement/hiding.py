@@ -19,16 +19,19 @@ from p2p.runner.confinement.kernel import call
 from p2p.runner.confinement.private_mounts import SCRATCH, bind, mount_scratch, unmount
 
 MOST_ENTRIES = 500  # of a folder whose entries are covered one by one
-_AT_CWD, _AT_RECURSIVE, _READ_ONLY = -100, 0x8000, struct.pack("4Q", 1, 0, 0, 0)  # mount_setattr(2)
+_AT_CWD, _AT_RECURSIVE, _READ_ONLY, _PRIVATE = -100, 0x8000, 1, 0x40000  # mount_setattr(2)
 _UNREACHABLE = (errno.ENOENT, errno.ENOTDIR, errno.EACCES, errno.ESTALE, errno.ENOTCONN)  # also for the job
 
 
-def replace_root(read: Collection[str], write: Collection[str], links: Mapping[str, str]) -> None:
+def replace_root(
+    read: Collection[str], write: Collection[str], links: Mapping[str, str], *, shows_later_mounts: bool
+) -> None:
     """Leaves only these paths. This closes all other files and sockets without any help from Landlock."""
     mount_scratch()
     shown = _build([*read, *write], links)
-    _show(shown.intersection(read))
-    call("mount_setattr", _AT_CWD, SCRATCH.encode(), _AT_RECURSIVE, _READ_ONLY, len(_READ_ONLY))
+    _show(shown.intersection(read).difference(write))
+    change = struct.pack("4Q", _READ_ONLY, 0, 0 if shows_later_mounts else _PRIVATE, 0)
+    call("mount_setattr", _AT_CWD, SCRATCH.encode(), _AT_RECURSIVE, change, len(change))
     _show(shown.intersection(write))
     os.chdir(SCRATCH)
     call("pivot_root", b".", b".")

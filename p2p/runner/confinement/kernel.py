@@ -43,7 +43,8 @@ def call(name: str, *arguments: int | bytes) -> int:
 def drop_capabilities() -> None:
     """Of this thread. With ``no_new_privs``, not even root regains them by executing a program.
 
-    It keeps ``CAP_IPC_LOCK``, without which InfiniBand fails where the limit of locked memory is low, as in a Pod."""
+    It keeps ``CAP_IPC_LOCK``, without which InfiniBand fails where the limit of locked memory is low, as in a Pod.
+    That has no effect in a user namespace."""
     sets = (ctypes.c_uint32 * 6)()  # the effective, permitted and inheritable ones, for 32 capabilities at a time
     call("capget", _CAPABILITIES_V3, ctypes.addressof(sets))
     sets[:] = [*(bits & IPC_LOCK for bits in sets[:3]), 0, 0, 0]

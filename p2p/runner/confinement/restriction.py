@@ -80,7 +80,8 @@ def _hide(policy: Policy, own: Sequence[str]) -> None:
     if policy.get("has_own_root"):
         for device in (os.path.realpath(one) for one in policy.get("devices", ()) if one != _NEW_TERMINAL):
             (read if device.startswith("/dev/") else write).append(device)  # no mount makes a device read-only
-        hiding.replace_root(read, write, {**links, _NEW_TERMINAL: "pts/ptmx"})
+        links = {**links, _NEW_TERMINAL: "pts/ptmx"}
+        hiding.replace_root(read, write, links, shows_later_mounts=policy.get("shows_later_mounts", False))
     elif "kept" in policy:
         private = policy["private"]
         kept = [path for path in (*write, *policy["kept"]) if path not in private]

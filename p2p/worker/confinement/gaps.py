@@ -5,12 +5,14 @@ from __future__ import annotations
 import glob
 import os
 import re
-from collections.abc import Iterator
+import shutil
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from p2p.runner.confinement import landlock
 from p2p.system.job_user import JobUser, acting
+from p2p.system.reach import is_within
 from p2p.worker.confinement.host import Host
 
 # A process that can connect to one of these can run a command outside its confinement, or use the user's keys.
@@ -43,26 +45,30 @@ def of(host: Host, user: JobUser | None) -> Iterator[str]:
         yield f"kill other jobs{' and the node' * (user is None)} (fixed in Linux 6.12)"
         yield "connect to the abstract Unix sockets of other programs (fixed in Linux 6.12)"
     if host.replaces_root:
-        yield "connect to Unix sockets in shared folders (fixed in Linux 7.1)"
+        yield "use the Unix sockets and pipes in shared folders and among the software (fixed in Linux 7.1)"
+        if shutil.which("apptainer") or shutil.which("singularity"):
+            yield "change its Unix user's files in /sys and /dev, if it runs in Apptainer (fixed in Linux 6.2)"
     elif host.covers_sockets:
         yield (
-            "connect to Unix sockets in shared folders, in other jobs' folders and on network file systems, and to "
-            "those that appear outside /run and /tmp after it has started (fixed in Linux 7.1)"
+            "connect to Unix sockets in shared folders, among the software, in other jobs' folders and on network file "
+            "systems, and to those that appear outside /run and /tmp after it has started (fixed in Linux 7.1)"
         )
     elif host.abi < landlock.SOCKET_PATHS:
         yield f"connect to every Unix socket that its Unix user can ({_ALLOW_MOUNTS})"
 
 
-def ways_out(host: Host, user: JobUser | None) -> list[str]:
-    """The programs that listen here now, and through which a confined job could act with its Unix user's rights.
-    Others may exist, so this only chooses a warning. Blocks."""
+def ways_out(host: Host, user: JobUser | None, reachable: Collection[str] = ()) -> list[str]:
+    """The programs that listen here now, and through which a confined job could act with its Unix user's rights. Others
+    may exist, so this only chooses a warning. Sockets in the `reachable` folders are open on any host. Blocks."""
     found: list[str] = []
     if host.problem:
         return found
     if not host.has_mounts and host.abi < landlock.SOCKET_PATHS:
-        uid = os.getuid() if user is None else user.uid
-        with acting(user):
-            found += [name for name, all_of in _SOCKETS.items() if any(_is_open(one.format(uid=uid)) for one in all_of)]
+        reachable = ["/"]
+    uid = os.getuid() if user is None else user.uid
+    with acting(user):
+        for name, patterns in _SOCKETS.items():
+            found += [name] * any(_is_open(pattern.format(uid=uid), reachable) for pattern in patterns)
     if host.abi < landlock.SCOPES:
         with suppress(OSError):
             bound = _BOUND.read_bytes()
@@ -70,5 +76,6 @@ def ways_out(host: Host, user: JobUser | None) -> list[str]:
     return found
 
 
-def _is_open(pattern: str) -> bool:
-    return any(os.access(path, os.W_OK, effective_ids=True) for path in glob.glob(pattern))  # noqa: PTH207 - absolute
+def _is_open(pattern: str, reachable: Collection[str]) -> bool:
+    paths = map(os.path.realpath, glob.glob(pattern))  # noqa: PTH207 - absolute
+    return any(is_within(path, reachable) and os.access(path, os.W_OK, effective_ids=True) for path in paths)

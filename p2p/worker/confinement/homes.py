@@ -49,8 +49,11 @@ def too_large(homes: Path) -> list[str]:
     """A message for each home that takes much of the disk. It has no exact size, because a change is gossiped."""
     with suppress(OSError):
         limit = int(shutil.disk_usage(homes).total * LARGE_SHARE)
-        large = (home for home in sorted(homes.glob("[!.]*")) if measure_folder(home)[1] > limit)
+        large = (one for one in sorted(homes.iterdir()) if measure_folder(one)[1] > limit)
         return [
-            f"the home {home} takes more than {size_text(limit)}, and only its {CACHE} is limited" for home in large
+            f"a member's /tmp, {one}, takes more than {size_text(limit)}, and is emptied only after a reboot"
+            if one.name.startswith(TEMPORARY)
+            else f"the home {one} takes more than {size_text(limit)}, and only its {CACHE} is limited"
+            for one in large
         ]
     return []

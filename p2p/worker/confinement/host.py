@@ -31,6 +31,10 @@ class Host(NamedTuple):
     def covers_sockets(self) -> bool:
         return self.has_mounts and landlock.TRUNCATION <= self.abi < landlock.SOCKET_PATHS
 
+    @property
+    def hides(self) -> bool:
+        return self.replaces_root or self.covers_sockets
+
     def policy(self, user: JobUser | None) -> Policy:
         """The keys that are the same for every job."""
         return Policy(

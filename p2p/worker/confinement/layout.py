@@ -12,8 +12,7 @@ from pathlib import Path
 
 import psutil
 
-from p2p.runner.confinement.hiding import MOST_ENTRIES
-
+MOST_LISTED, MOST_LINKS = 1_000, 100  # in one folder. More would be data, and would not fit in a command line
 SSH_CONFIG = Path("/etc/ssh/ssh_config")
 _LOCAL = frozenset(("ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "bcachefs", "tmpfs", "ramfs", "overlay"))
 _INCLUDE = re.compile(r"^\s*include[\s=]+([^#\n]+)", re.IGNORECASE | re.MULTILINE)
@@ -25,8 +24,8 @@ def links(given: Iterable[str | Path], opened: Collection[str]) -> dict[str, str
     waiting = [Path(path) for path in given]
     for folder in {parent for path in opened for parent in Path(path).parents}:
         with suppress(OSError), os.scandir(folder) as listing:
-            entries = [entry for entry in islice(listing, 2 * MOST_ENTRIES) if entry.is_symlink()]
-            found |= {entry.path: str(Path(entry).readlink()) for entry in entries}
+            entries = [entry for entry in islice(listing, MOST_LISTED) if entry.is_symlink()]
+            found |= {entry.path: str(Path(entry).readlink()) for entry in entries if len(entries) <= MOST_LINKS}
     followed: set[Path] = set()
     while waiting:
         path = waiting.pop()
@@ -40,11 +39,25 @@ def links(given: Iterable[str | Path], opened: Collection[str]) -> dict[str, str
     return found
 
 
+def passes_through(given: str | Path, folders: Collection[Path]) -> bool:
+    """Whether an entry in one of these folders decides where a path leads."""
+    targets = (Path(link).parent / target for link, target in links([given], ()).items()) if folders else ()
+    steps = {parent for path in (Path(given), *targets) for parent in path.parents}
+    return any(Path(os.path.realpath(step)).is_relative_to(folder) for step in steps for folder in folders)
+
+
 def remote_mounts() -> list[str]:
     """Covering one would wait for its server, or have an automounter mount it."""
+    return [point for point, kind in dict(_mounts()).items() if kind not in _LOCAL and not point.startswith("/run/")]
+
+
+def automounts() -> list[str]:
+    return [point for point, kind in _mounts() if kind == "autofs"]
+
+
+def _mounts() -> list[tuple[str, str]]:
     with suppress(OSError):
-        types = {one.mountpoint: one.fstype for one in psutil.disk_partitions(all=True)}
-        return [point for point, kind in types.items() if kind not in _LOCAL and not point.startswith("/run/")]
+        return [(one.mountpoint, one.fstype) for one in psutil.disk_partitions(all=True)]
     return []
 
 

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from config.settings import WRITABLE, Settings
 from p2p.system.packages import pip_config
 from p2p.worker import job_environment
+from p2p.worker.confinement import layout
 from p2p.worker.job_environment import ROOT
 
 # Not all of /run and /var, which have credentials such as that of a Kubernetes service account.
@@ -49,14 +50,13 @@ def find(settings: Settings, storage: Path, own: Collection[Path]) -> Paths:
     sealed = _real([settings.data_dir, settings.log_dir, storage, settings.data_dir / "jobs", *KERNEL])
     private = [*sealed, *_real([job_environment.home(), f"/run/user/{os.getuid()}"]), *_credentials(settings)]
     private = [path for path in private if path != Path("/")]
-    named = [*SYSTEM, *_software()]
-    software = [path for path in _real(named) if not _is_within(path, sealed)]
-    read = [one for path in software for one in _without(path, private)] + _real([*own, *_project()])
+    read: list[Path] = []
     write: list[Path] = []
     problems: list[str] = []
     shared = {Path(entry.removesuffix(WRITABLE)): entry.endswith(WRITABLE) for entry in settings.work.shared_paths}
+    changeable = _real(given for given, is_writable in shared.items() if is_writable)
     for given, is_writable in shared.items():
-        if any(shared.get(folder) for folder in given.parents):  # a job could replace it with a link
+        if layout.passes_through(given, changeable):  # a job could replace a part of it with a link
             continue
         (path,) = _real([given])
         # A job that could change the node's code could become the node.
@@ -66,6 +66,9 @@ def find(settings: Settings, storage: Path, own: Collection[Path]) -> Paths:
         if opened != [path] and os.path.exists(path):  # noqa: PTH110 - Path raises EACCES
             how = "open only in part, and takes no new entries" if opened else "not open"
             problems.append(f"work.shared_paths has {path}, which is {how}, because it overlaps the node's own files")
+    named = [*SYSTEM, *(one for one in _software() if not layout.passes_through(one, write))]
+    software = [path for path in _real(named) if not _is_within(path, sealed)]
+    read += [one for path in software for one in _without(path, private)] + _real([*own, *_project()])
     listed, names = (os.path.realpath(ROOT),), (*named, *own, *shared, ROOT, sys.executable, storage, settings.data_dir)
     return Paths(_outermost(read), _outermost(write), listed, devices(), tuple(problems), names)
 

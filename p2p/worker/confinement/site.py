@@ -19,11 +19,12 @@ from p2p.system.job_user import JobUser
 from p2p.system.reach import Reach, is_within
 from p2p.worker.confinement import gaps, homes, host, layout, paths, variables
 from p2p.worker.confinement.host import SHARED_MEMORY, Host
+from p2p.worker.folder_layout import TEMPORARY
 
 HOMES = "homes"  # in the storage folder
 TMP, VAR_TMP = "/tmp", "/var/tmp"  # noqa: S108
-# Short links to a folder on the mount of the job's own, so that its temporary files can be renamed into that.
-_IN_TMP, _IN_ROOT, _OF_ATTEMPT = f"{TMP}/.p2p", "/.p2p-tmp", "tmp"
+# A short link, in a place that each job has for itself, to a temporary folder from which it can rename files.
+_TMP_LINK = f"{SHARED_MEMORY}/.tmp"
 _SPARED = ("/dev", "/etc", "/opt", "/usr")  # they have no sockets, and may be open only in part
 # The lookup of users and hosts, and NVIDIA's daemons.
 SERVICES = (
@@ -51,7 +52,7 @@ class ConfinementSite:
     def refresh(self) -> None:
         """Notices new devices, folders and sockets. Blocks."""
         self.paths = found = paths.find(self._settings, self._storage, self._own)
-        self.obstacle, self.ways_out = self.host.problem, gaps.ways_out(self.host, self.user)
+        self.obstacle = self.host.problem
         own = (self.homes, self._settings.data_dir, self._settings.auth_token_file, self._settings.tls_key)
         if any(path.resolve().is_relative_to(SHARED_MEMORY) for path in own if path is not None):
             self.obstacle = f"the node keeps files in {SHARED_MEMORY}, which jobs need"
@@ -63,10 +64,18 @@ class ConfinementSite:
         )
         # Landlock lets no file move to a folder with more rights, such as from a shared folder into the job's.
         self._with_sockets = [path for path in found.write if path not in (TMP, VAR_TMP)]
+        if (
+            self.host.hides and TERMINALS not in self._private
+        ):  # `restriction` makes no mounts for a job without private places
+            self.obstacle = f"it has no {TERMINALS}"
+        reachable = (*found.read, *found.write) if self.host.hides else self._with_sockets
+        self.ways_out = gaps.ways_out(self.host, self.user, reachable)
         is_on_one_disk = TMP in self._private and Path(TMP).stat().st_dev == self._storage.stat().st_dev
         self.moves_tmp = is_on_one_disk and not self.host.replaces_root  # into `homes`, which is on the jobs' mount
         of_mounts = Policy(adopted=layout.ssh_includes()) if self.host.has_mounts else Policy()
-        if self.host.replaces_root or self.host.covers_sockets:
+        if self.host.replaces_root:
+            of_mounts["shows_later_mounts"] = any(is_within(one, found.read) for one in layout.automounts())
+        if self.host.hides:
             opened = (*found.read, *found.write, *found.devices, *self._private, str(self.homes))
             of_mounts["links"] = layout.links((*found.given, *SERVICES), opened)
         if self.host.covers_sockets:
@@ -78,13 +87,16 @@ class ConfinementSite:
         """See `gaps.of`."""
         found = list(gaps.of(self.host, self.user))
         if self.ways_out:
-            found.insert(
-                0, f"leave its confinement through {', '.join(self.ways_out)}, and read the node's credentials"
-            )
+            programs = ", ".join(self.ways_out)
+            found.insert(0, f"leave its confinement through {programs}, and read the node's credentials")
         if self.host.has_mounts and SHARED_MEMORY not in self._private:
             found.append(f"use the {SHARED_MEMORY} files of other jobs, because the node or work.shared_paths uses it")
         if self._with_sockets and self.host.abi >= landlock.SOCKET_PATHS:
             found.append("connect to Unix sockets in the shared folders that are marked :rw")
+        if self._of_mounts.get("shows_later_mounts"):
+            found.append("change files in read-only folders that are automounted while it runs (fixed in Linux 6.2)")
+        if self.host.covers_sockets and TMP not in self._private:
+            found.append(f"connect to Unix sockets that appear in {TMP}, because the node or work.shared_paths uses it")
         if TMP in self.paths.write:
             found.append(f"change the files of admins' jobs in {TMP}, because work.shared_paths has it")
         return found
@@ -103,8 +115,9 @@ class ConfinementSite:
             )
         elif self.host.abi < landlock.TRUNCATION:
             found.append("members' jobs can truncate only files that they have opened (fixed in Linux 6.2)")
-        if self.host.abi < landlock.RENAMES and self.user is not None:
-            found.append("in Docker or Podman, members' jobs cannot rename files between folders (fixed in Linux 5.19)")
+        if self.host.abi < landlock.RENAMES and not os.getuid():
+            engines = "Apptainer" if self.user is None else "Docker or Podman"
+            found.append(f"in {engines}, members' jobs cannot rename files between folders (fixed in Linux 5.19)")
         if not self._can_name_threads:
             found.append(
                 "CUDA may fail in members' jobs, which run as root and cannot write to /proc; set work.job_user"
@@ -122,6 +135,11 @@ class ConfinementSite:
         # It is short, because programs create Unix sockets there, whose paths have at most 107 bytes.
         prefix = f"{self.homes}/{self._temporary_prefix}" if self.moves_tmp else f"{TMP}/p2p-"
         return Confinement(self, home, prefix + hashlib.sha256(os.fsencode(home)).hexdigest()[:12])
+
+    @property
+    def links_tmpdir(self) -> bool:
+        """Whether ``$TMPDIR`` is on the mount of the job's folder: the moved ``/tmp``, or else inside that folder."""
+        return (self.moves_tmp or self.host.replaces_root) and SHARED_MEMORY in self._private
 
     def private(self, seen_at: Sequence[str]) -> list[str]:
         """The places that a job has for itself, unless it must see its folder in one that is otherwise closed."""
@@ -144,11 +162,9 @@ class ConfinementSite:
             read_only=_OF_ROOT if writes_proc and self._is_root else (),
         )
         if self.host.replaces_root:
-            policy["temporary"] = {_IN_ROOT: f"{directory}/{_OF_ATTEMPT}"}
-            aliases = {path: directory for path in seen_at if path != directory}
-            policy["links"] = {**policy["links"], **aliases, **policy["temporary"]}
-        elif self.moves_tmp and TMP in private:
-            policy["temporary"] = {_IN_TMP: of.temporary}
+            policy["links"] = {**policy["links"], **{path: directory for path in seen_at if path != directory}}
+        if self.links_tmpdir:
+            policy["temporary"] = {_TMP_LINK: of.temporary if self.moves_tmp else f"{directory}/{TEMPORARY}"}
         if self.host.covers_sockets:
             policy["kept"] = [*policy["kept"], *seen_at]
         return policy
@@ -169,10 +185,10 @@ class Confinement(NamedTuple):
         own = {"HOME": self.home, "UV_CACHE_DIR": f"{self.home}/.cache/uv"}
         if TMP not in self.site.private(seen_at):
             own |= dict.fromkeys(("TMPDIR", "TMUX_TMPDIR", "P2P_TMP_DIR"), self.temporary)
-        elif self.site.moves_tmp:
-            own["TMPDIR"] = _IN_TMP
+        if self.site.links_tmpdir:
+            own["TMPDIR"] = f"{_TMP_LINK}/."  # without the dot, find and tar would not follow the link
         if self.site.host.replaces_root:  # uv would warn that it cannot link files from the home
-            own |= {"TMPDIR": _IN_ROOT, "UV_LINK_MODE": "copy"}
+            own["UV_LINK_MODE"] = "copy"
         return own
 
     def make_folders(self) -> None:

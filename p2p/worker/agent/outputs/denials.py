@@ -12,8 +12,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from p2p.system.reach import is_within, outside
-from p2p.worker.confinement.paths import KERNEL
+from p2p.system.reach import Reach, is_within, outside
+from p2p.worker.confinement.paths import KERNEL, SYSTEM
 from p2p.worker.confinement.site import TMP, VAR_TMP
 from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import read_end
@@ -53,7 +53,7 @@ def _explanations(job: LocalJob, lines: Sequence[str]) -> Iterator[str]:
     if job.spec.image:
         return
     site = job.confinement.site
-    if site.host.has_mounts and any(map(_CROSSES.search, lines)):
+    if site.links_tmpdir and any(map(_CROSSES.search, lines)):
         places = "its folder, its home, /tmp and shared folders" if site.host.replaces_root else "its folder and /tmp"
         yield f"on this node, a member's job cannot rename or link files between {places}; use $TMPDIR or shutil.move"
     reach, private = job.reach, site.private(())
@@ -70,7 +70,9 @@ def _explanations(job: LocalJob, lines: Sequence[str]) -> Iterator[str]:
         if is_within(real, private):
             if not is_denied and exists:  # the job has its own such folder
                 yield outside(path, real)
-        elif is_within(real, writable) or not (is_denied or _is_hidden(job, real)):
+        elif exists and not is_denied and site.host.hides and _is_closed_link(reach, path, real):
+            yield f"{path!r} passes through a folder that is closed to members' jobs; use {real!r}"
+        elif is_within(real, writable) or not (is_denied or (site.host.hides and _is_hidden(reach, real))):
             continue
         elif is_within(real, KERNEL):
             yield f"{real!r} is closed to members' jobs"
@@ -89,10 +91,14 @@ def _explanations(job: LocalJob, lines: Sequence[str]) -> Iterator[str]:
             yield f"{path!r} is installed software, which a member's job cannot change; {_ENVIRONMENT}"
 
 
-def _is_hidden(job: LocalJob, real: str) -> bool:
+def _is_hidden(reach: Reach, real: str) -> bool:
     """Whether the job finds nothing at this path because its mounts hide the host's folder."""
-    assert job.reach is not None and job.confinement is not None
-    host, folder = job.confinement.site.host, Path(real).parent
-    is_closed = not job.reach.allows(real) and not is_within(real, ("/proc", "/sys"))
+    folder = Path(real).parent
+    is_closed = not reach.allows(real) and not is_within(real, ("/proc", "/sys"))
     is_there = os.path.exists(real if folder == folder.parent else folder)  # noqa: PTH110 - Path raises EACCES
-    return (host.replaces_root or host.covers_sockets) and is_closed and is_there
+    return is_closed and is_there
+
+
+def _is_closed_link(reach: Reach, path: str, real: str) -> bool:
+    """Messages often start with the path of a program, which may pass through ``/bin``."""
+    return reach.allows(real) and not reach.allows(path) and not is_within(path, SYSTEM)

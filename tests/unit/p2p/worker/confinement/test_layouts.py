@@ -1,0 +1,181 @@
+"""Hosts with links, late mounts and shared sockets, and the temporary folder, where mounts confine jobs."""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+import time
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from p2p.worker import confined_launches
+from p2p.worker.agent.outputs import denials
+from p2p.worker.agent.outputs.changes import strays
+from p2p.worker.agent.outputs.outside_search import Search
+from p2p.worker.confinement import gaps, homes
+from tests.support.platforms.programs import lack
+from tests.unit.p2p.worker.confinement.test_like_unconfined import confined, outcomes
+
+pytestmark = pytest.mark.system
+
+
+@contextmanager
+def waiting(worker, *command, name="waiting"):
+    """Yields a function that lets the confined command run, and returns its result."""
+    job = worker.job(name)
+    job.make_folder()
+    os.mkfifo(go := f"{job.directory}/go")
+    words = ["sh", "-c", 'echo ready; read _ < go; exec "$@"', "sh", *command]
+    argv, env = confined_launches.beside(job, words, worker.specs.environment_of(job, "/"), job.directory)
+    with subprocess.Popen(argv, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+        assert process.stdout.readline() == "ready\n"
+
+        def finish():
+            Path(go).write_text("\n")
+            return process.stdout.read(), process.wait()
+
+        try:
+            yield finish
+        finally:
+            process.kill()
+
+
+@contextmanager
+def mounted(*words):
+    if os.getuid():
+        lack("only root can mount")
+    subprocess.run(["mount", *words], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["umount", "-l", words[-1]], check=True)
+
+
+@pytest.mark.parametrize("abi", [1])
+def test_disk_that_is_mounted_later_in_a_read_only_folder_is_read_only(new_worker, abi):
+    (data := new_worker.top / "data").mkdir()
+    with mounted("--make-shared", "-t", "tmpfs", "none", data):  # systemd makes all mounts shared
+        (data / "disk").mkdir()
+        worker = new_worker(abi=abi, shared_paths=[str(data)])
+        script = f"echo > {data}/disk/new; echo > {data}/disk/set"
+        with waiting(worker, "sh", "-c", script) as finish, mounted("-t", "tmpfs", "none", data / "disk"):
+            (data / "disk/set").write_text("rows")
+            finish()
+            assert {one.name: one.read_text() for one in (data / "disk").iterdir()} == {"set": "rows"}
+
+
+@pytest.mark.parametrize("abi", [1, 4])
+def test_job_that_cleans_tmp_leaves_another_job_its_tmpdir(new_worker, abi):
+    worker = new_worker(abi=abi)
+    with waiting(worker, "mktemp") as finish:
+        confined(worker, "sh", "-c", 'test -z "$TMPDIR" || rm -rf "$TMPDIR"')
+        assert finish()[1] == 0
+
+
+@pytest.mark.parametrize("abi", [1, 4])
+@pytest.mark.parametrize("script", ["find $T -name a | grep a", "tar cf - $T | tar t | grep /a$", "cp -rL $T copy"])
+def test_tmpdir_is_a_folder(new_worker, abi, script):
+    done = confined(new_worker(abi=abi), "sh", "-ec", f"T=${{TMPDIR:-/tmp}}; echo > $T/a; {script}")
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize("abi", [1, 4])
+def test_many_links_beside_a_shared_folder_do_not_stop_builds(new_worker, abi):
+    (data := new_worker.top / "datasets/imagenet").mkdir(parents=True)
+    for number in range(1000):
+        (data.parent / f"shard-{number:05}.tar").symlink_to(f"/mnt/{'deep/' * 20}{number}")
+    assert confined(new_worker(abi=abi, shared_paths=[str(data)]), "true").returncode == 0
+
+
+@pytest.mark.parametrize("abi", [1, 4])
+def test_failure_names_the_target_of_a_link_in_a_closed_folder(new_worker, abi):
+    top = new_worker.top
+    for name in ("disk/data", "project", "shared"):
+        (top / name).mkdir(parents=True)
+    (top / "disk/data/set").write_text("rows")
+    (top / "project/data").symlink_to(top / "disk/data")
+    worker = new_worker(abi=abi, shared_paths=[f"{top}/disk/data"])
+    done = confined(worker, "cat", f"{top}/project/data/set")
+    assert f"use '{top}/disk/data/set'" in denials.explain(worker.job(), done.stderr)
+
+
+@pytest.mark.parametrize("abi", [1, 4])
+def test_weights_in_tmpdir_are_found(new_worker, abi):
+    worker = new_worker(abi=abi)
+    job = worker.job(command=["sh", "-c", "echo weights > $TMPDIR/model.pt"])
+    job.started_ms = int(time.time() * 1000)
+    assert confined(worker, *job.spec.command).returncode == 0
+    found = Search(job, int(time.time() * 1000) + 1000).files([], is_alone=True)
+    assert [Path(one.path).name for one in found] == ["model.pt"]
+
+
+@pytest.mark.parametrize("abi", [1, 4])
+def test_shared_file_and_symlinked_data_folder(new_worker, abi):
+    top = new_worker.top
+    (top / "disk/node").mkdir(parents=True)
+    (top / "node").symlink_to("disk/node")
+    (top / "files").mkdir()
+    for name in ("read", "write"):
+        (top / "files" / name).write_text("rows")
+    worker = new_worker(abi=abi, shared_paths=[f"{top}/files/read", f"{top}/files/write:rw"])
+    steps = [
+        ["read", f"{top}/files/read"],
+        ["write", f"{top}/files/write"],
+        ["write", "{tmp}/a"],
+        ["rename", "{tmp}/a", f"{worker.job().directory}/a"],
+        ["write", "{home}/a"],
+    ]
+    assert outcomes(worker, steps) == ["rows", None, None, None, None]
+
+
+@pytest.mark.parametrize("abi", [1, 4])
+@pytest.mark.parametrize("suffix", ["", ":rw"])
+def test_known_way_out_in_a_shared_folder_raises_the_alert(new_worker, monkeypatch, abi, suffix):
+    (folder := new_worker.top / "tmp/tmux-0").mkdir(parents=True)
+    monkeypatch.setattr(gaps, "_SOCKETS", {"tmux": (f"{folder}/*",)})
+    with socket.create_server(f"{folder}/default", family=socket.AF_UNIX):
+        worker = new_worker(abi=abi, shared_paths=[f"{folder.parent}{suffix}"])
+        assert outcomes(worker, [["connect", f"{folder}/default"]]) == [None] and worker.site.ways_out == ["tmux"]
+
+
+@pytest.mark.parametrize("abi", [1, 4])
+def test_job_cannot_redirect_a_shared_link_into_a_writable_folder(new_worker, abi):
+    top = new_worker.top
+    for name in ("scratch/data", "closed"):
+        (top / name).mkdir(parents=True)
+    (top / "closed/key").write_text("private")
+    (top / "data").symlink_to("scratch/data")
+    worker = new_worker(abi=abi, shared_paths=[f"{top}/scratch:rw", f"{top}/data"])
+    assert (
+        confined(worker, "sh", "-ec", f"rmdir {top}/scratch/data; ln -s ../closed {top}/scratch/data").returncode == 0
+    )
+    worker.site.refresh()
+    assert outcomes(worker, [["read", f"{top}/closed/key"]]) != ["private"]
+
+
+def test_large_temporary_folder_is_reported(new_worker, monkeypatch):
+    worker = new_worker(abi=4)
+    monkeypatch.setattr(homes, "LARGE_SHARE", 1e-6)
+    assert confined(worker, "sh", "-c", "head -c 20000000 /dev/zero > $TMPDIR/left").returncode == 0
+    assert "a member's /tmp" in homes.too_large(worker.site.homes)[0]
+
+
+@pytest.mark.parametrize("abi", [1, 4])
+def test_cache_in_tmpdir_is_not_a_stray_result(new_worker, abi):
+    worker, fields = new_worker(abi=abi), {"working_dir": {"tree": "0" * 64}}
+    job = worker.job(**fields)
+    job.started_ms = int(time.time() * 1000) - 1000
+    script = "mkdir $TMPDIR/torchinductor_ann; echo code > $TMPDIR/torchinductor_ann/kernel.py"
+    assert confined(worker, "sh", "-ec", script, **fields).returncode == 0
+    assert job.spec.has_work_folder and list(strays(job)) == []
+
+
+def test_temporary_folders_of_earlier_boots_are_deleted(tmp_path):
+    current = tmp_path / f"{homes.temporary_prefix()}ann"
+    for folder in (current, tmp_path / f"{homes.TEMPORARY}earlier-ann"):
+        (folder / "cache").mkdir(parents=True)
+    homes.caches(tmp_path, list)
+    assert list(tmp_path.iterdir()) == [current]
