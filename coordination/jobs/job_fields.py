@@ -224,7 +224,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_shell=True,
     )
     confine: bool = job_field(
-        "whether the job is confined whoever owns it, and cannot use `P2P_TOKEN`; a node that cannot confine "
+        "whether the job is confined for any owner, and cannot use `P2P_TOKEN`; a node that cannot confine "
         "jobs runs it with a warning",
         False,
         route=Route.RECORD,

@@ -90,7 +90,7 @@ def with_authors(
 
 
 class Cause(NamedTuple):
-    """Why an attempt should be confined, whoever owns it."""
+    """Why an attempt should be confined, regardless of its owner."""
 
     text: str
     remedy: str = ""  # empty if the submitter has asked for it

@@ -28,7 +28,7 @@ class Trust:
     confined_users: frozenset[str] = frozenset()  # empty while confinement is off
     allowed: frozenset[str] = frozenset()  # nodes and pools that run their jobs even if they cannot confine them
     untrusted: frozenset[str] = frozenset()  # nodes
-    confines_code: bool = False  # of untrusted nodes and of members, whoever owns the job; no job waits for that
+    confines_code: bool = False  # of untrusted nodes and of members, in any user's job; no job waits for that
     # Whether a secret is trusted-only, by (owner or "", name). It omits the names that no trusted-only secret has.
     secrets: Mapping[tuple[str, str], bool] = field(default_factory=dict)
 
