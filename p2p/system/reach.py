@@ -30,7 +30,7 @@ def is_within(resolved: str, tops: Iterable[str]) -> bool:
 def outside(path: str, real: str, *, writing: bool = False) -> str:
     subject = f"{path!r}" if real == path else f"{path!r} leads to {real!r}, which"
     return (
-        f"{subject} is outside the folders that a member's job may {'write' if writing else 'read'} "
+        f"{subject} is outside the folders that a confined job may {'write' if writing else 'read'} "
         f"(an admin can open one with work.shared_paths{', as PATH:rw,' * writing} in each node's settings, "
         "and a restart of the node)"
     )

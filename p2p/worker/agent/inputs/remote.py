@@ -144,7 +144,7 @@ class RemoteInputs:
         except DownloadFailed as error:
             failure = error
         if failure.cause == DENIED:
-            raise Denied(f"its input {shown(remote.url)} is not downloaded for a member's job: {failure}")
+            raise Denied(f"its input {shown(remote.url)} is not downloaded for a confined job: {failure}")
         if may_ask and failure.cause not in (NOT_FOUND, BUSY):  # each helper would wait for a busy server again
             try:
                 node, cached = await self._helpers.ask(remote.key, remote.url, lambda n: remote.tell(f"on node {n}"))

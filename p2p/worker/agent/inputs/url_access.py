@@ -57,7 +57,7 @@ def of(job: LocalJob, url: str) -> Access:
         return with_own_credentials(job, url) or PUBLIC
     if not url.startswith("file:///") or "::" in url:
         raise Denied(
-            f"its input {shown(url)} could use the node's credentials. A member's job gets inputs from HTTP servers, "
+            f"its input {shown(url)} could use the node's credentials. A confined job gets inputs from HTTP servers, "
             "cloud storage and file:///PATH; download it in the job"
         )
     if job.reach is not None and (denial := job.reach.denial(url.removeprefix("file://"))):
@@ -80,4 +80,4 @@ def advice(url: str, access: Access) -> str:
         return ""
     names = _CREDENTIALS.get(scheme, ())[:2]
     remedy = f"give its own with --secret ({', '.join(names)})" if names else "download private files in the job"
-    return f". A member's job does not get the node's credentials; {remedy}"
+    return f". A confined job does not get the node's credentials; {remedy}"

@@ -49,13 +49,13 @@ def explain(job: LocalJob, error: str) -> str:
 def _explanations(job: LocalJob, lines: Sequence[str]) -> Iterator[str]:
     assert job.reach is not None and job.confinement is not None
     if any(map(_SETUID.search, lines)):
-        yield "a member's job cannot use sudo or other setuid programs"
+        yield "a confined job cannot use sudo or other setuid programs"
     if job.spec.image:
         return
     site = job.confinement.site
     if site.links_tmpdir and any(map(_CROSSES.search, lines)):
         places = "its folder, its home, /tmp and shared folders" if site.host.replaces_root else "its folder and /tmp"
-        yield f"on this node, a member's job cannot rename or link files between {places}; use $TMPDIR or shutil.move"
+        yield f"on this node, a confined job cannot rename or link files between {places}; use $TMPDIR or shutil.move"
     reach, private = job.reach, site.private(())
     writable, cwd = (*reach.write, job.confinement.temporary), os.path.realpath(job.cwd)
     said = [(line, bool(_DENIED.search(line))) for line in lines if _DENIED.search(line) or _MISSING.search(line)]
@@ -71,15 +71,15 @@ def _explanations(job: LocalJob, lines: Sequence[str]) -> Iterator[str]:
             if not is_denied and exists:  # the job has its own such folder
                 yield outside(path, real)
         elif exists and not is_denied and site.host.hides and _is_closed_link(reach, path, real):
-            yield f"{path!r} passes through a folder that is closed to members' jobs; use {real!r}"
+            yield f"{path!r} passes through a folder that is closed to confined jobs; use {real!r}"
         elif is_within(real, writable) or not (is_denied or (site.host.hides and _is_hidden(reach, real))):
             continue
         elif is_within(real, KERNEL):
-            yield f"{real!r} is closed to members' jobs"
+            yield f"{real!r} is closed to confined jobs"
         elif reach.allows(real):
             read_only.append((path, real))
         elif not exists and is_within(real, (TMP, VAR_TMP)):
-            yield f"{path!r} cannot be written by a member's job on this node; use $TMPDIR"
+            yield f"{path!r} cannot be written by a confined job on this node; use $TMPDIR"
         else:
             yield outside(path, real, writing=not exists)
     if any(is_denied for _, is_denied in said) and not is_within(cwd, writable):
@@ -88,7 +88,7 @@ def _explanations(job: LocalJob, lines: Sequence[str]) -> Iterator[str]:
         if site.is_shared(real):
             yield outside(path, real, writing=True)
         else:  # a job that could change it could become the node
-            yield f"{path!r} is installed software, which a member's job cannot change; {_ENVIRONMENT}"
+            yield f"{path!r} is installed software, which a confined job cannot change; {_ENVIRONMENT}"
 
 
 def _is_hidden(reach: Reach, real: str) -> bool:
