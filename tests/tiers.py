@@ -36,6 +36,8 @@ PARTS = {
     "versions": "the lowest dependency versions",
     "slurm": "a real Slurm",
     "kubernetes": "a real Kubernetes control plane",
+    "cpython": "CPython's tests of sockets, processes and files, confined and unconfined",
+    "qemu": "a member's jobs on Debian's real Linux 6.1, in a virtual machine",
     "churn": "in the lab: machines are replaced at a fixed pace, and upgrades from the older releases",
     "power-cuts": "in the lab: repeated power cuts under training frameworks",
     "trainers": "in the lab: eight public trainers continue on another host after a power cut",

@@ -24,6 +24,8 @@ jobs:
           - versions
           - slurm
           - kubernetes
+          - cpython
+          - qemu
           - churn
           - power-cuts
           - trainers
