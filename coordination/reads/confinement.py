@@ -9,24 +9,30 @@ from coordination.jobs.records import JobRecord, add_warnings
 from coordination.queue.origins import Run
 from coordination.queue.tables.attempt_notes import Confinement
 
-_FIRST_MEMBER = (
-    "SELECT id, n.attempt, facts FROM attempt_notes n CROSS JOIN jobs j ON j.seq = n.seq AND j.attempt = n.attempt "
-    "WHERE n.seq > ? AND n.seq < ? AND instr(facts, '\"because\":') LIMIT 1"
+# The first attempt with a cause. The last parameter omits those that were confined (true), or were not (false).
+_FIRST = (
+    "SELECT id, n.attempt, facts FROM attempt_notes n CROSS JOIN jobs j ON j.seq = n.seq WHERE n.seq > ? AND n.seq < ? "
+    "AND instr(facts, '\"because\":') AND (instr(facts, '\"unconfined_on\": []') > 0) IS NOT ? LIMIT 1"
 )
 
 
-def describe(record: JobRecord, note: Confinement) -> None:
-    """`note` is that of the newest attempt."""
+def describe(run: Run, record: JobRecord, note: Confinement) -> None:
+    """`note` is that of the newest attempt, which must not hide an earlier one that has run untrusted code."""
     if "unconfined_on" in note:
         record["unconfined_on"] = note["unconfined_on"]
         if "because" in note:
             record["confined_because"] = note["because"]
-    add_warnings(record, _warnings(record["attempt"], note))
+    seq, newest = record["number"], record["attempt"]
+    if newest > 1 and not (note.get("exposed_on") or note.get("unconfined_on")):
+        for _, attempt, facts in run(_FIRST, (seq - 1, seq + 1, True)).fetchall():
+            add_warnings(record, _warnings(attempt, json.loads(facts)))
+    add_warnings(record, _warnings(newest, note))
 
 
 def of_array(run: Run, after: int, before: int) -> list[JobWarning]:
-    """The warning of the first member that should be confined for another reason than its owner's role."""
-    rows = run(_FIRST_MEMBER, (after, before)).fetchall()
+    """About the first member that was confined for another reason than its owner's role, and the first that was not."""
+    if rows := run(_FIRST, (after, before, None)).fetchall():  # most arrays have none, and need only this scan
+        rows += run(_FIRST, (after, before, json.loads(rows[0][2]).get("unconfined_on") == [])).fetchall()
     return [about(id, one, job=id) for id, attempt, facts in rows for one in _warnings(attempt, json.loads(facts))]
 
 

@@ -292,7 +292,7 @@ class QueueReader:
         if record["attempt"] > 1:
             add_warnings(record, resume_warnings.of_job(self._execute, seq), first=True)
         if record["attempt"]:
-            confinement.describe(record, self.confinement(seq, record["attempt"]))
+            confinement.describe(self._execute, record, self.confinement(seq, record["attempt"]))
         add_warnings(record, self.files.superseded_inputs(record))
         if image := record["image"]:
             record.update(cast(JobRecord, self.images.fields(job_id, image)))

@@ -256,3 +256,21 @@ async def test_admins_shell_in_a_copy_of_a_member_job_is_confined(on):
     body = reopening.shell_body({}, on.reader.job(original["id"]) | {"outputs": []})
     await on.send("ada", **body)
     assert (await claim(on, "own"))["confined"]
+
+
+async def test_confined_attempt_does_not_hide_an_earlier_one_that_was_not(on):
+    await on.send("ada")
+    await stop(on, await claim(on, "rented"))
+    await stop(on, await claim(on, "unable", features=UNABLE))
+    job = await claim(on, "own")
+    assert "attempt 3 is confined" in said(on, job)["confined"]
+    assert "attempt 2 started unconfined on unable" in said(on, job)["unconfined"]
+
+
+async def test_confined_member_does_not_hide_one_that_was_not(on):
+    array = await on.send("ada", rerun_of=await on.send("ann", requires={"cpus": 999}), array="1-2%1")
+    await finish(on, await claim(on, "own"))
+    await claim(on, "unable", features=UNABLE)
+    confined, unconfined = on.reader.array(array)["warnings"]
+    assert confined.startswith(f"{array}.1: attempt 1 is confined")
+    assert unconfined.startswith(f"{array}.2: attempt 1 started unconfined on unable")
