@@ -7,4 +7,4 @@ STDIN_FILE = "stdin"
 IDLE_WARNING = ".idle-warning"  # the node writes one line into it before it stops an idle interactive job
 JUPYTER = ".jupyter"  # a directory with JupyterLab's configuration, and its packages if the job has none
 HUB_VIEW = ".huggingface"  # the Hugging Face cache of a job with hf:// inputs
-TEMPORARY = "tmp"  # $TMPDIR of a confined job that has a root of its own
+TEMPORARY = ".p2p-tmp"  # $TMPDIR of a confined job that has a root of its own

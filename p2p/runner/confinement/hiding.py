@@ -39,9 +39,16 @@ def replace_root(
     os.chdir("/")
 
 
-def cover(shown: Collection[str], kept: Collection[str], spared: Collection[str], links: Mapping[str, str]) -> None:
+def cover(
+    shown: Collection[str],
+    kept: Collection[str],
+    spared: Collection[str],
+    links: Mapping[str, str],
+    disks: Iterable[str],
+) -> None:
     """Hides the Unix sockets outside the paths `shown` and `kept`. Those `kept` stay on their mounts, as do the folders
-    above them. Every other folder and socket in those folders is covered, unless it is `spared`."""
+    above them. Every other folder and socket in those folders is covered, unless it is `spared`. The mount points
+    of covered `disks` become empty folders, because programs still find them in the table of mounts."""
     above = {folder for path in kept for folder in _parents(path)}
     closed = dict(_closed("/", {*shown, *kept}, above, spared))
     steps = (path for path in above if os.path.dirname(path) in closed)
@@ -49,6 +56,8 @@ def cover(shown: Collection[str], kept: Collection[str], spared: Collection[str]
     mount_scratch()
     for path, is_folder in closed.items():
         _create(path, is_folder=is_folder)
+    for path in (path for path in disks if not closed.keys().isdisjoint(_parents(path))):
+        _create(path, is_folder=True)
     waiting = _build(inside, {path: to for path, to in links.items() if not closed.keys().isdisjoint(_parents(path))})
     for path in closed:  # the inner ones come first
         below = {one for one in waiting if one.startswith(f"{path}/")}

@@ -12,14 +12,15 @@ _NEWER = {  # the same on all architectures
 }  # fmt: skip
 _OLDER = {
     "x86_64": {
-        "open": 2, "ioctl": 16, "truncate": 76, "capget": 125, "capset": 126, "pivot_root": 155, "prctl": 157,
-        "mount": 165, "umount2": 166, "add_key": 248, "request_key": 249, "keyctl": 250, "openat": 257, "unshare": 272,
-        "prlimit64": 302, "seccomp": 317, "memfd_create": 319,
+        "open": 2, "ioctl": 16, "truncate": 76, "chown": 92, "fchown": 93, "lchown": 94, "capget": 125, "capset": 126,
+        "pivot_root": 155, "prctl": 157, "mount": 165, "umount2": 166, "add_key": 248, "request_key": 249,
+        "keyctl": 250, "openat": 257, "fchownat": 260, "unshare": 272, "prlimit64": 302, "seccomp": 317,
+        "memfd_create": 319,
     },
     "aarch64": {
-        "ioctl": 29, "umount2": 39, "mount": 40, "pivot_root": 41, "truncate": 45, "openat": 56, "capget": 90,
-        "capset": 91, "unshare": 97, "prctl": 167, "add_key": 217, "request_key": 218, "keyctl": 219, "prlimit64": 261,
-        "seccomp": 277, "memfd_create": 279,
+        "ioctl": 29, "umount2": 39, "mount": 40, "pivot_root": 41, "truncate": 45, "fchownat": 54, "fchown": 55,
+        "openat": 56, "capget": 90, "capset": 91, "unshare": 97, "prctl": 167, "add_key": 217, "request_key": 218,
+        "keyctl": 219, "prlimit64": 261, "seccomp": 277, "memfd_create": 279,
     },
 }  # fmt: skip
 NUMBERS = _NEWER | _OLDER[MACHINE] if MACHINE in _OLDER else {}

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+from contextlib import suppress
 
 from p2p.runner.confinement.kernel import call
 
@@ -55,6 +56,12 @@ def enter_with_all_users(kinds: int) -> None:
         _, status = os.waitpid(helper, 0)
     if status:
         raise OSError(errno.EPERM, f"uid_map: {os.strerror(errno.EPERM)}")
+
+
+def has_one_group() -> bool:
+    with suppress(FileNotFoundError), open("/proc/self/gid_map") as rows:  # a kernel may have no user namespaces
+        return rows.read().split()[2:] == ["1"]
+    return False
 
 
 def _write(path: str, text: str) -> None:

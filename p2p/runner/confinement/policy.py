@@ -19,12 +19,14 @@ class Policy(TypedDict, total=False):
     private: Mapping[str, str]  # see `private_mounts.make`
     read_only: Sequence[str]  # likewise
     adopted: Sequence[str]  # see `private_mounts.adopt`
+    account: str  # likewise
     temporary: Mapping[str, str]  # a link to make, for ``$TMPDIR``, and the folder to which it leads
     has_own_root: bool  # it sees no other files: in a container, or with `private` through `hiding.replace_root`
     needs_user_namespace: bool  # in place of the domain, which version 1 does not give to a process with its own root
     shows_later_mounts: bool  # in its own root. They are writable, even in a folder that is not
     kept: Sequence[str]  # with this key, `hiding.cover` hides sockets. It also keeps the writable folders
     spared: Sequence[str]  # likewise
+    disks: Sequence[str]  # likewise
     links: Mapping[str, str]  # the targets of the links that `hiding` must preserve
     user: Sequence[int]  # the uid, gid and groups to change to
     handed_over: Sequence[str]  # further folders to give to that user

@@ -13,7 +13,7 @@ from p2p.runner.confinement.kernel import call
 TERMINALS = "/dev/pts"
 SCRATCH = "/.."  # leads into a file system that is mounted on top of the root, which ``/`` does not
 _READ_ONLY, _NO_SUID, _NO_DEVICES, _REMOUNT, _BIND, _RECURSIVE, _SLAVE = 1, 2, 4, 0x20, 0x1000, 0x4000, 0x80000
-_DETACH = 2
+_DETACH, _ACCOUNTS = 2, "/etc/passwd"
 
 
 def make(places: Mapping[str, str], read_only: Iterable[str]) -> None:
@@ -33,14 +33,18 @@ def make(places: Mapping[str, str], read_only: Iterable[str]) -> None:
         _mount("none", path, "", _REMOUNT | _BIND | _READ_ONLY | _NO_SUID | _NO_DEVICES)
 
 
-def adopt(files: Iterable[str]) -> None:
-    """Covers each file whose owner a user namespace hides with a copy that belongs to this process's user."""
+def adopt(files: Iterable[str], account: str) -> None:
+    """Covers each file whose owner a user namespace hides with a copy that belongs to this process's user. `account`
+    becomes the first line of ``/etc/passwd``, because ssh and Java look for the home there."""
     readable = (file for file in files if os.access(file, os.R_OK))
-    if foreign := [file for file in readable if os.stat(file).st_uid not in (0, os.geteuid())]:
+    first_lines = {file: b"" for file in readable if os.stat(file).st_uid not in (0, os.geteuid())}
+    if account and os.access(_ACCOUNTS, os.R_OK):
+        first_lines[_ACCOUNTS] = os.fsencode(f"{account}\n")
+    if first_lines:
         mount_scratch()
-        for number, file in enumerate(foreign):
+        for number, (file, first_line) in enumerate(first_lines.items()):
             with open(file, "rb") as original, open(f"{SCRATCH}/{number}", "wb") as copy:
-                copy.write(original.read())
+                copy.write(first_line + original.read())
                 os.fchmod(copy.fileno(), 0o444)
             bind(f"{SCRATCH}/{number}", file)
         unmount(SCRATCH)

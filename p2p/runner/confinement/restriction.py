@@ -26,12 +26,14 @@ def apply(policy: Policy, streams: Sequence[int] = (1, 2)) -> None:
     if user:
         _hand_over(policy.get("handed_over", ()), user)
     _enter_namespaces(policy)
+    hides_groups = False
     if private := policy.get("private"):
+        hides_groups = namespaces.has_one_group()
         # An earlier job may have left a link at a path that will be covered.
         own = [os.path.realpath(one) for one in own if not one.startswith(tuple(f"{place}/" for place in private))]
         own += [place for place in private if place != TERMINALS]
         private_mounts.make(private, policy.get("read_only", ()))
-        private_mounts.adopt(policy.get("adopted", ()))
+        private_mounts.adopt(policy.get("adopted", ()), policy.get("account", ""))
         _hide(policy, own)
     mark()
     kernel.call("prctl", _NO_NEW_PRIVS, 1, 0, 0, 0)
@@ -53,7 +55,7 @@ def apply(policy: Policy, streams: Sequence[int] = (1, 2)) -> None:
         os.setuid(user[0])
         os.umask(0o022)
     kernel.drop_capabilities()
-    syscall_filter.install(syscall_filter.compiled(abi, is_enclosed=is_enclosed))
+    syscall_filter.install(syscall_filter.compiled(abi, is_enclosed=is_enclosed, hides_groups=hides_groups))
     for link, folder in policy.get("temporary", {}).items():  # last, because jobs can change these paths
         with suppress(OSError):
             os.mkdir(folder, 0o700)
@@ -85,7 +87,7 @@ def _hide(policy: Policy, own: Sequence[str]) -> None:
     elif "kept" in policy:
         private = policy["private"]
         kept = [path for path in (*write, *policy["kept"]) if path not in private]
-        hiding.cover([*read, *private], kept, frozenset(policy.get("spared", ())), links)
+        hiding.cover([*read, *private], kept, frozenset(policy.get("spared", ())), links, policy.get("disks", ()))
 
 
 def _make_folders(folders: Iterable[str], user: Sequence[int]) -> None:

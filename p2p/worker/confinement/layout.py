@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import glob
 import os
+import pwd
 import re
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
@@ -51,6 +52,12 @@ def remote_mounts() -> list[str]:
     return [point for point, kind in dict(_mounts()).items() if kind not in _LOCAL and not point.startswith("/run/")]
 
 
+def disks() -> list[str]:
+    with suppress(OSError):
+        return [one.mountpoint for one in psutil.disk_partitions() if os.path.isdir(one.mountpoint)]  # noqa: PTH112
+    return []
+
+
 def automounts() -> list[str]:
     return [point for point, kind in _mounts() if kind == "autofs"]
 
@@ -58,6 +65,13 @@ def automounts() -> list[str]:
 def _mounts() -> list[tuple[str, str]]:
     with suppress(OSError):
         return [(one.mountpoint, one.fstype) for one in psutil.disk_partitions(all=True)]
+    return []
+
+
+def account(uid: int) -> list[str]:
+    """The fields of a user in ``/etc/passwd``. Empty if there is no such user."""
+    with suppress(KeyError):
+        return [*map(str, pwd.getpwuid(uid))]
     return []
 
 

@@ -26,7 +26,7 @@ SYSTEM = (
     "/run/opengl-driver", "/run/systemd/resolve", "/run/resolvconf", "/etc/resolv.conf",
 )  # fmt: skip
 KERNEL = ("/proc", "/sys", "/dev")  # the policy has rules for these; the node never uses them on a job's behalf
-DEV = Path("/dev")
+DEV, RUN, RESOLVER = Path("/dev"), Path("/run"), "/etc/resolv.conf"
 DEVICES = (
     "null", "zero", "full", "random", "urandom", "tty", "ptmx", "pts", "nvidia*", "dri", "kfd", "dxg", "accel*",
     "infiniband", "gdrdrv", "hfi1*", "cxi*", "xpmem", "knem", "nvmap", "nvhost-*", "nvgpu", "nvsciipc", "tegra*",
@@ -39,7 +39,9 @@ MOST_ENTRIES = 500  # of a folder that is replaced by them; each is a rule, and 
 class Paths(NamedTuple):
     read: tuple[str, ...] = ()
     write: tuple[str, ...] = ()
-    listed: tuple[str, ...] = ()  # folders whose names can be read, so that Python can import from them
+    listed: tuple[
+        str, ...
+    ] = ()  # folders whose names can be read, so that Python can import, and programs find devices
     devices: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()  # with `work.shared_paths`, for the operator
     given: tuple[str | Path, ...] = ()  # the names by which jobs know these paths, which may pass through links
@@ -66,10 +68,13 @@ def find(settings: Settings, storage: Path, own: Collection[Path]) -> Paths:
         if opened != [path] and os.path.exists(path):  # noqa: PTH110 - Path raises EACCES
             how = "open only in part, and takes no new entries" if opened else "not open"
             problems.append(f"work.shared_paths has {path}, which is {how}, because it overlaps the node's own files")
-    named = [*SYSTEM, *(one for one in _software() if not layout.passes_through(one, write))]
+    named = [*SYSTEM, *_of_resolver(), *(one for one in _software() if not layout.passes_through(one, write))]
     software = [path for path in _real(named) if not _is_within(path, sealed)]
     read += [one for path in software for one in _without(path, private)] + _real([*own, *_project()])
-    listed, names = (os.path.realpath(ROOT),), (*named, *own, *shared, ROOT, sys.executable, storage, settings.data_dir)
+    listed, names = (
+        (os.path.realpath(ROOT), str(DEV)),
+        (*named, *own, *shared, ROOT, sys.executable, storage, settings.data_dir),
+    )
     return Paths(_outermost(read), _outermost(write), listed, devices(), tuple(problems), names)
 
 
@@ -84,6 +89,11 @@ def _credentials(settings: Settings) -> list[Path]:
     of_checkout = ROOT / "config" if (ROOT / "pyproject.toml").exists() else None
     others = (settings.smtp.password_file, settings.alerts.webhook_file, of_checkout)
     return folders + _real([*keys, *filter(None, others)])
+
+
+def _of_resolver() -> list[Path]:
+    """A rule for the file itself would end when a program such as NetworkManager replaces it."""
+    return [folder for file in _real([RESOLVER]) if RUN in (folder := file.parent).parents]
 
 
 def _project() -> list[Path]:

@@ -43,6 +43,7 @@ class ConfinementSite:
         self.homes, self.user = storage.resolve() / HOMES, user
         self.host = Host(problem="it has no token") if settings.auth_token is None else host.examine(user)
         self._is_root, self._temporary_prefix = user is None and not os.getuid(), homes.temporary_prefix()
+        self._account = layout.account(os.getuid() if user is None else user.uid)
         self.is_runner_current: Callable[[], bool] = lambda: True
         if user is not None:
             self.homes.mkdir(exist_ok=True)
@@ -80,6 +81,7 @@ class ConfinementSite:
             of_mounts["links"] = layout.links((*found.given, *SERVICES), opened)
         if self.host.covers_sockets:
             of_mounts["kept"] = [os.path.realpath(self._storage / JOBS)]  # it may have thousands of entries
+            of_mounts["disks"] = layout.disks()
             of_mounts["spared"] = [*_SPARED, *layout.remote_mounts()]
         self._of_mounts = of_mounts
 
@@ -163,6 +165,8 @@ class ConfinementSite:
         )
         if self.host.replaces_root:
             policy["links"] = {**policy["links"], **{path: directory for path in seen_at if path != directory}}
+        if self._account and ":" not in of.home:
+            policy["account"] = ":".join([*self._account[:5], of.home, *self._account[6:]])
         if self.links_tmpdir:
             policy["temporary"] = {_TMP_LINK: of.temporary if self.moves_tmp else f"{directory}/{TEMPORARY}"}
         if self.host.covers_sockets:

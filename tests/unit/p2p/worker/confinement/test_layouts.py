@@ -15,7 +15,7 @@ from p2p.worker import confined_launches
 from p2p.worker.agent.outputs import denials
 from p2p.worker.agent.outputs.changes import strays
 from p2p.worker.agent.outputs.outside_search import Search
-from p2p.worker.confinement import gaps, homes
+from p2p.worker.confinement import gaps, homes, layout, paths
 from tests.support.platforms.programs import lack
 from tests.unit.p2p.worker.confinement.test_like_unconfined import confined, outcomes
 
@@ -179,3 +179,23 @@ def test_temporary_folders_of_earlier_boots_are_deleted(tmp_path):
         (folder / "cache").mkdir(parents=True)
     homes.caches(tmp_path, list)
     assert list(tmp_path.iterdir()) == [current]
+
+
+@pytest.mark.parametrize("abi", [1, 4])
+def test_running_job_reads_a_replaced_resolv_conf(new_worker, monkeypatch, abi):
+    (folder := new_worker.top / "run/NetworkManager").mkdir(parents=True)
+    for name in ("old", "new"):
+        (folder / name).write_text(name)
+    (resolver := new_worker.top / "resolv.conf").symlink_to(folder / "old")
+    monkeypatch.setattr(paths, "RUN", folder.parent)
+    monkeypatch.setattr(paths, "RESOLVER", resolver)
+    with waiting(new_worker(abi=abi), "cat", f"{folder}/old") as finish:
+        (folder / "new").replace(folder / "old")
+        assert finish() == ("new", 0)
+
+
+def test_mount_point_of_a_covered_disk_is_an_empty_folder(new_worker, monkeypatch):
+    (point := new_worker.top / "boot/efi").mkdir(parents=True)
+    (point / "file").touch()
+    monkeypatch.setattr(layout, "disks", lambda: [str(point)])
+    assert confined(new_worker(abi=4), "sh", "-c", f"test -d {point} -a ! -e {point}/file").returncode == 0

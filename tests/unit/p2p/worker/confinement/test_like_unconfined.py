@@ -18,7 +18,7 @@ from p2p.runner.confinement import hiding, kernel, landlock
 from p2p.system.job_user import JobUser
 from p2p.worker import confined_launches
 from p2p.worker.agent.outputs import denials
-from p2p.worker.confinement import layout, paths
+from p2p.worker.confinement import host, layout, paths
 from tests.support.platforms import kernels
 from tests.support.platforms.programs import lack, needs
 
@@ -48,6 +48,20 @@ def confined(worker, *command, name="job", **fields):
     job.make_folder()
     argv, env = confined_launches.beside(job, command, worker.specs.environment_of(job, "/"), job.directory)
     return subprocess.run(argv, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+
+
+def in_user_namespace(worker, script):
+    """As the job of a node that is not root, and whose user has a second group."""
+    if os.getuid():
+        lack("only root can change its user")
+    job, user = worker.job(), JobUser.named("nobody")
+    Path(job.directory).mkdir()
+    os.chown(job.directory, user.uid, 1234)
+    policy = worker.site.policy(job.confinement, job.directory, has_gpus=False) | {"own": [job.directory]}
+    policy["private"] = {"/dev/shm": "", "/dev/pts": ""}
+    command = host.launch_command(policy, job.directory, ["/bin/sh", "-ec", script])
+    ids = {"user": user.uid, "group": 1234, "extra_groups": [1235]}
+    return subprocess.run(command, env={"PATH": os.defpath}, capture_output=True, text=True, check=False, **ids)
 
 
 def outcomes(worker, steps, **more):
@@ -148,23 +162,33 @@ def test_failure_names_a_path_however_it_is_closed(new_worker, abi, script):
 @pytest.mark.parametrize("abi", [1, sys.maxsize])
 def test_ssh_accepts_the_files_that_its_configuration_includes(new_worker, monkeypatch, abi):
     needs("ssh")
-    if os.getuid():
-        lack("the files must be root's")
     (etc := new_worker.top / "etc").mkdir()
     (etc / "main").write_text(f"Include {etc}/*.conf\n")
     (etc / "policy.conf").write_text(f'Host *\n  include "{etc}/linked"  # as on RHEL\n')
     (etc / "linked").symlink_to("real")
     (etc / "real").write_text("Port 2222\n")
     monkeypatch.setattr(layout, "SSH_CONFIG", etc / "main")
-    worker, nobody = new_worker(abi=abi, shared_paths=[str(etc)]), JobUser.named("nobody")
-    job = worker.job()
-    (folder := Path(job.directory)).mkdir()
-    os.chown(folder, nobody.uid, nobody.gid)
-    policy = worker.site.policy(job.confinement, job.directory, has_gpus=False) | {"own": [job.directory]}
-    policy["private"] = {"/dev/shm": "", "/dev/pts": ""}
-    command = confined_launches.host.launch_command(policy, "/", ["/usr/bin/ssh", "-G", "-F", f"{etc}/main", "host"])
-    done = subprocess.run(command, user=nobody.uid, group=nobody.gid, capture_output=True, text=True, check=False)
+    done = in_user_namespace(new_worker(abi=abi, shared_paths=[str(etc)]), f"ssh -G -F {etc}/main host")
     assert "port 2222" in done.stdout, done.stderr
+
+
+@pytest.mark.parametrize("abi", [1, sys.maxsize])
+def test_rsync_copies_the_files_of_other_users(new_worker, abi):
+    needs("rsync")
+    done = in_user_namespace(new_worker(abi=abi), "rsync -a /etc/group .; ! chown 0:65534 group")
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize("abi", [1, 4, sys.maxsize])
+def test_program_finds_its_home_its_devices_and_every_disk(new_worker, abi):
+    script = """
+import os, pwd, psutil
+assert pwd.getpwuid(os.getuid()).pw_dir == os.environ["HOME"] and "null" in os.listdir("/dev")
+[psutil.disk_usage(disk.mountpoint) for disk in psutil.disk_partitions()]
+os.mkdir("tmp")
+"""
+    done = confined(new_worker(abi=abi), sys.executable, "-c", script)
+    assert done.returncode == 0, done.stderr
 
 
 def test_node_uses_an_older_version_if_the_kernel_rejects_the_one_that_it_reports(tmp_path):
