@@ -35,7 +35,7 @@ python3 probe.py {shlex.quote(json.dumps(UNDER_TIMER))} > unsaved
 python3 -c 'import os; os.replace("unsaved", os.environ["P2P_CHECKPOINT_DIR"] + "/outcomes")'
 echo saved; exec sleep infinity
 """
-EPOCHS = 50
+EPOCHS = 10  # 50 take more than five minutes of emulation; test_kernels.py runs them
 POLLS = 300  # only ends a wait that hangs
 
 

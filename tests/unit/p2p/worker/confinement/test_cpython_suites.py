@@ -59,7 +59,7 @@ class Difference(NamedTuple):
     reason: str
 
 
-MUST_DIFFER: tuple[Difference, ...] = ()
+MUST_DIFFER: tuple[Difference, ...] = ()  # no case uses what a job may not reach
 
 
 class Result(NamedTuple):
