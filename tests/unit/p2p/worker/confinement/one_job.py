@@ -81,6 +81,9 @@ def _run(top: Path, kernel: Kernel, command: Sequence[str], files: Sequence[str]
         shutil.copy(file, job.work)
     try:
         return asyncio.run(run_job(worker, job))
+    except AssertionError as error:
+        error.add_note((job.folder / "stderr").read_text(errors="replace")[-3_000:])
+        raise
     finally:
         shutil.rmtree(worker.site.of_user("ann").temporary, ignore_errors=True)
 
