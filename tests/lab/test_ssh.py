@@ -54,7 +54,7 @@ def test_rsync_and_a_forwarded_port_reach_a_host_without_inbound_connections(lab
 
 
 def test_host_name_selects_the_rank_of_a_gang(lab, user, start):
-    job = start("--nodes 2 --not-node box-2 --not-node box-3 -- sh -c 'echo started; sleep 100000'")
+    job = start("--nodes 2 --not-node box-2 --not-node box-3 --routes ignore -- sh -c 'echo started; sleep 100000'")
     for rank in (0, 1):
         lab.wait_for_log(job, "started", rank=rank)
     found = [user.run(f"ssh {job}.rank{rank}.p2p 'echo $RANK; hostname'") for rank in (0, 1)]
