@@ -13,17 +13,19 @@ import pytest
 from tests.lab.clients import Executor, Service
 from tests.lab.lab import eventually
 from tests.lab.machine import Folder
-from tests.lab.programs import LIGHTNING, TORCH, TRANSFORMERS
+from tests.lab.programs import LIGHTNING, TORCH, TRANSFORMERS, value_in_name
 from tests.lab.test_shells import ask, on_terminal, wait_for_prompt
 from tests.lab.training import Training
 from tests.support.patience import patient
 
 KEEP = "p2pctl submit --node box-1 --no-cwd -- sh -c 'echo logged; echo kept > $P2P_OUTPUT_DIR/file'"
 BUILD = "p2pctl submit --wait --node box-1 --working-dir . --setup 'echo built > library' -- cat library"
+UNMOUNTED = replace(LIGHTNING, name="unmounted", weights="")
 # Where each trainer continues after box-1, so that a member trains under the kernel of every host.
 MOVES = (
-    (LIGHTNING, "box-2"),
-    (replace(TRANSFORMERS, weights=""), "box-3"),  # the campaigns also compare its weights
+    (LIGHTNING, "box-3"),
+    (UNMOUNTED, "box-2"),
+    (replace(TRANSFORMERS, weights=""), "box-2"),  # the campaigns also compare its weights
     (TORCH, "box-2"),
 )
 
@@ -112,7 +114,17 @@ class TestLeader:
     def test_trainers_resume_and_reach_the_weights_of_an_undisturbed_run(self, cut):
         for program, node in MOVES:
             cut.training.runs[program.name].assert_resumed(cut.lab[node])
-        cut.training.assert_outcomes()
+        for run in cut.training.runs.values():
+            if run.program.name != UNMOUNTED.name:
+                run.assert_outcome()
+
+    def test_lightning_on_a_host_without_mounts_gets_a_warning_and_keeps_its_best_model(self, cut):
+        """Its checkpoints name the folder's absolute path on box-1, where Ubuntu 24.04 cannot show the folder."""
+        run = cut.training.runs[UNMOUNTED.name]
+        fetched = run.finish(f"--best {UNMOUNTED.metric}")
+        assert any("the host does not allow a mount there" in warning for warning in run.record()["warnings"])
+        best = min(map(value_in_name, fetched.path("out").glob("best-*.ckpt")))
+        assert best == pytest.approx(run.best_before_cut, abs=1e-6)
 
     def test_host_rejoins_and_the_result_of_its_setup_is_intact(self, cut):
         cut.lab.revive()

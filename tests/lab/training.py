@@ -111,7 +111,7 @@ class Run(Job):
         program = self.program
         fetched = self.finish(f"--best {program.metric}" if program.metric else "")
         record = self.record()
-        assert (record["warnings"], ran_confined(record)) == ([], program.is_confined), self.name
+        assert (record["warnings"], ran_confined(record)) == ([], program.is_confined), record
         if program.metric:
             assert self.best_value() == self.best_before_cut, self.name
             assert program.best_model(fetched) == pytest.approx(self.best_before_cut, abs=1e-6), self.name
