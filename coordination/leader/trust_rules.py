@@ -84,6 +84,7 @@ def with_authors(
         earlier = specs.parsed(original.job.spec)
         if author := earlier["user"] if earlier.get("user") in members else earlier.get(origins.AUTHOR):
             marked[n] = jobs[n]._replace(spec=specs.changed(jobs[n].spec, {origins.AUTHOR: author}))
+            said.add(f"it runs code of the member {author}, and may be confined; `p2pctl why` will say")
             if names := sorted(set(spec.get("secrets", {}).values())):
                 said.add(f"the code of the member {author} gets your secrets: {first_of(names)}")
     return tuple(marked), sorted(said)[:MOST_NAMED]

@@ -69,7 +69,9 @@ class HostFields(BaseModel):
     extras: list[str] = Field(default_factory=list, description="Package extras, such as [examples]")
     dir: str = Field("p2p-fleet", description="Installation directory, relative to the home directory")
     data_dir: str | None = Field(None, description="Data directory (default: DIR/data/NODE_ID)")
-    env: dict[str, str] = Field(default_factory=dict, description="Environment of the node and its jobs")
+    env: dict[str, str] = Field(
+        default_factory=dict, description="Environment of the node and its jobs; confined jobs inherit only a part"
+    )
     service: Literal["auto", "systemd", "nohup"] = Field("auto", description="What runs the node; auto prefers systemd")
     unit: str = Field("p2p-orchestrator", pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]*$", description="systemd unit name")
     settings: dict[str, Any] = Field(default_factory=dict, description="cluster.yaml settings for this host")

@@ -130,6 +130,8 @@ def _shown(state: JsonObject) -> list[str | Table]:
         lines.append(Table(("NODE", "CREDENTIAL", "CAN CONFINE"), rows, wide=("CAN CONFINE",)))
     if any(row["cannot_confine"] and not row["allowed"] for row in state["nodes"]):
         lines.append(f"to let a node or pool that cannot confine run members' jobs anyway: {COMMAND} allow NAME")
+    if state["enabled"] and state["members"]:
+        lines.append(f"to list the nodes' variables that confined jobs do not inherit: {COMMAND} --json")
     if state["allowed"]:
         lines.append(f"allowed to run members' jobs unconfined: {', '.join(state['allowed'])}")
     if state["trusted_pools"]:

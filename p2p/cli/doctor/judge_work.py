@@ -256,7 +256,7 @@ def confining_hosts(c: ClusterFacts) -> list[Finding] | None:
         for report in (*reports, *member.confinement_problems):
             nodes.setdefault(report, []).append(member.node)
     return [
-        warning("isolation", f"on {few(names)}, {says}", "docs/concepts/confinement.md")
+        warning("isolation", f"on {few(names)}, {says}", "docs/concepts/confinement.md#what-stays-open")
         for says, names in nodes.items()
     ]
 

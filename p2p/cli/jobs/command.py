@@ -190,7 +190,8 @@ def why(call: Call, id: Id) -> Answer:
         data["warnings"] += notes
     if record.get("unconfined_on") == [] and (node := record.get("worker")):
         data["confinement_gaps"] = gaps = confinement.gaps_of(client, node)
-        lines += [plain(f"  it is confined, but on {node} it can {gap}") for gap in gaps]
+        lines += [plain(f"  it is confined, but on {node} it can still:")] * bool(gaps)
+        lines += [plain(f"    {gap}") for gap in gaps]
     lines += processes.stack_hint(client, record)
     return Answer(data, lines)
 

@@ -29,7 +29,6 @@ _SOCKETS = {
 }
 _ABSTRACT_SOCKETS = {"X11": rb" @/tmp/\.X11-unix/X\d", "D-Bus": rb" @/tmp/dbus-"}
 _BOUND = Path("/proc/net/unix")
-_ALLOW_MOUNTS = "allow unprivileged user namespaces"
 
 
 def of(host: Host, user: JobUser | None) -> Iterator[str]:
@@ -37,10 +36,7 @@ def of(host: Host, user: JobUser | None) -> Iterator[str]:
     if user is None and not os.getuid():
         yield "read root's files in system folders such as /etc (set work.job_user)"
     if not host.has_mounts:
-        yield (
-            "use the terminals and the /dev/shm files of other jobs and of their Unix user, and cannot use /tmp, only "
-            f"$TMPDIR ({_ALLOW_MOUNTS})"
-        )
+        yield "use the terminals and the /dev/shm files of other jobs and of their Unix user (allow user namespaces)"
     if host.abi < landlock.SCOPES:
         yield f"kill other jobs{' and the node' * (user is None)} (fixed in Linux 6.12)"
         yield "connect to the abstract Unix sockets of other programs (fixed in Linux 6.12)"
@@ -54,7 +50,10 @@ def of(host: Host, user: JobUser | None) -> Iterator[str]:
             "systems, and to those that appear outside /run and /tmp after it has started (fixed in Linux 7.1)"
         )
     elif host.abi < landlock.SOCKET_PATHS:
-        yield f"connect to every Unix socket that its Unix user can ({_ALLOW_MOUNTS})"
+        yield (
+            "connect to every Unix socket that its Unix user can, and so leave its confinement wherever systemd, "
+            "Docker or tmux runs (allow user namespaces; on Ubuntu, kernel.apparmor_restrict_unprivileged_userns=0)"
+        )
 
 
 def ways_out(host: Host, user: JobUser | None, reachable: Collection[str] = ()) -> list[str]:

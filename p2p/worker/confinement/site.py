@@ -108,8 +108,9 @@ class ConfinementSite:
         found = list(self.paths.problems)
         if names := variables.with_logins(os.environ):
             found.append(f"members' jobs do not inherit {', '.join(names)}, because the address has a password")
-        if self.host.has_mounts and TMP not in self._private and TMP not in self.paths.write:
-            found.append(f"members' jobs can use only $TMPDIR in {TMP}, because the node has files there")
+        if TMP not in self._private and TMP not in self.paths.write:
+            why = "the node has files there" if self.host.has_mounts else "it allows no user namespaces"
+            found.append(f"members' jobs can use only $TMPDIR in {TMP}, because {why}")
         if self.host.replaces_root:
             found.append(
                 "to members' jobs, their own folder, their home, /tmp and each shared folder are separate file systems "

@@ -110,6 +110,6 @@ def test_way_out_raises_an_alert_until_the_admin_accepts_it_and_why_names_it(tmp
         wait_until(has_alert)
         job = done(node, "submit", "--no-cwd", "--", "true", token=member).out.strip()
         node.wait_for(job, "completed")
-        assert "can leave its confinement through D-Bus" in done(node, "why", job, token=member).out
+        assert "leave its confinement through D-Bus" in done(node, "why", job, token=member).out
         done(node, "cluster", "confinement", "allow", node.node_id)
         wait_until(lambda: not has_alert())

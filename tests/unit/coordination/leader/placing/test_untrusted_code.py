@@ -198,7 +198,8 @@ async def test_admins_rerun_of_a_member_job_is_confined_and_so_is_its_rerun(on, 
 
 async def test_admin_is_told_which_secrets_the_members_code_gets(on):
     await on.send("ada", rerun_of=await on.send("ann"), secrets=["V=KEY"])
-    assert on.response["warnings"] == ["the code of the member ann gets your secrets: KEY"]
+    assert "may be confined" in on.response["warnings"][0]
+    assert on.response["warnings"][1:] == ["the code of the member ann gets your secrets: KEY"]
 
 
 async def test_job_can_ask_to_be_confined_while_confinement_is_off(team):
