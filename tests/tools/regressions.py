@@ -20,6 +20,13 @@ class Fault(NamedTuple):
 
 FAULTS: dict[str, Fault] = {
     # Confinement on older kernels, and other software
+    "a member's inputs are copied for every job on Landlock 1": Fault(
+        "fe580d69",
+        "p2p/worker/agent/inputs/copies.py",
+        "job_moves.rename(source, _at(top, path))",
+        "os.rename(source, _at(top, path))",
+        "tests/unit/p2p/worker/behalf/test_moves.py::test_copy_of_an_input_is_parked_and_passes_to_the_next_job",
+    ),
     "a confined job cannot rename between folders on Landlock 1": Fault(
         "cb73953b",
         "p2p/runner/confinement/restriction.py",
