@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from p2p.worker.agent.inputs import copies
+from tests.lab.lab import eventually
 from tests.lab.users import as_member
 from tests.support import confinement_probe
 
@@ -30,7 +31,7 @@ print("epochs:", sum(sum(batch.sum() for batch in loader) == 800 for _ in range(
 RESUME = """
 mkdir -p out/$RANK
 if [ -e out/$RANK/saved ]; then cat data/large out/$RANK/saved | wc -c > out/$RANK/size; exit; fi
-echo first > draft; mv draft out/$RANK/saved; echo saved; exec sleep 1000
+echo first > draft; mv draft out/$RANK/saved; exec sleep 1000
 """
 
 
@@ -60,8 +61,7 @@ def test_inputs_are_placed_and_outputs_are_restored_and_fetched(lab, project):
     project.write({"work/resume.sh": RESUME, "data/large": bytes(copies.REUSED_BYTES)})
     submit = "p2pctl submit --nodes 3 --working-dir work --input max/data:data --output out -- sh -e resume.sh"
     job = project.run(f"p2pctl files put data max/data >&2; {submit}").strip()
-    for rank in range(3):
-        lab.wait_for_log(job, "saved", rank=rank)
+    eventually(lambda: (lab.job(job).get("snapshot") or {}).get("files") == 3)
     project.run(f"p2pctl jobs release {job}")
     record = lab.wait_for(job, "completed")
     assert (record["attempt"], record["warnings"]) == (2, [])
