@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -66,6 +67,22 @@ def lab(shared_lab: Lab) -> Iterator[Lab]:
     """Three hosts after ``p2pctl fleet up`` with default settings. Hosts that a test has stopped are started again."""
     yield shared_lab
     shared_lab.revive()
+
+
+@pytest.fixture(scope="module")
+def mounts_on_every_host(shared_lab: Lab) -> Iterator[None]:
+    """New processes on ``box-2`` see the real kernel, so that a resumed job gets its folder at the earlier path."""
+
+    def preload(text: str) -> None:
+        shared_lab.revive()
+        with shared_lab["box-2"].path("/etc/ld.so.preload").open("w") as file:
+            print(text, end="", file=file, flush=True)
+            os.fsync(file)
+
+    before = shared_lab["box-2"].path("/etc/ld.so.preload").read_text()
+    preload("")
+    yield
+    preload(before)
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from tests.lab.lab import eventually
 from tests.lab.programs import LIGHTNING, SOURCES, TORCH, TRANSFORMERS
 from tests.lab.trainers.pace import STEPS_PER_SAVE
 
-pytestmark = pytest.mark.campaign("power-cuts")
+pytestmark = [pytest.mark.campaign("power-cuts"), pytest.mark.usefixtures("mounts_on_every_host")]
 
 CUTS = int(os.environ.get("P2P_CRASH_ROUNDS", "20"))
 SEED = int(os.environ.get("P2P_SEED", "1"))

@@ -16,7 +16,7 @@ from tests.lab.training import MAX_SAVES_LOST, Training
 from tests.support import advice
 from tests.support.sources.documents import Page
 
-pytestmark = pytest.mark.campaign("trainers")
+pytestmark = [pytest.mark.campaign("trainers"), pytest.mark.usefixtures("mounts_on_every_host")]
 each_trainer = pytest.mark.parametrize("name", [program.name for program in programs.PUBLIC])
 
 

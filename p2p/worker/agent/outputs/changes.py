@@ -96,9 +96,7 @@ def strays(job: LocalJob, since_ns: int | None = None) -> Iterator[Change]:
         return
     since_ns = since_ns or job.started_ms * 1_000_000 + 1
     own = (job.work, job.outputs_folder, job.checkpoints_folder, job.folder / JUPYTER, job.folder / image_layout.MIRROR)
-    beside = [path for path in job.folder.glob("*") if path not in own and path.name != HUB_VIEW]
-    if job.confinement is not None and job.confinement.site.host.replaces_root:
-        beside = [path for path in beside if path.name != TEMPORARY]
+    beside = [path for path in job.folder.glob("*") if path not in own and path.name not in (HUB_VIEW, TEMPORARY)]
     for top in [*beside, *(job.work / path for path in job.spec.inputs)]:
         if not os.path.islink(top):  # noqa: PTH114 - Path raises EACCES
             start = os.fsencode(os.path.relpath(top, job.folder)) + b"/"

@@ -108,8 +108,7 @@ def test_sampler_recovers_from_a_failed_sample(driver: Driver, sampling: Samplin
     sampler = sampling()
     sampler.start()
     driver.error = ValueError("what is this?")
-    wait_until(lambda: sampler.reading.error)
-    assert sampler.reading.error == "reading the GPUs failed: ValueError: what is this?"
+    wait_until(lambda: sampler.reading.error == "reading the GPUs failed: ValueError: what is this?")
     assert not sampler.reading.gpus[0].healthy
     driver.error = None
     wait_until(lambda: sampler.reading.gpus[0].healthy)
