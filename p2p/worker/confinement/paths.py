@@ -39,9 +39,7 @@ MOST_ENTRIES = 500  # of a folder that is replaced by them; each is a rule, and 
 class Paths(NamedTuple):
     read: tuple[str, ...] = ()
     write: tuple[str, ...] = ()
-    listed: tuple[
-        str, ...
-    ] = ()  # folders whose names can be read, so that Python can import, and programs find devices
+    listed: tuple[str, ...] = ()  # folders whose names can be read, for Python's imports and to find devices
     devices: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()  # with `work.shared_paths`, for the operator
     given: tuple[str | Path, ...] = ()  # the names by which jobs know these paths, which may pass through links
@@ -71,10 +69,8 @@ def find(settings: Settings, storage: Path, own: Collection[Path]) -> Paths:
     named = [*SYSTEM, *_of_resolver(), *(one for one in _software() if not layout.passes_through(one, write))]
     software = [path for path in _real(named) if not _is_within(path, sealed)]
     read += [one for path in software for one in _without(path, private)] + _real([*own, *_project()])
-    listed, names = (
-        (os.path.realpath(ROOT), str(DEV)),
-        (*named, *own, *shared, ROOT, sys.executable, storage, settings.data_dir),
-    )
+    listed = (os.path.realpath(ROOT), str(DEV))
+    names = (*named, *own, *shared, ROOT, sys.executable, storage, settings.data_dir)
     return Paths(_outermost(read), _outermost(write), listed, devices(), tuple(problems), names)
 
 

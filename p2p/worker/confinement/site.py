@@ -25,7 +25,7 @@ HOMES = "homes"  # in the storage folder
 TMP, VAR_TMP = "/tmp", "/var/tmp"  # noqa: S108
 # A short link, in a place that each job has for itself, to a temporary folder from which it can rename files.
 _TMP_LINK = f"{SHARED_MEMORY}/.tmp"
-_SPARED = ("/dev", "/etc", "/opt", "/usr")  # they have no sockets, and may be open only in part
+_SPARED = ("/dev", "/etc", "/opt", "/usr")  # they may be open only in part, and rarely have sockets
 # The lookup of users and hosts, and NVIDIA's daemons.
 SERVICES = (
     "/run/nscd", "/var/lib/sss/pipes", "/run/systemd/resolve", "/run/systemd/userdb", "/run/nvidia-persistenced",
@@ -65,25 +65,26 @@ class ConfinementSite:
         )
         # Landlock lets no file move to a folder with more rights, such as from a shared folder into the job's.
         self._with_sockets = [path for path in found.write if path not in (TMP, VAR_TMP)]
-        if (
-            self.host.hides and TERMINALS not in self._private
-        ):  # `restriction` makes no mounts for a job without private places
+        if self.host.hides and TERMINALS not in self._private:  # a job without private places would get no mounts
             self.obstacle = f"it has no {TERMINALS}"
         reachable = (*found.read, *found.write) if self.host.hides else self._with_sockets
         self.ways_out = gaps.ways_out(self.host, self.user, reachable)
         is_on_one_disk = TMP in self._private and Path(TMP).stat().st_dev == self._storage.stat().st_dev
         self.moves_tmp = is_on_one_disk and not self.host.replaces_root  # into `homes`, which is on the jobs' mount
-        of_mounts = Policy(adopted=layout.ssh_includes()) if self.host.has_mounts else Policy()
-        if self.host.replaces_root:
-            of_mounts["shows_later_mounts"] = any(is_within(one, found.read) for one in layout.automounts())
+        self._of_mounts = self._plan_mounts() if self.host.has_mounts else Policy()
+
+    def _plan_mounts(self) -> Policy:
+        """The keys that describe the machine's files. Blocks."""
+        found, policy = self.paths, Policy(adopted=layout.ssh_includes())
         if self.host.hides:
             opened = (*found.read, *found.write, *found.devices, *self._private, str(self.homes))
-            of_mounts["links"] = layout.links((*found.given, *SERVICES), opened)
+            policy["links"] = layout.links((*found.given, *SERVICES), opened)
+        if self.host.replaces_root:
+            policy["shows_later_mounts"] = any(is_within(one, found.read) for one in layout.automounts())
         if self.host.covers_sockets:
-            of_mounts["kept"] = [os.path.realpath(self._storage / JOBS)]  # it may have thousands of entries
-            of_mounts["disks"] = layout.disks()
-            of_mounts["spared"] = [*_SPARED, *layout.remote_mounts()]
-        self._of_mounts = of_mounts
+            policy["kept"] = [os.path.realpath(self._storage / JOBS)]  # it may have thousands of entries
+            policy["spared"], policy["disks"] = [*_SPARED, *layout.remote_mounts()], layout.disks()
+        return policy
 
     def gaps(self) -> list[str]:
         """See `gaps.of`."""
