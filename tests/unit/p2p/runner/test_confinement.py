@@ -56,7 +56,12 @@ def forbidden(running, tmp_path):
         held.callback(os.close, folder := os.open(tmp_path, os.O_PATH))
         for address in (f"/proc/self/fd/{folder}/bus", f"\0{name}"):
             held.enter_context(socket.create_server(address, family=socket.AF_UNIX))
-        other = held.enter_context(subprocess.Popen(["cat"], stdin=subprocess.PIPE)).pid
+        # Like another job, it has no capability, which alone would keep a job from reading it.
+        plain = ["setpriv", "--inh-caps=-all", "--bounding-set=-all"] * (not os.getuid())
+        cat = held.enter_context(subprocess.Popen([*plain, "cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+        os.write(cat.stdin.fileno(), b"\n")
+        cat.stdout.readline()
+        other = cat.pid
         terminal = [held.enter_context(os.fdopen(end, "rb")) for end in os.openpty()][1]
         shared = Path(f"/dev/shm/{name}")
         shared.touch()

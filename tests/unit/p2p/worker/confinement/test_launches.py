@@ -101,9 +101,7 @@ async def test_job_finds_its_folder_at_each_earlier_path_and_no_socket_beside_th
     sockets = [f"{top}/other-node/jobs/s", f"{top}/other-node/s"]
     job = worker.job(command=["true"])
     paths = " ".join(f"{path}/file" for path in (*earlier, job.directory))
-    job = worker.job(
-        command=["sh", "-c", f"echo > $TMPDIR/a; mv $TMPDIR/a file; ls {paths}; ! test -S $0 -o -S $1", *sockets]
-    )
+    job = worker.job(command=["sh", "-c", f"mv $(mktemp) file; ls {paths}; ! test -S $0 -o -S $1", *sockets])
     job.make_folder()
     job.launch.view = View(job.directory, earlier)
     with (

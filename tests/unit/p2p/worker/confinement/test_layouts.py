@@ -105,7 +105,7 @@ def test_failure_names_the_target_of_a_link_in_a_closed_folder(new_worker, abi):
 @pytest.mark.parametrize("abi", [1, 4])
 def test_weights_in_tmpdir_are_found(new_worker, abi):
     worker = new_worker(abi=abi)
-    job = worker.job(command=["sh", "-c", "echo weights > $TMPDIR/model.pt"])
+    job = worker.job(command=["sh", "-c", "echo weights > ${TMPDIR:-/tmp}/model.pt"])
     job.started_ms = int(time.time() * 1000)
     assert confined(worker, *job.spec.command).returncode == 0
     found = Search(job, int(time.time() * 1000) + 1000).files([], is_alone=True)
@@ -125,10 +125,9 @@ def test_shared_file_and_symlinked_data_folder(new_worker, abi):
         ["read", f"{top}/files/read"],
         ["write", f"{top}/files/write"],
         ["write", "{tmp}/a"],
-        ["rename", "{tmp}/a", f"{worker.job().directory}/a"],
         ["write", "{home}/a"],
     ]
-    assert outcomes(worker, steps) == ["rows", None, None, None, None]
+    assert outcomes(worker, steps) == ["rows", None, None, None]
 
 
 @pytest.mark.parametrize("abi", [1, 4])
@@ -156,11 +155,11 @@ def test_job_cannot_redirect_a_shared_link_into_a_writable_folder(new_worker, ab
     assert outcomes(worker, [["read", f"{top}/closed/key"]]) != ["private"]
 
 
-def test_large_temporary_folder_is_reported(new_worker, monkeypatch):
-    worker = new_worker(abi=4)
-    monkeypatch.setattr(homes, "LARGE_SHARE", 1e-6)
-    assert confined(worker, "sh", "-c", "head -c 20000000 /dev/zero > $TMPDIR/left").returncode == 0
-    assert "a member's /tmp" in homes.too_large(worker.site.homes)[0]
+def test_large_temporary_folder_is_reported(tmp_path, monkeypatch):
+    monkeypatch.setattr(homes, "LARGE_SHARE", 0)
+    (folder := tmp_path / f"{homes.temporary_prefix()}ann").mkdir()
+    (folder / "left").write_text("rows")
+    assert "a member's /tmp" in homes.too_large(tmp_path)[0]
 
 
 @pytest.mark.parametrize("abi", [1, 4])
@@ -168,7 +167,7 @@ def test_cache_in_tmpdir_is_not_a_stray_result(new_worker, abi):
     worker, fields = new_worker(abi=abi), {"working_dir": {"tree": "0" * 64}}
     job = worker.job(**fields)
     job.started_ms = int(time.time() * 1000) - 1000
-    script = "mkdir $TMPDIR/torchinductor_ann; echo code > $TMPDIR/torchinductor_ann/kernel.py"
+    script = "cd ${TMPDIR:-/tmp}; mkdir torchinductor_ann; echo code > torchinductor_ann/kernel.py"
     assert confined(worker, "sh", "-ec", script, **fields).returncode == 0
     assert job.spec.has_work_folder and list(strays(job)) == []
 

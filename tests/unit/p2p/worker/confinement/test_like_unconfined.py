@@ -18,7 +18,7 @@ from p2p.runner.confinement import hiding, kernel, landlock
 from p2p.system.job_user import JobUser
 from p2p.worker import confined_launches
 from p2p.worker.agent.outputs import denials
-from p2p.worker.confinement import host, layout, paths
+from p2p.worker.confinement import layout, paths
 from tests.support.platforms import kernels
 from tests.support.platforms.programs import lack, needs
 
@@ -40,6 +40,17 @@ def outcome(name, *paths):
         return error.strerror
 print(json.dumps([outcome(*step) for step in steps]))
 """
+# It imports first, because that user may not be able to read the checkout.
+AS_USER = """
+import json, os, sys
+from p2p.runner.confinement import kernel, restriction
+policy = json.loads(sys.argv[2])
+os.setgroups([1235]), os.setgid(1234), os.setuid(int(sys.argv[1]))
+kernel.call("prctl", 4, 1, 0, 0, 0)  # PR_SET_DUMPABLE, as after an exec
+restriction.apply(policy)
+os.chdir(policy["own"][0])
+os.execve("/bin/sh", ["sh", "-ec", sys.argv[3]], {"PATH": os.defpath})
+"""
 NAMES = ("plain", "with space", "caf\u00e9", "a,b", ".hidden", os.fsdecode(b"\xff"))
 
 
@@ -59,9 +70,8 @@ def in_user_namespace(worker, script):
     os.chown(job.directory, user.uid, 1234)
     policy = worker.site.policy(job.confinement, job.directory, has_gpus=False) | {"own": [job.directory]}
     policy["private"] = {"/dev/shm": "", "/dev/pts": ""}
-    command = host.launch_command(policy, job.directory, ["/bin/sh", "-ec", script])
-    ids = {"user": user.uid, "group": 1234, "extra_groups": [1235]}
-    return subprocess.run(command, env={"PATH": os.defpath}, capture_output=True, text=True, check=False, **ids)
+    command = [sys.executable, "-c", AS_USER, str(user.uid), json.dumps(policy), script]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
 def outcomes(worker, steps, **more):
@@ -111,7 +121,7 @@ def test_generated_program_has_the_same_results(new_worker, abi, seed):
     if worker.site.host.replaces_root:
         assert any("separate file systems" in problem for problem in worker.site.problems())
         groups = [["{job}", "{tmp}"], ["{home}"], [str(scratch)]]
-    elif Path("/tmp").stat().st_dev != top.stat().st_dev:
+    elif Path("/tmp").stat().st_dev != top.stat().st_dev or "/tmp" not in worker.site.private(()):
         groups.append([groups[0].pop()])
     steps = [*program(rng, groups), ["read", f"{data}/set"], ["names", str(data)]]
     found = outcomes(worker, steps)
