@@ -65,7 +65,7 @@ def in_user_namespace(worker, script):
     """As the job of a node that is not root, and whose user has a second group."""
     if os.getuid():
         lack("only root can change its user")
-    job, user = worker.job(), JobUser.named("nobody")
+    job, user = worker.job(), JobUser.named("daemon")
     Path(job.directory).mkdir()
     os.chown(job.directory, user.uid, 1234)
     policy = worker.site.policy(job.confinement, job.directory, has_gpus=False) | {"own": [job.directory]}
