@@ -76,8 +76,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/monitoring/alerting/detectors/open_hosts.py",
         "if not found:",
         "if True:",
-        "tests/cluster/access/test_confinement_switch.py"
-        "::test_way_out_raises_an_alert_until_the_admin_accepts_it_and_why_names_it",
+        "tests/cluster/access/test_confinement_switch.py::test_way_out_raises_an_alert_and_why_names_it",
     ),
     "a member's GPU job starts before the devices exist": Fault(
         "21d5319b",

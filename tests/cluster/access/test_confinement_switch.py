@@ -92,7 +92,7 @@ def test_node_of_a_release_in_a_new_cluster_runs_a_members_job_only_once_that_is
     assert "attempt 1 started unconfined on old" in done(new, "job", submitted.id).out
 
 
-def test_way_out_raises_an_alert_until_the_admin_accepts_it_and_why_names_it(tmp_path):
+def test_way_out_raises_an_alert_and_why_names_it(tmp_path):
     needs("gcc")
     (tmp_path / "token").touch(mode=0o600)
     (tmp_path / "token").write_text(TOKEN)
@@ -111,8 +111,6 @@ def test_way_out_raises_an_alert_until_the_admin_accepts_it_and_why_names_it(tmp
         job = done(node, "submit", "--no-cwd", "--", "true", token=member).out.strip()
         node.wait_for(job, "completed")
         assert "leave its confinement through D-Bus" in done(node, "why", job, token=member).out
-        done(node, "cluster", "confinement", "allow", node.node_id)
-        wait_until(lambda: not has_alert())
 
 
 @pytest.mark.campaign("versions")

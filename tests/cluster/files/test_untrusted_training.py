@@ -88,7 +88,8 @@ def test_training_survives_a_power_cut_and_resumes_on_another_untrusted_node(sit
 
     record = own.wait_for(job, "completed", "failed")
     assert (record["state"], record["worker"], record["attempt"]) == ("completed", second.node_id, 2), record["error"]
-    assert not [warning for warning in record["warnings"] if "only on" in warning or "untrusted" in warning]
+    (about_trust,) = (warning for warning in record["warnings"] if "only on" in warning or "untrusted" in warning)
+    assert about_trust.startswith("attempt 2 is confined")
     site.p2pctl("nodes", "drain", second.node_id, "--remove")
     second.destroy()
     site.p2pctl("fetch", job, tmp_path / "home")

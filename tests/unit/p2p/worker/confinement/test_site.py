@@ -11,9 +11,11 @@ from types import SimpleNamespace
 import pytest
 
 from coordination.jobs.features import CONFINE
+from coordination.scheduling.trust import Trust
 from p2p.cli.doctor import judge_work, reading
 from p2p.cli.doctor.facts import ConfinementFacts
 from p2p.loops.worker_pull import WorkerPullLoop
+from p2p.monitoring.alerting.detectors import open_hosts
 from p2p.runner.protocol import StartSpec
 from p2p.worker.agent.confinement_watch import OLD_RUNNER, ConfinementWatch
 from p2p.worker.agent.outputs import denials
@@ -59,6 +61,15 @@ def test_way_out_is_reported_only_while_it_exists_and_a_job_could_reach_it(monke
     with socket.create_server("bus", family=socket.AF_UNIX), socket.create_server(b"\0" + name, family=socket.AF_UNIX):
         found = [gaps.ways_out(one, None) for one in (Host(4), Host(4, True), Host(6), Host(6, True), Host(9))]
     assert found == [["systemd", "X11"], ["X11"], ["systemd"], [], []]
+
+
+def test_alert_names_the_nodes_with_a_way_out_whose_risk_no_admin_has_accepted():
+    reports = {"open": ["systemd"], "accepted": ["X11"], "closed": [], "forged": "systemd"}
+    trust = Trust(confined_users=frozenset({"ann"}), allowed=frozenset({"accepted"}))
+    rounds = SimpleNamespace(trust=trust, capacities=dict.fromkeys(reports, SimpleNamespace(pool="")))
+    leader = SimpleNamespace(rounds=rounds, is_present=bool)
+    (said,) = open_hosts.breaches(leader, lambda node: {"confinement": {"ways_out": reports[node]}}).values()
+    assert said.startswith("on open, a member's job can leave its confinement through systemd,")
 
 
 def test_node_with_its_data_in_shared_memory_does_not_confine(new_worker, monkeypatch):
