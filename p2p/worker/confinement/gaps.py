@@ -32,7 +32,7 @@ _BOUND = Path("/proc/net/unix")
 
 
 def of(host: Host, user: JobUser | None) -> Iterator[str]:
-    """What a confined job can do here, and cannot on every machine. Each completes "a member's job can ..."."""
+    """What a job can do here, and cannot on every machine. Each completes "a member's job can ...". Blocks."""
     if user is None and not os.getuid():
         yield "read root's files in system folders such as /etc (set work.job_user)"
     if not host.has_mounts:

@@ -68,6 +68,7 @@ class ConfinementSite:
         if self.host.hides and TERMINALS not in self._private:  # a job without private places would get no mounts
             self.obstacle = f"it has no {TERMINALS}"
         reachable = (*found.read, *found.write) if self.host.hides else self._with_sockets
+        self._gaps = tuple(gaps.of(self.host, self.user))
         self.ways_out = gaps.ways_out(self.host, self.user, reachable)
         is_on_one_disk = TMP in self._private and Path(TMP).stat().st_dev == self._storage.stat().st_dev
         self.moves_tmp = is_on_one_disk and not self.host.replaces_root  # into `homes`, which is on the jobs' mount
@@ -87,8 +88,8 @@ class ConfinementSite:
         return policy
 
     def gaps(self) -> list[str]:
-        """See `gaps.of`."""
-        found = list(gaps.of(self.host, self.user))
+        """See `gaps.of`. Does not block."""
+        found = list(self._gaps)
         if self.ways_out:
             programs = ", ".join(self.ways_out)
             found.insert(0, f"leave its confinement through {programs}, and read the node's credentials")
