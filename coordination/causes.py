@@ -21,6 +21,9 @@ GPU_FAILED = "gpu_failed"  # the cause of an attempt whose GPU has failed, or co
 HUNG = "hung"  # the cause of an attempt that was stopped because it made no progress
 MEMBER_LOST = "member_lost"  # the cause of a gang whose member failed while another member's node was silent
 GPU_UUIDS = "gpu_uuids"  # a job with this cause in its history gets GPU indexes
+PORT_TAKEN = "port_taken"  # the cause of a component's attempt whose node could not give it a port
+NEED_DOWN = "need_down"  # the cause of an attempt that failed while a component that it needs was not ready
+COMPONENT_FAILED = "component_failed"  # the cause of a job whose other component has failed
 IDLE = "idle"  # the cause with which an unused interactive job is stopped
 _HANG = re.compile(rf"(?:{RETRY}|{RELEASED})?{HUNG}: no progress for (\d+) s at point (\w+)")
 _BROKEN_DEPENDENCY = re.compile(r"dependency (\S+) (failed|cancelled)$")
@@ -46,6 +49,9 @@ CAUSES = {
     "lease_lost": "its node was cut off for too long",
     HUNG: "it hung",
     MEMBER_LOST: "its gang lost a node",
+    PORT_TAKEN: "one of its ports was taken",
+    NEED_DOWN: "a component that it needs was down",
+    COMPONENT_FAILED: "one of its components failed",
     "never_started": "its node claimed it but never started it",
     "no_sign_of_life": "it was inactive for too long",
     "preempted": "it was preempted by more urgent work",

@@ -1,5 +1,6 @@
 # Generated from `JobSpec` by `python -m p2p.reference`. Do not edit.
 # ruff: noqa: I001
+from coordination.jobs.compound_fields import ComponentField
 from coordination.jobs.compound_fields import GitState
 from coordination.jobs.experiments.timeline import Timeline
 from coordination.jobs.records import AtRisk
@@ -128,6 +129,7 @@ class AnyRecord(_Sources, total=False):
     port: int | None
     ready_path: str | None
     share: list[str]
+    component: ComponentField | None
     interactive: bool
     idle_seconds: float | None
     command: list[str]

@@ -1,8 +1,11 @@
-"""The fields of a job that have fields of their own: `from`, `slurm` and `git`. `requirements` has `requires`."""
+"""The fields of a job that have fields of their own: `from`, `slurm`, `git` and `component`.
+
+`requirements` has `requires`.
+"""
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, Required
 
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 from typing_extensions import TypedDict
@@ -10,6 +13,7 @@ from typing_extensions import TypedDict
 from coordination.jobs.experiments.objective import check_direction
 from coordination.jobs.field_types import Argument, StrictModel, Text, Whole, path_inside, plain_text
 from coordination.jobs.limits import MAX_EXPORTED, MAX_STDIN_CHARS, RESERVED_ENV
+from coordination.jobs.values import components, output_paths, services
 from coordination.jobs.values.sources import is_in_place
 
 _FileName = Annotated[Text, Field(max_length=4_096)]
@@ -83,3 +87,44 @@ class GitState(TypedDict, total=False):
     commit: Annotated[str, Field(pattern=r"^[0-9a-f]{7,64}$", description="hash of HEAD")]
     branch: Annotated[Text, Field(min_length=1, max_length=255, description="name of the current branch")]
     dirty: Annotated[bool, Field(description="whether tracked files have uncommitted changes")]
+
+
+def _component_name(name: str) -> str:
+    if not services.NAME.fullmatch(name):
+        raise ValueError("a component's name starts with a letter, and has at most 63 letters, digits, - and _")
+    return name
+
+
+def _followed_path(path: str) -> str:
+    if "{" in path:
+        raise ValueError("a followed folder has no placeholders; the files of all copies are merged")
+    return output_paths.normalize(path_inside(path))
+
+
+_ComponentName = Annotated[str, AfterValidator(_component_name)]
+_Port = Annotated[Whole, Field(ge=components.LEAST_PORT, le=65_535)]
+_FollowedPath = Annotated[str, Field(max_length=1_000), AfterValidator(plain_text), AfterValidator(_followed_path)]
+
+
+class ComponentField(TypedDict, total=False):
+    """A job's or an array's part in a job with components."""
+
+    name: Required[Annotated[_ComponentName, Field(description="by which the other components refer to it")]]
+    of: Annotated[
+        str, Field(max_length=20, description="the first component, as `#0` in the batch; the first itself has none")
+    ]
+    ports: Annotated[list[_Port], Field(max_length=components.MAX_PORTS, description="TCP ports on which it listens")]
+    needs: Annotated[
+        list[_ComponentName],
+        Field(
+            max_length=components.MAX_COMPONENTS,
+            description="components that must listen before it starts; their ports are forwarded to 127.0.0.1",
+        ),
+    ]
+    reconnects: Annotated[bool, Field(description="whether it keeps running when a component that it needs restarts")]
+    follow: Annotated[
+        dict[_FollowedPath, _ComponentName],
+        Field(max_length=components.MAX_COMPONENTS, description="components from whose snapshots it gets a folder"),
+    ]
+    job: Annotated[str, Field(description="id of the first component; the leader sets it")]
+    ids: Annotated[dict[str, str], Field(description="ids of all components, by name; the leader sets them")]

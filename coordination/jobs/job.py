@@ -39,6 +39,7 @@ class JobSpec(DeclaredFields, defer_build=False):
         _check_stop_early(self)
         _check_service(self)
         _check_interactive(self)
+        _check_component(self)
         return self
 
 
@@ -200,6 +201,21 @@ def _check_interactive(job: JobSpec) -> None:
         cache=(job.cache, "its result depends on what the user does"),
         resume_with=(job.resume_with, "it never runs a second time"),
     )
+
+
+def _check_component(job: JobSpec) -> None:
+    if job.component is not None:
+        _reject_for(
+            job,
+            "a component",
+            grid=(job.grid, "its copies are alike; use `count`"),
+            stop_early=(job.stop_early, "its copies are not compared"),
+            service=(job.service, "it ends with its job"),
+            interactive=(job.interactive, "it may be restarted"),
+            cache=(job.cache, "its result depends on the other components"),
+            unique_key=(job.unique_key, "all components are created together"),
+            slurm=(job.slurm, "a batch script starts its own steps"),
+        )
 
 
 def _check_needs(job: JobSpec, *needed: str) -> None:

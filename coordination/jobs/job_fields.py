@@ -14,7 +14,7 @@ from pydantic import AfterValidator, BeforeValidator, Field
 from config import secret_names
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
 from config.units import LATEST, listed
-from coordination.jobs.compound_fields import GitState, SlurmBatch, SourceField, SourcePath
+from coordination.jobs.compound_fields import ComponentField, GitState, SlurmBatch, SourceField, SourcePath
 from coordination.jobs.declaration import Affects, Feature, Route, job_field
 from coordination.jobs.experiments import metric_patterns
 from coordination.jobs.field_types import (
@@ -630,6 +630,16 @@ class DeclaredFields(StrictModel, defer_build=True):
         checked="the job is a `service` with a `port`; each user exists",
         needs=("service", "only a service (--service) can be shared"),
         affects=Affects.NOTHING,
+    )
+    component: ComponentField | None = job_field(
+        "joins jobs and arrays of one batch into a job with components, which start together and end with the first",
+        feature=Feature("components", "components", level=24),
+        per_request=True,
+        checked="the job is in a batch; the components exist and form no cycle; the first is no array; one with "
+        "`ports` has one copy; it has a folder, and no `grid`, `service`, `interactive`, `cache`, `unique_key`, "
+        "`slurm` or `stop_early`",
+        in_array=True,
+        is_keyword=False,
     )
     interactive: bool = job_field(
         "whether a person works in the job, as in a shell or a notebook; it never runs a second time, is by default "

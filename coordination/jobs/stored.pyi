@@ -1,6 +1,7 @@
 # Generated from `JobSpec` by `python -m p2p.reference`. Do not edit.
 # ruff: noqa: I001
 from collections.abc import Mapping, Sequence
+from coordination.jobs.compound_fields import ComponentField
 from coordination.jobs.compound_fields import GitState
 from typing import Any
 from typing import Literal
@@ -43,6 +44,7 @@ class SentFields:
     service: bool
     port: int | None
     ready_path: str | None
+    component: ComponentField | None
     interactive: bool
     idle_seconds: float | None
 
@@ -90,6 +92,7 @@ class SpecFields(TypedDict, total=False):
     port: int
     ready_path: str
     share: list[str]
+    component: ComponentField
     interactive: bool
     idle_seconds: float
 
@@ -136,6 +139,7 @@ class RecordFields(TypedDict):
     port: int | None
     ready_path: str | None
     share: list[str]
+    component: ComponentField | None
     interactive: bool
     idle_seconds: float | None
 
@@ -156,6 +160,7 @@ class ArrayFields(TypedDict):
     name: str | None
     user: str | None
     stop_early: str | None
+    component: ComponentField | None
 
 class ClaimedFields(TypedDict):
     long_logs: NotRequired[bool]
@@ -189,5 +194,6 @@ class ClaimedFields(TypedDict):
     service: NotRequired[bool]
     port: NotRequired[int]
     ready_path: NotRequired[str]
+    component: NotRequired[ComponentField]
     interactive: NotRequired[bool]
     idle_seconds: NotRequired[float]

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple, cast
 from config import json_text
 from coordination.jobs.features import FEATURES, GANG_KEY, needed_by
 from coordination.jobs.fields import ALWAYS_SENT, SENT
-from coordination.jobs.lane import ONE_CPU, Head, lane_key, with_features
+from coordination.jobs.lane import COMPONENT_KEYS, ONE_CPU, Head, lane_key, with_features
 from coordination.leader import trust_rules
 from coordination.leader.endings import Endings
 from coordination.leader.leases import Exit, Lease, LeaseTable
@@ -694,7 +694,7 @@ def master_port(token: int) -> int:
 @lru_cache(maxsize=4_096)
 def _sent_requires(text: str) -> dict[str, Any]:
     """The requirements that are sent to a worker with a job."""
-    unsent = ("lane", "user", "files", "features", "secrets")
+    unsent = ("lane", "user", "files", "features", "secrets", *COMPONENT_KEYS)
     return {name: value for name, value in json_text.read(text).items() if name not in unsent}
 
 

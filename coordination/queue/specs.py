@@ -71,6 +71,7 @@ class StoredSpec(SpecFields, GridFields, _Sources, total=False):
     given: list[str]  # those of `kinds.RETRY_FIELDS` that are no defaults; absent in jobs of earlier releases
     uncounted: list[int]  # this and `checkpointed`: see `retry`
     checkpointed: Checkpointed
+    restarted_at: int  # see `components`
     own_limit: bool  # the time limit is not that of its kind
     one_cpu: bool  # see `coordination.jobs.lane`
     untrusted_attempts: UntrustedAttempts

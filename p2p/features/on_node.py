@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from p2p.features.components.node import FEATURE as COMPONENTS
 from p2p.features.containers.node import FEATURE as CONTAINERS
 from p2p.features.environments.node import FEATURE as ENVIRONMENTS
 from p2p.features.experiments.node import FEATURE as EXPERIMENTS
@@ -12,6 +13,7 @@ from p2p.features.services.node import FEATURE as SERVICES
 from p2p.features.slurm.node import FEATURE as SLURM
 
 FEATURES = (
+    COMPONENTS,
     CONTAINERS,
     ENVIRONMENTS,
     EXPERIMENTS,

@@ -37,6 +37,7 @@ from coordination.jobs.names import NameIndex
 from coordination.jobs.validation import join, validated
 from coordination.jobs.values import links, output_paths, resume_arguments, services, sources
 from coordination.jobs.values.indexes import MAX_ARRAY_BYTES, PLACEHOLDER, parse
+from coordination.leader.submitting import components
 from coordination.leader.submitting.grid_jobs import GridJob
 from coordination.leader.submitting.similar_jobs import OWN, Pattern, pattern_of
 from coordination.leader.submitting.steps import Publisher, Steps
@@ -100,6 +101,7 @@ class Submission:
         self.with_cache: set[int] = set()  # positions
         self.reruns: set[int] = set()  # positions of the jobs that may replace a cached result
         self.originals: dict[int, str] = {}  # the `rerun_of` of jobs, by position
+        self._components: dict[int, JobSpec] = {}  # by position
         self._pattern: Pattern | None = None  # the job before this one
         self._lanes: dict[tuple[Any, ...], str] = {}  # texts of lanes: most jobs of a batch have one in common
         self._tagged: dict[tuple[str, ...], str] = {}  # the same with tags, by the plain text and the tags
@@ -142,8 +144,8 @@ class Submission:
 
     @property
     def has_links(self) -> bool:
-        """Whether `finish` has dependencies or inputs to resolve."""
-        return bool(self._inputs) or any(self._named)
+        """Whether `finish` has dependencies, inputs or components to resolve."""
+        return bool(self._inputs or self._components) or any(self._named)
 
     def add_all(self, bodies: Iterable[Any]) -> None:
         for body in bodies:
@@ -167,7 +169,11 @@ class Submission:
             raise InvalidInput(join(self._prefix(n), error.field), error.detail) from None
         if spec.rerun_of:
             self.originals[n] = spec.rerun_of
-        if spec.cache:
+        if spec.component is not None:
+            if not self._batch:
+                raise InvalidInput("component", "the components of a job are submitted as one batch")
+            self._components[n] = spec
+        elif spec.cache:
             self.with_cache.add(n)
         elif spec.rerun_of and self._jobs[-1].unique_key is None:
             self.reruns.add(n)
@@ -344,6 +350,7 @@ class Submission:
         jobs = list(self._jobs)
         for n, inputs in self._inputs.items():
             jobs[n] = _with_inputs(jobs[n], inputs, files, self.steps.awaited.get(n, {}))
+        components.link(jobs, self._components)
         gated = self.steps.gated(jobs)
         naming: dict[tuple[str, ...], list[int]] = {}
         for n, job in enumerate(jobs):

@@ -59,6 +59,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "lock_files": {"working_dir": ROOT, "environment": "poetry.lock"},
     "services": {"service": True, "name": "web"},
     "shared_services": {"service": True, "name": "web", "port": 80, "share": ["members"]},
+    "components": {"component": {"name": "learner"}},
     "interactive": {"interactive": True},
     "slurm": {"slurm": {"script": "#!/bin/sh\n"}},
 }
