@@ -28,6 +28,14 @@ _IN_FILE: dict[str, Schema] = {
     },
     "working_dir": {"description": "Directory to upload, relative to this file.", "type": ["string", "number", "null"]},
 }
+_COMPONENTS: Schema = {
+    "description": "Programs that run as one job, by name. They inherit the other keys, and end with the first.",
+    "type": "object",
+    "minProperties": 1,
+    "patternProperties": {f"^{FREE}": {}},
+    "additionalProperties": {"$ref": "#/$defs/Component"},
+}
+_OF_COMPONENT: Schema = {"count": {"description": "Number of copies (default: 1).", "type": "integer", "minimum": 1}}
 _FIELD_ONLY = ("stdin", "array")  # the flag's help does not describe these keys
 
 
@@ -49,6 +57,12 @@ def schema() -> Schema:
     keys |= {key: {"description": help, **_of_type(bool)} for key, help in OF_RUN.items()}
     for name in ("params", "inputs", "outputs"):  # all its lines may be commented out
         keys[name] = {"description": keys[name]["description"], "anyOf": [keys[name], {"type": "null"}]}
+    keys.pop("component")
+    role = next(one for name, one in spec["$defs"].items() if name.startswith("ComponentField"))["properties"]
+    own = {key: role[key] for key in ("follow", "reconnects")} | _OF_COMPONENT
+    own |= {key: {"description": role[key]["description"], **_of_type(list[str])} for key in ("ports", "needs")}
+    own |= {key: {"$ref": f"#/$defs/Job/properties/{key}"} for key in keys if key not in ("array", "grid")}
+    keys["components"] = _COMPONENTS
     job = {"$ref": "#/$defs/Job"}
     closed = {"patternProperties": {f"^{FREE}": {}, "^<<$": {}}, "additionalProperties": False}
     return {
@@ -62,7 +76,11 @@ def schema() -> Schema:
             "then": {"type": "object", "properties": {"jobs": {"type": "array", "items": job}}, **closed},
             "else": job,
         },
-        "$defs": {**spec["$defs"], "Job": {"type": "object", "properties": dict(sorted(keys.items())), **closed}},
+        "$defs": spec["$defs"]
+        | {
+            name: {"type": "object", "properties": dict(sorted(properties.items())), **closed}
+            for name, properties in (("Job", keys), ("Component", own))
+        },
     }
 
 

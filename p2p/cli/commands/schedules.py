@@ -80,6 +80,8 @@ def _job(
     if command or kind or secret:
         raise Usage("--file: cannot be combined with a command, --kind or --secret")
     found = jobs_file.read(file)
+    if any("component" in job.body for job in found):
+        raise Usage(f"--file: a schedule cannot submit a job with components, which {file} has")
     if len(found) != 1:
         raise Usage(f"--file: a schedule has one job; there are {len(found)} in {file}")
     return jobs_folders.send_folders(client, found, file, yes=yes)[0].body

@@ -684,6 +684,7 @@ def _submit_file(
 ) -> tuple[list[str], SubmittedBatch, bool, list[str]]:
     """The ids, the response, whether one of the jobs is an array, and the jobs' names if they are named steps."""
     from p2p.cli.submit import job_overrides, jobs_file, jobs_folders
+    from p2p.cli.submit.spec_changes import is_other_component
 
     if options["idempotency_key"] is not None:
         raise Usage("--idempotency-key: cannot be combined with --file", "give each job in the file a unique-key")
@@ -700,6 +701,7 @@ def _submit_file(
     submission.warn_about_missing_folder(client, (job.body for job in jobs))
     submission.warn_about_open_ports(job.body for job in jobs)
     submission.hint_at_secrets((job.body for job in jobs), in_file=True)
+    jobs = [job for job in jobs if not is_other_component(job.body)]
     grid_options.print_seeds(client, (job.body for job in jobs), response["ids"])
     names = [job.body.get("name") or "" for job in jobs if job.step is not None]
     return response["ids"], response, any(job.body.get("array") or job.body.get("grid") for job in jobs), names

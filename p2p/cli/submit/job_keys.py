@@ -18,10 +18,11 @@ from typing import Any
 
 from pydantic import BaseModel, TypeAdapter, ValidationError, create_model
 
+from coordination.jobs.compound_fields import SlurmBatch
 from coordination.jobs.field_types import StrictModel, as_written
 from coordination.jobs.job import JobSpec
 from coordination.jobs.validation import first_problem
-from p2p.cli.submit import submission
+from p2p.cli.submit import spec_changes, submission
 from p2p.cli.submit.flag_fields import FIELDS, REPEATABLE, field_of
 from p2p.system.errors import Usage
 
@@ -33,7 +34,9 @@ NEGATED = {"no-folder": "folder", "not-preemptible": "preemptible"}
 # The switches of ``run``, with their meanings. ``submit`` reads the same p2p.yaml, and has no use for them.
 OF_RUN = {"continue": "For `p2pctl run`: upload the files of the program's earlier runs, as with --continue."}
 OF_COMMAND = ("file", "wait", "within", "yes", "idempotency-key")  # flags that describe no job
-_FIELD_NAMES = frozenset(JobSpec.model_fields)
+# The keys that only a component has, each with what a job without components has instead.
+OF_COMPONENT = {"count": "array", "ports": "port", "needs": "depends_on", "follow": "from", "reconnects": ""}
+_FIELD_NAMES = frozenset(JobSpec.model_fields) - {"component"}  # a file has `components` instead
 _SHELL = re.compile(
     r"[|&;<>()$`*?\[~]|^\w+=|(?:^|\s)#|^(?:cd|exec|exit|export|set|source|ulimit|umask|unset|eval|[.!:])(?:\s|$)"
 )
@@ -87,6 +90,25 @@ class Settings:
         if key != path:
             self.spelled[path] = key
 
+    def change(self, changes: Body, modifiers: Body) -> None:
+        """Applies normalized fields and modifiers that take precedence. Raises BadKey and Usage."""
+        old, changes = normalized(self.fields), dict(changes)
+        if "slurm" in old:
+            old["slurm"] = SlurmBatch(**old["slurm"]).model_dump()
+        if "depends_on" in changes:  # the steps of the file keep their order
+            changes["depends_on"] = list(dict.fromkeys([*old.get("depends_on", ()), *changes["depends_on"]]))
+        if "cwd" in changes:
+            self.modifiers.pop("no-cwd", None)
+        elif modifiers.get("no-cwd"):
+            old.pop("cwd", None)
+        elif "working_dir" in changes and not old.get("cwd", "/").startswith(("/", "~")):
+            changes["cwd"] = old["cwd"]
+        if "cluster" in modifiers or "torchrun" in modifiers:
+            for key in ("cluster",) if modifiers.get("torchrun") else ("torchrun", "nproc-per-node"):
+                self.modifiers.pop(key, None)
+        self.fields = spec_changes.changed(old, changes)
+        self.modifiers |= modifiers
+
     def body(self, beside: Path, single: Container[str]) -> Body:
         """The fields with the modifiers applied. `single` has the jobs that are known not to be arrays. Raises
         BadKey."""
@@ -137,7 +159,12 @@ def _path_of(key: str) -> str:
         return path
     if key in OF_COMMAND:
         raise ValueError(f"is not a setting of a job; give --{key} on the command line")
-    known = {name: name for name in (*_FIELD_NAMES, *MODIFIERS, *NEGATED, *OF_RUN)}
+    if key in OF_COMPONENT:
+        instead = f"; a job without components has `{OF_COMPONENT[key]}`" * bool(OF_COMPONENT[key])
+        raise ValueError(f"belongs to one component under `components`{instead}")
+    if key == "components":
+        raise ValueError("a component cannot have components of its own")
+    known = {name: name for name in (*_FIELD_NAMES, *MODIFIERS, *NEGATED, *OF_RUN, *OF_COMPONENT, "components")}
     for flag, (target, _) in FIELDS.items():
         known |= {target.rpartition(".")[2].replace("_", "-"): flag, flag: flag}
     near = difflib.get_close_matches(key.lower().lstrip("-").replace("_", "-"), known, 1)

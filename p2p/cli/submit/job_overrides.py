@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from coordination.jobs.compound_fields import SlurmBatch
 from p2p.cli.submit import spec_changes, submission, working_folder
 from p2p.cli.submit.flag_fields import field_of
 from p2p.cli.submit.job_keys import MODIFIERS, BadKey, Body, Settings, key_of, normalized
@@ -41,22 +40,11 @@ class Overrides:
         """Raises BadKey and Usage."""
         if not self._changes and not self._modifiers:
             return
-        old, changes = normalized(job.fields), dict(self._changes)
-        if "slurm" in old:
-            old["slurm"] = SlurmBatch(**old["slurm"]).model_dump()
-        if "depends_on" in changes:  # the steps of the file keep their order
-            changes["depends_on"] = list(dict.fromkeys([*old.get("depends_on", ()), *changes["depends_on"]]))
-        if "cwd" in changes:
-            job.modifiers.pop("no-cwd", None)
-            if "working_dir" not in old | changes:
-                changes["cwd"] = submission.folder_of(changes["cwd"], no_cwd=False, has_command=True)
-        elif "no-cwd" in self._modifiers:
-            old.pop("cwd", None)
-        elif "working_dir" in changes and not old.get("cwd", "/").startswith(("/", "~")):
-            changes["cwd"] = old["cwd"]
-        if "cluster" in self._modifiers or "torchrun" in self._modifiers:
-            for key in ("cluster",) if "torchrun" in self._modifiers else ("torchrun", "nproc-per-node"):
-                job.modifiers.pop(key, None)
-        job.fields = spec_changes.changed(old, changes)
-        job.modifiers |= self._modifiers
+        is_other = spec_changes.is_other_component(job.fields)
+        changes = spec_changes.of_other_components(self._changes) if is_other else dict(self._changes)
+        if "component" in job.fields and (name := next(iter(changes.keys() & {"array", "grid"}), None)):
+            raise Usage(f"{self._spelled[name]}: is not possible for a job with components")
+        if "cwd" in changes and job.fields.get("working_dir") is None and "working_dir" not in changes:
+            changes["cwd"] = submission.folder_of(changes["cwd"], no_cwd=False, has_command=True)
+        job.change(changes, self._modifiers)
         job.spelled |= self._spelled

@@ -4,7 +4,7 @@ The file is YAML or JSON with one job, a list of jobs or ``{"jobs": […]}``, JS
 have the fields of ``POST /jobs`` or the names of flags (`job_keys`), and the command line overrides them
 (`job_overrides`). Errors name the file and line. Values such as ``2h`` and ``16G`` are sent as numbers, which nodes of
 every release accept. ``"#n"`` in `depends_on` and `from` refers to job n of the file, in any batch. Jobs may also refer
-to each other by name (`steps`).
+to each other by name (`steps`). A job with `components` becomes several entries of one batch.
 
 A job's `working_dir` is a local folder, relative to the file, or the root of a tree that the cluster already has.
 `jobs_folders` uploads the folders after validation.
@@ -24,9 +24,11 @@ from config import documents, json_text
 from config.documents import Document, Unreadable
 from coordination.jobs.received import as_batch
 from p2p.cli.client import Client
-from p2p.cli.submit import job_keys, steps
+from p2p.cli.output.terminal import say
+from p2p.cli.submit import components, job_keys, steps
 from p2p.cli.submit.job_keys import FREE, BadKey, Settings, arguments_of
 from p2p.cli.submit.job_overrides import Overrides
+from p2p.cli.submit.spec_changes import is_other_component
 from p2p.cli.submit.submission import folder_of, post_jobs, report_reuse
 from p2p.system.errors import CliError, Failed, Usage
 from p2p.transfer.tree import ROOT
@@ -40,20 +42,22 @@ BATCH_BYTES = 8 << 20  # half of a node's request size limit
 OF_COMMANDS = ("", ".txt", ".cmds", ".commands", ".jobs", ".list", ".lst")  # files with one command per line
 _STEP = re.compile(r"\[([0-9]+)\]|([^.\[\]]+)")
 _KEY = re.compile(r"""["']?[\w.-]+["']?\s*:(\s|$)|[-?](\s|$)|---|[%&!*<{\[]""")  # the start of a YAML document
-_JOB = re.compile(r"""(?:-\s+)?["']?(?:command|kind|jobs)["']?\s*:""")
+_JOB = re.compile(r"""(?:-\s+)?["']?(?:command|kind|jobs|components)["']?\s*:""")
 _JSON = re.compile(r'[\[{\s]+"')
 
 
 class FileJob(NamedTuple):
     """A job, a function that maps its fields to line numbers, and the `folder` to upload as its `working_dir`.
     `step` is its position in the file if the jobs refer to each other by name, and may have been reordered.
-    `spelled` has the key or flag that set a field, where its name differs."""
+    `spelled` has the key or flag that set a field, where its name differs. In a file with components, `label`
+    names it in errors."""
 
     body: dict[str, Any]
     line_of: Callable[..., int]
     folder: Path | None = None
     step: int | None = None
     spelled: Mapping[str, str] = {}
+    label: str | None = None
 
 
 def read(path: Path, overrides: Overrides | None = None) -> list[FileJob]:
@@ -78,7 +82,8 @@ def as_written(path: Path) -> list[FileJob]:
 def submit(
     client: Client, jobs: Sequence[FileJob], path: Path, done: Callable[[int], None] = lambda n: None
 ) -> SubmittedBatch:
-    """Return ``{"ids", "created"}`` in the file's order. A CliError reports how many jobs were accepted before."""
+    """Return ``{"ids", "created"}`` in the file's order, with one id for a job with components. A CliError reports how
+    many jobs were accepted before."""
     ids: list[str] = []
     created: list[bool] = []
     cached: list[bool] = []
@@ -93,7 +98,8 @@ def submit(
         cached += response.get("cached") or [False] * len(batch)
         report_reuse(bodies, response["ids"], response.get("cached", ()))
         done(len(ids))
-    order = sorted(range(len(jobs)), key=lambda at: jobs[at].step or 0)
+    order = [at for at, job in enumerate(jobs) if not is_other_component(job.body)]
+    order.sort(key=lambda at: jobs[at].step or 0)
     whole: SubmittedBatch = {"ids": [ids[at] for at in order], "created": [created[at] for at in order]}
     if any(job.body.get("cache") for job in jobs):
         whole["cached"] = [cached[at] for at in order]
@@ -101,14 +107,19 @@ def submit(
 
 
 def batches(jobs: Sequence[FileJob]) -> Iterator[list[FileJob]]:
-    """Slices of at most BATCH_JOBS jobs and about BATCH_BYTES."""
+    """Slices of at most BATCH_JOBS jobs and about BATCH_BYTES. A job's components stay in one slice."""
     batch: list[FileJob] = []
     size = 0
     for job in jobs:
         weight = len(json.dumps(job.body)) + 2
-        if batch and (len(batch) == BATCH_JOBS or size + weight > BATCH_BYTES):
-            yield batch
-            batch, size = [], 0
+        if batch and (len(batch) >= BATCH_JOBS or size + weight > BATCH_BYTES):
+            cut = len(batch)
+            while is_other_component((batch[cut] if cut < len(batch) else job).body):
+                cut -= 1
+            if cut:
+                yield batch[:cut]
+                batch = batch[cut:]
+                size = sum(len(json.dumps(one.body)) + 2 for one in batch)
         batch.append(job)
         size += weight
     if batch:
@@ -148,6 +159,7 @@ def problem_of(job: FileJob, number: int, of: int, field: str, sentence: str) ->
     which = f"job #{number}" if of > 1 else ""
     if job.step is not None:
         which = f"step {job.body['name']}" if job.body.get("name") else f"job #{job.step}"
+    which = which if job.label is None else job.label
     field = job_keys.key_of(field, job.spelled)
     return Unreadable(": ".join(filter(None, (which, field, sentence))), job.line_of(*_steps(job.body, field)))
 
@@ -260,6 +272,11 @@ def _job(text: _Text, at: tuple[str | int, ...], body: Any) -> FileJob:
     if not isinstance(body, dict):
         raise Unreadable("a job is a mapping, such as command: echo hello", text.line_of(*at))
     body = {name: value for name, value in body.items() if not name.startswith(FREE)}
+    if isinstance(parts := body.get(components.KEY), dict):
+        body[components.KEY] = {
+            name: _job(text, (*at, components.KEY, name), one).body if isinstance(one, dict) else one
+            for name, one in parts.items()
+        }
     for name in ("cwd", "working_dir", "working-dir", "outputs", "output"):
         if text.is_tilde(*at, name):
             body[name] = "~"  # YAML reads a bare ~ as null; here it means the home directory
@@ -307,26 +324,57 @@ def _as_fields(jobs: Sequence[FileJob], beside: Path, overrides: Overrides | Non
         overrides.check_shared_by([job.body for job in jobs])
     settings: list[Settings] = []
     found: list[FileJob] = []
+    parts: list[FileJob] = []
+    whole: list[Settings] = []  # without the components after the first
+    has_components = any(components.KEY in job.body for job in jobs)
     for number, job in enumerate(jobs):
-        settings.append(one := Settings())
-        try:
-            one.read(job.body, beside)
-            if overrides is not None:
-                overrides.apply(one)
-        except BadKey as error:
-            raise problem_of(job._replace(spelled=one.spelled), number, len(jobs), *error.args) from None
+        if has_components:
+            job = job._replace(label=f"job #{number}" if len(jobs) > 1 else "")  # noqa: PLW2901
+        own = settings_of(job, number, len(jobs), beside, overrides)
+        if components.KEY in job.body and (note := components.complete(own, beside)):
+            say(note)
+        whole.append(own[0])
+        settings += own
+        parts += [as_component(job, one) for one in own] if components.KEY in job.body else [job]
     single = {
         str(name)
-        for number, one in enumerate(settings)
+        for number, one in enumerate(whole)
         if one.fields.get("array") is None and one.fields.get("grid") is None
         for name in (f"#{number}", one.fields.get("name"))
     }
-    for number, (job, one) in enumerate(zip(jobs, settings, strict=True)):
+    for number, (job, one) in enumerate(zip(parts, settings, strict=True)):
         try:
             found.append(job._replace(body=one.body(beside, single), spelled=one.spelled))
         except BadKey as error:
             raise problem_of(job._replace(spelled=one.spelled), number, len(jobs), *error.args) from None
     return found
+
+
+def settings_of(job: FileJob, number: int, of: int, beside: Path, overrides: Overrides | None = None) -> list[Settings]:
+    """The settings of job `number` out of `of`, or those of each of its components. Raises Unreadable and Usage."""
+    found = [top := Settings()]
+    try:
+        if components.KEY in job.body:
+            found = components.settings_of(job.body, beside, number)
+        else:
+            top.read(job.body, beside)
+        if overrides is not None:
+            for one in found:
+                overrides.apply(one)
+    except BadKey as error:
+        raise problem_of(job._replace(spelled=top.spelled), number, of, *error.args) from None
+    return found
+
+
+def as_component(job: FileJob, settings: Settings) -> FileJob:
+    """One component of the job, whose errors have the line of its own key, or else of the one that it inherits."""
+    name = settings.fields["component"]["name"]
+
+    def line_of(*where: str | int) -> int:
+        is_inherited = where and where[0] in job.body and where[0] not in job.body[components.KEY][name]
+        return job.line_of(*where) if is_inherited else job.line_of(components.KEY, name, *where)
+
+    return FileJob(settings.fields, line_of, label=": ".join(filter(None, (job.label, f"component {name}"))))
 
 
 def _in_order(jobs: list[FileJob]) -> list[FileJob]:

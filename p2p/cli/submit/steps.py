@@ -4,14 +4,17 @@ those that it needs. A name becomes ``#n``, the job's position in that order."""
 from __future__ import annotations
 
 import difflib
+from bisect import bisect
 from collections.abc import Callable, Sequence
 from graphlib import CycleError, TopologicalSorter
 from typing import Any
 
 from coordination.jobs.values.sources import CONDITIONS
 from p2p.cli.ids import is_whole
+from p2p.cli.submit.spec_changes import is_other_component
 
 Body = dict[str, Any]
+_OF = "component.of"
 
 
 class BadReference(Exception):
@@ -31,17 +34,26 @@ def linked(body: Body, link: Callable[[str, str], str]) -> Body:
         changes.setdefault("depends_on", []).append(link(job, f"depends_on[{at}]") + suffix)
     for path, source in body.get("from", {}).items():
         changes.setdefault("from", {})[path] = {**source, "job": link(source["job"], f"from.{path}")}
+    if is_other_component(body):
+        changes["component"] = body["component"] | {"of": link(body["component"]["of"], _OF)}
     return body | changes if changes else body
 
 
 def in_order(bodies: Sequence[Body], line_of: Callable[[int], int]) -> list[tuple[int, Body]] | None:
     """The jobs in the order of submission, each with its position in the file. None if no job refers to a name. Raises
-    BadReference."""
+    BadReference. The components of a job stay together, and count as one job for ``#n``."""
     steps = _Steps(bodies, line_of)
     needs = [steps.needed_by(number) for number in range(len(bodies))]
-    if not steps.uses_names:
+    firsts = {
+        number: steps.find(body["component"]["of"]) for number, body in enumerate(bodies) if is_other_component(body)
+    }
+    if not steps.uses_names and (not firsts or len(steps.starts) == 1):
         return None
+    for number, first in firsts.items():
+        needs[first] |= {other: field for other, field in needs[number].items() if field != _OF}
     order = _sorted(needs, lambda number: bodies[number].get("name") or f"#{number}")
+    ranks = {number: at for at, number in enumerate(order)}
+    order.sort(key=lambda number: (ranks[firsts.get(number, number)], number))
     places = {number: f"#{at}" for at, number in enumerate(order)}
 
     def link(job: str, field: str) -> str:
@@ -57,10 +69,11 @@ class _Steps:
         for number, body in enumerate(bodies):
             if body.get("name"):
                 self._named.setdefault(body["name"], []).append(number)
+        self.starts = [number for number, body in enumerate(bodies) if not is_other_component(body)]
         self.uses_names = False
 
     def find(self, job: str) -> int:
-        return int(job[1:]) if job.startswith("#") else self._named[job][0]
+        return self.starts[int(job[1:])] if job.startswith("#") else self._named[job][0]
 
     def needed_by(self, number: int) -> dict[int, str]:
         """The jobs of the file that this one refers to, each with the field that does."""
@@ -68,7 +81,7 @@ class _Steps:
 
         def note(job: str, field: str) -> str:
             if job.startswith("#") or (self._named and not is_whole(job)):  # the cluster checks the others
-                if problem := self._problem(job, number):
+                if field != _OF and (problem := self._problem(job, number)):
                     raise BadReference(number, field, problem)
                 self.uses_names |= not job.startswith("#")
                 needs.setdefault(self.find(job), field)
@@ -79,7 +92,7 @@ class _Steps:
 
     def _problem(self, job: str, number: int) -> str:
         if job.startswith("#"):
-            is_earlier = job[1:].isascii() and job[1:].isdigit() and int(job[1:]) < number
+            is_earlier = job[1:].isascii() and job[1:].isdigit() and int(job[1:]) < bisect(self.starts, number) - 1
             return "" if is_earlier else f"{job!r} is not an earlier job of the file"
         found = self._named.get(job, [])
         if len(found) > 1:

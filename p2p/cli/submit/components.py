@@ -1,0 +1,133 @@
+"""The key `components` of a job file. A job with components is submitted as one batch, with an entry for each.
+
+A component's keys change those at the top of the job in the same way as options on the command line do.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from copy import deepcopy
+from pathlib import Path
+from typing import Any
+
+from coordination.jobs.field_types import as_written
+from coordination.jobs.values import components
+from coordination.jobs.values.indexes import parse
+from p2p.cli.submit.job_keys import FREE, OF_COMPONENT, BadKey, Settings, key_of, normalized
+from p2p.cli.submit.spec_changes import OF_WHOLE_JOB, with_component_names
+
+KEY = "components"
+_OF_GPU = ("gpu_memory_mb", "gpu_model", "gpu_share", "min_compute_capability")
+_EXAMPLE = "such as learner: {command: python learn.py}"
+
+
+def settings_of(written: Mapping[str, Any], beside: Path, number: int = 0) -> list[Settings]:
+    """The components of job `number` of a file, as it is written. Raises BadKey with a path from the top of the job."""
+    listed = written[KEY]
+    if not isinstance(listed, dict) or not (names := [name for name in listed if not name.startswith(FREE)]):
+        raise BadKey(KEY, f"must map names to jobs, {_EXAMPLE}")
+    top = _read({key: value for key, value in written.items() if key != KEY}, beside, names)
+    found: list[Settings] = []
+    for name in names:
+        one = deepcopy(top)
+        if found:
+            one.fields = {key: value for key, value in one.fields.items() if key not in OF_WHOLE_JOB}
+        with _inside(name):
+            if not isinstance(listed[name], dict):
+                raise BadKey("", f"a component is a mapping, {_EXAMPLE}")
+            if found and "name" in listed[name]:
+                raise BadKey("name", f"belongs at the top of the job; this component is called JOB/{name}")
+            _add_own_keys(one, listed[name], beside, names)
+            _add_role(one, name, listed[name], of=f"#{number}" if found else None)
+        found.append(one)
+    try:
+        counts = [parse(one.fields["array"]).size if "array" in one.fields else None for one in found]
+        components.check([one.fields["component"] for one in found], counts)
+    except components.BadComponent as error:
+        raise BadKey(f"{KEY}.{names[error.number]}.{error.key}".removesuffix(".name"), error.sentence) from None
+    return found
+
+
+@contextmanager
+def _inside(name: str) -> Iterator[None]:
+    try:
+        yield
+    except BadKey as error:
+        raise BadKey(".".join(filter(None, (KEY, name, error.args[0]))), error.args[1]) from None
+
+
+def _read(written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> Settings:
+    one = Settings()
+    try:
+        one.read(written, beside)
+        fields = one.fields = normalized(one.fields)
+        for key in fields.keys() & {"array", "grid"}:
+            raise BadKey(key, "is not possible with components; `count` gives a component copies")
+        if any(dep.partition(":")[0] in names for dep in fields.get("depends_on", ())):
+            raise BadKey("depends_on", "names a component, but they all run at the same time; use `needs`")
+        if any(source["job"] in names for source in fields.get("from", {}).values()):
+            raise BadKey("from", "names a component, but they all run at the same time; use `follow`")
+    except BadKey as error:
+        raise BadKey(key_of(error.args[0], one.spelled), error.args[1]) from None
+    return one
+
+
+def _add_own_keys(one: Settings, written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> None:
+    keys = {key: value for key, value in written.items() if key not in OF_COMPONENT and not key.startswith(FREE)}
+    own = _read(keys, beside, names)
+    requires = own.fields.get("requires", {})
+    for key in _OF_GPU if requires.get("gpus") == 0 else ():
+        one.fields.get("requires", {}).pop(key, None)
+    if own.modifiers.get("no-cwd") or own.fields.get("cwd", "").startswith(("/", "~")):
+        one.fields.pop("working_dir", None)
+    replaced = {*own.fields, *(f"requires.{key}" for key in requires)}
+    one.spelled = {path: key for path, key in one.spelled.items() if path not in replaced} | own.spelled
+    one.change(own.fields, own.modifiers)
+    one.of_run |= own.of_run
+
+
+def _add_role(one: Settings, name: str, written: Mapping[str, Any], *, of: str | None) -> None:
+    """Sets the fields `component` and `array`."""
+    role = {key: written[key] for key in OF_COMPONENT if written.get(key) is not None}
+    count = role.pop("count", None)
+    if count is not None and not (str(count).isascii() and str(count).isdigit() and int(str(count)[:9]) > 0):
+        raise BadKey("count", "must be a whole number, at least 1")
+    for key in role.keys() & {"ports", "needs"}:
+        role[key] = _words(role[key])
+    if not isinstance(role.get("follow", {}), dict):
+        raise BadKey("follow", "maps a folder to a component, such as follow: {models: learner}")
+    field = one.fields["component"] = {"of": of} if of else {}
+    for key, value in {"name": name, **role}.items():  # one at a time, so that an error has its key
+        try:
+            field |= normalized({"component": {"name": name, key: value}})["component"]
+        except BadKey as error:
+            raise BadKey(key.removeprefix("name"), error.args[1]) from None
+    one.spelled |= {f"component.{key}": key for key in OF_COMPONENT} | {"array": "count"}
+    if count is not None and (copies := int(str(count)[:9])) > (of is None):
+        one.fields["array"] = f"0-{min(copies, components.MAX_COPIES + 1) - 1}"
+
+
+def _words(value: Any) -> list[Any]:
+    """A list, from one value or from text with commas too."""
+    items = value if isinstance(value, list) else str(as_written(value)).split(",")
+    return [item if item is None or isinstance(item, dict | list) else as_written(item).strip() for item in items]
+
+
+def complete(parts: Sequence[Settings], beside: Path) -> str:
+    """Names the components, and gives the file's folder to those that have a command but no place to run it. Returns
+    a line about that for the user, or nothing."""
+    for one, fields in zip(parts, with_component_names([one.fields for one in parts]), strict=True):
+        one.fields = fields
+    homeless = [
+        one
+        for one in parts
+        if "command" in one.fields
+        and one.fields.keys().isdisjoint(("working_dir", "cwd", "image"))
+        and not one.modifiers.get("no-cwd")
+    ]
+    for one in homeless:
+        one.fields["working_dir"] = "."
+    folder = shlex.quote(str(beside.absolute()))
+    return f"the components run in copies of {folder} (working_dir: DIR, or no-cwd: true)" if homeless else ""
