@@ -84,6 +84,11 @@ def broken_dependency(id: str, state: str) -> str:
     return f"dependency {id} {state}"
 
 
+def job_ended(state: str) -> str:
+    """The reason of a component that is cancelled because the first one has reached this state."""
+    return f"its job {'was cancelled' if state == 'cancelled' else f'has {state}'}"
+
+
 def broken_dependency_in(reason: str) -> str | None:
     """The id of the failed or cancelled job in a `broken_dependency`."""
     return found[1] if (found := _BROKEN_DEPENDENCY.match(reason)) else None

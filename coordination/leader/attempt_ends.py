@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from coordination.causes import GPU_FAILED, MEMBER_LOST
+from coordination.leader.components.readiness import needed_is_down
 from coordination.leader.core import LeaderCore
 from coordination.leader.failure_signs import signs_of
-from coordination.leader.retry_decision import Decision, Failure, decide
+from coordination.leader.retry_decision import STOPPED_WORKING, Decision, Failure, decide
 from coordination.queue import commands as c
 from coordination.reads.saved_work import SavedWork, Standing
 from coordination.scheduling.fit import need_of
@@ -27,18 +28,28 @@ async def with_rulings(
     ids = {done.id for done in items if not done.ok}
     jobs = await leader.ask(lambda reader: reader.standings(ids)) if ids else {}
     results, rulings, has_rulings = list(items), [], leader.level() >= c.RULINGS
+    down = await _needs_down(leader, items, jobs) if jobs and not are_lapses else {}
     for n, done in enumerate(items):
         if done.ok or (job := jobs.get(done.id)) is None or job.attempt != done.attempt:
             continue
-        failure = failure_of(leader, done, job)._replace(is_lapse=are_lapses)
+        failure = failure_of(leader, done, job)._replace(is_lapse=are_lapses, need_down=down.get(done.id, ""))
         if failure.missing:
             failure = failure._replace(has_untried_node=await _has_untried_node(leader, failure))
-        elif failure.is_unexplained and has_rulings:
+        elif failure.is_unexplained and has_rulings and not failure.need_down:
             failure = await _with_fault_of_gang(leader, failure)
         decision = decide(failure)
         results[n] = _journaled(failure, decision, has_ruling=has_rulings)
         rulings.append(decision.ruling)
     return tuple(results), rulings if has_rulings else []
+
+
+async def _needs_down(
+    leader: LeaderCore, items: Sequence[c.AttemptDone], jobs: Mapping[str, Standing]
+) -> dict[str, str]:
+    """For the components whose program has stopped working, the name of a needed one that was down, or ""."""
+    crashed = [done for done in items if done.id in jobs and not done.ok and done.cause in STOPPED_WORKING]
+    ids = [done.id for done in crashed if jobs[done.id].policy.has_needs and jobs[done.id].attempt == done.attempt]
+    return dict(zip(ids, await asyncio.gather(*(needed_is_down(leader, id) for id in ids)), strict=True)) if ids else {}
 
 
 def failure_of(leader: LeaderCore, done: c.AttemptDone, job: Standing) -> Failure:

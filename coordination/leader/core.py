@@ -104,6 +104,10 @@ class LeaderCore:
         if not self.leads:
             raise Refused(503, "this node is not the leader; nothing was done")
 
+    def job_waits(self) -> None:
+        for hook in self.hooks.job_waits:
+            hook()
+
     def led_for_seconds(self) -> float:
         """How long this node has been leader continuously, or 0 on a follower."""
         return (self.clock.mono_ms() - self._began_at) / 1000 if self.leads else 0.0

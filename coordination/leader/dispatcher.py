@@ -12,12 +12,13 @@ import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from coordination.causes import is_marked_final
+from coordination.causes import COMPONENT_FAILED, is_marked_final
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
 from coordination.leader import quota_rules, trust_rules
 from coordination.leader.attempt_reports import AttemptReports
 from coordination.leader.attempts import Attempts
+from coordination.leader.components.admission import Admission
 from coordination.leader.core import LeaderCore
 from coordination.leader.file_queries import FileQueries
 from coordination.leader.files.holders import FileHolders
@@ -37,7 +38,7 @@ from coordination.queue.tables.snapshots import Snapshot
 from coordination.scheduling.planner import PlanPolicy
 
 NODES_FAULT = frozenset({"exit", "spawn_failed"})  # failure causes that may be the node's fault
-MUST_STOP = frozenset({"timeout", "never_started", "no_sign_of_life"})  # lapses after which no attempt is resumed
+MUST_STOP = frozenset({"timeout", "never_started", "no_sign_of_life", COMPONENT_FAILED})  # their process still runs
 
 
 @dataclass(kw_only=True, eq=False, repr=False)
@@ -74,6 +75,7 @@ class Dispatcher(LeaderCore):
         self.rounds = self.placement.new_rounds()
         self.files = FileHolders(self.hooks.missing_files_changed)
         self.grants = Grants(self)
+        self.waiting.components = Admission(self)
         self.snapshots = SnapshotRecorder(self, self._note_snapshot)
 
     def _note_snapshot(self, job: str, members: list[Snapshot]) -> None:
@@ -105,7 +107,7 @@ class Dispatcher(LeaderCore):
         self.maintenance.take(marks)
         self.placement.restores.note(resuming)
         self.leads = True
-        self._job_waits()
+        self.job_waits()
 
     def end_term(self) -> None:
         """Stops leading, and discards all state that is not in the queue."""
@@ -130,7 +132,7 @@ class Dispatcher(LeaderCore):
             if type is E.WORK_QUEUED:
                 wake = True
                 if fields["state"] == "waiting":
-                    self._job_waits()
+                    self.job_waits()
                 if "reason" in fields:  # a manual retry
                     self.placement.restores.unread.add(fields["job"])
             elif type is E.WORK_CLAIMED:
@@ -155,7 +157,7 @@ class Dispatcher(LeaderCore):
                     self.placement.restores.unread.add(fields["job"])
                 self.attempts.give_up(fields["job"], tell=must_end)
                 if fields.get("backoff_seconds"):
-                    self._job_waits()
+                    self.job_waits()
                     wake = wake or must_end
                 else:
                     wake = True
@@ -171,10 +173,6 @@ class Dispatcher(LeaderCore):
             self.rounds.wake()
         for worker in list(self.leases.notices):
             self.rounds.nudge(worker)
-
-    def _job_waits(self) -> None:
-        for hook in self.hooks.job_waits:
-            hook()
 
 
 def _may_be_the_nodes_fault(cause: str, lease: Lease | None) -> bool:

@@ -73,6 +73,7 @@ class Placement:
             mono_ms=self._clock.mono_ms,
             now_ms=self._clock.now_ms,
             arrived=self._scoring.arrived,
+            component_waits=leader.job_waits,
         )
 
     def weigh_groups(self, weights: Mapping[str, float]) -> None:
@@ -188,7 +189,7 @@ class Placement:
         unmoved = [lease.job for lease in leader.leases.unmoved(now, UNMOVED_SLACK_MS)]
         if unmoved:
             await leader.release_in_progress(unmoved, "it did not stop when it was preempted")
-        if leader.rounds.planner.lanes:
+        if leader.rounds.planner.lanes or leader.rounds.components.lanes:
             leader.rounds.wake(everything=True)
         await self._maintenance.look()
         await self.next_hosts.tick()

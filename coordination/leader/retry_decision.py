@@ -11,7 +11,7 @@ from collections.abc import Callable
 from enum import Enum
 from typing import NamedTuple
 
-from coordination.causes import GPU_FAILED, GPU_UUIDS, HUNG, MEMBER_LOST
+from coordination.causes import GPU_FAILED, GPU_UUIDS, HUNG, MEMBER_LOST, NEED_DOWN, PORT_TAKEN
 from coordination.job_warnings import first_of
 from coordination.leader.failure_signs import FailureSigns
 from coordination.queue import commands as c
@@ -61,6 +61,10 @@ RULES = (
          lambda f: not f.has_started and (f.done.cause == GPU_FAILED or (f.is_lapse and not f.may_exceed_attempts))),
     Rule("not_retryable", Outcome.FAILS, "A retry cannot help, as when a secret is missing. Services are exempt.",
          lambda f: not (f.done.retryable or f.policy.is_service or f.done.cause in c.UNSPENT)),
+    Rule("port_taken", Outcome.RENEWS, "It is a component, and another program on its node has one of its ports.",
+         lambda f: f.done.cause == PORT_TAKEN and f.job.attempt < MAX_RENEWED_ATTEMPTS),
+    Rule("need_down", Outcome.RENEWS, "It is a component, and one that it `needs` was down.",
+         lambda f: f.need_down and f.job.attempt < MAX_RENEWED_ATTEMPTS, cause=NEED_DOWN),
     Rule("listed_signal", Outcome.FAILS, "`--no-retry-on` lists its signal N as 128 + N, or its time limit as 143.",
          lambda f: f.signal_code in f.policy.listed_signals,
          ending=lambda f: f"{f.signal_code} is one of no_retry_exit_codes"),
@@ -74,6 +78,9 @@ RULES = (
          lambda f: f.may_renew and f.done.cause in INTERRUPTIONS),
     Rule("preempted", Outcome.IS_FREE, "It was preempted, or its node was drained.",
          lambda f: f.done.cause in c.UNSPENT),
+    Rule("replaced", Outcome.RENEWS,
+         "It is a component after the first, and lost its machine or GPU, or ran for ten minutes and has no `ports`.",
+         lambda f: f.is_replaced),
     Rule("memory_limit", Outcome.FAILS, "It exceeded `--memory` within ten minutes, saved nothing, and is no service.",
          lambda f: f.done.cause == "memory_limit" and not (f.may_have_advanced or f.policy.is_service),
          ending=lambda f: "the same limit would apply on any node: request more memory"),
@@ -120,7 +127,7 @@ def _placement(failure: Failure) -> c.Ruling:
     gets_indexes = failure.needs_indexes and not failure.signs.node_lacks_indexes
     if failure.policy.is_service:
         return ruling._replace(at_once=is_gpu, spares=is_gpu or gets_indexes)
-    is_blameless = is_lost or is_gpu or gets_indexes
+    is_blameless = is_lost or is_gpu or gets_indexes or bool(failure.need_down)
     stays = has_saved and done.cause in _NODE_MAY_SUIT and not (failure.missing or failure.needs_indexes)
     return ruling._replace(
         at_once=failure.policy.skips_backoff and (is_blameless or has_saved),
@@ -142,6 +149,7 @@ class Failure(NamedTuple):
     is_lapse: bool = False  # the leader has given the attempt up, so there is no exit code
     lost_member: str = ""  # the silent node of a gang
     has_untried_node: bool = True  # a node that is not in `tried_nodes` may fit the job
+    need_down: str = ""  # a component that it needs, and that was not ready
 
     @property
     def exit_code(self) -> int | None:
@@ -187,6 +195,13 @@ class Failure(NamedTuple):
         is_excused = self.done.cause in INTERRUPTIONS and self.job.attempt <= MAX_DOUBTED_ATTEMPTS
         work = self.job.saved if is_excused else self.job.new_work
         return self.policy.renews and work is not None and self.job.attempt < MAX_RENEWED_ATTEMPTS
+
+    @property
+    def is_replaced(self) -> bool:
+        """One of many copies must not end a job of weeks by three rare failures."""
+        ran_ms = self.now_ms - self.done.started_ms if self.done.started_ms else 0
+        is_rare = self.done.cause in INTERRUPTIONS or (ran_ms >= LONG_MS and not self.policy.has_ports)
+        return self.policy.is_replaceable and self.policy.renews and is_rare and self.job.attempt < MAX_RENEWED_ATTEMPTS
 
     @property
     def has_crashed_after_work(self) -> bool:

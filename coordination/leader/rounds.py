@@ -25,10 +25,12 @@ from coordination.jobs.features import FEATURES, GANG_KEY, needed_by
 from coordination.jobs.fields import ALWAYS_SENT, SENT
 from coordination.jobs.lane import COMPONENT_KEYS, ONE_CPU, Head, lane_key, with_features
 from coordination.leader import trust_rules
+from coordination.leader.components.gate import Gate
 from coordination.leader.endings import Endings
 from coordination.leader.leases import Exit, Lease, LeaseTable
 from coordination.leader.route_checks import RouteChecks
 from coordination.queue import commands as c
+from coordination.queue import traits
 from coordination.queue.claimed import Claimed
 from coordination.queue.pending_lanes import ChangedLanes, ReadyLane
 from coordination.queue.specs import StoredSpec
@@ -100,6 +102,7 @@ class PlacementRounds:
         mono_ms: Callable[[], int],
         now_ms: Callable[[], int],
         arrived: Callable[[Need, int], None] = lambda need, nodes: None,
+        component_waits: Callable[[], None] = lambda: None,
     ) -> None:
         """`lanes(limit, since)` reads the changed lanes. `give_back` releases jobs that no worker received. `arrived`
         is called for every placed job."""
@@ -119,7 +122,7 @@ class PlacementRounds:
         self.trust = NO_RULES
         self._needs_changed = False  # all lanes must be read again
         self.being_noted: set[tuple[str, int]] = set()  # confined attempts whose note is not committed yet
-        self.endings = Endings()
+        self.endings, self.components = Endings(), Gate(component_waits)
         self.route_checks = RouteChecks(planner, mono_ms, nudge=self.nudge, reconsider=self._reconsider)
         self.late_features = LateFeatures()
         # Lanes, by number, in which jobs were skipped because their last attempt is still exiting.
@@ -314,6 +317,10 @@ class PlacementRounds:
         if self._rounds_task is None and not self._closed and (self._parked or self._all):
             self._rounds_task = asyncio.ensure_future(self._rounds())
 
+    def read_lanes_again(self) -> None:
+        self._needs_changed = True
+        self.wake(everything=True)
+
     async def _rounds(self) -> None:
         try:
             while self._wanted and not self._closed:
@@ -352,6 +359,7 @@ class PlacementRounds:
         changed = [*{**thinned, **{lane.shape: lane for lane in update.lanes}}.values()]
         self._lanes_upto = update.upto
         if update.whole:
+            self.components.lanes.clear()
             for gone in sorted(set(self.planner.lanes) - {lane.shape for lane in changed}):
                 self.planner.drop_lane(gone)
         for lane in changed:
@@ -371,7 +379,7 @@ class PlacementRounds:
     def place_new(self, seq: int, job: c.NewJob) -> Placed | None:
         """Places a job that is about to be submitted as number `seq`, if no other job is pending and a worker can take
         it now. The claim must be the entry directly after the submission, so that it finds this job or none."""
-        if self._closed or not self._parked or self.planner.lanes:
+        if self._closed or not self._parked or self.planner.lanes or traits.is_component(job.requires):
             return None
         self._set_nodes()
         self._set_lane(ReadyLane(NEW, 1, job.requires, (Head(seq, job.priority, NEW),)))
@@ -387,20 +395,24 @@ class PlacementRounds:
         if not claim.future.done():
             claim.future.set_result([])
 
-    def _set_lane(self, lane: ReadyLane) -> None:
+    def need_of_lane(self, lane: str) -> Need:
+        return need_of(with_features(self.late_features.added_to(lane), self.trust.of_lane(lane)))
+
+    def _set_lane(self, whole: ReadyLane) -> None:
+        self.components.lanes.pop(whole.shape, None)
+        is_component = whole.heads and traits.is_component(whole.requires)
+        lane, completes = self.components.passed(whole) if is_component else (whole, False)
         if not lane.heads:
             self.planner.drop_lane(lane.shape)
             return
         key = lane_key(lane.requires)
         heads = tuple(head for head in lane.heads if head.seq not in self.endings) if self.endings else lane.heads
         if len(heads) < len(lane.heads):
-            self._thinned[lane.shape] = lane
+            self._thinned[lane.shape] = whole
         self.planner.set_lane(
             Lane(
                 number=lane.shape,
-                need=need_of(
-                    with_features(self.late_features.added_to(lane.requires), self.trust.of_lane(lane.requires))
-                ),
+                need=self.need_of_lane(lane.requires),
                 group=key.group,
                 user=key.user,
                 kind=key.kind,
@@ -408,6 +420,7 @@ class PlacementRounds:
                 preemptible=key.preemptible,
                 heads=heads,
                 count=lane.jobs,
+                completes=completes,
             )
         )
 

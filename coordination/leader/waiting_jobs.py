@@ -8,6 +8,7 @@ from typing import Any
 
 from coordination.jobs.records import JobRecord
 from coordination.leader import awaited_files
+from coordination.leader.components.admission import Admission
 from coordination.leader.core import LeaderCore
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.placement import Placement
@@ -18,6 +19,8 @@ from coordination.wording import count
 
 
 class WaitingJobs:
+    components: Admission  # the dispatcher replaces it with each term
+
     def __init__(self, leader: LeaderCore, maintenance: NodeMaintenance, placement: Placement) -> None:
         self._leader, self._clock, self._state, self._maintenance = leader, leader.clock, leader.state, maintenance
         self._placement = placement
@@ -26,13 +29,14 @@ class WaitingJobs:
     def anything_waits(self) -> bool:
         """Whether `wake_due` may find something, now or later."""
         return self._leader.leads and (
-            self._state.waiting_total > 0 or self._state.is_behind or self._state.gates.exist
+            self._state.waiting_total > 0 or self._state.is_behind or self._state.gates.exist or self.components.is_busy
         )
 
     async def wake_due(self, limit: int = 1_000) -> int:
-        """Binds jobs to the files of their sources, makes due jobs pending, and creates the array members that earlier
-        entries deferred."""
+        """Binds jobs to the files of their sources, makes due jobs pending, creates the array members that earlier
+        entries deferred, and reviews the jobs with components."""
         leader = self._leader
+        await self.components.review()
         if self._state.gates.exist:
             await awaited_files.bind_ready(leader, await leader.ask_again(awaited_files.ready))
         while self._state.is_behind:
@@ -54,10 +58,13 @@ class WaitingJobs:
             return "no leader is known, and only the leader places jobs"
         if ending := self._leader.rounds.endings.workers(record["number"]):
             return f"its last attempt is still ending on {', '.join(ending)}"
-        reason = self._why_not_placed(record, ahead, {} if cache is None else cache)
+        before, placed = self.components.explain(record) if record.get("component") else ("", record)
+        if placed is None:
+            return before
+        reason = self._why_not_placed(placed, ahead, {} if cache is None else cache)
         for supply in self._leader.hooks.node_supplies:
-            reason = supply.explain(reason, record)
-        return reason
+            reason = supply.explain(reason, placed)
+        return before + reason
 
     def _why_not_placed(self, record: JobRecord, ahead: int | None, cache: dict[str, list[Any]]) -> str:
         leader = self._leader

@@ -291,7 +291,7 @@ FROM json_each(?1) AS heads CROSS JOIN jobs j ON j.seq = heads.value AND j.attem
 CROSS JOIN history h ON h.seq = j.seq AND h.n = 1 + (SELECT max(n) FROM history r WHERE r.seq = j.seq AND r.attempt = j.attempt AND r.state = 'running')
 LEFT JOIN members m ON m.seq = j.seq AND m.attempt = j.attempt
 WHERE h.at_ms BETWEEN ?2 AND ?3 AND iif(m.seq IS NOT NULL, m.state = 'running',
-    h.state = 'cancelled' OR h.reason IN ('retry: timeout', 'timeout', 'retry: no_sign_of_life', 'no_sign_of_life')
+    h.state = 'cancelled' OR h.reason IN ('retry: timeout', 'timeout', 'retry: no_sign_of_life', 'no_sign_of_life', 'component_failed')
     OR h.reason LIKE 'released: %' AND h.reason NOT IN ('released: preempted', 'released: drained'))
 
 -- name: job_record | everything about one job

@@ -34,6 +34,7 @@ from coordination.queue import origins, publishing, retry, traits
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
 from coordination.queue.claimed import Claimed
+from coordination.queue.components import Change, Components
 from coordination.queue.database import QueueFile, additions, fold_in, migrations, schema, statements
 from coordination.queue.dependencies import (
     DID_NOT_FAIL,
@@ -87,7 +88,8 @@ EDGES: dict[tuple[JobState | None, JobState], str] = {
     (None, S.CANCELLED): "submitted after a dependency had failed",
     (S.WAITING, S.PENDING): "its start time arrived, or its last dependency completed",
     (S.WAITING, S.CANCELLED): "cancelled, or a dependency failed",
-    (S.WAITING, S.FAILED): "a job whose files it needs has none",
+    (S.WAITING, S.FAILED): "a job whose files it needs has none, or another of its components failed",
+    (S.PENDING, S.FAILED): "another of its components failed",
     (
         S.PENDING,
         S.CLAIMED,
@@ -96,12 +98,12 @@ EDGES: dict[tuple[JobState | None, JobState], str] = {
     (S.CLAIMED, S.RUNNING): "its process started",
     (S.CLAIMED, S.PENDING): "released, or the attempt failed without backoff",
     (S.CLAIMED, S.WAITING): "the attempt failed, and the retry has a backoff",
-    (S.CLAIMED, S.FAILED): "the last attempt failed",
+    (S.CLAIMED, S.FAILED): "the last attempt failed, or another of its components did",
     (S.CLAIMED, S.CANCELLED): "cancelled",
     (S.RUNNING, S.PENDING): "released, or the attempt failed without backoff",
     (S.RUNNING, S.WAITING): "the attempt failed, and the retry has a backoff",
     (S.RUNNING, S.COMPLETED): "exit 0",
-    (S.RUNNING, S.FAILED): "the last attempt failed",
+    (S.RUNNING, S.FAILED): "the last attempt failed, or another of its components did",
     (S.RUNNING, S.CANCELLED): "cancelled",
     (S.FAILED, S.PENDING): "retried manually",
     (S.FAILED, S.WAITING): "retried manually while its array has no free slot",
@@ -109,7 +111,7 @@ EDGES: dict[tuple[JobState | None, JobState], str] = {
         ((S.PENDING, S.RUNNING), (S.WAITING, S.RUNNING), (S.FAILED, S.RUNNING)), "resumed when its worker returned"
     ),
     (S.FAILED, S.CLAIMED): "an unstarted attempt was resumed when its worker returned",
-    (S.COMPLETED, S.PENDING): "retried manually, because its files are lost",
+    (S.COMPLETED, S.PENDING): "retried manually, because its files are lost, or with another component of its job",
     (S.COMPLETED, S.WAITING): "retried for lost files, while a dependency is unfinished or its array has no free slot",
     (S.CANCELLED, S.PENDING): "retried manually",
     (S.CANCELLED, S.WAITING): "retried manually while a dependency is unfinished or its array has no free slot",
@@ -220,6 +222,7 @@ class QueueState:
         self._arrays = ArrayTable(self._run, self._q)
         self._deps = Dependencies(self._run, self._db.executemany, self._q, self._arrays, self._new)
         self.gates = Gates(self._run, self._deps)
+        self._components = Components(self._run, self._arrays, self._deps)
         self.parts = Parts(self._run)
         self._notifications = NotificationTable(self._run)
         # `applied_index` and `applied_term` are committed. `_index` and `_term` include the current batch.
@@ -316,6 +319,9 @@ class QueueState:
             result = self._answer(index, command)
             self._catch_up()
             self._tend_arrays()
+            while self._components.changes:
+                self._tend_components()
+                self._tend_arrays()
             if self._history:
                 self._db.executemany(self._q["insert_history"], self._history)
                 self._history.clear()
@@ -424,6 +430,8 @@ class QueueState:
             self._run(self._q["trim_history"], (row.seq, n - MAX_HISTORY + 10))
         self._recount(row.state, state, row.kind, row.group, row.shape, 1)
         self._arrays.moved(row.seq, row.state, state)
+        if traits.is_component(lane := self.lanes.requires[row.shape]):
+            self._components.moved(row.id, row.seq, lane, row.state, state, self._index + 1)
 
     def _recount(self, old: str, new: str, kind: str, group: str, shape: int, n: int) -> None:
         """Updates the counters for `n` jobs that change state."""
@@ -557,7 +565,9 @@ class QueueState:
     def _make(self, jobs: tuple[c.NewJob, ...], needs: dict[int, c.Needs], known: dict[str, Dependency | None]) -> Made:
         """Creates the jobs of a batch, except those whose unique key an unfinished job holds."""
         if not needs and are_alike(jobs):
+            self._components.created(jobs[:1])
             return self._make_alike(jobs)
+        self._components.created(jobs)
         ids: list[str] = []
         created: list[bool] = []
         counts: dict[int, int] = {}
@@ -796,6 +806,7 @@ class QueueState:
             self._run("DELETE FROM deps WHERE seq = ?", (array.seq,))
             self._arrays.save(array)
             self._notifications.on_array_finished(array)
+            self._components.note(array.id, self._arrays.template(array).requires)
             self._settle_dependents(array.seq, array.id, S(array.state))
         self._arrays.note_work(array)
 
@@ -831,6 +842,43 @@ class QueueState:
     def _no_job(self, job_id: str) -> str:
         array = self._arrays.unmade(job_id)
         return no_job(job_id, array.id if array is not None else None)
+
+    # -- components --------------------------------------------------------------------------------------------------
+
+    def _tend_components(self) -> None:
+        """Ends the other components with the first, and the first if another cannot run."""
+        while self._components.changes:
+            change = self._components.changes.pop(0)
+            first, found = self._row(change.job), self._deps.find(change.id)
+            if first is None or found is None:
+                continue
+            if first.state in FINISHED:
+                others = self._components.others(first.id).values()
+                unfinished = (id for id in others if (one := self._deps.find(id)) and one.state not in FINISHED)
+                self._on_cancel(0, c.Cancel(self.now_ms, tuple(unfinished), causes.job_ended(first.state)))
+            elif found.state == S.FAILED and found.seq not in self._arrays:
+                self._fail_with(first, change)
+            elif found.state == S.CANCELLED and not first.attempt:
+                self._cancel(first, f"its component {change.name} was cancelled")
+
+    def _fail_with(self, first: _Row, change: Change) -> None:
+        error, exit_code = self._components.failure(change)
+        error, cause = error[:MAX_ERROR_CHARS], causes.COMPONENT_FAILED
+        self._run("DELETE FROM deps WHERE seq = ?", (first.seq,))
+        warning_table.put(self._run, first.seq, error, [])  # those in the text are about the copy
+        self._end(first, S.FAILED, error=error, exit_code=exit_code, failures=first.failures, reason=cause)
+        fields = {"attempt": first.attempt, "worker": first.worker or "", "error": error, "exit_code": exit_code}
+        self._tell(E.WORK_FAILED, first.id, first.kind, **fields, cause=cause)
+
+    def _retry_components(self, index: int, job: str) -> None:
+        for id in self._components.others(job).values():
+            array = self._arrays.by_id(id)
+            for copy in self._components.reopen(array) if array else [id]:
+                self._on_retry(index, c.Retry(self.now_ms, copy, rerun=True))
+            if array and not array.made:
+                spec = self._arrays.template(array).spec
+                waits = self._deps.named(spec).waits
+                array.blockers = self._deps.wait(array.seq, waits) + self.gates.close(array.seq, spec)
 
     # -- claim, begin, finish ----------------------------------------------------------------------------------------
 
@@ -940,8 +988,8 @@ class QueueState:
         released = RELEASED + causes.unconfirmed_claim(worker) if claims else None
         if not self._run(self._q["lost_by"], (row.seq, row.attempt, worker, row.moves - 1, released)).fetchone():
             return False
-        if row.state != S.FAILED:
-            return True
+        if row.state != S.FAILED or traits.is_component(self.lanes.requires[row.shape]):
+            return row.state != S.FAILED  # a failed component has ended its job
         (key,) = cast(Any, self._run("SELECT unique_key FROM jobs WHERE seq = ?", (row.seq,)).fetchone())
         holder = key and self._run(self._q["unfinished_by_key"], (key,)).fetchone()
         return not holder and self._arrays.of(row.seq) is None
@@ -1138,7 +1186,7 @@ class QueueState:
         """Records the outputs of an attempt that was cancelled, or stopped because another gang member failed."""
         member = self._run(self._q["member_of"], (row.seq, row.attempt, item.worker)).fetchone()
         was_here = self._run(self._q["was_claimed_by"], (row.seq, row.attempt, item.worker)).fetchone()
-        if member or (was_here and row.state == S.CANCELLED):
+        if member or (was_here and (row.state == S.CANCELLED or traits.is_component(self.lanes.requires[row.shape]))):
             self._publish_with_warnings(row, item, cast(int, member[0]) if member else None)
 
     def _publish_with_warnings(self, row: _Row, item: c.AttemptDone, rank: int | None) -> None:
@@ -1445,6 +1493,9 @@ class QueueState:
             return Refused(409, services.name_taken(key, cast(str, holder[0])), field="name")
         if holder is not None:
             return Refused(409, f"its unique_key {key!r} is held by the unfinished job {holder[0]}", field="unique_key")
+        lane = self.lanes.requires[row.shape]
+        if traits.is_component(lane) and (refused := self._components.retry_refusal(row.id, lane)):
+            return refused
         broken, waits = self._deps.named(spec)
         if broken is not None:
             if broken.state == DID_NOT_FAIL:
@@ -1480,6 +1531,8 @@ class QueueState:
         self._run(self._q["restart_job"], (state.value, blockers, causes.BY_HAND, row.moves + 1, row.seq))
         self._moved_on(row._replace(worker=None), state, causes.BY_HAND)
         self._tell(E.WORK_QUEUED, row.id, row.kind, state=state.value, reason=causes.BY_HAND)
+        if traits.is_component(lane) and json.loads(lane)["part_of"][0] == row.id:
+            self._retry_components(index, row.id)
         self._remember(command.key, digest, [row.id])
         return [row.id]
 

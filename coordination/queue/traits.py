@@ -9,7 +9,7 @@ import json
 
 from coordination.jobs.values.services import UNLIMITED
 
-GANG, PUBLISHES = '"nodes":', '"publish_outputs"'
+GANG, PUBLISHES, COMPONENT = '"nodes":', '"publish_outputs"', '"part_of":['
 
 
 def is_service(max_attempts: int) -> bool:
@@ -29,6 +29,10 @@ def may_publish(lane: str) -> bool:
     return PUBLISHES in lane
 
 
+def is_component(lane: str) -> bool:
+    return COMPONENT in lane
+
+
 def is_ordinary(max_attempts: int, lane: str) -> bool:
-    """Whether a success just completes the job: it is no service or gang, and publishes nothing."""
-    return max_attempts != UNLIMITED and GANG not in lane and PUBLISHES not in lane
+    """Whether a success just completes the job: it is no service, gang or component, and publishes nothing."""
+    return max_attempts != UNLIMITED and GANG not in lane and PUBLISHES not in lane and COMPONENT not in lane

@@ -78,8 +78,8 @@ class Need:
     """Compiled requirements. Needs are compared by identity, and `need_of` interns them.
 
     `avoid` and `gpu_memory_above_mb` are hints from failed attempts. They apply only while some node could satisfy them
-    (see `Candidates`). `prefer` ranks one type of node first but excludes none. A service must not wait for a busy
-    node while another is free, so its `avoid` becomes `last_resort`. So does the node that a job has lost.
+    (see `Candidates`). `prefer` ranks one type of node first but excludes none. A service or a component must not
+    wait for a busy node while another is free, so its `avoid` becomes `last_resort`. So does a node that was lost.
 
     `avoids_mig` excludes the MIG instances that `model` does not ask for, because NCCL cannot combine them. It applies
     in the same way as a hint.
@@ -99,6 +99,10 @@ class Need:
     node: str | None = None
     not_nodes: frozenset[str] = frozenset()
     anti_affinity: str | None = None  # at most one running job with this value on a node
+    job: str = ""  # this and the next two are for a component: the id of its job
+    component: str = ""
+    ports: tuple[int, ...] = ()  # that no other job with components may use on the node
+    tags: tuple[str, ...] = ()  # what it adds to `Node.tags`
     nodes: int = 1  # the size of a gang; the other fields apply to each node
     routes: str = "prefer"  # between the members of a gang; see `gangs`
     prefer: str | None = None  # "gpus" or "memory"
@@ -123,7 +127,9 @@ class Need:
 def compile_need(shape: Mapping[str, Any]) -> Need:
     """Compiles requirements that have been through `with_defaults`."""
     model, least = shape.get("gpu_model"), shape.get("min_compute_capability")
-    failed_on, is_service = frozenset(shape.get("avoid", ())), "services" in shape.get("features", ())
+    (job, component), ports = shape.get("part_of", ("", "")), tuple(shape.get("ports", ()))
+    failed_on, is_service = frozenset(shape.get("avoid", ())), bool(job) or "services" in shape.get("features", ())
+    tags = (shape.get("anti_affinity"), *(f"port {port}{of}" for port in ports for of in ("", f" of {job}")))
     return Need(
         cpu_milli=_up(shape["cpus"]),
         memory_mb=shape["memory_mb"],
@@ -139,6 +145,10 @@ def compile_need(shape: Mapping[str, Any]) -> Need:
         node=shape.get("node"),
         not_nodes=frozenset((*shape.get("not_nodes", ()), *shape.get("lacks_room", ()))),  # see `leader.restores`
         anti_affinity=shape.get("anti_affinity"),
+        job=job,
+        component=component,
+        ports=ports,
+        tags=tuple(filter(None, tags)),
         nodes=shape.get("nodes", 1),
         routes=shape.get("routes", "prefer"),
         prefer=shape.get("prefer"),
@@ -227,8 +237,8 @@ class Gpu:
 class Node:
     """The total and free resources of a node. `take` and `give` change the free amounts.
 
-    `tags` counts the running jobs by their `anti_affinity`. `pool` is empty for the cluster's own nodes. `leaves_ms` is
-    the monotonic time at which the node starts to leave (`wall_time`).
+    `tags` counts the running jobs by their `anti_affinity` and ports. `pool` is empty for the cluster's own nodes.
+    `leaves_ms` is the monotonic time at which the node starts to leave (`wall_time`).
     """
 
     name: str
@@ -370,6 +380,8 @@ class Node:
         admitted = self.admits(need)
         if admitted is None or (need.anti_affinity is not None and self.tags.get(need.anti_affinity)):
             return None
+        if need.ports and self.taken_ports(need):
+            return None
         wanted = need.gpus
         if not wanted:
             return []
@@ -378,6 +390,11 @@ class Node:
         if share == WHOLE and len(free) >= wanted:
             free = [n for n in free if not gpus[n].occupied]
         return free if len(free) >= wanted else None
+
+    def taken_ports(self, need: Need) -> list[int]:
+        """Those of a component's ports that another job uses here."""
+        tags = self.tags
+        return [port for port in need.ports if tags.get(f"port {port}", 0) > tags.get(f"port {port} of {need.job}", 0)]
 
     # -- allocation ----------------------------------------------------------------------------------------------------
 
@@ -397,8 +414,10 @@ class Node:
             gpu = self.gpus[n]
             gpu.share += sign * need.share
             gpu.memory_mb += sign * need.gpu_memory_mb
-        if need.anti_affinity is not None:
-            self.tags[need.anti_affinity] = self.tags.get(need.anti_affinity, 0) - sign
+        for tag in need.tags:
+            self.tags[tag] = self.tags.get(tag, 0) - sign
+            if not self.tags[tag]:
+                del self.tags[tag]
         self.version += 1
 
     def uuids(self, gpus: Iterable[int]) -> tuple[str, ...]:

@@ -84,6 +84,7 @@ class Lane:
     preemptible: bool = True
     heads: Sequence[Head] = ()
     count: int = 0
+    completes: bool = False  # its job's other components hold resources, so it must not wait for reservations
     at: int = 0  # heads before this one have been decided; they come back only with another `set_lane`
 
     @property
@@ -233,6 +234,7 @@ class Planner:
         self.gangs, self._routes_version = Gangs(candidates), 0
         self._waiting: dict[int, _Waiting] = {}
         self._fresh: dict[int, None] = {}  # lanes that have been set since the last round
+        self._completing: dict[int, None] = {}  # see `Lane.completes`
         self.shelves = Shelves()
         self.safety_net = SafetyNet()
         self._first_user: str | None = None
@@ -417,6 +419,8 @@ class Planner:
                 self._note_user(lane.user)
             self.lanes[lane.number] = lane
             self._fresh[lane.number] = None
+            if lane.completes:
+                self._completing[lane.number] = None
             self._shelve(lane)
 
     def drop_lane(self, number: int) -> None:
@@ -426,6 +430,7 @@ class Planner:
         self.reserved.drop(number)
         self.shelves.drop(number)
         self._fresh.pop(number, None)
+        self._completing.pop(number, None)
         self.safety_net.forget(number)
 
     def _shelve(self, lane: Lane) -> Shelf | None:
@@ -568,7 +573,7 @@ class Planner:
         for group in (None, *self._moved):
             self._add_group(turns, group, this)
         self._add_next_group(turns, 0, this)
-        self._add_turns(turns, self.reservations, TurnKind.ANY_NODE, this)
+        self._add_turns(turns, (*self.reservations, *self._completing), TurnKind.ANY_NODE, this)
         if not self.candidates.open <= this.news:
             self._add_turns(turns, self._fresh, TurnKind.ANY_NODE, this)
         self._add_urgent(turns, this)
@@ -799,7 +804,7 @@ class Planner:
         key, nodes = self._key(lane, head, this), self.candidates.nodes
 
         def may_ignore(reservation: Reservation) -> bool:
-            return self._may_ignore(head, key, reservation, this)
+            return (lane.completes and not reservation.preempts) or self._may_ignore(head, key, reservation, this)
 
         found: list[Candidate] = []
         for candidate in candidates:
@@ -1009,6 +1014,7 @@ class Planner:
                 and attempt.spared_ms <= this.now
                 and attempt.priority <= least
                 and attempt.need.nodes == 1
+                and not (need.job and attempt.need.job == need.job)
                 and (attempt.kind not in this.below or lane.kind in this.below)
                 and (attempt.group == lane.group or self.shares.of_group(attempt.group, this.now, attempt.part) > share)
             )

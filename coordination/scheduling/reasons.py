@@ -77,6 +77,8 @@ def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
         found["avoid"] = Miss("avoids nodes where it failed", 0, "")
     if not idle and need.anti_affinity is not None and node.tags.get(need.anti_affinity):
         found["anti_affinity"] = Miss(f"shares no node with another job of anti_affinity {need.anti_affinity}", 0, "")
+    for port in () if idle else node.taken_ports(need)[:1]:
+        found["ports"] = Miss(f"needs port {port}", 0, f"another job with components uses it on {node.name}")
     if need.gpus:
         found |= _gpu_misses(need, node, idle=idle)
     if "gpu share" in found and (unhealthy := [gpu.why for gpu in node.gpus if gpu.why]):

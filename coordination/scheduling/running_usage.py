@@ -56,6 +56,7 @@ class RunningUsage:
 
     def __init__(self) -> None:
         self.running: dict[str, dict[str, Running]] = {}  # node -> job -> attempt
+        self.components: dict[Running, None] = {}  # the attempts of components, as an ordered set
         self._left: dict[str, tuple[Offer, Node]] = {}  # a node's total, and the remainder after `running`
         self._ending: dict[str, list[Running]] = {}
         self._priorities: Counter[int] = Counter()  # the number of preemptible attempts by priority
@@ -113,6 +114,10 @@ class RunningUsage:
         self._ending.pop(attempt.node, None)
 
     def _count(self, attempt: Running, n: int) -> None:
+        if attempt.need.job and n > 0:
+            self.components[attempt] = None
+        elif attempt.need.job:
+            del self.components[attempt]
         if attempt.preemptible:
             self._priorities[attempt.priority] += n
             if not self._priorities[attempt.priority]:
@@ -121,8 +126,7 @@ class RunningUsage:
     def limit(self, node: Node, total: Offer | None) -> None:
         """Caps a node's reported free resources at `total` minus its recorded attempts, if `total` is known."""
         for attempt in self.attempts(node.name):
-            tag = attempt.need.anti_affinity
-            if tag is not None:
+            for tag in attempt.need.tags:
                 node.tags[tag] = node.tags.get(tag, 0) + 1
         if total is None:
             self._left.pop(node.name, None)

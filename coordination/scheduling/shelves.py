@@ -64,6 +64,7 @@ START: Place = (-ALL, 0)
 _NOT_OF_FAMILY = frozenset(
     {"cpu_milli", "memory_mb", "disk_mb", "gpus", "share", "gpu_memory_mb", "nodes"}
     | {"avoid", "last_resort", "gpu_memory_above_mb", "avoids_mig", "prefer", "files", "shape"}
+    | {"job", "component", "ports", "tags"}  # each job would be a family
 )
 _OF_FAMILY = tuple(field.name for field in fields(Need) if field.name not in _NOT_OF_FAMILY)
 _family_values = attrgetter(*_OF_FAMILY)

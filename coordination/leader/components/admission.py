@@ -1,0 +1,168 @@
+"""Reviews the jobs with components: restarts outdated copies, and applies `coordination.scheduling.components`.
+
+It keeps nothing that a new leader cannot read from the queue. Until the first review, no component is placed.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from heapq import nsmallest
+from typing import cast
+
+from coordination.errors import Refused
+from coordination.jobs.lane import lane_key, shown_hints, shown_requires
+from coordination.jobs.records import JobRecord
+from coordination.jobs.states import IN_PROGRESS
+from coordination.leader.core import LeaderCore
+from coordination.queue import commands as c
+from coordination.queue.pending_lanes import ReadyLane
+from coordination.reads.components import ComponentJob
+from coordination.scheduling.components import Held, Incomplete, Missing, Verdict, decide
+from coordination.scheduling.fit import need_of
+from coordination.scheduling.running_usage import Running
+
+MOST_QUEUED = 100  # jobs without a node that one review considers
+PATIENCE_MS = 10_000  # how long a job must be blocked before attempts make way for it
+TOGETHER = "its job starts when one copy of each component fits"
+
+
+class Admission:
+    """Lasts for one term."""
+
+    def __init__(self, leader: LeaderCore) -> None:
+        self._leader = leader
+        self._jobs: dict[str, ComponentJob] = {}
+        self._verdict = Verdict()
+        self._blocked_at: dict[str, int] = {}  # monotonic, by job
+        self._reviewed_at = 0
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the next review should follow soon."""
+        return self._verdict.is_starting or self._leader.rounds.components.has_news
+
+    async def review(self) -> None:
+        leader, gate = self._leader, self._leader.rounds.components
+        if not self.is_busy and leader.mono_ms() - self._reviewed_at < 900:
+            return
+        self._reviewed_at, gate.has_news = leader.mono_ms(), False
+        if not (gate.lanes or self._jobs or leader.rounds.planner.usage.components):
+            return
+        lanes, running = self._by_job()
+        queued = nsmallest(MOST_QUEUED, lanes.keys() - running.keys(), key=lambda id: self._order(lanes[id], []))
+        ids = [*running, *queued]
+        self._jobs = await leader.ask(lambda reader: {id: job for id in ids if (job := reader.component_job(id))})
+        if gate is not leader.rounds.components:  # the term has ended
+            return
+        lanes, running = self._by_job()
+        incomplete = [
+            self._incomplete(job, lanes[id], running[id]) for id, job in self._jobs.items() if not job.is_placed
+        ]
+        incomplete.sort(key=lambda job: self._order(lanes[job.id], running[job.id], job.has_started))
+        self._verdict = decide(incomplete, leader.rounds.planner) if incomplete else Verdict()
+        if gate.set({id for id, job in self._jobs.items() if job.is_placed}, self._verdict.permits):
+            leader.rounds.read_lanes_again()
+        await self._make_way()
+        for job in self._jobs.values():
+            await self._restart_outdated(job)
+
+    def _by_job(self) -> tuple[dict[str, list[ReadyLane]], dict[str, list[Running]]]:
+        lanes, running = defaultdict[str, list[ReadyLane]](list), defaultdict[str, list[Running]](list)
+        for lane in self._leader.rounds.components.lanes.values():
+            lanes[need_of(lane.requires).job].append(lane)
+        for attempt in self._leader.rounds.planner.usage.components:
+            running[attempt.need.job].append(attempt)
+        return lanes, running
+
+    def _order(self, lanes: list[ReadyLane], running: list[Running], has_started: bool = False) -> tuple[float, ...]:
+        """By priority, then by what the job would lose, and then as the planner orders jobs."""
+        heads = [(head.priority, head.seq) for lane in lanes for head in lane.heads[:1]]
+        heads += [(attempt.priority, attempt.seq) for attempt in running]
+        shares, now, usage = self._leader.rounds.planner.shares, self._leader.mono_ms(), (0.0, 0.0)
+        if lanes and not running:
+            key = lane_key(lanes[0].requires)
+            usage = (of_group := shares.of_group(key.group, now), shares.of_user(key.group, key.user, now, of_group))
+        return (
+            -max(heads, default=(0, 0))[0],
+            not has_started,
+            not running,
+            *usage,
+            min((seq for _, seq in heads), default=0),
+        )
+
+    def _incomplete(self, job: ComponentJob, lanes: list[ReadyLane], running: list[Running]) -> Incomplete:
+        rounds, by_copy = self._leader.rounds, defaultdict[str, list[Running]](list)
+        for attempt in sorted(running, key=lambda attempt: attempt.started_ms):
+            by_copy[attempt.job].append(attempt)
+        oldest = {attempts[0].need.component: id for id, attempts in reversed(by_copy.items())}
+        held = [Held(id, attempts, id not in oldest.values()) for id, attempts in reversed(by_copy.items())]
+        pending: dict[str, Missing] = {}
+        for lane in sorted(lanes, key=lambda lane: -lane.heads[0].seq):
+            need = rounds.need_of_lane(lane.requires)
+            head = min(lane.heads, key=lambda head: head.seq in rounds.endings)
+            pending[need.component] = Missing(need.component, head.seq, rounds.planner.candidates.could(need) or need)
+        names = [name for name, one in job.components.items() if not one.is_placed and name not in oldest]
+        missing = [pending[name] for name in names] if pending.keys() >= set(names) else []
+        copies = [copy for one in job.components.values() for copy in one.copies]
+        has_started = any(copy.state == "running" for copy in copies)
+        return Incomplete(job.id, copies[0].seq, lane_key(copies[0].requires).user, missing, held, has_started)
+
+    async def _make_way(self) -> None:
+        """A node may be about to report free resources, so a job must stay blocked for a while."""
+        leader, now = self._leader, self._leader.mono_ms()
+        blocked = [id for id in self._verdict.releases if not self._is_ending(self._jobs[id])]
+        self._blocked_at = {id: self._blocked_at.get(id, now) for id in blocked}
+        for id, since in list(self._blocked_at.items()):
+            if now - since >= PATIENCE_MS and leader.led_for_seconds() * 1000 >= leader.leases.lease_ms:
+                del self._blocked_at[id]
+                number = next(iter(self._jobs[id].components.values())).copies[0].seq
+                await self._release(
+                    self._verdict.releases[id], f"it made way, so that all components of job {number} fit"
+                )
+
+    def _is_ending(self, job: ComponentJob) -> bool:
+        return any(copy.seq in self._leader.rounds.endings for one in job.components.values() for copy in one.copies)
+
+    async def _restart_outdated(self, job: ComponentJob) -> None:
+        first = next(iter(job.components.values()))
+        if first.is_finished or self._leader.rounds.exits_of(job.id) or not any(map(job.restarted_at, job.components)):
+            return
+        for one in job.components.values():
+            outdated = [copy for copy in one.copies if job.is_outdated(copy)]
+            if in_progress := [copy.id for copy in outdated if copy.state in IN_PROGRESS]:
+                await self._release(in_progress, f"it restarts with {max(one.field['needs'], key=job.restarted_at)}")
+            for copy in (copy for copy in outdated if copy.state == "completed"):
+                with suppress(Refused):  # its job has ended meanwhile
+                    await self._leader.propose(c.Retry(self._leader.now_ms(), copy.id, rerun=True))
+
+    async def _release(self, ids: Iterable[str], reason: str) -> None:
+        """An attempt whose process has exited keeps its result."""
+        await self._leader.release_in_progress([id for id in ids if not self._leader.rounds.exits_of(id)], reason)
+
+    def explain(self, record: JobRecord) -> tuple[str, JobRecord | None]:
+        """The start of the reason why a copy is pending, and the record whose placement explains the rest."""
+        assert record["component"] is not None
+        id, own = record["component"]["job"], record["component"]["name"]
+        if (job := self._jobs.get(id)) is None:
+            return f"{TOGETHER}, and it waits for its turn", None
+        waits = self._verdict.waits.get(id)
+        if isinstance(waits, str):
+            return f"{TOGETHER}; {waits}", None
+        if waits is None and not job.is_placed:
+            late = (name for name, one in job.components.items() if not any(c.state != "waiting" for c in one.copies))
+            return f"{TOGETHER}, and {next(late, 'one of them')} is not due yet", None
+        name = waits.name if waits else own
+        copies = job.components[name].copies
+        copy = next((copy for copy in copies if copy.seq == (waits.seq if waits else record["number"])), None)
+        return "" if name == own else f"{TOGETHER}; {name}: ", _placed_as(
+            record, copy.requires, copy.seq
+        ) if copy else record
+
+
+def _placed_as(record: JobRecord, lane: str, number: int) -> JobRecord:
+    need = need_of(lane)
+    hints: Mapping[str, object] = shown_hints(lane) | {key: need.shape[key] for key in ("part_of", "ports")}
+    changes = {"requires": shown_requires(lane), "placement_hints": hints, "nodes": need.nodes, "number": number}
+    return cast(JobRecord, {**record, **changes})

@@ -1,0 +1,221 @@
+"""Decides which copies of jobs with components the planner may place, so that such jobs never block each other. Pure.
+
+A job is *incomplete* while one of its components has no copy on a node. It gets one copy at a time, and only if all the
+missing ones fit: now, or else once everything has finished that is not incomplete. The planner places that copy like
+any job. docs/internals/components.md explains why that cannot deadlock.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from coordination.scheduling.fit import Need
+from coordination.scheduling.packing import Room, Spot
+from coordination.scheduling.pending_reasons import NEVER_FITS
+from coordination.scheduling.planner import Planner
+from coordination.scheduling.quotas import OVER_QUOTA, Amounts
+from coordination.scheduling.running_usage import Running
+
+
+class Missing(NamedTuple):
+    """The pending copy that a component without a node gets first."""
+
+    name: str
+    seq: int
+    need: Need
+
+
+class Held(NamedTuple):
+    """A copy in progress, with an attempt on each of its nodes. A `surplus` one is not its component's only one."""
+
+    id: str
+    attempts: list[Running]
+    is_surplus: bool
+
+
+class Incomplete(NamedTuple):
+    id: str
+    number: int
+    user: str
+    missing: list[Missing]  # empty while one of them is not pending, as during a backoff
+    held: list[Held]
+    has_started: bool  # some process runs
+
+
+class Permit(NamedTuple):
+    """Lets the planner place one copy. With `completes`, its job has resources that others may be waiting for."""
+
+    not_nodes: frozenset[str]
+    completes: bool
+
+
+@dataclass
+class Verdict:
+    permits: dict[int, Permit] = field(default_factory=dict)  # by the number of a copy
+    waits: dict[str, Missing | str] = field(default_factory=dict)  # by job: the copy that comes next, or why none does
+    releases: dict[str, list[str]] = field(default_factory=dict)  # the copies that must make way, by the job that waits
+    is_starting: bool = False  # some job fits now
+
+
+def decide(jobs: Sequence[Incomplete], planner: Planner) -> Verdict:
+    """`jobs` are in the order in which they get nodes."""
+    return _Decision(jobs, planner).verdict
+
+
+def _needs(job: Incomplete) -> list[Need]:
+    return [one.need for one in job.missing]
+
+
+def _all_needs(job: Incomplete) -> list[Need]:
+    return _needs(job) + [one.attempts[0].need for one in job.held if not one.is_surplus]
+
+
+def _attempts(held: Iterable[Held]) -> list[Running]:
+    return [attempt for one in held for attempt in one.attempts]
+
+
+def _is_within(most: Amounts, needs: Iterable[Need]) -> bool:
+    return all(sum(asked) <= limit for limit, *asked in zip(most, *map(Amounts.of, needs), strict=True))
+
+
+class _Decision:
+    def __init__(self, jobs: Sequence[Incomplete], planner: Planner) -> None:
+        self._planner, self.verdict = planner, Verdict()
+        self._free = Room(planner.candidates.nodes.values(), planner.places)
+        self._idle = self._free.emptied(planner.running)
+        self._contested: dict[str, int] = {}  # nodes that an earlier job waits for, with its number
+        # What a job holds that cannot be completed on these nodes counts like any running job.
+        possible = [job for job in jobs if self._is_possible(job)]
+        self._later = self._without(possible)
+        stuck = [job for job in possible if job.missing and not self._admit(job, possible)]
+        for job in stuck:
+            self.verdict.waits[job.id] = "the nodes that it needs go to other jobs with components first"
+            self._release_unstarted(job)
+        self._break_deadlock([job for job in stuck if job.has_started])
+
+    def _without(self, jobs: Iterable[Incomplete]) -> Room:
+        room = self._idle.emptied({})
+        room.take(room.spots_of(_attempts(one for job in jobs for one in job.held)))
+        return room
+
+    def _is_possible(self, job: Incomplete) -> bool:
+        """If it is not, the planner gets copies that it cannot place, for pools to rent machines for."""
+        if not job.missing:
+            return True
+        verdict, needs = self.verdict, _all_needs(job)
+        if not _is_within(self._planner.quotas.limits(job.user), needs):
+            verdict.waits[job.id] = f"{OVER_QUOTA}, which an admin must raise: it does not allow them together"
+        elif unfit := [one for one in job.missing if self._idle.pack([one.need]) is None]:
+            verdict.permits |= dict.fromkeys((one.seq for one in unfit), Permit(frozenset(), False))
+            verdict.waits[job.id] = unfit[0]
+        elif self._idle.pack(needs) is None:
+            hardest = self._hardest(job, self._idle)
+            verdict.permits[hardest.seq] = Permit(frozenset(self._idle.nodes), False)
+            verdict.waits[job.id] = f"each fits alone, but they do not fit together, {NEVER_FITS}"
+        else:
+            return True
+        self._release_unstarted(job)
+        return False
+
+    def _release_unstarted(self, job: Incomplete) -> None:
+        if job.held and not job.has_started:
+            self.verdict.releases[job.id] = [one.id for one in job.held]
+
+    @staticmethod
+    def _hardest(job: Incomplete, room: Room) -> Missing:
+        """The copy that comes first, so that the others hold no resources while it waits."""
+        return min(
+            job.missing,
+            key=lambda one: (len(room.fitting(one.need, one.need.nodes)) >= one.need.nodes, -one.need.gpu_milli),
+        )
+
+    def _admit(self, job: Incomplete, jobs: Sequence[Incomplete]) -> bool:
+        """Returns False if the job must wait for other incomplete ones."""
+        planner, verdict, needs = self._planner, self.verdict, _needs(job)
+        has_quota, first = _is_within(planner.quotas.left(job.user), needs), self._hardest(job, self._free)
+        if not (has_quota or job.held):
+            verdict.waits[job.id] = f"{OVER_QUOTA}: what is left of it does not allow them together"
+            return True
+        reserved = {name for one in planner.reservations.values() if one.seq != first.seq for name in one.members}
+        without = set[str]() if job.held else reserved
+        if has_quota and (spots := self._free.pack(needs, without)) is not None:
+            verdict.is_starting = True
+            self._permit(job, first, self._free, spots, without)
+            self._contested |= {spot.node: job.number for spot in spots if spot.node not in self._contested}
+            self._free.take(spots)
+            return True
+        surplus = [one for one in job.held if one.is_surplus]
+        if victims := self._victims(job, self._free, surplus, planner.quotas.left(job.user)):
+            verdict.releases[job.id] = victims
+        if not _is_within(self._quota_without(job.user, jobs), needs) or (spots := self._later.pack(needs)) is None:
+            return False
+        wanted = self._later.fitting(first.need, len(self._later.nodes))
+        if len(set(wanted) - self._contested.keys()) < first.need.nodes and not job.held:
+            earlier = next(self._contested[name] for name in wanted if name in self._contested)
+            verdict.waits[job.id] = f"job {earlier} gets the nodes that {first.name} needs first"
+            return True
+        self._permit(job, first, self._later, spots, () if job.held else self._contested)
+        self._contested = dict.fromkeys(wanted, job.number) | self._contested
+        self._later.take(spots)
+        return True
+
+    def _permit(self, job: Incomplete, first: Missing, room: Room, spots: list[Spot], without: Collection[str]) -> None:
+        """Lets `first` use the nodes on which it leaves room for the job's other copies. `spots` is one solution."""
+        rest = [one.need for one in job.missing if one is not first]
+        own, others = ({spot.node for spot in spots if (spot.need is first.need) == is_own} for is_own in (True, False))
+        barred = {name for name in room.nodes if room is self._later and room.spot(first.need, name) is None}
+        for name in others - own - barred:
+            if (spot := room.spot(first.need, name)) is not None:
+                room.take([spot])
+                if first.need.nodes > 1 or room.pack(rest) is None:
+                    barred.add(name)
+                room.give([spot])
+        admitting = (
+            name
+            for name in {*barred, *without}
+            if name in room.nodes and room.nodes[name].admits(first.need) is not None
+        )
+        self.verdict.permits[first.seq] = Permit(frozenset(admitting), bool(job.held))
+        self.verdict.waits[job.id] = first
+
+    def _quota_without(self, user: str, jobs: Iterable[Incomplete]) -> Amounts:
+        held = [Amounts.of(one.attempts[0].need) for job in jobs if job.user == user for one in job.held]
+        return Amounts(
+            *(limit - sum(used) for limit, *used in zip(self._planner.quotas.limits(user), *held, strict=True))
+        )
+
+    def _victims(self, job: Incomplete, room: Room, held: Sequence[Held], quota: Amounts) -> list[str]:
+        """The fewest of these copies after whose release the job fits, preferring the first. Empty if it never does."""
+
+        def is_enough(victims: Sequence[Held]) -> bool:
+            freed = [Amounts.of(one.attempts[0].need) for one in victims if one.attempts[0].user == job.user]
+            spots = room.spots_of(_attempts(victims))
+            room.give(spots)
+            fits = room.pack(_needs(job)) is not None
+            room.take(spots)
+            return fits and _is_within(Amounts(*map(sum, zip(quota, *freed, strict=True))), _needs(job))
+
+        if not (held and is_enough(held)):
+            return []
+        victims: list[Held] = []
+        while not is_enough(victims):  # the last of the shortest prefix that is enough cannot be spared
+            end = bisect_left(range(len(held)), True, key=lambda n: is_enough([*victims, *held[: n + 1]]))
+            victims, held = [*victims, held[end]], held[:end]
+        return [one.id for one in victims]
+
+    def _break_deadlock(self, stuck: Sequence[Incomplete]) -> None:
+        """If each of these jobs needs what they hold, the first gets it from its own surplus or the last jobs."""
+        room = self._without(stuck)
+        quotas = {job.user: self._quota_without(job.user, stuck) for job in stuck}
+        if not stuck or any(
+            _is_within(quotas[job.user], _needs(job)) and room.pack(_needs(job)) is not None for job in stuck
+        ):
+            return
+        first = stuck[0]
+        held = [one for job in reversed(stuck) for one in job.held if job is not first or one.is_surplus]
+        held.sort(key=lambda one: not one.is_surplus)
+        own = [one.id for one in first.held]  # it fits only if its copies are on other nodes
+        self.verdict.releases[first.id] = self._victims(first, room, held, quotas[first.user]) or own
