@@ -126,5 +126,6 @@ class ComponentField(TypedDict, total=False):
         dict[_FollowedPath, _ComponentName],
         Field(max_length=components.MAX_COMPONENTS, description="components from whose snapshots it gets a folder"),
     ]
+    followed: Annotated[list[str], Field(description="its folders that others follow; the leader sets them")]
     job: Annotated[str, Field(description="id of the first component; the leader sets it")]
     ids: Annotated[dict[str, str], Field(description="ids of all components, by name; the leader sets them")]

@@ -85,4 +85,4 @@ def _check_folders(number: int, parts: Sequence[Mapping[str, Any]]) -> None:
 
 def followed_paths(name: str, components: Sequence[Mapping[str, Any]]) -> list[str]:
     """The folders of this component that others follow."""
-    return [path for one in components for path, source in one["follow"].items() if source == name]
+    return sorted({path for one in components for path, source in one["follow"].items() if source == name})

@@ -61,7 +61,10 @@ def _linked(jobs: list[NewJob], given: list[JobSpec], places: list[int]) -> list
         except ValueError as error:
             raise components.BadComponent(number, "follow", str(error)) from None
         part.pop("of", None)
-        changes = {"component": {**part, "job": jobs[0].id, "ids": ids}, "output_paths": outputs or None}
+        changes = {
+            "component": {**part, "followed": followed, "job": jobs[0].id, "ids": ids},
+            "output_paths": outputs or None,
+        }
         used = {*part["ports"], *(port for name in part["needs"] for port in ports[name])}
         lane = as_component(job.requires, jobs[0].id, part["name"], used)
         linked.append(job._replace(spec=specs.changed(job.spec, changes), requires=lane))

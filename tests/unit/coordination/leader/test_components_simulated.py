@@ -1,0 +1,97 @@
+"""Generated jobs with components, among other jobs, while leaders change and machines lose power.
+
+`P2P_COMPONENT_SEEDS=1000` runs more of them.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from coordination.errors import Refused
+from coordination.jobs.states import FINISHED
+from coordination.scheduling.pending_reasons import NEVER_FITS
+from tests.unit.coordination.leader.components_cluster import Cluster, component
+from tests.unit.coordination.leader.test_new_leader import leading
+
+STEP_SECONDS, FAULTY_STEPS, MOST_CALM_STEPS = 4, 50, 600
+
+
+def generated_job(rng: random.Random, nodes: int) -> list[dict[str, Any]]:
+    names = ["first", "second", "third"][: rng.choice([2, 2, 3])]
+    servers = {name: port for name, port in zip(names, rng.sample(range(9000, 9005), 3), strict=False)}
+    order = rng.sample(names, len(names))
+    parts = []
+    for name in names:
+        count = rng.choice([0, 1, 2, 5]) if name != "first" else 0
+        keys = {"gpus": rng.choice([0, 1, 1, 1, 2]), "cpus": rng.choice([0.5, 1, 1, 3]), "count": count}
+        keys["needs"] = [other for other in order[: order.index(name)] if rng.random() < 0.5]
+        keys["ports"] = [servers[name]] if count < 2 and rng.random() < 0.5 else []
+        if nodes > 1 and rng.random() < 0.1:
+            keys["nodes"] = 2
+        parts.append(component(name, reconnects=rng.random() < 0.3, **keys))
+    return parts
+
+
+async def disturb(cluster: Cluster, rng: random.Random, jobs: list[str], others: list[str]) -> None:
+    nodes, shared = (
+        list(cluster.workers),
+        {"priority": rng.choice([50, 50, 50, 90]), "user": rng.choice(["ann", "bob"])},
+    )
+    running = [key[0] for worker in cluster.workers.values() for key, one in worker.attempts.items() if one.started_ms]
+    match rng.choice(
+        ["submit"] * 2 + ["other", "leader", "leader", "off", "on", "crash", "cancel", "retry"] + [""] * 6
+    ):
+        case "submit":
+            ids = await cluster.post(*generated_job(rng, len(nodes)), seconds=rng.choice([10, 60]), **shared)
+            jobs.append(ids[0])
+        case "other":
+            body = {"command": ["run"], "requires": {"gpus": rng.choice([1, 1, 2])}, "nodes": rng.choice([1, 1, 2])}
+            others += await cluster.post(body, seconds=rng.choice([5, 30]), **shared)
+        case "leader":
+            await cluster.change_leader()
+        case "off":
+            cluster.power_off(rng.choice(nodes))
+        case "on":
+            cluster.workers[rng.choice(nodes)].is_up = True
+        case "crash" if running:
+            await cluster.exit(rng.choice(running), rng.choice([0, 1, 1, 1]))
+        case "cancel" | "retry" as what if jobs:
+            with suppress(Refused):
+                id, operator = rng.choice(jobs), cluster.dispatcher.operator
+                await (operator.cancel([id], "by hand", key="") if what == "cancel" else operator.retry(id, key=""))
+            await cluster.change_leader()
+
+
+def is_settled(cluster: Cluster, id: str) -> bool:
+    """Whether a job has finished, or is said never to fit."""
+    record = cluster.record(id)
+    return record["state"] in FINISHED or (record["state"] == "pending" and NEVER_FITS in cluster.why(id))
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("P2P_COMPONENT_SEEDS", "12"))))
+async def test_no_component_outlasts_its_job_and_no_jobs_wait_for_each_other(tmp_path: Path, seed: int) -> None:
+    rng, jobs, others = random.Random(seed), [], []
+    async with leading(Cluster(str(tmp_path / "state.db"))) as cluster:
+        for n in range(rng.randint(1, 4)):
+            cluster.add_node(f"n{n}", gpus=rng.choice([1, 1, 2, 3]))
+        for _ in range(FAULTY_STEPS):
+            await disturb(cluster, rng, jobs, others)
+            assert not [copy for id in jobs for copy in cluster.survivors(id)]
+            await cluster.step(STEP_SECONDS)
+        for worker in cluster.workers.values():
+            worker.is_up = True
+        for step in range(MOST_CALM_STEPS):
+            await cluster.step(STEP_SECONDS)
+            assert not [copy for id in jobs for copy in cluster.survivors(id)]
+            is_idle = not any(worker.attempts for worker in cluster.workers.values())
+            if step > 10 and is_idle and all(is_settled(cluster, id) for id in (*jobs, *others)):
+                return
+        waiting = [id for id in (*jobs, *others) if not is_settled(cluster, id)]
+        held = {name: [one.job["id"] for one in worker.attempts.values()] for name, worker in cluster.workers.items()}
+        pytest.fail(f"{[(id, *cluster.states(id), cluster.why(id)) for id in waiting]} beside {held}")
