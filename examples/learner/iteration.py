@@ -25,7 +25,7 @@ from ..selfplay.elo import elo_difference, rate
 from ..selfplay.errors import ExampleError
 from ..selfplay.report import PROGRESS_INTERVAL_SECONDS, write_json
 from .game import Rules, load_rules
-from .judging import Score, accuracy, gauntlet, load_positions, match, sample_game
+from .judging import Score, gauntlet, match, measured_accuracy, sample_game
 from .models import Model, load_model, new_model
 from .selfplay import Lessons, play
 from .training import learn
@@ -129,7 +129,7 @@ def improve(step: Step, *, last: bool) -> None:
         "promoted": promoted,
         "against_best": score._asdict(),
         "elo": round(state.elo),
-        "accuracy": _accuracy(rules, step.game, network),
+        "accuracy": measured_accuracy(rules, step.game, network),
         "policy_loss": round(loss.policy, 4),
         "value_loss": round(loss.value, 4),
     }
@@ -175,7 +175,7 @@ def _compared(rules: Rules, state: State, folder: Path, rng: np.random.Generator
                 against_first = score
     ratings = rate([str(version) for version in versions], points, mean=0.0)
     first = ratings[str(versions[0])].elo
-    accuracies = [_accuracy(rules, state.game, one) for one in networks]
+    accuracies = [measured_accuracy(rules, state.game, one) for one in networks]
     return {
         "newest_against_first": against_first._asdict(),
         "first_accuracy": accuracies[0],
@@ -186,12 +186,6 @@ def _compared(rules: Rules, state: State, folder: Path, rng: np.random.Generator
         ],
         "sample_game": sample_game(rules, networks[-1], networks[0], simulations=SIMULATIONS),  # the newest moves first
     }
-
-
-def _accuracy(rules: Rules, game: str, network: Model) -> float | None:
-    """Returns None for a game without solved positions."""
-    positions = load_positions(rules, game)
-    return None if positions is None else round(accuracy(rules, network, positions), 4)
 
 
 def _name(version: int) -> str:

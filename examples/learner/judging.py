@@ -70,6 +70,12 @@ def accuracy(rules: Rules, judge: Judge, positions: Positions) -> float:
     return float(positions.right[np.arange(len(choice)), choice.argmax(axis=1)].mean())
 
 
+def measured_accuracy(rules: Rules, game: str, judge: Judge) -> float | None:
+    """The rounded `accuracy` on the game's solved positions, or None if it has none."""
+    positions = load_positions(rules, game)
+    return None if positions is None else round(accuracy(rules, judge, positions), 4)
+
+
 def match(
     rules: Rules, first: Judge, second: Judge, pairs: int, *, simulations: int, rng: np.random.Generator
 ) -> Score:
