@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Annotated, Any, TypeVar, Union, get_args, get_origin
 
 from pydantic import BaseModel, ValidationError
+from typing_extensions import get_type_hints, is_typeddict
 
 from config import documents, units
 from config.documents import Document, Unreadable
@@ -298,15 +299,17 @@ def _walk(model: Any, location: tuple[int | str, ...]) -> tuple[Place, Any]:
         if isinstance(container, type) and issubclass(container, BaseModel):
             field = container.model_fields.get(str(step))
             current = field.annotation if field is not None else None
+        elif is_typeddict(container):
+            current = get_type_hints(container).get(str(step))
         else:
             current = get_args(container)[0 if get_origin(container) is tuple else -1]
     return tuple(steps), current
 
 
 def _container(annotation: Any) -> Any:
-    """The model, ``list[…]``, ``tuple[…, ...]`` or ``dict[…]`` inside ``… | None``, ``Annotated[…]`` and the like, or
-    None."""
-    if isinstance(annotation, type) and issubclass(annotation, BaseModel):
+    """The model, TypedDict, ``list[…]``, ``tuple[…, ...]`` or ``dict[…]`` inside ``… | None``, ``Annotated[…]`` and
+    the like, or None."""
+    if (isinstance(annotation, type) and issubclass(annotation, BaseModel)) or is_typeddict(annotation):
         return annotation
     origin = get_origin(annotation)
     if origin in (list, tuple, dict):

@@ -8,6 +8,7 @@ any job. docs/internals/components.md explains why that cannot deadlock.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -87,6 +88,7 @@ class _Decision:
         self._free = Room(planner.candidates.nodes.values(), planner.places)
         self._idle = self._free.emptied(planner.running)
         self._contested: dict[str, int] = {}  # nodes that an earlier job waits for, with its number
+        self._promised = defaultdict[str, list[Need]](list)  # what earlier jobs will take of each quota
         # What a job holds that cannot be completed on these nodes counts like any running job.
         possible = [job for job in jobs if self._is_possible(job)]
         self._later = self._without(possible)
@@ -135,7 +137,8 @@ class _Decision:
     def _admit(self, job: Incomplete, jobs: Sequence[Incomplete]) -> bool:
         """Returns False if the job must wait for other incomplete ones."""
         planner, verdict, needs = self._planner, self.verdict, _needs(job)
-        has_quota, first = _is_within(planner.quotas.left(job.user), needs), self._hardest(job, self._free)
+        together = [*self._promised[job.user], *needs]
+        has_quota, first = _is_within(planner.quotas.left(job.user), together), self._hardest(job, self._free)
         if not (has_quota or job.held):
             verdict.waits[job.id] = f"{OVER_QUOTA}: what is left of it does not allow them together"
             return True
@@ -150,7 +153,7 @@ class _Decision:
         surplus = [one for one in job.held if one.is_surplus]
         if victims := self._victims(job, self._free, surplus, planner.quotas.left(job.user)):
             verdict.releases[job.id] = victims
-        if not _is_within(self._quota_without(job.user, jobs), needs) or (spots := self._later.pack(needs)) is None:
+        if not _is_within(self._quota_without(job.user, jobs), together) or (spots := self._later.pack(needs)) is None:
             return False
         wanted = self._later.fitting(first.need, len(self._later.nodes))
         if len(set(wanted) - self._contested.keys()) < first.need.nodes and not job.held:
@@ -180,6 +183,7 @@ class _Decision:
         )
         self.verdict.permits[first.seq] = Permit(frozenset(admitting), bool(job.held))
         self.verdict.waits[job.id] = first
+        self._promised[job.user] += _needs(job)
 
     def _quota_without(self, user: str, jobs: Iterable[Incomplete]) -> Amounts:
         held = [Amounts.of(one.attempts[0].need) for job in jobs if job.user == user for one in job.held]

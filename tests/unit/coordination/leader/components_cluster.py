@@ -9,7 +9,7 @@ from typing import Any
 from coordination.jobs.features import FEATURES
 from coordination.jobs.states import FINISHED
 from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import ActivityReport
+from coordination.leader.leases import ActivityReport, Exit
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import GpuOffer, Offer, take, with_defaults
@@ -32,12 +32,15 @@ class Worker:
     attempts: dict[tuple[str, int], Attempt] = field(default_factory=dict)
     is_up: bool = True
     has_restarted: bool = False
+    storing: tuple[str, ...] = ()  # jobs whose first attempt has exited
 
     def capacity(self) -> WorkerCapacity:
         free = self.total
         for attempt in self.attempts.values():
             free = take(free, with_defaults(attempt.job["requires"]), attempt.job["gpus"])
-        return WorkerCapacity(free, self.total, SLOTS - len(self.attempts))
+        return WorkerCapacity(
+            free, self.total, SLOTS - len(self.attempts), exits=tuple(Exit(id, 1) for id in self.storing)
+        )
 
 
 def component(name: str, *, gpus: int = 0, cpus: float = 1, count: int = 0, **keys: Any) -> dict[str, Any]:
@@ -73,6 +76,14 @@ class Cluster(LeaderWithWorkers):
 
     def why(self, id: str) -> str:
         return self.dispatcher.waiting.why_pending(self.record(id))
+
+    async def needed_is_down(self, leader: Any, id: str) -> str:
+        """Replaces the real function, which waits in real time for reports of the nodes."""
+        whole = self.reader.component_job(self.record(id)["component"]["job"])
+        running = {key[0].partition(".")[0] for worker in self.workers.values() for key in worker.attempts}
+        return next(
+            (name for name in whole.component_of(id).field["needs"] if whole.components[name].id not in running), ""
+        )
 
     def power_off(self, name: str) -> None:
         worker = self.workers[name]

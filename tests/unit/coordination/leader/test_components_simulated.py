@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import random
 from contextlib import suppress
@@ -15,6 +16,8 @@ import pytest
 
 from coordination.errors import Refused
 from coordination.jobs.states import FINISHED
+from coordination.leader import attempt_ends
+from coordination.queue import commands as c
 from coordination.scheduling.pending_reasons import NEVER_FITS
 from tests.unit.coordination.leader.components_cluster import Cluster, component
 from tests.unit.coordination.leader.test_new_leader import leading
@@ -71,15 +74,25 @@ async def disturb(cluster: Cluster, rng: random.Random, jobs: list[str], others:
 def is_settled(cluster: Cluster, id: str) -> bool:
     """Whether a job has finished, or is said never to fit."""
     record = cluster.record(id)
-    return record["state"] in FINISHED or (record["state"] == "pending" and NEVER_FITS in cluster.why(id))
+    why = cluster.why(id) if record["state"] == "pending" else ""
+    return record["state"] in FINISHED or NEVER_FITS in why or "which an admin must raise" in why
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("P2P_COMPONENT_SEEDS", "12"))))
-async def test_no_component_outlasts_its_job_and_no_jobs_wait_for_each_other(tmp_path: Path, seed: int) -> None:
+async def test_no_component_outlasts_its_job_and_no_jobs_wait_for_each_other(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
     rng, jobs, others = random.Random(seed), [], []
     async with leading(Cluster(str(tmp_path / "state.db"))) as cluster:
+        monkeypatch.setattr(attempt_ends, "needed_is_down", cluster.needed_is_down)
         for n in range(rng.randint(1, 4)):
             cluster.add_node(f"n{n}", gpus=rng.choice([1, 1, 2, 3]))
+        if rng.random() < 0.4:
+            quota = c.AccessChange(
+                "quota", "ann", json.dumps({"gpus": rng.randint(4, 5), "jobs": rng.randint(3, 6)}), None
+            )
+            cluster.apply(c.ChangeAccess(cluster.clock.now, (quota,)))
+            await cluster.change_leader()
         for _ in range(FAULTY_STEPS):
             await disturb(cluster, rng, jobs, others)
             assert not [copy for id in jobs for copy in cluster.survivors(id)]
