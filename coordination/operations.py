@@ -10,6 +10,7 @@ import json
 import re
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from typing import Any, cast
 
 from config.settings import HealthSettings
@@ -24,9 +25,11 @@ from coordination.errors import InvalidInput, Refused
 from coordination.health import QueueFigures, judge, with_dead_nodes
 from coordination.job_warnings import FILES_MISSING
 from coordination.jobs.field_types import WORD
+from coordination.jobs.received import as_record
 from coordination.jobs.records import (
     ArrayRecord,
     ArrayRow,
+    ComponentRow,
     Found,
     HowFar,
     Ids,
@@ -53,7 +56,7 @@ from coordination.leader.monitoring.leader_events import LeaderEvents
 from coordination.leader.monitoring.queue_stats import MINUTES, History, QueueStats, history
 from coordination.leader.monitoring.stalls import Stalls
 from coordination.queue.keys import new_key
-from coordination.reads import notifications
+from coordination.reads import component_rows, notifications
 from coordination.reads.ended_jobs import Mark
 from coordination.reads.error_groups import MOST_NAMED, ErrorGroup, error_groups
 from coordination.reads.failed_attempts import by_node
@@ -328,11 +331,24 @@ class Operations:
             record["notifications"] = sent
         if job is not None and "counts" not in record and (risk := await work_at_risk.of_job(self._dispatcher, job)):
             record["at_risk"] = risk
+        if "counts" not in record:
+            for row in (await self._add_components(record))[1:]:
+                with suppress(Refused):  # it has just been deleted
+                    row["warnings"] = as_record(await self.job(row["id"]))["warnings"]
         if missing := await missing_of_job(self._dispatcher, id):
             record["missing_files"] = [one.as_json() for one in missing]
             add_warnings(record, map(FILES_MISSING, dict.fromkeys(one.warning() for one in missing)))
         add_warnings(record, await single_log_copies(self._dispatcher, record, self._dispatcher.now_ms()))
         return record
+
+    async def _add_components(self, record: JobRecord) -> list[ComponentRow]:
+        """Sets `components` in the record of a first component, and returns them."""
+        if not record["component"] or record["component"]["job"] != record["id"]:
+            return []
+        found = await self._dispatcher.ask(lambda reader: list(component_rows.rows_of(reader, record["id"])))
+        await self._annotate_all([copy for _, copy in found if copy])
+        record["components"] = [component_rows.explained(row, copy) if copy else row for row, copy in found]
+        return record["components"]
 
     async def _array(self, id: str) -> ArrayRecord | MemberToCome:
         """The summary of an array, or of an array member that has not been created yet."""
@@ -446,6 +462,8 @@ class Operations:
         for row in found:
             if "counts" in row:
                 masked(row)
+            else:
+                await self._add_components(row)
             if row["id"] in heads:
                 row["why_pending"] = heads[row["id"]]["why_pending"]
         return {"jobs": found, "cursor": str(next_) if next_ else None}
@@ -472,6 +490,12 @@ class Operations:
             record["why_pending"] = self._dispatcher.waiting.why_pending(record, ahead, known_reasons)
         elif state == "waiting":
             record["why_pending"] = _why_waiting(record, self._dispatcher.now_ms())
+        elif (
+            state == "cancelled"
+            and record["component"]
+            and (nodes := self._dispatcher.rounds.endings.workers(record["number"]))
+        ):
+            record["stopping_on"] = nodes
         lease = self._dispatcher.leases.by_job.get(record["id"])
         if lease is not None and lease.attempt == record["attempt"]:
             record["progress"] = json.loads(lease.progress) if lease.progress else None

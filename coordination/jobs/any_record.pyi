@@ -4,6 +4,7 @@ from coordination.jobs.compound_fields import ComponentField
 from coordination.jobs.compound_fields import GitState
 from coordination.jobs.experiments.timeline import Timeline
 from coordination.jobs.records import AtRisk
+from coordination.jobs.records import ComponentRow
 from coordination.jobs.records import DroppedSnapshot
 from coordination.jobs.records import FilesDeleted
 from coordination.jobs.records import HowFar
@@ -82,6 +83,8 @@ class AnyRecord(_Sources, total=False):
     ready_port: int | None
     why_not_ready: str | None
     members: list[Member]
+    components: list[ComponentRow]
+    stopping_on: list[str]
     missing_files: list[MissingTree]
     notifications: list[JobNotification]
     timeline: Timeline

@@ -50,7 +50,21 @@ def sentence(record: AnyRecord) -> str:
         taken = (record.get("finished_at") or 0) - (record.get("started_at") or record.get("finished_at") or 0)
         early = f": {record['reason']}" if record.get("stopped_early") else ""
         return plain(f"{text}{where} after {span(taken)}{_with_earlier_attempts(record)}{early}")
-    return plain(f"{text}: {why(record)}")
+    log = f"; its log: {command}" if (command := failed_copy_log(record)) else ""
+    return plain(f"{text}: {why(record)}{log}")
+
+
+def failed_copy_log(record: AnyRecord) -> str:
+    """The command that prints the log of the copy that has failed a job with components. Otherwise empty."""
+    for row in record.get("components", ())[1:] if record["state"] == "failed" else ():
+        if row["counts"].get("failed"):
+            return f"p2pctl logs {record['number']}/{row['name']}{row['copy'].removeprefix(row['id'])}"
+    return ""
+
+
+def is_part(record: AnyRecord) -> bool:
+    """Whether this is a component that ends with another, or a copy of one."""
+    return bool((field := record.get("component")) and field["job"] != record["id"])
 
 
 def _with_earlier_attempts(record: AnyRecord) -> str:

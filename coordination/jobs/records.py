@@ -89,6 +89,18 @@ class Member(TypedDict):
     started_at: At | None
 
 
+class ComponentRow(TypedDict):
+    """One component of a job."""
+
+    name: str
+    id: Annotated[str, says("of its job, or of the array of its copies")]
+    counts: Annotated[dict[str, int], says("number of copies in each state that has any")]
+    nodes: list[str]
+    copy: NotRequired[Annotated[str, says("id of a copy that has failed, or else of one that does not run yet")]]
+    why: NotRequired[Annotated[str, says("with `copy`: its error, or what it waits for")]]
+    warnings: Annotated[list[str], says("empty in lists, and for the first component, whose record has them")]
+
+
 class Rung(TypedDict):
     """A point at which early stopping compared a job with the other members of its array."""
 
@@ -373,6 +385,10 @@ class _QueuedJob(TypedDict):
     ready_port: NotRequired[Annotated[int | None, says("with `ready`: the port to which connections go")]]
     why_not_ready: NotRequired[Annotated[str | None, says("with `ready`: the result of a failed probe, or its state")]]
     members: NotRequired[Annotated[list[Member], says("for a gang, the members of its newest attempt")]]
+    components: NotRequired[Annotated[list[ComponentRow], says("for a first component, all; omitted by GET /jobs")]]
+    stopping_on: NotRequired[
+        Annotated[list[str], says("for a cancelled component, the nodes from which its last files are still expected")]
+    ]
     missing_files: NotRequired[Annotated[list[MissingTree], says("files that no live node has; omitted in lists")]]
     notifications: NotRequired[Annotated[list[JobNotification], says("the 10 newest, if any; omitted in lists")]]
     timeline: NotRequired[Annotated[Timeline, says("omitted in lists, and for a short job with one attempt")]]

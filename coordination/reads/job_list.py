@@ -1,7 +1,8 @@
 """The job list for people, in which an array is one row. Running jobs come first, then queued, then finished ones.
 
 Each part is sorted newest first, by finish time for finished jobs and by submission for the others. `QueueReader.jobs`
-is the list for programs, and includes array members.
+is the list for programs, and includes array members. A job with components is one row, that of its first, unless the
+list is filtered by more than the user.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ from heapq import merge
 from operator import itemgetter
 from typing import NamedTuple
 
+from coordination.jobs.outcome import is_part
+from coordination.jobs.received import as_record
 from coordination.jobs.records import ArrayRow, ArraySummary, JobRecord
 from coordination.queue.arrays import STATES, standing
 from coordination.reads.owners import Execute, condition, owners
@@ -92,7 +95,7 @@ class JobList:
                 query = "SELECT id, length(spec) + coalesce(length(result), 0) FROM jobs WHERE seq = ?"
                 id, weight = self._execute(query, (place.seq,)).fetchone()
                 record = self._job(id)
-            if record is not None:
+            if record is not None and (filters.keys() - {"user"} or not is_part(as_record(record))):
                 found.append(record)
                 size += weight
         return found, None

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from coordination.jobs.compound_fields import ComponentField
 from coordination.jobs.provenance import INDIRECT
 from coordination.jobs.records import Named, NamedJob
 from coordination.jobs.states import FINISHED
@@ -29,7 +30,7 @@ MOST_NAMES = 500
 _AS_STORED = re.compile(r"[!#-\[\]-~]+")  # characters that JSON never escapes
 _JOBS = (
     "SELECT seq, iif(instr(spec, ?1), json_array(id, state, created_ms, "
-    "json_extract(CAST(spec AS TEXT), '$.name', '$.user', ?2)), NULL) "
+    "json_extract(CAST(spec AS TEXT), '$.name', '$.user', '$.component', ?2)), NULL) "
     "FROM jobs WHERE seq > ?3 AND seq < ?4 ORDER BY seq DESC"
 )
 _ARRAYS = (
@@ -113,7 +114,7 @@ def _newest(execute: Execute, before: int, needle: bytes) -> Iterator[tuple[int,
         state_now, name = standing(state, blockers, dict(zip(STATES, counts, strict=True))), spec.get("name")
         shown = name and name.replace(PLACEHOLDER, indexes)
         job = _named(seq, id, state_now, created_ms, shown, spec.get("user"), indexes)
-        yield seq, _Candidate(job, (name, shown), spec.get("indirect", False))
+        yield seq, _candidate(job, name, spec.get("component"), is_indirect=spec.get("indirect", False))
         before = seq
     yield from _jobs(execute, 0, before, needle)
 
@@ -121,10 +122,18 @@ def _newest(execute: Execute, before: int, needle: bytes) -> Iterator[tuple[int,
 def _jobs(execute: Execute, after: int, before: int, needle: bytes) -> Iterator[tuple[int, _Candidate | None]]:
     for seq, fields in execute(_JOBS, (needle, f"$.{INDIRECT}", after, before)):
         if fields:
-            id, state, created_ms, (name, user, is_indirect) = json.loads(fields)
-            yield seq, _Candidate(_named(seq, id, state, created_ms, name, user, None), (name,), is_indirect)
+            id, state, created_ms, (name, user, component, is_indirect) = json.loads(fields)
+            job = _named(seq, id, state, created_ms, name, user, None)
+            yield seq, _candidate(job, name, component, is_indirect=is_indirect)
         else:
             yield seq, None
+
+
+def _candidate(job: NamedJob, name: str | None, component: ComponentField | None, *, is_indirect: bool) -> _Candidate:
+    """A component is also found by its own name. Only the first one can be the `last` job."""
+    if component is None:
+        return _Candidate(job, (name, job["name"]), is_indirect)
+    return _Candidate(job, (name, job["name"], component["name"]), is_indirect or component["job"] != job["id"])
 
 
 def _named(

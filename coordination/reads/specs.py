@@ -21,7 +21,7 @@ from coordination.jobs.lane import ONE_CPU, shown_requires
 from coordination.jobs.limits import IDLE_SECONDS
 from coordination.jobs.provenance import TEMPLATE
 from coordination.jobs.records import Input
-from coordination.jobs.values import sources
+from coordination.jobs.values import components, sources
 from coordination.jobs.values.indexes import PLACEHOLDER, parse
 from coordination.queue.commands import NewJob
 from coordination.queue.specs import job_of_template, parsed
@@ -110,6 +110,9 @@ def body_of(stored: Stored, kinds: Kinds) -> dict[str, Any]:
         "from": {path: _source(one) for path, one in values["from"].items()},
     }
     values["command"] = values["command"] or None  # the image's
+    if component := values["component"]:  # `of` is its place in a batch of the components, in the order of `ids`
+        own = {key: component[key] for key in ("name", *components.DEFAULTS) if component[key]}
+        values["component"] = own | ({} if component["job"] == job.id else {"of": "#0"})
     if values["service"]:
         values |= {"max_attempts": None, "unique_key": None}
     implied = sources.dependencies((), values["from"].values())

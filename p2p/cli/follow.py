@@ -8,6 +8,7 @@ node is abandoned after PATIENCE_SECONDS. Following never affects the job.
 
 from __future__ import annotations
 
+import math
 import re
 import threading
 import time
@@ -15,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from coordination.causes import GPU_FAILED, RETRY, in_words, not_counted
 from coordination.errors import CoordinationError, NodeUnreachable, Refused
@@ -25,9 +26,14 @@ from coordination.http.logs import SILENCE_SECONDS, LogStream
 from coordination.job_warnings import MAY_HANG, Trait, has
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record, get_record, job_path, records_in
+from coordination.wording import plain
 from p2p.cli.client import Client, cli_error
+from p2p.cli.output import components as show_components
 from p2p.cli.output import jobs as show_jobs
 from p2p.system.errors import CliError, Failed
+
+if TYPE_CHECKING:
+    from coordination.jobs.records import ComponentRow
 
 BRIEF_SECONDS = 10.0  # how long `Output.copy` retries: enough for an election or a restart
 PATIENCE_SECONDS = 120.0
@@ -64,8 +70,11 @@ class WaitNotice:
         self._phase, self._phase_at, self._claimed_at = "", 0.0, time.monotonic()
         self._say, self._since = say, time.monotonic()
         self._shown: set[str] = set()
+        self._of_components: dict[tuple[str, str], float] = {}  # (name, reason) -> when it is due; infinite once shown
 
     def update(self, record: AnyRecord) -> None:
+        for row in record.get("components", ())[1:]:
+            self._component(row)
         if record.get("state") != "claimed":
             self._phase, self._claimed_at = "", time.monotonic()
         elif record.get("progress"):
@@ -79,6 +88,17 @@ class WaitNotice:
         if words not in self._shown and time.monotonic() - self._since > WAIT_NOTICE_SECONDS:
             self._shown.add(words)
             self._say(f"{record['id']} is {record['state']}: {why}")
+
+    def _component(self, row: ComponentRow) -> None:
+        """Prints each reason why another component does not run, and each of its warnings, once."""
+        texts = {warning: (f"warning: {row['name']}: {plain(warning)}", 0.0) for warning in row["warnings"]}
+        if "why" in row and "failed" not in row["counts"]:
+            texts[row["why"]] = show_components.line(row), WAIT_NOTICE_SECONDS
+        for reason, (text, delay) in texts.items():
+            key, now = (row["name"], _NUMBER.sub("", reason)), time.monotonic()
+            if self._of_components.setdefault(key, now + delay) <= now:
+                self._of_components[key] = math.inf
+                self._say(text)
 
     def _prepares(self, record: AnyRecord, seconds: float) -> None:
         if seconds > WAIT_NOTICE_SECONDS and (phase := self._new_phase(record)):

@@ -6,6 +6,7 @@ that is no id, prefix or number is the name of an unfinished service, or else on
 In ``ARRAY.INDEX`` only the array may be abbreviated:
 ``3f9a.1`` is member 1, not 12. The job numbers of `p2p.cli.job_numbers` are accepted too. Digits alone are always a
 number and never a prefix, because a mistyped number must not select another job.
+``JOB/COMPONENT`` and ``JOB/COMPONENT.INDEX`` are tried last, because names of services and jobs may have a slash.
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from coordination.http.endpoint import JsonObject
-from coordination.jobs.received import AnyRecord, as_record, records_in
+from coordination.jobs.received import AnyRecord, as_record, get_record, records_in
 from coordination.jobs.values import services
 from coordination.jobs.values.sources import CONDITIONS
 from p2p.cli import job_names
-from p2p.cli.client import Client
+from p2p.cli.client import Client, ignoring
 from p2p.cli.job_names import Ambiguous
 from p2p.cli.job_numbers import id_of, split_number
 from p2p.system.errors import Failed, Usage
@@ -32,6 +33,7 @@ MAX_DIGITS = 18
 LISTING = "list the jobs with p2pctl jobs"
 
 _WHOLE = re.compile(r"[0-9a-hjkmnp-tv-z]{21}(\.[0-9]+)?")  # see `coordination.jobs.ids.new_ids`
+_COMPONENT = re.compile(rf"([^./].*)/({services.NAME.pattern})(\.[0-9]{{1,8}})?")
 
 Ask = Callable[[str], JsonObject]
 
@@ -60,6 +62,25 @@ def full_id(
 def _resolve(
     client: Client, text: str, ask: Ask, *, changes: bool = False, names: bool = True, suggest: bool = True
 ) -> _Found:
+    try:
+        return _whole_job(client, text, ask, changes=changes, names=names, suggest=suggest)
+    except Failed as error:
+        if error.status != 404 or not (match := _COMPONENT.fullmatch(text)):
+            raise
+        job, name, index = match.groups("")
+        field = None
+        with ignoring(404):
+            id = _whole_job(client, job, ask, changes=changes, names=names, suggest=False).id
+            field = get_record(ask, id).get("component")
+        if not field:
+            raise
+        if name not in field["ids"]:
+            sentence = f"{job} has no component {name!r}"
+            raise Failed(sentence, f"it has {', '.join(field['ids'])}", status=404, field="id") from None
+        return _Found(field["ids"][name] + index)
+
+
+def _whole_job(client: Client, text: str, ask: Ask, *, changes: bool, names: bool, suggest: bool) -> _Found:
     try:
         return _id_or_service(client, text, ask)
     except (Failed, Usage, Ambiguous) as error:

@@ -7,6 +7,7 @@ import re
 from typing import Any, NamedTuple
 
 from coordination.jobs.received import job_path
+from coordination.jobs.values.indexes import parse
 from p2p.cli.client import Client, ignoring
 from p2p.cli.ids import full_id
 from p2p.system.errors import Failed
@@ -48,6 +49,32 @@ def read(client: Client, text: str) -> Spec:
         return Spec(id, found["spec"], found["hidden"], found["deleted"], found["input_roots"], *image)
     client.read(path)  # raises the usual error if the job does not exist
     raise Failed("the cluster runs an older release, which cannot return a job's spec", "upgrade it")
+
+
+def with_components(client: Client, spec: Spec) -> list[Spec]:
+    """The spec, followed by those of the other components if it is a first one. Raises Failed for any other."""
+    if "component" not in spec.body:
+        return [spec]
+    field = client.read(job_path(spec.id))["component"]
+    if field["job"] != spec.id:
+        raise Failed(f"{spec.id} is a component, which cannot be submitted alone", f"name its job, {field['job']}")
+    return [spec, *(read(client, id) for id in list(field["ids"].values())[1:])]
+
+
+def of_components(specs: list[Spec]) -> tuple[dict[str, Any], list[str]]:
+    """Like `for_file`, for all components of a job."""
+    found, warnings = {}, list[str]()
+    for spec in specs:
+        body, own = for_file(spec)
+        role = {key: value for key, value in body.pop("component").items() if key not in ("name", "of")}
+        body.pop("name", None)
+        if "array" in body:
+            role["count"] = parse(body.pop("array")).size
+        found[spec.body["component"]["name"]] = (
+            body | role | ({} if body.keys() & {"working_dir", "cwd"} else {"no-cwd": True})
+        )
+        warnings += own
+    return {"name": specs[0].body.get("name"), "components": found}, list(dict.fromkeys(warnings))
 
 
 def for_file(spec: Spec) -> tuple[dict[str, Any], list[str]]:

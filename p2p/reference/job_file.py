@@ -31,7 +31,6 @@ _IN_FILE: dict[str, Schema] = {
 _COMPONENTS: Schema = {
     "description": "Programs that run as one job, by name. They inherit the other keys, and end with the first.",
     "type": "object",
-    "minProperties": 1,
     "patternProperties": {f"^{FREE}": {}},
     "additionalProperties": {"$ref": "#/$defs/Component"},
 }
@@ -58,11 +57,11 @@ def schema() -> Schema:
     for name in ("params", "inputs", "outputs"):  # all its lines may be commented out
         keys[name] = {"description": keys[name]["description"], "anyOf": [keys[name], {"type": "null"}]}
     keys.pop("component")
-    role = next(one for name, one in spec["$defs"].items() if name.startswith("ComponentField"))["properties"]
+    role = spec["$defs"]["ComponentField"]["properties"]
     own = {key: role[key] for key in ("follow", "reconnects")} | _OF_COMPONENT
     own |= {key: {"description": role[key]["description"], **_of_type(list[str])} for key in ("ports", "needs")}
     own |= {key: {"$ref": f"#/$defs/Job/properties/{key}"} for key in keys if key not in ("array", "grid")}
-    keys["components"] = _COMPONENTS
+    kinds = {"Job": dict(sorted((keys | {"components": _COMPONENTS}).items())), "Component": dict(sorted(own.items()))}
     job = {"$ref": "#/$defs/Job"}
     closed = {"patternProperties": {f"^{FREE}": {}, "^<<$": {}}, "additionalProperties": False}
     return {
@@ -76,11 +75,7 @@ def schema() -> Schema:
             "then": {"type": "object", "properties": {"jobs": {"type": "array", "items": job}}, **closed},
             "else": job,
         },
-        "$defs": spec["$defs"]
-        | {
-            name: {"type": "object", "properties": dict(sorted(properties.items())), **closed}
-            for name, properties in (("Job", keys), ("Component", own))
-        },
+        "$defs": spec["$defs"] | {name: {"type": "object", "properties": one, **closed} for name, one in kinds.items()},
     }
 
 

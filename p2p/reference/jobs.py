@@ -20,10 +20,11 @@ A repeatable option takes one value or a list, and `NAME=VALUE` options also tak
 | `array` | `10` means ten members, and `"10"` the single index 10 |
 | `stdin` | the text itself |
 | `continue` | `true` makes `--continue` the default of `p2pctl run`; `submit` ignores it |
+| `components` | [programs that run as one job](../guides/components.md), by name |
 | `depends-on`, `from` | the name of another job in the file, `"#0"` for its first job, or a full id |
 
-A job without `working-dir` or `cwd` starts in an empty folder. A command of several lines stops at the first that
-fails. Inside `[ ]`, quote values that have commas: `grid: ["lr=0.1,0.2"]`.
+A job without `working-dir`, `cwd` or `components` starts in an empty folder. A command of several lines stops at
+the first that fails. Inside `[ ]`, quote values that have commas: `grid: ["lr=0.1,0.2"]`.
 
 Options on the command line apply to every job of the file. Repeatable ones, such as `--env` and `--input`, add to the
 file's values, and the others replace them.

@@ -2,6 +2,7 @@
 
 import { needs } from "./account.js";
 import { post } from "./api.js";
+import { componentsCard } from "./components.js";
 import { connect } from "./connect.js";
 import { curvesOf } from "./curves.js";
 import { ask, attempt } from "./dialog.js";
@@ -62,10 +63,11 @@ export function mount(root, { id }) {
   const left = outputs(id, going.signal);
   const curves = curvesOf(id, going.signal);
   const pipeline = pipelineOf(id, going.signal);
+  const components = componentsCard();
   const timeline = timelineOf(going.signal);
   const doings = doing(id, going.signal);
   const connecting = connect(id, going.signal);
-  const head = [h("p", { class: "crumbs" }, h("a", { href: "#/jobs" }, "Jobs"), " / ", id), h("div", { class: "row" }, title, badge, h("span", { class: "push" }), actions), why, error, warnings, pipeline.node, array];
+  const head = [h("p", { class: "crumbs" }, h("a", { href: "#/jobs" }, "Jobs"), " / ", id), h("div", { class: "row" }, title, badge, h("span", { class: "push" }), actions), why, error, warnings, components.node, pipeline.node, array];
   const both = h("div", { class: "two" }, facing, h("div", { class: "stack" }, telling, outcome));
   const body = [curves.node, connecting.node, doings.node, timeline.node, both, gang, left.node];
   /** Arranges the cards. For a failed job the log comes first. */
@@ -121,6 +123,7 @@ export function mount(root, { id }) {
     why.hidden = !(stale + words);
     drawError(job);
     drawWarnings(job.warnings ?? []);
+    components.update(job);
     pipeline.update();
     if (changed(logCard, job.state === "failed")) {
       arrange(job.state === "failed");
@@ -303,6 +306,7 @@ function factsOf(job) {
     ...(job.counts
       ? [["Attempts per member", `at most ${job.max_attempts ?? NONE}`]]
       : [["Worker", link("nodes", job.worker)], ["Attempt", `${attemptOf(job)}${job.failed_attempts ? `, ${job.failed_attempts} failed` : ""}`]]),
+    ["Part of", job.component && job.component.job !== job.id ? link("jobs", job.component.job) : ""],
     ["Service", readiness(job)],
     ["Shared with", job.share?.join(", ") ?? ""],
     ["Interactive", job.interactive ? (job.idle_seconds ? `stops after ${duration(job.idle_seconds)} idle` : "no idle limit") : ""],

@@ -49,8 +49,8 @@ def fetch(
         list[str],
         argument(
             "ID… [FOLDER]",
-            "Jobs, arrays or members (ARRAY.INDEX), and the destination folder. Write ./NAME for a folder that "
-            "looks like an id.",
+            "Jobs, arrays, members (ARRAY.INDEX) or components (JOB/NAME), and the destination folder. Write ./NAME "
+            "for a folder that looks like an id.",
             a_job,
         ),
     ],
@@ -160,7 +160,8 @@ def _wait_for(ask: Ask, ids: list[str]) -> None:
 def _sorted_out(words: list[str], find: Callable[[str], str]) -> tuple[list[str], Path | None]:
     """Split the arguments into full ids and an optional folder. An ambiguous last word is an id if that job exists."""
     *others, last = words
-    if others and not is_whole(last) and ("/" in last or last in (".", "..") or Path(last).is_dir()):
+    is_path = "/" in last and last.rpartition("/")[0] not in {word.partition("/")[0] for word in others}  # not JOB/NAME
+    if others and not is_whole(last) and (is_path or last in (".", "..") or Path(last).is_dir()):
         return [find(word) for word in others], Path(last)
     ids = [find(word) for word in others]
     if others and split_number(last) and not any(map(split_number, others)):
@@ -237,6 +238,10 @@ class _Fetching:
         return [left for left in found.values() if left and self._fetched.get(left.job) != left.version]
 
     def _choose(self, record: AnyRecord) -> Left | None:
+        while record.get("stopping_on"):
+            self._report.say_once("waiting for the last files of the components that are still stopping")
+            time.sleep(LOOK_SECONDS)
+            record = get_record(self._ask, record["id"])
         left = left_by(record, self._folders[record["id"]], self._choice)
         self._report.saw(record, left)
         self._note_checkpoints(record, left)

@@ -48,7 +48,7 @@ class FetchReport:
         else:
             self._nothing.pop(id, None)
         if record["state"] == "running" and (problem := (record.get("progress") or {}).get("checkpoint_error")):
-            self._say_once(f"warning: {id}: {problem}", key=f"{id} snapshot")
+            self.say_once(f"warning: {id}: {problem}", key=f"{id} snapshot")
         # The warnings are those of the newest attempt. They do not concern the files of another one.
         if (outcome.is_over(record) if left is None else left.attempt == record["attempt"]) and outcome.warnings(
             record
@@ -57,11 +57,11 @@ class FetchReport:
             if not self._choice.checkpoints and (left is not None or record["state"] == "completed"):
                 self._dropped |= any(has(warning, Trait.DROPS_RESULTS) for warning in outcome.warning_details(record))
             for line in outcome.warning_lines(record) if len(self._warnings) <= MOST_WARNED else ():
-                self._say_once(line)
+                self.say_once(line)
 
     def failed(self, left: Left, error: CliError) -> None:
         self._problems[left.job] = error
-        self._say_once(error.sentence)
+        self.say_once(error.sentence)
 
     def landed(self, left: Left, landed: Landed) -> None:
         self._problems.pop(left.job, None)
@@ -75,18 +75,18 @@ class FetchReport:
             if not self._as_json:
                 terminal.show([_line(left, landed, name_state=before is not None)])
         if landed.differing:
-            self._say_once(f"not overwritten, because it differs from the output of {left.job}: {differing(landed)}")
+            self.say_once(f"not overwritten, because it differs from the output of {left.job}: {differing(landed)}")
         if landed.conflicts:
-            self._say_once(f"warning: {left.job}: {conflicts(landed.conflicts)}")
+            self.say_once(f"warning: {left.job}: {conflicts(landed.conflicts)}")
         if left.has_files_above:
             how = f"p2pctl run --attach {left.job} brings them into its project"
-            self._say_once(f"{left.job} also wrote files above the folder where it started; {how}", "above")
+            self.say_once(f"{left.job} also wrote files above the folder where it started; {how}", "above")
 
     def unmatched_patterns(self, when: str = "") -> None:
         for kind, pattern in self._selection.unmatched():
-            self._say_once(f"warning: --{kind} {pattern!r} matches no file{when}")
+            self.say_once(f"warning: --{kind} {pattern!r} matches no file{when}")
 
-    def _say_once(self, text: str, key: str = "") -> None:
+    def say_once(self, text: str, key: str = "") -> None:
         if (key or text) not in self._said:
             self._said.add(key or text)
             say(text)

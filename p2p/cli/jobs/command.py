@@ -20,6 +20,7 @@ from p2p.cli.ids import full_id, full_ids
 from p2p.cli.job_numbers import shown_id
 from p2p.cli.jobs import pages, processes, queue
 from p2p.cli.jobs.log_lines import last_lines
+from p2p.cli.output import components as show_components
 from p2p.cli.output import failures as show_failures
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
@@ -30,13 +31,12 @@ from p2p.system.errors import CliError, Failed, Usage
 
 app = typer.Typer()
 FAILED_SHOWN = 20  # attempts, below the jobs of a node
+PARTS = "ARRAY.INDEX selects an array member, and JOB/NAME a component."
 
-Id = Annotated[
-    str, argument("ID", "Name, number or id of a job or array, or `last`. ARRAY.INDEX selects an array member.", a_job)
-]
+Id = Annotated[str, argument("ID", f"Name, number or id of a job or array, or `last`. {PARTS}", a_job)]
 Ids = Annotated[
     list[str],
-    argument("ID…", "Names, numbers or ids of jobs or arrays, or `last`. ARRAY.INDEX selects an array member.", a_job),
+    argument("ID…", f"Names, numbers or ids of jobs or arrays, or `last`. {PARTS}", a_job),
 ]
 
 
@@ -137,7 +137,8 @@ def _slow_nodes(client: Client, record: AnyRecord) -> list[str]:
 def _as_file(client: Client, id: str) -> Answer:
     from p2p.cli import job_specs
 
-    body, warnings = job_specs.for_file(job_specs.read(client, id))
+    specs = job_specs.with_components(client, job_specs.read(client, id))
+    body, warnings = job_specs.of_components(specs) if "component" in specs[0].body else job_specs.for_file(specs[0])
     for warning in warnings:
         say(warning)
     return Answer(body, [*(f"# {terminal.plain(warning)}" for warning in warnings), *job_specs.as_yaml(body)])
@@ -175,6 +176,9 @@ def why(call: Call, id: Id) -> Answer:
     data: JsonObject = {"id": record["id"], "state": record["state"], "user": record.get("user"), "why": why}
     lines: list[str | Table] = [plain(f"{data['id']} is {data['state']}: {data['why']}")]
     lines += [plain(f"  {choice}") for choice in outcome.choices(record)]
+    if "components" in record:
+        data["components"] = record["components"]
+        lines += [f"  {line}" for line in show_components.lines(record)]
     data["warnings"] = outcome.warnings(record)
     lines += [plain(f"  warning: {warning}") for warning in data["warnings"]]
     if hint := show_jobs.stderr_hint(record):

@@ -20,6 +20,7 @@ from coordination.jobs.values.sources import is_in_place
 from coordination.reads.progress import PREPARING, WAITS_FOR_UPGRADE
 from coordination.wording import clock, few, files_of, last_line, size_of, span
 from p2p.cli.job_numbers import shown_id
+from p2p.cli.output import components as show_components
 from p2p.cli.output import timeline as show_timeline
 from p2p.cli.output.arrays import grid_of, members, name_of, time_left
 from p2p.cli.output.cluster import age
@@ -88,12 +89,10 @@ def details(record: AnyRecord) -> str:
     all_ = members(record)
     if all_ is None:
         warnings = [f"warning: {one}" for one in outcome.warnings(record)]
-        early = record["reason"] if record.get("stopped_early") else ""
-        return (
-            _held(record)
-            or short_why(record)
-            or "; ".join(filter(None, [early, _ready(record), _shared(record), *warnings, far(record)]))
-        )
+        early = str(record["reason"]) if record.get("stopped_early") else ""
+        own = [_held(record) or short_why(record)]
+        own = own if own[0] else [early, _ready(record), _shared(record), *warnings, far(record)]
+        return "; ".join(filter(None, [*own, show_components.brief(record)]))
     waits = short_why({**record, "state": "pending"}) if record.get("why_pending") else ""
     if waits and not any(all_.counts[state] for state in ("completed", "failed", "running")):
         return f"{waits}; array of {all_.size}"
@@ -179,6 +178,7 @@ def job(record: AnyRecord, now: float, node_trouble: str = "") -> list[str | Tab
         says = history[-1].get("says") if (history := record.get("history")) else None
         head += f" ({says or record['reason']})"
     lines = [plain(head), *_facts(record, now)]
+    lines += (_fact("components" * (not at), text) for at, text in enumerate(show_components.lines(record)))
     if timeline := record.get("timeline"):
         lines += (_fact(name, text) for name, text in show_timeline.facts(timeline))
     if outcome.is_over(record) and record["state"] != "completed":
@@ -242,6 +242,7 @@ def _facts(record: AnyRecord, now: float) -> list[str]:
     facts: list[tuple[str, Any]] = [
         ("number", shown_id(record) if shown_id(record) != record["id"] else None),
         ("name", record.get("name")),
+        ("part of", field["job"] if (field := record.get("component")) and outcome.is_part(record) else None),
         ("service", _service(record)),
         ("ready path", record.get("ready_path")),
         ("shared with", ", ".join(record.get("share") or ())),
@@ -383,6 +384,8 @@ def why(record: AnyRecord, now: float) -> str:
 
 def stderr_hint(record: AnyRecord) -> str:
     """The command that shows the rest of a failed job's error, if `why` shows only its last line."""
+    if command := outcome.failed_copy_log(record):
+        return command
     shortened = record["state"] == "failed" and outcome.is_shortened(record)
     stream = "" if record.get("slurm") else " --stream stderr"  # a batch script's stderr usually goes to its stdout
     return f"p2pctl logs {shown_id(record)}{stream}" if shortened else ""
@@ -440,7 +443,7 @@ def delivery(notification: JobNotification) -> str:
 
 
 def _fact(name: str, value: Any) -> str:
-    return plain(f"  {name + ':':<12} {value}")
+    return plain(f"  {name and name + ':':<12} {value}")
 
 
 def _named(values: dict[str, Any] | None) -> str:

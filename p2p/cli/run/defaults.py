@@ -27,9 +27,11 @@ _MANAGERS = ("uv", "uvx", "conda", "mamba", "micromamba")  # they provide the en
 Flags = dict[str, Any]
 
 
-def of_any_job(flags: Flags, client: Client, *, uploads: bool) -> list[str | None]:
-    """The defaults that do not depend on the project's files."""
-    lines = [resources(flags, client), gpu_names(flags), retries(flags), hangs(flags), routes(flags)]
+def of_any_job(flags: Flags, client: Client, *, uploads: bool, is_first: bool = True) -> list[str | None]:
+    """The defaults that do not depend on the project's files. A component after the first gets a GPU only on request,
+    and the usual retries, because one failure of one copy would otherwise end the job."""
+    lines = [resources(flags, client) if is_first else None, gpu_names(flags), retries(flags) if is_first else None]
+    lines += [hangs(flags), routes(flags)]
     return [*lines, image(flags, uploads=uploads)]
 
 

@@ -11,6 +11,7 @@ import json
 import re
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
 from p2p.cli import state_folder
@@ -28,6 +29,7 @@ class Opening:
         self._file = memory_of(top) / "opening.json"
         self._keys: set[str] = set()
         self._problems: list[str] = []
+        self._say = cache(say)  # the components of a job have most lines in common
         self._last_keys: set[str] = set()
         self._last_problems: dict[str, list[str]] = {}  # by job
         self.verbose, self.is_complete = verbose, True
@@ -39,15 +41,15 @@ class Opening:
     def detail(self, line: str) -> None:
         """For a line whose changes are no news, such as the size of the upload."""
         if self.is_complete:
-            say(line)
+            self._say(line)
 
     def decision(self, line: str | None, key: str | None = None) -> None:
         if line and (self.is_new(key or _AMOUNT.sub("", line)) or self.is_complete):
-            say(line)
+            self._say(line)
 
     def problem(self, line: str | None, key: str | None = None) -> None:
         """For a line that may explain a failure."""
-        if line:
+        if line and line not in self._problems:
             self._problems.append(line)
             self.decision(line, key)
 

@@ -28,6 +28,7 @@ from p2p.cli.run.local_paths import LocalPaths
 from p2p.cli.run.opening import Opening
 from p2p.cli.submit import command as submitting
 from p2p.cli.submit import project_file, submission, working_folder
+from p2p.cli.submit.submission import OF_WHOLE_JOB, is_other_component
 from p2p.cli.submit.working_folder import WorkingFolder
 from p2p.system import portable
 from p2p.system.errors import CliError, Usage
@@ -51,42 +52,56 @@ def start(call: Call, options: Options, *, verbose: bool, p2pctl: str) -> Starte
     """`options` are those of ``submit``, and ``continue``. `p2pctl` is how suggested commands start."""
     if options["file"] is not None:
         raise Usage("--file: run takes one command", "put its options into p2p.yaml, or use p2pctl submit --file")
-    options, about_file = _with_project_file(options)
-    continues = options.pop("continue")
-    options = _with_assignments(options)
-    flags, words = submitting.flags_of(options), options["command"]
-    is_docker = flags["image"] and follows_docker(flags["image-mode"] or DOCKER)
-    if not (words[0] if words else options["kind"] or is_docker):
-        raise Usage("there is no command to run", "p2pctl run -- python train.py")
-    _under_engine(words, options)  # rejects wrong options before a node is started
-    given = flags["working-dir"]
-    uploads = given != defaults.OFF and not options["no_folder"]
-    if not uploads:
-        top = project.current_folder()
-    else:
-        top = project.around_here() if given is None else working_folder.find(given).resolve()
+    all_options, about_file = _with_project_file(options)
+    job, *others = map(_Job, all_options)  # rejects wrong options before a node is started
+    top, options = job.top, job.options
     opening = Opening(top, verbose=verbose)
     for note in about_file:
         opening.decision(note)
     client = local_node.connect(call)
-    submitting.resolve(client, flags, options)
-    flags["name"] = top.name if flags["name"] is None else flags["name"] or None
-    for line in defaults.of_any_job(flags, client, uploads=uploads):
-        opening.decision(line)
-    opening.problem(missing_settings.about_entry_point(words))
-    if uploads:
-        body = _Upload(client, opening, top, flags, options).body(p2pctl, continues=continues)
-    else:
-        body = _without_upload(opening, flags, options, keeps_outputs=bool(is_docker))
+    body, *bodies = (one.body(client, opening, p2pctl) for one in (job, *others))
     if not options["stdin"] and portable.has_input(sys.stdin):
         say("the program does not get this command's standard input (--stdin passes it)")
     streams.request_long_logs(body)
     key = options["idempotency_key"] or new_key()
-    _, response = submitting.submit_one(client, body, flags, key, warn=opening.problem)
+    _, response = submitting.submit_one(client, body, job.flags, key, *bodies, warn=opening.problem)
     say(f"this is job {array_number_of(as_record(response))}{_about_job(opening, body, options)}")
     ledger.note_start(response["id"], top)
     opening.save(response["id"])
     return Started(client, top, response, opening)
+
+
+class _Job:
+    """The job, or one of its components. Raises Usage."""
+
+    def __init__(self, options: Options) -> None:
+        self._continues, self._component = options.pop("continue"), options.pop("component", None)
+        self.options = options = _with_assignments(options)
+        self.flags = flags = submitting.flags_of(options)
+        words, given = options["command"], flags["working-dir"]
+        self._is_docker = bool(flags["image"] and follows_docker(flags["image-mode"] or DOCKER))
+        if not (words[0] if words else options["kind"] or self._is_docker):
+            if self._component and "of" in self._component:
+                raise Usage(f"{project_file.NAME}: the component {self._component['name']} has no command")
+            raise Usage("there is no command to run", "p2pctl run -- python train.py")
+        _under_engine(words, options)
+        self._uploads = given != defaults.OFF and not options["no_folder"]
+        if not self._uploads:
+            self.top = project.current_folder()
+        else:
+            self.top = project.around_here() if given is None else working_folder.find(given).resolve()
+
+    def body(self, client: Client, opening: Opening, p2pctl: str) -> JsonObject:
+        """Fills in the defaults, and uploads the project."""
+        flags, options, role = self.flags, self.options, {"component": self._component} if self._component else {}
+        submitting.resolve(client, flags, options)
+        flags["name"] = self.top.name if flags["name"] is None else flags["name"] or None
+        for line in defaults.of_any_job(flags, client, uploads=self._uploads, is_first=not is_other_component(role)):
+            opening.decision(line)
+        opening.problem(missing_settings.about_entry_point(options["command"]))
+        if self._uploads:
+            return role | _Upload(client, opening, self.top, flags, options).body(p2pctl, continues=self._continues)
+        return role | _without_upload(opening, flags, options, keeps_outputs=self._is_docker)
 
 
 def _about_job(opening: Opening, body: JsonObject, options: Options) -> str:
@@ -96,8 +111,9 @@ def _about_job(opening: Opening, body: JsonObject, options: Options) -> str:
     return f"{name} (--name)" if name and options["name"] is None else name
 
 
-def _with_project_file(options: Options) -> tuple[Options, list[str]]:
-    """Completes the options from the nearest p2p.yaml. Also returns the lines about that file."""
+def _with_project_file(options: Options) -> tuple[list[Options], list[str]]:
+    """Completes the options from the nearest p2p.yaml, for the job or for each of its components. Also returns the
+    lines about that file."""
     here, lines = project.current_folder(), list[str]()
     folders = project.folders_up(project.top_of(here), here)
     if options["working_dir"] not in (None, defaults.OFF):
@@ -105,13 +121,16 @@ def _with_project_file(options: Options) -> tuple[Options, list[str]]:
         folders = project.folders_up(top, here) or [top]
     folder = next((one for one in folders if (one / project_file.NAME).exists()), folders[0])
     from_file = project_file.flags_in(folder, lines.append)
-    if from_file.get("working_dir") == str(folder / defaults.OFF):
-        from_file["working_dir"] = defaults.OFF
-    if from_file.get("command") and not options["command"] and folder != here:
-        from_file.setdefault("cwd", str(folder))  # the paths in its command are relative to it
+    shared, found = options | dict.fromkeys((*OF_WHOLE_JOB, "command")), list[Options]()
+    for one, given in [(from_file, options), *((other, shared) for other in from_file.pop("others", ()))]:
+        if one.get("working_dir") == str(folder / defaults.OFF):
+            one["working_dir"] = defaults.OFF
+        if one.get("command") and not given["command"] and folder != here:
+            one.setdefault("cwd", str(folder))  # the paths in its command are relative to it
+        found.append(project_file.with_flags(one, given))
     if from_file:
         lines.append(f"options from {os.path.relpath(folder / project_file.NAME)} (flags override them)")
-    return project_file.with_flags(from_file, options), lines
+    return found, lines
 
 
 def _with_assignments(options: Options) -> Options:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -17,7 +17,7 @@ from coordination.http.connection import new_key
 from coordination.jobs.received import as_submitted
 from coordination.jobs.values.image_paths import DOCKER, follows_docker
 from p2p.cli import short_help, units
-from p2p.cli.call import Answer, Call, argument, command, flag, option
+from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.complete import a_file, a_group, a_job, a_kind, a_node
 from p2p.cli.ids import dependency
@@ -25,6 +25,7 @@ from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.cli.submit import grid_options, submission
 from p2p.cli.submit.flag_fields import field_of
+from p2p.cli.submit.submission import Warn
 from p2p.cli.units import listed
 from p2p.system.errors import CliError, Failed, Unknown, Usage
 from p2p.transfer.sending import git_state
@@ -661,11 +662,15 @@ def _full_ids(client: Client, depends_on: list[str] | None) -> list[str] | None:
 
 
 def submit_one(
-    client: Client, body: dict[str, Any], flags: Mapping[str, Any], key: str, *, warn: Callable[[str], None] = say
+    client: Client, body: JsonObject, flags: Mapping[str, Any], key: str, *others: JsonObject, warn: Warn = say
 ) -> tuple[list[str], Submitted]:
+    """`others` are the components after the first, if `body` is one."""
     submission.warn_about_earlier_outputs([body], warn)
     try:
-        response = as_submitted(submission.post_jobs(client, body, key=key))
+        if "component" in body:
+            response = as_submitted(submission.post_components(client, [body, *others], key))
+        else:
+            response = as_submitted(submission.post_jobs(client, body, key=key))
     except Unknown as error:
         error.hint = f"to repeat it without creating a duplicate, add --idempotency-key {key}"
         raise
@@ -673,7 +678,7 @@ def submit_one(
         raise _in_flags(error, flags) from None
     submission.warn_about_missing_folder(client, [body], warn)
     submission.warn_about_open_ports([body], warn)
-    submission.hint_at_secrets([body], warn)
+    submission.hint_at_secrets([body, *others], warn)
     grid_options.print_seeds(client, [body], [response["id"]])
     submission.report_reuse([body], [response["id"]], [response.get("cached", False)])
     return [response["id"]], response
@@ -684,7 +689,6 @@ def _submit_file(
 ) -> tuple[list[str], SubmittedBatch, bool, list[str]]:
     """The ids, the response, whether one of the jobs is an array, and the jobs' names if they are named steps."""
     from p2p.cli.submit import job_overrides, jobs_file, jobs_folders
-    from p2p.cli.submit.spec_changes import is_other_component
 
     if options["idempotency_key"] is not None:
         raise Usage("--idempotency-key: cannot be combined with --file", "give each job in the file a unique-key")
@@ -701,7 +705,7 @@ def _submit_file(
     submission.warn_about_missing_folder(client, (job.body for job in jobs))
     submission.warn_about_open_ports(job.body for job in jobs)
     submission.hint_at_secrets((job.body for job in jobs), in_file=True)
-    jobs = [job for job in jobs if not is_other_component(job.body)]
+    jobs = [job for job in jobs if not submission.is_other_component(job.body)]
     grid_options.print_seeds(client, (job.body for job in jobs), response["ids"])
     names = [job.body.get("name") or "" for job in jobs if job.step is not None]
     return response["ids"], response, any(job.body.get("array") or job.body.get("grid") for job in jobs), names

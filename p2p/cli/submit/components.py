@@ -5,18 +5,16 @@ A component's keys change those at the top of the job in the same way as options
 
 from __future__ import annotations
 
-import shlex
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
-from coordination.jobs.field_types import as_written
 from coordination.jobs.values import components
 from coordination.jobs.values.indexes import parse
+from p2p.cli.output.terminal import say
 from p2p.cli.submit.job_keys import FREE, OF_COMPONENT, BadKey, Settings, key_of, normalized
-from p2p.cli.submit.spec_changes import OF_WHOLE_JOB, with_component_names
+from p2p.cli.submit.submission import OF_WHOLE_JOB, with_component_names
 
 KEY = "components"
 _OF_GPU = ("gpu_memory_mb", "gpu_model", "gpu_share", "min_compute_capability")
@@ -34,13 +32,15 @@ def settings_of(written: Mapping[str, Any], beside: Path, number: int = 0) -> li
         one = deepcopy(top)
         if found:
             one.fields = {key: value for key, value in one.fields.items() if key not in OF_WHOLE_JOB}
-        with _inside(name):
+        try:
             if not isinstance(listed[name], dict):
                 raise BadKey("", f"a component is a mapping, {_EXAMPLE}")
             if found and "name" in listed[name]:
                 raise BadKey("name", f"belongs at the top of the job; this component is called JOB/{name}")
             _add_own_keys(one, listed[name], beside, names)
             _add_role(one, name, listed[name], of=f"#{number}" if found else None)
+        except BadKey as error:
+            raise BadKey(f"{KEY}.{name}.{error.args[0]}".rstrip("."), error.args[1]) from None
         found.append(one)
     try:
         counts = [parse(one.fields["array"]).size if "array" in one.fields else None for one in found]
@@ -48,14 +48,6 @@ def settings_of(written: Mapping[str, Any], beside: Path, number: int = 0) -> li
     except components.BadComponent as error:
         raise BadKey(f"{KEY}.{names[error.number]}.{error.key}".removesuffix(".name"), error.sentence) from None
     return found
-
-
-@contextmanager
-def _inside(name: str) -> Iterator[None]:
-    try:
-        yield
-    except BadKey as error:
-        raise BadKey(".".join(filter(None, (KEY, name, error.args[0]))), error.args[1]) from None
 
 
 def _read(written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> Settings:
@@ -75,8 +67,7 @@ def _read(written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> Set
 
 
 def _add_own_keys(one: Settings, written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> None:
-    keys = {key: value for key, value in written.items() if key not in OF_COMPONENT and not key.startswith(FREE)}
-    own = _read(keys, beside, names)
+    own = _read({key: value for key, value in written.items() if key not in OF_COMPONENT}, beside, names)
     requires = own.fields.get("requires", {})
     for key in _OF_GPU if requires.get("gpus") == 0 else ():
         one.fields.get("requires", {}).pop(key, None)
@@ -95,7 +86,7 @@ def _add_role(one: Settings, name: str, written: Mapping[str, Any], *, of: str |
     if count is not None and not (str(count).isascii() and str(count).isdigit() and int(str(count)[:9]) > 0):
         raise BadKey("count", "must be a whole number, at least 1")
     for key in role.keys() & {"ports", "needs"}:
-        role[key] = _words(role[key])
+        role[key] = role[key] if isinstance(role[key], list) else str(role[key]).replace(",", " ").split()
     if not isinstance(role.get("follow", {}), dict):
         raise BadKey("follow", "maps a folder to a component, such as follow: {models: learner}")
     field = one.fields["component"] = {"of": of} if of else {}
@@ -109,25 +100,13 @@ def _add_role(one: Settings, name: str, written: Mapping[str, Any], *, of: str |
         one.fields["array"] = f"0-{min(copies, components.MAX_COPIES + 1) - 1}"
 
 
-def _words(value: Any) -> list[Any]:
-    """A list, from one value or from text with commas too."""
-    items = value if isinstance(value, list) else str(as_written(value)).split(",")
-    return [item if item is None or isinstance(item, dict | list) else as_written(item).strip() for item in items]
-
-
-def complete(parts: Sequence[Settings], beside: Path) -> str:
-    """Names the components, and gives the file's folder to those that have a command but no place to run it. Returns
-    a line about that for the user, or nothing."""
+def complete(parts: Sequence[Settings], beside: Path) -> None:
+    """Names the components, and gives the file's folder to those that have a command but no place to run it."""
+    homeless = []
     for one, fields in zip(parts, with_component_names([one.fields for one in parts]), strict=True):
         one.fields = fields
-    homeless = [
-        one
-        for one in parts
-        if "command" in one.fields
-        and one.fields.keys().isdisjoint(("working_dir", "cwd", "image"))
-        and not one.modifiers.get("no-cwd")
-    ]
-    for one in homeless:
-        one.fields["working_dir"] = "."
-    folder = shlex.quote(str(beside.absolute()))
-    return f"the components run in copies of {folder} (working_dir: DIR, or no-cwd: true)" if homeless else ""
+        if "command" in fields and not (fields.keys() & {"working_dir", "cwd", "image"} or one.modifiers.get("no-cwd")):
+            fields["working_dir"] = "."
+            homeless.append(fields["component"]["name"])
+    if homeless:
+        say(f"uploading {beside.absolute()} for {', '.join(homeless)} (working_dir: DIR, or no-cwd: true)")

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from p2p.cli.submit import spec_changes, submission, working_folder
+from p2p.cli.submit import submission, working_folder
 from p2p.cli.submit.flag_fields import field_of
 from p2p.cli.submit.job_keys import MODIFIERS, BadKey, Body, Settings, key_of, normalized
 from p2p.system.errors import Usage
@@ -40,8 +40,8 @@ class Overrides:
         """Raises BadKey and Usage."""
         if not self._changes and not self._modifiers:
             return
-        is_other = spec_changes.is_other_component(job.fields)
-        changes = spec_changes.of_other_components(self._changes) if is_other else dict(self._changes)
+        is_other = submission.is_other_component(job.fields)
+        changes = submission.of_other_components(self._changes) if is_other else dict(self._changes)
         if "component" in job.fields and (name := next(iter(changes.keys() & {"array", "grid"}), None)):
             raise Usage(f"{self._spelled[name]}: is not possible for a job with components")
         if "cwd" in changes and job.fields.get("working_dir") is None and "working_dir" not in changes:

@@ -23,13 +23,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from config import documents, json_text
 from config.documents import Document, Unreadable
 from coordination.jobs.received import as_batch
+from coordination.jobs.values.components import MAX_COMPONENTS
 from p2p.cli.client import Client
-from p2p.cli.output.terminal import say
 from p2p.cli.submit import components, job_keys, steps
 from p2p.cli.submit.job_keys import FREE, BadKey, Settings, arguments_of
 from p2p.cli.submit.job_overrides import Overrides
-from p2p.cli.submit.spec_changes import is_other_component
-from p2p.cli.submit.submission import folder_of, post_jobs, report_reuse
+from p2p.cli.submit.submission import folder_of, is_other_component, post_jobs, report_reuse
 from p2p.system.errors import CliError, Failed, Usage
 from p2p.transfer.tree import ROOT
 
@@ -49,15 +48,14 @@ _JSON = re.compile(r'[\[{\s]+"')
 class FileJob(NamedTuple):
     """A job, a function that maps its fields to line numbers, and the `folder` to upload as its `working_dir`.
     `step` is its position in the file if the jobs refer to each other by name, and may have been reordered.
-    `spelled` has the key or flag that set a field, where its name differs. In a file with components, `label`
-    names it in errors."""
+    `spelled` has the key or flag that set a field, where its name differs."""
 
     body: dict[str, Any]
     line_of: Callable[..., int]
     folder: Path | None = None
     step: int | None = None
     spelled: Mapping[str, str] = {}
-    label: str | None = None
+    label: str | None = None  # names it in errors, in a file with components
 
 
 def read(path: Path, overrides: Overrides | None = None) -> list[FileJob]:
@@ -82,8 +80,7 @@ def as_written(path: Path) -> list[FileJob]:
 def submit(
     client: Client, jobs: Sequence[FileJob], path: Path, done: Callable[[int], None] = lambda n: None
 ) -> SubmittedBatch:
-    """Return ``{"ids", "created"}`` in the file's order, with one id for a job with components. A CliError reports how
-    many jobs were accepted before."""
+    """Return ``{"ids", "created"}`` in the file's order. A CliError reports how many jobs were accepted before."""
     ids: list[str] = []
     created: list[bool] = []
     cached: list[bool] = []
@@ -112,14 +109,11 @@ def batches(jobs: Sequence[FileJob]) -> Iterator[list[FileJob]]:
     size = 0
     for job in jobs:
         weight = len(json.dumps(job.body)) + 2
-        if batch and (len(batch) >= BATCH_JOBS or size + weight > BATCH_BYTES):
-            cut = len(batch)
-            while is_other_component((batch[cut] if cut < len(batch) else job).body):
-                cut -= 1
-            if cut:
-                yield batch[:cut]
-                batch = batch[cut:]
-                size = sum(len(json.dumps(one.body)) + 2 for one in batch)
+        places = MAX_COMPONENTS if "component" in job.body else 1
+        is_full = len(batch) + places > BATCH_JOBS or size + weight > BATCH_BYTES
+        if batch and is_full and not is_other_component(job.body):
+            yield batch
+            batch, size = [], 0
         batch.append(job)
         size += weight
     if batch:
@@ -272,11 +266,8 @@ def _job(text: _Text, at: tuple[str | int, ...], body: Any) -> FileJob:
     if not isinstance(body, dict):
         raise Unreadable("a job is a mapping, such as command: echo hello", text.line_of(*at))
     body = {name: value for name, value in body.items() if not name.startswith(FREE)}
-    if isinstance(parts := body.get(components.KEY), dict):
-        body[components.KEY] = {
-            name: _job(text, (*at, components.KEY, name), one).body if isinstance(one, dict) else one
-            for name, one in parts.items()
-        }
+    for name, one in parts.items() if isinstance(parts := body.get(components.KEY), dict) else ():
+        parts[name] = _job(text, (*at, components.KEY, name), one).body if isinstance(one, dict) else one
     for name in ("cwd", "working_dir", "working-dir", "outputs", "output"):
         if text.is_tilde(*at, name):
             body[name] = "~"  # YAML reads a bare ~ as null; here it means the home directory
@@ -331,8 +322,8 @@ def _as_fields(jobs: Sequence[FileJob], beside: Path, overrides: Overrides | Non
         if has_components:
             job = job._replace(label=f"job #{number}" if len(jobs) > 1 else "")  # noqa: PLW2901
         own = settings_of(job, number, len(jobs), beside, overrides)
-        if components.KEY in job.body and (note := components.complete(own, beside)):
-            say(note)
+        if components.KEY in job.body:
+            components.complete(own, beside)
         whole.append(own[0])
         settings += own
         parts += [as_component(job, one) for one in own] if components.KEY in job.body else [job]

@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Callable, Mapping
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from config.documents import Unreadable
 from p2p.cli import units
@@ -16,6 +16,10 @@ from p2p.cli.submit import grid_options
 from p2p.cli.submit.command import submit as submit_command
 from p2p.cli.submit.flag_fields import FIELDS, REPEATABLE, field_of
 from p2p.system.errors import Usage
+
+if TYPE_CHECKING:
+    from p2p.cli.submit.job_keys import Settings
+    from p2p.cli.submit.jobs_file import FileJob
 
 NAME = "p2p.yaml"
 _FLAG_OF = {path: flag for flag, (path, _) in FIELDS.items()}
@@ -32,7 +36,8 @@ def flags_in(folder: Path, note: Callable[[str], None] = say) -> dict[str, Any]:
     ``stdin`` is the text. ``continue`` is the option of ``run``. `with_flags` adds the command line.
 
     A file with several jobs is a pipeline, whose settings belong to no single command. The result is then {}, and a
-    `note` says how to submit it.
+    `note` says how to submit it. Of a job with components, the result is the first, with its field as ``component``
+    and those of the others as ``others``.
     """
     path = folder / NAME
     if not path.exists():
@@ -102,7 +107,7 @@ def _without(key: str, words: list[str], names: set[str]) -> list[str]:
 
 
 def _read(path: Path, note: Callable[[str], None]) -> dict[str, Any]:
-    from p2p.cli.submit import job_keys, jobs_file
+    from p2p.cli.submit import components, jobs_file
 
     jobs = jobs_file.as_written(path)
     if len(jobs) > 1:
@@ -110,21 +115,30 @@ def _read(path: Path, note: Callable[[str], None]) -> dict[str, Any]:
         note(f"{NAME} is not used, because it has {len(jobs)} jobs; to run them: {submit}")
     if len(jobs) != 1:
         return {}
-    settings = job_keys.Settings()
+    found = jobs_file.settings_of(jobs[0], 0, 1, path.parent)
+    if components.KEY not in jobs[0].body:
+        return _of_job(jobs[0], found[0], path)
+    first, *others = (_of_job(jobs_file.as_component(jobs[0], one), one, path) for one in found)
+    return first | {"others": others}
+
+
+def _of_job(job: FileJob, settings: Settings, path: Path) -> dict[str, Any]:
+    from p2p.cli.submit import job_keys, jobs_file
+
     try:
-        settings.read(jobs[0].body, path.parent)
         fields = job_keys.normalized(settings.fields)
+        role = {"component": fields.pop("component")} if "component" in fields else {}
         if name := next((name for name in _without_flag() if fields.get(name)), None):
             raise job_keys.BadKey(name, "works only with `p2pctl submit --file`")
     except job_keys.BadKey as error:
-        raise jobs_file.problem_of(jobs[0]._replace(spelled=settings.spelled), 0, 1, *error.args) from None
+        raise jobs_file.problem_of(job._replace(spelled=settings.spelled), 0, 1, *error.args) from None
     if "working_dir" in fields:
         fields["working_dir"] = str(path.parent.absolute() / Path(fields["working_dir"]).expanduser())
     metrics = {source.get("best") for source in fields.get("from", {}).values()} - {None}
     if len(metrics) > 1:
-        raise Unreadable("from: several `best` metrics work only with `p2pctl submit --file`", jobs[0].line_of("from"))
+        raise Unreadable("from: several `best` metrics work only with `p2pctl submit --file`", job.line_of("from"))
     flags = _as_flags(fields) | dict.fromkeys(["best"] * len(metrics), *metrics) | settings.modifiers
-    flags |= settings.of_run
+    flags |= settings.of_run | role
     return {"from_" if flag == "from" else flag.replace("-", "_"): value for flag, value in flags.items()}
 
 

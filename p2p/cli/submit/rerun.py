@@ -53,6 +53,7 @@ def rerun(call: Call, id: Id, **options: Any) -> Answer:
     words after -- replace its arguments. --working-dir uploads new code.
 
     An array or grid is submitted again as a whole. ARRAY.INDEX submits only that member. Samples keep their seed.
+    A job with components is submitted with all of them. A new command is that of the first.
     The new job runs even if the earlier one had --cache, and replaces the cached result if it is otherwise unchanged
     and completes. --input NAME selects the newest version. To remove a value, edit the output of `p2pctl job --spec`.
 
@@ -61,23 +62,15 @@ def rerun(call: Call, id: Id, **options: Any) -> Answer:
     """
     flags, seconds = submitting.flags_of(options), submitting.time_to_wait(options)
     client = call.client()
-    earlier = job_specs.read(client, id)
+    earlier, *parts = job_specs.with_components(client, job_specs.read(client, id))
     if options["best"] is not None and not options["from_"]:
         options["from_"] = [f"{source['job']}:{path}" for path, source in earlier.body.get("from", {}).items()]
     submitting.resolve(client, flags, options)
     changes = changes_of(client, earlier.body, flags, options)
-    body = spec_changes.changed(earlier.body, changes) | {"rerun_of": earlier.id}
-    if options["no_cwd"]:
-        body.pop("cwd", None)
-    if "cache" not in changes:  # the earlier job would be reused instead of run again
-        body.pop("cache", None)
-    check_complete(earlier, body, changes)
+    body, *others = (_changed(one, changes, options) for one in (earlier, *parts))
     _check_params(earlier, body, changes)
-    if "working_dir" not in body:
-        body.pop("git", None)
-        git_state.add_to([body])
     with _function_arguments(client, earlier, body):
-        ids, response = submitting.submit_one(client, body, flags, options["idempotency_key"] or new_key())
+        ids, response = submitting.submit_one(client, body, flags, options["idempotency_key"] or new_key(), *others)
     if not response["created"] and not options["idempotency_key"] and "unique_key" in body:
         message = f"nothing was submitted, because the unfinished job {ids[0]} has the same unique key"
         raise Failed(message, "wait for that job, or give another --unique-key")
@@ -91,6 +84,23 @@ def rerun(call: Call, id: Id, **options: Any) -> Answer:
     if not options["wait"]:
         return Answer(response, ids)
     return submitting.wait_for(call, client, ids, response, seconds, has_array="count" in response)
+
+
+def _changed(earlier: Spec, changes: JsonObject, options: Mapping[str, Any]) -> JsonObject:
+    if submission.is_other_component(earlier.body):
+        changes = submission.of_other_components(changes)
+        if options["cwd"] is None and "working_dir" in earlier.body.keys() & changes.keys():
+            changes["cwd"] = earlier.body.get("cwd")  # it keeps its own place in a new upload
+    body = spec_changes.changed(earlier.body, changes) | {"rerun_of": earlier.id}
+    if options["no_cwd"]:
+        body.pop("cwd", None)
+    if "cache" not in changes:  # the earlier job would be reused instead of run again
+        body.pop("cache", None)
+    check_complete(earlier, body, changes)
+    if "working_dir" not in body:
+        body.pop("git", None)
+        git_state.add_to([body])
+    return body
 
 
 def changes_of(client: Client, old: JsonObject, flags: JsonObject, options: Mapping[str, Any]) -> JsonObject:

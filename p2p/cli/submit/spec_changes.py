@@ -7,7 +7,7 @@ therefore needs no code here.
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from copy import deepcopy
 from typing import Any
@@ -21,9 +21,7 @@ from p2p.system.errors import Usage
 Body = dict[str, Any]
 ADDED_TO = ("outputs", "not_nodes")
 OF_UPLOAD = ("working_dir", "cwd", "links", "not_sent", "project", "git")
-MOST_SHARED_CHARS = 130  # of a job's name in those of its components, which have at most 200
 OF_GRID = ("grid", "samples", "seed", "at_once")
-OF_WHOLE_JOB = ("name", "stdin", "publish", "notify")  # only a job's first component inherits them
 _RIVALS = (("env", "secrets"), ("secrets", "env"), ("inputs", "from"), ("from", "inputs"), ("grid", "params"))
 
 
@@ -46,24 +44,6 @@ def changed(original: Body, changes: Body) -> Body:
     if "slurm" in body:
         _change_batch(body, changes)
     return _merged(body, changes)
-
-
-def is_other_component(body: Mapping[str, Any]) -> bool:
-    """Whether this is a component other than the first, which stands for the job."""
-    return "of" in body.get("component", ())
-
-
-def of_other_components(changes: Body) -> Body:
-    """Those of the changes to a job that also apply to its components after the first."""
-    return {name: value for name, value in changes.items() if name not in (*OF_WHOLE_JOB, "command")}
-
-
-def with_component_names(bodies: Sequence[Body]) -> list[Body]:
-    """The components of one job, named ``JOB`` and ``JOB/COMPONENT``. `JOB` defaults to the first component's name."""
-    first, *others = bodies
-    name = first.get("name") or first["component"]["name"]
-    named = [body | {"name": f"{name[:MOST_SHARED_CHARS]}/{body['component']['name']}"} for body in others]
-    return [first | {"name": name}, *named]
 
 
 def _merged(old: Mapping[str, Any], new: Mapping[str, Any]) -> Body:

@@ -11,7 +11,7 @@ from typing import Any
 
 from coordination.jobs.values.sources import CONDITIONS
 from p2p.cli.ids import is_whole
-from p2p.cli.submit.spec_changes import is_other_component
+from p2p.cli.submit.submission import is_other_component
 
 Body = dict[str, Any]
 _OF = "component.of"
@@ -53,7 +53,8 @@ def in_order(bodies: Sequence[Body], line_of: Callable[[int], int]) -> list[tupl
         needs[first] |= {other: field for other, field in needs[number].items() if field != _OF}
     order = _sorted(needs, lambda number: bodies[number].get("name") or f"#{number}")
     ranks = {number: at for at, number in enumerate(order)}
-    order.sort(key=lambda number: (ranks[firsts.get(number, number)], number))
+    ranks |= {number: ranks[first] for number, first in firsts.items()}
+    order.sort(key=lambda number: (ranks[number], number))
     places = {number: f"#{at}" for at, number in enumerate(order)}
 
     def link(job: str, field: str) -> str:

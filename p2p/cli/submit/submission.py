@@ -14,7 +14,7 @@ from urllib.parse import quote
 from config import secret_names
 from config.documents import Unreadable, decode
 from coordination.jobs import exposure
-from coordination.jobs.received import as_record
+from coordination.jobs.received import as_record, job_path
 from coordination.jobs.values import sources
 from coordination.jobs.values.image_paths import follows_docker
 from p2p.cli.client import Client
@@ -25,6 +25,8 @@ from p2p.system.errors import CliError, Failed, Usage
 
 MAX_STDIN_BYTES = 256 << 10
 MOST_REUSED = 20  # jobs that are reported individually
+MOST_SHARED_CHARS = 130  # of a job's name in those of its components, which have at most 200
+OF_WHOLE_JOB = ("name", "stdin", "publish", "notify")  # only a job's first component inherits them
 SHELLS = ("sh", "bash", "dash", "ksh", "zsh", "fish")
 CLUSTERS = ("dask", "ray")
 INTERPRETERS = re.compile(r"python[0-9.]*|perl|ruby|node|R|Rscript|julia")
@@ -45,12 +47,44 @@ def post_jobs(client: Client, body: dict[str, Any], **options: str) -> dict[str,
         return client.post_once("/jobs", body, **options)
     except Failed as error:
         field, jobs = re.sub(r"^jobs\[\d+\]\.", "", error.field), body.get("jobs", [body])
+        if field == "component" and re.search("unknown key|no such field", error.sentence):
+            raise Failed("the cluster runs an older release, which has no components", "upgrade it") from None
         if field not in _OPTIONAL or not any(field in job for job in jobs):
             raise
     if _OPTIONAL[field]:
         say(f"warning: the leader runs an older release, so {_OPTIONAL[field]}")
     jobs = [{name: value for name, value in job.items() if name != field} for job in jobs]
     return post_jobs(client, {"jobs": jobs} if "jobs" in body else jobs[0], **options)
+
+
+def post_components(client: Client, bodies: Sequence[dict[str, Any]], key: str) -> dict[str, Any]:
+    """Submits the components of one job, and responds as for that job alone."""
+    try:
+        response = post_jobs(client, {"jobs": with_component_names(bodies)}, key=key)
+    except Failed as error:
+        if place := re.match(r"jobs\[(\d+)\]\.?(.*)", error.field):
+            error.sentence = f"component {bodies[int(place[1])]['component']['name']}: {place[2]}: {error.sentence}"
+        raise
+    id = response["ids"][0]
+    return {"id": id, "number": client.read(job_path(id))["number"], "created": response["created"][0]}
+
+
+def is_other_component(body: Mapping[str, Any]) -> bool:
+    """Whether this is a component other than the first, which stands for the job."""
+    return "of" in body.get("component", ())
+
+
+def of_other_components(changes: dict[str, Any]) -> dict[str, Any]:
+    """Those of the changes to a job that also apply to its components after the first."""
+    return {name: value for name, value in changes.items() if name not in (*OF_WHOLE_JOB, "command")}
+
+
+def with_component_names(bodies: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    """The components of one job, named ``JOB`` and ``JOB/COMPONENT``. `JOB` defaults to the first component's name."""
+    first, *others = bodies
+    name = first.get("name") or first["component"]["name"]
+    named = [body | {"name": f"{name[:MOST_SHARED_CHARS]}/{body['component']['name']}"} for body in others]
+    return [first | {"name": name}, *named]
 
 
 def declared_outputs(job: Mapping[str, Any], command: Sequence[str], uploaded: Path | None) -> list[str]:

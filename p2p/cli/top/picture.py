@@ -12,6 +12,7 @@ from typing import Any
 from coordination.http.endpoint import JsonObject
 from coordination.jobs.received import AnyRecord, as_record
 from p2p.cli.job_numbers import short_id
+from p2p.cli.output import components as show_components
 from p2p.cli.output import status_rows
 from p2p.cli.output.arrays import Members, members, name_of, time_left
 from p2p.cli.output.jobs import short_why
@@ -238,7 +239,8 @@ def _job(row: AnyRecord, now: float, gone: Set[str]) -> JobRow:
         user=plain(row.get("user"), 40),
         why=_array_why(row)
         if all_ is not None
-        else plain(short_why(row)) or (f"{node} is gone" if node in gone and state in ("claimed", "running") else ""),
+        else plain(short_why(row))
+        or (f"{node} is gone" if node in gone and state in ("claimed", "running") else show_components.brief(row)),
     )
 
 

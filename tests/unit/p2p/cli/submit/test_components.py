@@ -45,7 +45,7 @@ def bodies(tmp_path: Path, text: str | bytes, **changes: Any) -> list[dict[str, 
 def test_components_become_a_job_and_an_array_that_run_in_the_folder_of_the_file(tmp_path, capsys) -> None:
     learner, players = read(tmp_path, SELF_PLAY)
     assert (learner.folder, players.folder) == (tmp_path, tmp_path)
-    assert f"the components run in copies of {tmp_path}" in capsys.readouterr().err
+    assert f"uploading {tmp_path} for learner, players" in capsys.readouterr().err
     assert learner.body == {
         "name": "learner",
         "command": ["python", "learn.py"],
@@ -170,7 +170,7 @@ def test_components_are_one_step_of_a_pipeline_and_stay_in_one_request(tmp_path,
 - {name: prepare, command: p}
 - {name: clean, command: c, depends_on: ["#1", "#2"]}
 """
-    monkeypatch.setattr(jobs_file, "BATCH_JOBS", 2)
+    monkeypatch.setattr(jobs_file, "BATCH_JOBS", 3)
     node: Any = Node()
     assert jobs_file.submit(node, read(tmp_path, text), tmp_path)["ids"] == ["report", "train", "prepare", "clean"]
     [prepare], [_, b, c], [report, clean] = node.batches

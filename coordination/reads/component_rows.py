@@ -1,0 +1,38 @@
+"""The summary of a job's components, as the record of its first component shows it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, cast
+
+from coordination.jobs import outcome
+from coordination.jobs.received import as_record
+from coordination.jobs.records import ComponentRow, JobRecord
+from coordination.reads.progress import PREPARING
+
+if TYPE_CHECKING:
+    from coordination.reads.reader import QueueReader
+
+_TELLING = ("failed", "claimed", "waiting", "pending")  # the states of the copy whose reason is shown, by precedence
+
+
+def rows_of(reader: QueueReader, id: str) -> Iterator[tuple[ComponentRow, JobRecord | None]]:
+    """Each component of the job, with the record of a copy that has failed or does not run yet."""
+    for name, one in job.components.items() if (job := reader.component_job(id)) else ():
+        counts = Counter(copy.state for copy in one.copies)
+        counts += Counter({"cancelled" if one.is_finished else "waiting": one.size - len(one.copies)})
+        nodes = sorted({copy.worker for copy in one.copies if copy.worker})
+        row = ComponentRow(name=name, id=one.id, counts=dict(counts.most_common()), nodes=nodes, warnings=[])
+        telling = next((copy for state in _TELLING for copy in one.copies if copy.state == state), None)
+        yield row, reader.job(telling.id, history=False) if telling else None
+
+
+def explained(row: ComponentRow, copy: JobRecord) -> ComponentRow:
+    """The row with the reason for the state of this copy, whose record has what the leader knows."""
+    record, progress = as_record(copy), copy.get("progress")
+    now = copy.get("why_pending", "")
+    if copy["state"] == "claimed":
+        now = cast(str, isinstance(progress, dict) and progress.get(PREPARING)) or "starting"
+    error = outcome.why(record) if copy["state"] == "failed" or outcome.cause(record) else ""
+    return row | {"copy": copy["id"], "why": "; before: ".join(filter(None, (now, error)))}

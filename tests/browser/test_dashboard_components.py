@@ -1,0 +1,27 @@
+"""A job with components in the list of jobs, and on its page."""
+
+from __future__ import annotations
+
+from playwright.sync_api import expect
+
+from tests.browser.conftest import Watched, serious
+from tests.support.nodes import NodeProcess
+
+
+def test_job_is_one_row_and_its_page_leads_to_each_component(node: NodeProcess, tab: Watched) -> None:
+    jobs = [
+        {"name": "game", "component": {"name": "learner"}},
+        {"name": "game/players", "array": 3, "component": {"name": "players", "of": "#0"}},
+    ]
+    batch = {"jobs": [{"command": ["true"], "not_before": "+1h", **job} for job in jobs]}
+    game, _ = node.request("POST", "/jobs", batch)[1]["ids"]
+    rows = tab.go("#/jobs").get_by_role("row").filter(has_text="game")
+    expect(rows).to_contain_text(["players: 3 waiting"])
+    expect(rows).to_have_count(1)
+
+    card = tab.go(f"#/jobs/{game}").get_by_role("region", name="Components", exact=True)
+    expect(card.locator(".pill")).to_have_text(["1 waiting", "3 waiting"])
+    assert serious(tab.page) == []
+    card.get_by_role("link", name="players", exact=True).click()
+    expect(tab.page.get_by_role("region", name="Details")).to_contain_text(f"Part of{game}")
+    node.request("POST", f"/jobs/{game}/cancel", {})
