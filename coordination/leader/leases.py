@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from coordination.job_warnings import JobWarning
+from coordination.jobs.compound_fields import ComponentField
 from coordination.jobs.records import StoringMember
 from coordination.jobs.values.services import UNKNOWN, Probe, Readiness
 from coordination.queue.specs import StoredSpec
@@ -80,6 +81,18 @@ class SaveReport(NamedTuple):
     short_of_disk: str
 
 
+class ComponentReport(NamedTuple):
+    """A worker's report on the attempt of a component (`coordination.leader.components.readiness`)."""
+
+    job: str
+    attempt: int
+    network: str  # equal for nodes that share their loopback addresses
+    runs: bool  # it has started, and is not exiting
+    ports: Sequence[int] = ()  # on which it listens
+    loopback_ports: Sequence[int] = ()  # those that can be reached at 127.0.0.1
+    is_interrupted: bool = False  # a node or the network may have broken one of its forwarded connections
+
+
 @dataclass(slots=True, kw_only=True)
 class Lease:
     """The leader's record of an attempt in progress. Times are in milliseconds. `*_at` is monotonic, and `*_ms` is unix
@@ -127,6 +140,9 @@ class Lease:
     interactive: bool = False
     probe: Probe | None = None  # only for a service
     readiness: Readiness = UNKNOWN  # the result of the service's newest probe
+    component: ComponentField | None = None
+    report: ComponentReport | None = None  # the newest, and when it arrived
+    reported_at: int = 0
 
     def readiness_now(self) -> Readiness:
         """A service that is being preempted gets no new connections."""
@@ -135,7 +151,7 @@ class Lease:
     def apply_spec(self, job: StoredSpec) -> None:
         """Sets the fields that follow from the job's spec."""
         self.lost_after_ms = round((job.get("lost_after_seconds") or 0) * 1000)
-        self.interactive = "interactive" in job
+        self.interactive, self.component = "interactive" in job, job.get("component")
         if "service" in job:
             self.probe = Probe(job.get("port"), job.get("ready_path"))
         self.own_limit = "own_limit" in job or self.interactive or self.probe is not None

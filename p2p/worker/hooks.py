@@ -5,7 +5,8 @@ An attempt goes through these steps, in this order:
 1. Its secrets are fetched, and then `AttemptHook.prepare` is called.
 2. Its working directory is unpacked, `Setup.install` is called, its inputs are placed, and
    `AttemptHook.add_files` is called.
-3. Its snapshot is restored, and `MetricReader.record_start` is called.
+3. Its snapshot is restored, and `MetricReader.record_start` is called. A component then waits in
+   `AttemptHook.before_start`.
 4. Its process starts with the `AttemptHook.variables`, and `AttemptHook.watch` is called.
 5. After the exit, `MetricReader.collect` is called. Only then are its logs stored and its result reported.
 
@@ -79,6 +80,9 @@ class AttemptHook:
 
     async def add_files(self, job: LocalJob) -> None:
         """Called only for a job that has files or may be restored. Raises CannotStart and OSError."""
+
+    async def before_start(self, job: LocalJob) -> None:
+        """Called only for a component, as the last step of its preparation. May wait for hours. Raises CannotStart."""
 
     def variables(self, job: LocalJob) -> dict[str, str]:
         """Defaults, which the node's and the job's own variables override."""

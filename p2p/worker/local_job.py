@@ -321,9 +321,9 @@ class LocalJob:
 
     @property
     def needs_preparation(self) -> bool:
-        """Whether it must get secrets, an image, files or a confined job's GPU devices before it starts."""
+        """Whether it must wait for secrets, an image, files, other components or a confined job's GPU devices."""
         spec = self.spec
-        is_needed = spec.has_work_folder or spec.may_be_restored or spec.secrets or spec.image
+        is_needed = spec.has_work_folder or spec.may_be_restored or spec.secrets or spec.image or spec.component
         return bool(is_needed or (spec.confined and self.gpus)) and self.phase in (Phase.CLAIMED, Phase.PREPARING)
 
     @property

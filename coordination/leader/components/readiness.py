@@ -1,10 +1,174 @@
-"""When a claimed attempt of a component may start, and where the ports that it needs are."""
+"""When a claimed attempt of a component may start, and where the ports that it needs are.
+
+A node with such attempts sends a report on each about once a second (`p2p.features.components.gate`). The newest one
+is kept in the attempt's lease, so a new leader knows that a component is ready only after its node has reported again.
+"""
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from coordination.jobs.states import IN_PROGRESS
 from coordination.leader.core import LeaderCore
+from coordination.leader.leases import ComponentReport, Lease
+from coordination.reads.components import Component, ComponentJob
+
+SILENT_MS = 5_000  # older reports let no attempt start
+SETTLE_MS = 500  # a report that arrives this soon after a failure may describe the time before it
+LOOK_SECONDS = 0.05
+MOST_PORTS, MOST_NAMED = 100, 5  # ports in a report, and in a message
+
+# How a node provides a needed port:
+FORWARD = "forward"  # it forwards the port to another network
+NEARBY = "nearby"  # it forwards 127.0.0.1 to another address in its own network
+DIRECT = "direct"  # it does nothing, because the component is in its own network
+DOWN = "down"  # the component does not listen, and no other program may
+UNKNOWN = "unknown"  # it changes nothing, because the component's node has not reported to this leader
+
+
+class NeededPort(NamedTuple):
+    """A port of the component `name`. `attempt` is 0 if none is in progress."""
+
+    port: int
+    name: str
+    job: str
+    attempt: int
+    node: str
+    mode: str
+
+
+class Answer(NamedTuple):
+    """`waits` completes "its node is …", and is empty if the attempt may start."""
+
+    job: str
+    attempt: int
+    waits: str
+    ports: Sequence[NeededPort]
+
+
+async def exchange(leader: LeaderCore, worker: str, reports: Sequence[ComponentReport]) -> list[Answer]:
+    """Records the reports, and responds to those of attempts in progress. Releases the attempts that cannot be expected
+    to recover from an interrupted connection."""
+    leader.check_leads()
+    leader.note_contact(worker)
+    leases = [lease for report in reports if (lease := _record(leader, worker, report))]
+    ids = {lease.component["job"] for lease in leases if lease.component}
+    jobs = await leader.ask(lambda reader: {id: reader.component_job(id) for id in ids})
+    answers, interrupted = [], dict[str, list[str]]()
+    for lease in leases:
+        assert lease.component is not None and lease.report is not None
+        if (job := jobs[lease.component["job"]]) is None or leader.leases.of(worker, lease.job) is not lease:
+            continue
+        answers.append(Answer(lease.job, lease.attempt, _waits(leader, job, lease), list(_ports(leader, job, lease))))
+        if lease.report.runs and not lease.component["reconnects"] and (name := _cut_off_from(leader, job, lease)):
+            interrupted.setdefault(name, []).append(lease.job)
+    for name, copies in interrupted.items():
+        await leader.release_in_progress(copies, f"its connections to {name} were interrupted")
+    return answers
+
+
+async def may_connect(leader: LeaderCore, node: str, job: str, port: int) -> bool:
+    """Whether an attempt on this node needs that port of that job."""
+    leader.check_leads()
+    server = leader.leases.by_job.get(job)
+    if server is None or (served := server.component) is None or port not in served["ports"]:
+        return False
+    fields = (lease.component for lease in leader.leases.by_worker.get(node, {}).values())
+    return any(one and one["job"] == served["job"] and served["name"] in one["needs"] for one in fields)
 
 
 async def needed_is_down(leader: LeaderCore, job_id: str) -> str:
-    """The name of a component that this copy needs and that is not ready, or ""."""
+    """The name of a component that this failed copy needs, and that is not ready, has restarted or was cut off from it.
+    Otherwise "". Waits up to `SILENT_MS` for new reports."""
+    if (own := leader.leases.by_job.get(job_id)) is None or (field := own.component) is None or not field["needs"]:
+        return ""
+    members, since = leader.leases.members(job_id), leader.mono_ms() + SETTLE_MS
+    while job := await leader.ask(lambda reader: reader.component_job(field["job"])):
+        if restarted := [one.name for one in _needed(job, own) if _has_restarted(job, one, own)]:
+            return restarted[0]
+        down = [one.name for one in _needed(job, own) if _not_ready(leader, one, since)]
+        asked = [*members, *(lease for one in _needed(job, own) if one.name in down for lease in _leases(leader, one))]
+        now = leader.mono_ms()
+        heard_at = [leader.last_heard_at(lease.worker) for lease in asked if lease.reported_at < since]
+        if now - min(since, max(heard_at, default=now - SILENT_MS)) >= SILENT_MS:
+            return next(filter(None, [*down, *(_cut_off_from(leader, job, lease) for lease in members)]), "")
+        await asyncio.sleep(LOOK_SECONDS)
     return ""
+
+
+def _record(leader: LeaderCore, worker: str, report: ComponentReport) -> Lease | None:
+    if (lease := leader.leases.of_attempt(worker, report.job, report.attempt)) is None or lease.component is None:
+        return None
+    lease.report, lease.reported_at = report, leader.mono_ms()
+    return lease
+
+
+def _needed(job: ComponentJob, lease: Lease) -> list[Component]:
+    """A finished component is not waited for."""
+    names = lease.component["needs"] if lease.component else ()
+    return [one for name in names if (one := job.components.get(name)) and not one.is_finished]
+
+
+def _leases(leader: LeaderCore, component: Component) -> Iterator[Lease]:
+    """Of a gang, only that of rank 0."""
+    return filter(None, (leader.leases.of_attempt(one.worker or "", one.id, one.attempt) for one in component.copies))
+
+
+def _waits(leader: LeaderCore, job: ComponentJob, lease: Lease) -> str:
+    if lease.started_ms is not None and not lease.gang:
+        return ""
+    if unplaced := [one.name for one in job.components.values() if not one.is_placed]:
+        return f"waiting until one copy of {unplaced[0]} is placed"
+    own = job.component_of(lease.job)
+    if own is not None and any(job.is_outdated(copy) for copy in own.copies if copy.id == lease.job):
+        return "waiting to restart it, because a component that it needs has restarted"
+    since = leader.mono_ms() - SILENT_MS
+    return next((f"waiting for {why}" for one in _needed(job, lease) if (why := _not_ready(leader, one, since))), "")
+
+
+def _not_ready(leader: LeaderCore, component: Component, since: int) -> str:
+    """What is missing, according to reports from `since` on. Empty if one copy is ready."""
+    name, why = component.name, f"{component.name} to start"
+    for lease in (lease for lease in _leases(leader, component) if lease.started_ms is not None):
+        if lease.report is None or lease.reported_at < since:
+            why = f"a report on {name} from {lease.worker}"
+        elif not lease.report.runs or lease.preempt_reason is not None:
+            why = f"{name}, which is exiting"
+        elif missing := [port for port in component.field["ports"] if port not in lease.report.ports]:
+            others = ", ".join(map(str, lease.report.ports[:MOST_NAMED]))
+            why = f"{name} to listen on port {missing[0]}" + (f" (it listens on {others})" if others else "")
+        else:
+            return ""
+    return why
+
+
+def _ports(leader: LeaderCore, job: ComponentJob, lease: Lease) -> Iterator[NeededPort]:
+    for one in (one for one in _needed(job, lease) if one.field["ports"]):
+        server = next(_leases(leader, one), None)
+        places = ((copy.id, copy.attempt, copy.worker or "") for copy in one.copies if copy.state in IN_PROGRESS)
+        place = next(places, (one.id, 0, ""))
+        yield from (NeededPort(port, one.name, *place, _mode(lease, server, port)) for port in one.field["ports"])
+
+
+def _mode(client: Lease, server: Lease | None, port: int) -> str:
+    if server is None:
+        return DOWN
+    if (report := server.report) is None or client.report is None:
+        return DOWN if server.started_ms is None else UNKNOWN
+    if report.network == client.report.network:
+        return NEARBY if port in report.ports and port not in report.loopback_ports else DIRECT
+    return FORWARD if port in report.ports else DOWN
+
+
+def _cut_off_from(leader: LeaderCore, job: ComponentJob, lease: Lease) -> str:
+    """The component to which the attempt may have lost a forwarded connection, or ""."""
+    if lease.report is None or not lease.report.is_interrupted:
+        return ""
+    return next((one.name for one in _ports(leader, job, lease) if one.mode not in (DIRECT, UNKNOWN)), "")
+
+
+def _has_restarted(job: ComponentJob, needed: Component, lease: Lease) -> bool:
+    own = job.component_of(lease.job)
+    return own is not None and any(needed.restarted_at > copy.token for copy in own.copies if copy.id == lease.job)

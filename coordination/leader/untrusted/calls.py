@@ -17,10 +17,11 @@ from coordination.job_warnings import JobWarning
 from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
+from coordination.leader.components import readiness
 from coordination.leader.hangs import HangAnswer
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
-from coordination.leader.leases import AttemptId, HangReport, SaveReport
+from coordination.leader.leases import AttemptId, ComponentReport, HangReport, SaveReport
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.route_checks import Listener, Probe, ProbeResult
 from coordination.leader.snapshots.offers import SnapshotOffer
@@ -38,7 +39,7 @@ OPEN = frozenset({
     "heartbeat", "keep", "finish", "describe", "secrets", "leave", "probes", "routes", "hangs", "metrics", "logs",
     "rungs", "resume", "image", "resume_checks", "notes", "snapshots",
     "files", "cache", "cache_turn", "holders", "missing_files", "needed_files", "surplus_files", "old_snapshots",
-    "hints", "departure",
+    "hints", "departure", "components",
 })  # fmt: skip
 NOT_DEPOSITED = job_warnings.NOT_DEPOSITED(
     "its newest files are only on an untrusted node, until a trusted one has room: see p2pctl files usage"
@@ -138,6 +139,13 @@ class UntrustedCalls(FileCalls):
         formats.require(longest <= formats.SMALL_BYTES, "reports: a text is too long")
         answers = dict(zip(own, await self.leader.hangs.receive(worker, own), strict=True))
         return [answers.get(report, HangAnswer(is_incomplete=True)) for report in reports]
+
+    async def components(self, worker: str, reports: Sequence[ComponentReport]) -> list[readiness.Answer]:
+        self.check_own(worker)
+        own = list({report.job: report for report in reports if self._holds(report)}.values())
+        longest = max((len(part) for one in own for part in (one.network, one.ports, one.loopback_ports)), default=0)
+        formats.require(longest <= readiness.MOST_PORTS, "reports: a value is too long")
+        return await readiness.exchange(self.leader, worker, own)
 
     async def metrics(self, items: Sequence[LiveMetrics]) -> None:
         for item in filter(self._holds, items):

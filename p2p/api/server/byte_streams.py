@@ -33,6 +33,14 @@ class OverWebSocket:
     def __init__(self, connection: web.WebSocketResponse | aiohttp.ClientWebSocketResponse) -> None:
         self._connection = connection
 
+    def keep_alive(self) -> None:
+        """Breaks an idle stream after a minute without a response from the other host. A WebSocket's pings would wait
+        behind data that a program is slow to read."""
+        if (own := self._connection.get_extra_info("socket")) is not None:
+            own.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            for option, value in ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 10)):
+                own.setsockopt(socket.IPPROTO_TCP, option, value)
+
     async def read(self) -> bytes:
         while (message := await self._connection.receive()).type is aiohttp.WSMsgType.BINARY:
             if message.data:

@@ -142,7 +142,7 @@ class Tunnel:
         self._sides: dict[Link, _Side] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
         self._session: aiohttp.ClientSession | None = None
-        self.on_connect: Callable[[str, Stream], Awaitable[None]] | None = None  # gets the path
+        self.on_connect: dict[str, Callable[[str, Stream], Awaitable[None]]] = {}  # by the start of the path
         self.is_opening: Callable[[NodeId], bool] = lambda node: False  # whether a missing tunnel is worth a wait
         links.carry(CHANNEL, self)
 
@@ -288,9 +288,9 @@ class Tunnel:
 
     async def _serve_stream(self, side: _Side, stream: Stream, path: str) -> None:
         try:
-            if self.on_connect is not None:
+            if serve := next((one for prefix, one in self.on_connect.items() if path.startswith(prefix)), None):
                 side.write([HEAD, stream.number, CONNECTED, []])
-                await self.on_connect(path, stream)
+                await serve(path, stream)
                 stream.end()
         finally:
             stream.close("failed", "this node is starting or stopping")

@@ -17,7 +17,7 @@ from p2p.node.parts import NodeParts
 
 def _serve(node: NodeParts, context: Context, app: web.Application) -> None:
     app[routes.ENTRIES] = Entries(node.settings.node_id, node.info.worker)
-    node.cluster.tunnel.on_connect = partial(routes.serve_tunnel, app)
+    node.cluster.tunnel.on_connect["/enter/"] = partial(routes.serve_tunnel, app)
 
 
 def _register_worker(node: NodeParts, worker: WorkerPullLoop) -> None:

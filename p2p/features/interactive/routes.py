@@ -19,7 +19,6 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import quote, unquote
 
-import aiohttp
 from aiohttp import web
 from typing_extensions import TypedDict
 
@@ -29,15 +28,12 @@ from p2p.api.routes.jobs.logs import JOB, JOB_ID, RANK, attempt_worker, find_job
 from p2p.api.server import audit, byte_streams, ownership
 from p2p.api.server.byte_streams import BROKEN, ByteStream, OverSocket, OverTunnel, OverWebSocket
 from p2p.api.server.context import CONTEXT, Context, answer, context
+from p2p.api.server.node_streams import relayed, through_tunnel
 from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
-from p2p.api.server.relay import BEGIN_SECONDS, DIRECT
-from p2p.cluster.peer_client import NO_ROUTE
-from p2p.cluster.transport.streams import Stream, TunnelError
+from p2p.cluster.transport.streams import Stream
 from p2p.features.interactive.entrance import Entries
 from p2p.features.interactive.protocol import PROGRAMS
-from p2p.system import tls
-from p2p.system.ids import NodeId
 
 routes = Routes(tag="enter")
 
@@ -87,7 +83,7 @@ async def enter(request: web.Request) -> web.StreamResponse:
         raise Refused(400, "this needs a WebSocket; use p2pctl jobs exec", field="Upgrade")
     is_here, is_relayed = node == node_context.settings.node_id, audit.is_from_node(node_context, request)
     # An anchor without a tunnel rejects the handshake, so that the first node tries the next one.
-    onward = await _through_tunnel(node_context, node, path) if is_relayed and not is_here else None
+    onward = await through_tunnel(node_context.cluster, node, path) if is_relayed and not is_here else None
     client = OverWebSocket(response)
     try:
         if not is_relayed:
@@ -96,7 +92,7 @@ async def enter(request: web.Request) -> web.StreamResponse:
         if is_here:
             await _serve_here(request.app, client, path)
         else:
-            onward = onward or await _relayed(node_context, node, path)
+            onward = onward or await relayed(node_context.cluster, node_context.peers, node, path)
             await byte_streams.splice(client, onward, node_context.stopping)
     except Refused as error:
         await _refuse(client, error)
@@ -145,38 +141,3 @@ async def serve_tunnel(app: web.Application, path: str, stream: Stream) -> None:
 async def _refuse(client: ByteStream, error: Refused) -> None:
     with suppress(*BROKEN):
         await client.write(json.dumps({"status": error.status, "detail": error.detail}).encode() + b"\n")
-
-
-async def _relayed(node_context: Context, node: str, path: str) -> ByteStream:
-    """Tries each route to the node once. An anchor finds the node in `path`. Raises Refused (404, 503)."""
-    peers, reason = node_context.peers, NO_ROUTE
-    for address, prefix in node_context.cluster.routes_to(node, open_tunnel=True):
-        if address is None:
-            return await _through_tunnel(node_context, node, path)
-        try:
-            async with asyncio.timeout(BEGIN_SECONDS):
-                return OverWebSocket(
-                    await peers.relay_session.ws_connect(peers.url(address, path), headers={DIRECT: "1"})
-                )
-        except aiohttp.WSServerHandshakeError as error:
-            if error.status == 404:
-                raise _too_old(f"{node}, or the node that relays for it," if prefix else node) from None
-            reason = f"{address} responded with HTTP {error.status}"
-        except (TimeoutError, aiohttp.ClientError, OSError) as error:
-            reason = "timed out" if isinstance(error, TimeoutError) else tls.describe_error(error)
-    raise Refused(503, f"the job's node {node[:80]} is unreachable: {reason}", field="node")
-
-
-async def _through_tunnel(node_context: Context, node: str, path: str) -> ByteStream:
-    """Raises Refused (404, 503)."""
-    try:
-        stream = await node_context.cluster.tunnel.connect(NodeId(node), path, timeout=BEGIN_SECONDS)
-    except TunnelError as error:
-        raise Refused(503, f"the job's node {node[:80]} is unreachable: {error}", field="node") from None
-    if stream is None:
-        raise _too_old(node)
-    return OverTunnel(stream)
-
-
-def _too_old(node: str) -> Refused:
-    return Refused(404, f"{node} runs an earlier release, whose jobs cannot be entered", field="node")

@@ -21,6 +21,7 @@ from coordination.jobs.features import FIRST_RELEASE, SECOND_RELEASE
 from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
+from coordination.leader.components import readiness
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.cached_trees import CacheOffer, CacheReport, Listing, Request, Turn
 from coordination.leader.files.departures import DepartureOrder, Remaining
@@ -30,7 +31,7 @@ from coordination.leader.grants import Rights
 from coordination.leader.hangs import HangAnswer
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
-from coordination.leader.leases import ActivityReport, AttemptId, Exit, HangReport, Notice, SaveReport
+from coordination.leader.leases import ActivityReport, AttemptId, ComponentReport, Exit, HangReport, Notice, SaveReport
 from coordination.leader.next_hosts import Hint
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.route_checks import Listener, Probe, ProbeResult
@@ -349,6 +350,16 @@ class DispatcherClient:
 
     hints = Call(
         "hints", lambda d: d.placement.next_hosts.hints, _fields(worker=str), _listed("hints", list, _each(_hint))
+    )
+
+    report_components = Call(
+        "components",
+        lambda d: partial(readiness.exchange, d),
+        _fields(worker=str, reports=_each(_row(ComponentReport))),
+        _listed("answers", list, _each(_row(readiness.Answer, str, int, str, _each(_row(readiness.NeededPort))))),
+    )
+    may_connect = Call(
+        "may_connect", lambda d: partial(readiness.may_connect, d), _fields(node=str, job=str, port=int), _flag("may")
     )
 
     report_hangs = Call(

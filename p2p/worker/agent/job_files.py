@@ -94,6 +94,8 @@ class JobFiles:
                 await hook.prepare(job)
             if job.spec.has_work_folder or job.spec.may_be_restored:
                 await self._make_folder(job)
+            for hook in self._hooks.attempts if job.spec.component else ():
+                await hook.before_start(job)
         except CannotStart as error:
             problem = error
         except (NotPrepared, Unavailable, Missing, OSError) as error:

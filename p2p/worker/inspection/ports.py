@@ -39,13 +39,14 @@ def listening(pids: Collection[int]) -> list[Port]:
     """Reads the file descriptors of these processes only. Does not see other network namespaces. Blocks."""
     # The workers of a forking server share one socket, which counts as the first one's.
     holders = {name: pid for pid in reversed(list(pids)) for name in descriptors(pid).values()}
-    found = {}
+    found: dict[tuple[int, int], Port] = {}
     for fields in socket_table("tcp", "tcp6") if any(name.startswith("socket:") for name in holders) else ():
         if fields[3] == _LISTEN and (pid := holders.get(f"socket:[{fields[9]}]")):
             host, _, digits = fields[1].partition(":")
             words = (int(host[at : at + 8], 16).to_bytes(4, sys.byteorder) for at in range(0, len(host), 8))
-            port = int(digits, 16)
-            found[port, pid] = Port(port, _hosts(ip_address(b"".join(words))), pid, processes.name_of(pid))
+            port, hosts = int(digits, 16), _hosts(ip_address(b"".join(words)))
+            earlier = found[port, pid].hosts if (port, pid) in found else ()
+            found[port, pid] = Port(port, tuple(dict.fromkeys((*earlier, *hosts))), pid, processes.name_of(pid))
     return [found[key] for key in sorted(found)]
 
 
@@ -69,4 +70,5 @@ def socket_table(*protocols: str) -> Iterator[list[str]]:
 
 def _hosts(address: IPv4Address | IPv6Address) -> tuple[str, ...]:
     """An IPv6 wildcard usually accepts IPv4 too, and the machine may have only IPv4."""
+    address = getattr(address, "ipv4_mapped", None) or address
     return ("127.0.0.1", "::1") if address.is_unspecified else (str(address),)
