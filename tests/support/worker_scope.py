@@ -23,6 +23,7 @@ OPEN_ROUTES = {
     **{f"POST /trees/{{root}}/{verb}": "test_untrusted_trees" for verb in ("verify", "drop", "deposit", "deposited")},
     "POST /trees/deposit": "test_untrusted_trees",
     **dict.fromkeys(("GET /peer/access", "GET /peer/hello"), "test_untrusted_nodes"),
+    "GET /peer/needed/{node}/{job}/{attempt}/{port}": "test_needs",
     "POST /peer/gossip": "test_untrusted",
     "GET /peer/link": "test_untrusted_tunnel",
 }
@@ -92,6 +93,7 @@ CALLS = {
     "leave": Row(NODE, lambda s: _of(s.node, seconds=60.0)),
     "probes": Row(NODE, lambda s: _of(s.node, listener=[20_000, b"key", ["127.0.0.1"]])),
     "routes": Row(NODE, lambda s: _of(s.node, results=[])),
+    "components": Row(NODE, lambda s: _of(s.node, reports=[[s.job, 1, "network", True, [], [], False]])),
     "hints": Row(NODE, lambda s: _of(s.node)),
     "files": Row(NODE, lambda s: {"report": [s.node, "life", 1, [], [], True, False]}),
     "cache": Row(NODE, lambda s: {"report": [s.node, True, [], []]}),
@@ -101,5 +103,6 @@ CALLS = {
     "departure": Row(NODE, lambda s: {"node": s.node, "remaining": None, "removal_ms": 0}),
     "drop_snapshots": Row(CLOSED, lambda s: {"node": s.node, "items": [[s.job, 0, 1]]}),
     "tree_rights": Row(CLOSED, lambda s: {"node": s.node, "root": s.root, "attempts": []}),
+    "may_connect": Row(CLOSED, lambda s: {"node": s.node, "job": s.job, "port": 2_000}),
     "deposit": Row(CLOSED, lambda s: {"node": s.node, "root": s.root, "holder": s.node}),
 }
