@@ -154,7 +154,12 @@ class Lease:
         self.interactive, self.component = "interactive" in job, job.get("component")
         if "service" in job:
             self.probe = Probe(job.get("port"), job.get("ready_path"))
-        self.own_limit = "own_limit" in job or self.interactive or self.probe is not None
+        self.own_limit = "own_limit" in job or self.interactive or self.serves
+
+    @property
+    def serves(self) -> bool:
+        """Whether it works for others: it is a service, or a component that ends with the first one."""
+        return self.probe is not None or (self.component is not None and self.component["job"] != self.job)
 
 
 class ActivityReport(NamedTuple):
@@ -411,8 +416,8 @@ class LeaseTable:
 
     def patience_ms(self, lease: Lease) -> int:
         """How long the worker of an attempt may be silent: a lease, or a tenth of the run time that would be lost, up
-        to ten minutes. A service has no progress to lose, so its run time does not count."""
-        if lease.worker in self.gone or (lease.probe is not None and not lease.lost_after_ms):
+        to ten minutes. The run time does not count if others wait for the attempt (`Lease.serves`)."""
+        if lease.worker in self.gone or (lease.serves and not lease.lost_after_ms):
             return self.lease_ms
         invested = lease.renewed_at - lease.began_at - lease.safe_ms if lease.began_at is not None else 0
         wanted = lease.lost_after_ms or min(round(invested * INVESTED_SHARE), MOST_PATIENCE_MS)

@@ -84,7 +84,7 @@ def waits(node, job):
 
 
 def has_result(node, job, attempt):
-    return node.job(job)["attempt"] == attempt and log_of(node, job) == "3000000\n"
+    return node.job(job)["attempt"] == attempt and log_of(node, job).strip() == "3000000"
 
 
 def test_untrusted_client_waits_for_the_port_and_reaches_only_that(nodes, submit, tmp_path):
