@@ -19,6 +19,7 @@ from coordination.leader import quota_rules, trust_rules
 from coordination.leader.attempt_reports import AttemptReports
 from coordination.leader.attempts import Attempts
 from coordination.leader.components.admission import Admission
+from coordination.leader.components.readiness import ComponentReadiness
 from coordination.leader.core import LeaderCore
 from coordination.leader.file_queries import FileQueries
 from coordination.leader.files.holders import FileHolders
@@ -59,6 +60,7 @@ class Dispatcher(LeaderCore):
         self.waiting = WaitingJobs(self, self.maintenance, self.placement)
         self.attempts = Attempts(self)
         self.hangs = Hangs(self)
+        self.readiness = ComponentReadiness(self)
         self.results = Results(self, self.attempts, self.hangs)
         self.heartbeats = Heartbeats(self, self.attempts, self.results, self.maintenance)
         self.reports = AttemptReports(self)

@@ -96,7 +96,9 @@ def _errors(operation: dict[str, Any]) -> list[str]:
 
 
 def _for_workers() -> str:
-    paths = {re.sub(r":[^}]*", "", route.path) for route in routes(ROUTES) if policy_of(route).for_workers}
+    paths = {
+        re.sub(r":(?:\{[^}]*\}|[^}])*", "", route.path) for route in routes(ROUTES) if policy_of(route).for_workers
+    }
     listed = ", ".join(f"`{path}`" for path in sorted(paths))
     return f"The worker's credential of an untrusted node is accepted only by these internal endpoints: {listed}.\n"
 

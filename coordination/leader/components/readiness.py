@@ -17,7 +17,7 @@ from coordination.reads.components import Component, ComponentJob
 
 SILENT_MS = 5_000  # older reports let no attempt start
 SETTLE_MS = 500  # a report that arrives this soon after a failure may describe the time before it
-LOOK_SECONDS = 0.05
+LOOK_MS = 100
 MOST_PORTS, MOST_NAMED = 100, 5  # ports in a report, and in a message
 
 # How a node provides a needed port:
@@ -48,35 +48,42 @@ class Answer(NamedTuple):
     ports: Sequence[NeededPort]
 
 
-async def exchange(leader: LeaderCore, worker: str, reports: Sequence[ComponentReport]) -> list[Answer]:
-    """Records the reports, and responds to those of attempts in progress. Releases the attempts that cannot be expected
-    to recover from an interrupted connection."""
-    leader.check_leads()
-    leader.note_contact(worker)
-    leases = [lease for report in reports if (lease := _record(leader, worker, report))]
-    ids = {lease.component["job"] for lease in leases if lease.component}
-    jobs = await leader.ask(lambda reader: {id: reader.component_job(id) for id in ids})
-    answers, interrupted = [], dict[str, list[str]]()
-    for lease in leases:
-        assert lease.component is not None and lease.report is not None
-        if (job := jobs[lease.component["job"]]) is None or leader.leases.of(worker, lease.job) is not lease:
-            continue
-        answers.append(Answer(lease.job, lease.attempt, _waits(leader, job, lease), list(_ports(leader, job, lease))))
-        if lease.report.runs and not lease.component["reconnects"] and (name := _cut_off_from(leader, job, lease)):
-            interrupted.setdefault(name, []).append(lease.job)
-    for name, copies in interrupted.items():
-        await leader.release_in_progress(copies, f"its connections to {name} were interrupted")
-    return answers
+class ComponentReadiness:
+    def __init__(self, leader: LeaderCore) -> None:
+        self._leader = leader
 
+    async def exchange(self, worker: str, reports: Sequence[ComponentReport]) -> list[Answer]:
+        """Records the reports, and responds to those of attempts in progress. Releases the attempts that cannot be
+        expected to recover from an interrupted connection."""
+        leader = self._leader
+        leader.check_leads()
+        leader.note_contact(worker)
+        leases = [lease for report in reports if (lease := _record(leader, worker, report))]
+        ids = {lease.component["job"] for lease in leases if lease.component}
+        jobs = await leader.ask(lambda reader: {id: reader.component_job(id) for id in ids})
+        answers, interrupted = [], dict[str, list[str]]()
+        for lease in leases:
+            assert lease.component is not None and lease.report is not None
+            if (job := jobs[lease.component["job"]]) is None or leader.leases.of(worker, lease.job) is not lease:
+                continue
+            answers.append(
+                Answer(lease.job, lease.attempt, _waits(leader, job, lease), list(_ports(leader, job, lease)))
+            )
+            if lease.report.runs and not lease.component["reconnects"] and (name := _cut_off_from(leader, job, lease)):
+                interrupted.setdefault(name, []).append(lease.job)
+        for name, copies in interrupted.items():
+            await leader.release_in_progress(copies, f"its connections to {name} were interrupted")
+        return answers
 
-async def may_connect(leader: LeaderCore, node: str, job: str, port: int) -> bool:
-    """Whether an attempt on this node needs that port of that job."""
-    leader.check_leads()
-    server = leader.leases.by_job.get(job)
-    if server is None or (served := server.component) is None or port not in served["ports"]:
-        return False
-    fields = (lease.component for lease in leader.leases.by_worker.get(node, {}).values())
-    return any(one and one["job"] == served["job"] and served["name"] in one["needs"] for one in fields)
+    async def may_connect(self, node: str, job: str, port: int) -> bool:
+        """Whether an attempt on this node needs that port of that job."""
+        leader = self._leader
+        leader.check_leads()
+        server = leader.leases.by_job.get(job)
+        if server is None or (served := server.component) is None or port not in served["ports"]:
+            return False
+        fields = (lease.component for lease in leader.leases.by_worker.get(node, {}).values())
+        return any(one and one["job"] == served["job"] and served["name"] in one["needs"] for one in fields)
 
 
 async def needed_is_down(leader: LeaderCore, job_id: str) -> str:
@@ -85,17 +92,19 @@ async def needed_is_down(leader: LeaderCore, job_id: str) -> str:
     if (own := leader.leases.by_job.get(job_id)) is None or (field := own.component) is None or not field["needs"]:
         return ""
     members, since = leader.leases.members(job_id), leader.mono_ms() + SETTLE_MS
-    while job := await leader.ask(lambda reader: reader.component_job(field["job"])):
-        if restarted := [one.name for one in _needed(job, own) if _has_restarted(job, one, own)]:
-            return restarted[0]
-        down = [one.name for one in _needed(job, own) if _not_ready(leader, one, since)]
-        asked = [*members, *(lease for one in _needed(job, own) if one.name in down for lease in _leases(leader, one))]
-        now = leader.mono_ms()
-        heard_at = [leader.last_heard_at(lease.worker) for lease in asked if lease.reported_at < since]
-        if now - min(since, max(heard_at, default=now - SILENT_MS)) >= SILENT_MS:
-            return next(filter(None, [*down, *(_cut_off_from(leader, job, lease) for lease in members)]), "")
-        await asyncio.sleep(LOOK_SECONDS)
-    return ""
+    if (job := await leader.ask(lambda reader: reader.component_job(field["job"]))) is None:
+        return ""
+    for _ in range(round((SETTLE_MS + SILENT_MS) / LOOK_MS)):
+        servers = (
+            lease for one in _needed(job, own) if _not_ready(leader, one, since) for lease in _leases(leader, one)
+        )
+        awaited = (lease.worker for lease in (*members, *servers) if lease.reported_at < since)
+        if all(leader.mono_ms() - leader.last_heard_at(worker) >= SILENT_MS for worker in awaited):
+            break
+        await asyncio.sleep(LOOK_MS / 1000)
+    job = await leader.ask(lambda reader: reader.component_job(field["job"])) or job
+    down = [one.name for one in _needed(job, own) if _not_ready(leader, one, since) or _has_restarted(job, one, own)]
+    return next(filter(None, [*down, *(_cut_off_from(leader, job, lease) for lease in members)]), "")
 
 
 def _record(leader: LeaderCore, worker: str, report: ComponentReport) -> Lease | None:

@@ -145,7 +145,7 @@ class UntrustedCalls(FileCalls):
         own = list({report.job: report for report in reports if self._holds(report)}.values())
         longest = max((len(part) for one in own for part in (one.network, one.ports, one.loopback_ports)), default=0)
         formats.require(longest <= readiness.MOST_PORTS, "reports: a value is too long")
-        return await readiness.exchange(self.leader, worker, own)
+        return await self.leader.readiness.exchange(worker, own)
 
     async def metrics(self, items: Sequence[LiveMetrics]) -> None:
         for item in filter(self._holds, items):

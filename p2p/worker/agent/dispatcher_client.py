@@ -354,12 +354,12 @@ class DispatcherClient:
 
     report_components = Call(
         "components",
-        lambda d: partial(readiness.exchange, d),
+        lambda d: d.readiness.exchange,
         _fields(worker=str, reports=_each(_row(ComponentReport))),
         _listed("answers", list, _each(_row(readiness.Answer, str, int, str, _each(_row(readiness.NeededPort))))),
     )
     may_connect = Call(
-        "may_connect", lambda d: partial(readiness.may_connect, d), _fields(node=str, job=str, port=int), _flag("may")
+        "may_connect", lambda d: d.readiness.may_connect, _fields(node=str, job=str, port=int), _flag("may")
     )
 
     report_hangs = Call(

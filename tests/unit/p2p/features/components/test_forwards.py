@@ -142,7 +142,7 @@ async def test_writer_is_held_back_by_a_reader_that_does_not_read(wire):
 async def test_writer_learns_that_the_reader_has_closed(wire):
     client, server = await wire.pair()
     server.close()
-    with client, pytest.raises(ConnectionError):  # noqa: PT012
+    with client, pytest.raises(ConnectionError):
         while True:
             await asyncio.get_running_loop().sock_sendall(client, bytes(1_000))
             await asyncio.sleep(0)

@@ -15,6 +15,7 @@ from coordination.job_warnings import INPUTS
 from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
+from coordination.leader.components import readiness
 from coordination.leader.files.cached_trees import CacheOffer, CacheReport, Listing, Request, Turn
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
@@ -23,7 +24,7 @@ from coordination.leader.grants import Rights
 from coordination.leader.hangs import HangAnswer
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
-from coordination.leader.leases import ActivityReport, AttemptId, HangReport
+from coordination.leader.leases import ActivityReport, AttemptId, ComponentReport, HangReport
 from coordination.leader.next_hosts import Hint
 from coordination.leader.route_checks import Listener, Probe, ProbeResult
 from coordination.leader.snapshots.offers import SnapshotOffer
@@ -51,6 +52,7 @@ ROOTS, OFFER = {"roots": ["r"]}, CacheOffer("i", "r", b"", ("n",))
 REMAINING = {"reasons": ["why"], "blocked": False, "vote": False, "jobs": 1, "files": 0, "bytes": 0}
 LISTENER, PIN = Listener(1, b"key", ("host",)), Pin("digest", "id", "n")
 WARNING, NO_BEATS = INPUTS("why", paths=["a"]), {"worker": "w", "first": False, "whole": False, "beats": []}
+NEEDS = readiness.Answer("j", 1, "", [readiness.NeededPort(2_000, "server", "s", 1, "n", readiness.FORWARD)])
 CASES = [
     Case(
         "heartbeat",
@@ -104,6 +106,14 @@ CASES = [
         [Probe("n", LISTENER)],
         {"probes": [("n", LISTENER)], "over": False},
     ),
+    Case(
+        "report_components",
+        "components",
+        {"worker": "w", "reports": [ComponentReport("j", 1, "network", True, [2_000], [], False)]},
+        [NEEDS],
+        {"answers": [NEEDS]},
+    ),
+    Case("may_connect", "may_connect", {"node": "n", "job": "j", "port": 2_000}, True, {"may": True}),
     Case("report_routes", "routes", {"worker": "w", "results": [ProbeResult("n", ("host",))]}),
     Case("describe", "describe", {"keys": [ATTEMPT]}, {ATTEMPT: JOB}, {"jobs": [JOB]}),
     Case(
