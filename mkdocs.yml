@@ -100,6 +100,7 @@ nav:
           - internals/runner.md
           - internals/files.md
           - internals/snapshots.md
+          - internals/components.md
           - internals/logs.md
           - internals/environments.md
           - internals/interactive.md

@@ -19,9 +19,8 @@ from config import json_text
 
 ONE_CPU = "one_cpu"  # in a job's spec: it has asked for the default number of CPUs, which its lane omits
 HINTS = ("avoid", "last_resort", "gpu_memory_above_mb")
-COMPONENT_KEYS = ("part_of", "ports")  # see `as_component`
 # The keys that are not submitted requirements.
-_OWN = ("lane", "user", "nodes", "prefer", "files", "features", "secrets", "lacks_room", *COMPONENT_KEYS, *HINTS)
+_OWN = ("lane", "user", "nodes", "prefer", "files", "features", "secrets", "lacks_room", "part_of", *HINTS)
 
 
 class LaneKey(NamedTuple):
@@ -63,7 +62,7 @@ def beside_files(text: str, roots: Collection[str]) -> str:
 
 def as_component(text: str, job: str, name: str, ports: Collection[int]) -> str:
     """The lane of one component of a job. It listens on these ports, or has them forwarded."""
-    lane = {**json.loads(text), "part_of": [job, name], "ports": sorted(ports)}
+    lane = {**json.loads(text), "part_of": [job, name, sorted(ports)]}
     return json.dumps(lane, sort_keys=True, separators=(",", ":"))
 
 

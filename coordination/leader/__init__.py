@@ -5,6 +5,7 @@
 1. `submitting` validates the request, applies the defaults of the job's kind, and splits large requests.
 2. `proposals` sends the command to the journal and waits for the result.
 3. `waiting_jobs` makes the job pending when it is due, once `awaited_files` has chosen the files of its sources.
+   `components` admits and starts the components of a job together.
 4. `placement` serves workers' claims. They wait in `rounds`, which runs the planner and sends each worker its jobs.
 5. `attempts` grants each attempt a lease (`leases`), and `heartbeats` renews it. `attempt_reports` and `snapshots`
    record what else its worker reports, and `hangs` responds if it makes no progress.

@@ -23,9 +23,9 @@ from typing import Any, NamedTuple, cast
 from config import json_text
 from coordination.jobs.features import FEATURES, GANG_KEY, needed_by
 from coordination.jobs.fields import ALWAYS_SENT, SENT
-from coordination.jobs.lane import COMPONENT_KEYS, ONE_CPU, Head, lane_key, with_features
+from coordination.jobs.lane import ONE_CPU, Head, lane_key, with_features
 from coordination.leader import trust_rules
-from coordination.leader.components.gate import Gate
+from coordination.scheduling.component_lanes import ComponentLanes
 from coordination.leader.endings import Endings
 from coordination.leader.leases import Exit, Lease, LeaseTable
 from coordination.leader.route_checks import RouteChecks
@@ -122,7 +122,7 @@ class PlacementRounds:
         self.trust = NO_RULES
         self._needs_changed = False  # all lanes must be read again
         self.being_noted: set[tuple[str, int]] = set()  # confined attempts whose note is not committed yet
-        self.endings, self.components = Endings(), Gate(component_waits)
+        self.endings, self.components = Endings(), ComponentLanes(component_waits)
         self.route_checks = RouteChecks(planner, mono_ms, nudge=self.nudge, reconsider=self._reconsider)
         self.late_features = LateFeatures()
         # Lanes, by number, in which jobs were skipped because their last attempt is still exiting.
@@ -707,7 +707,7 @@ def master_port(token: int) -> int:
 @lru_cache(maxsize=4_096)
 def _sent_requires(text: str) -> dict[str, Any]:
     """The requirements that are sent to a worker with a job."""
-    unsent = ("lane", "user", "files", "features", "secrets", *COMPONENT_KEYS)
+    unsent = ("lane", "user", "files", "features", "secrets", "part_of")
     return {name: value for name, value in json_text.read(text).items() if name not in unsent}
 
 

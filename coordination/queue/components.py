@@ -35,7 +35,7 @@ class Components:
 
     def note(self, id: str, lane: str) -> None:
         if traits.is_component(lane):
-            job, name = json.loads(lane)["part_of"]
+            job, name, _ = json.loads(lane)["part_of"]
             self.changes.append(Change(job, name, id))
 
     def created(self, jobs: Iterable[NewJob]) -> None:
@@ -63,7 +63,7 @@ class Components:
 
     def retry_refusal(self, id: str, lane: str) -> Refused | None:
         """Why this finished copy cannot be retried, or the job whose first component it is."""
-        job, _ = json.loads(lane)["part_of"]
+        job = json.loads(lane)["part_of"][0]
         if id != job:
             first = self._deps.find(job)
             is_over = first is None or first.state in FINISHED

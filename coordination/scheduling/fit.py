@@ -127,7 +127,7 @@ class Need:
 def compile_need(shape: Mapping[str, Any]) -> Need:
     """Compiles requirements that have been through `with_defaults`."""
     model, least = shape.get("gpu_model"), shape.get("min_compute_capability")
-    (job, component), ports = shape.get("part_of", ("", "")), tuple(shape.get("ports", ()))
+    job, component, ports = shape.get("part_of", ("", "", ()))
     failed_on, is_service = frozenset(shape.get("avoid", ())), bool(job) or "services" in shape.get("features", ())
     tags = (shape.get("anti_affinity"), *(f"port {port}{of}" for port in ports for of in ("", f" of {job}")))
     return Need(
@@ -147,7 +147,7 @@ def compile_need(shape: Mapping[str, Any]) -> Need:
         anti_affinity=shape.get("anti_affinity"),
         job=job,
         component=component,
-        ports=ports,
+        ports=tuple(ports),
         tags=tuple(filter(None, tags)),
         nodes=shape.get("nodes", 1),
         routes=shape.get("routes", "prefer"),

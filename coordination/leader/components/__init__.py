@@ -1,6 +1,5 @@
 """The leader's work for jobs with components. docs/internals/components.md has the design.
 
 admission.py    which copies may be placed, and which attempts must be released
-       └── gate.py  applies that to the lanes of each placement round
 readiness.py    when a claimed attempt may start, and where the ports that it needs are
 """

@@ -6,7 +6,7 @@ It keeps nothing that a new leader cannot read from the queue. Until the first r
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
 from heapq import nsmallest
 from typing import cast
@@ -44,17 +44,17 @@ class Admission:
         return self._verdict.is_starting or self._leader.rounds.components.has_news
 
     async def review(self) -> None:
-        leader, gate = self._leader, self._leader.rounds.components
+        leader, held_back = self._leader, self._leader.rounds.components
         if not self.is_busy and leader.mono_ms() - self._reviewed_at < 900:
             return
-        self._reviewed_at, gate.has_news = leader.mono_ms(), False
-        if not (gate.lanes or self._jobs or leader.rounds.planner.usage.components):
+        self._reviewed_at, held_back.has_news = leader.mono_ms(), False
+        if not (held_back.lanes or self._jobs or leader.rounds.planner.usage.components):
             return
         lanes, running = self._by_job()
         queued = nsmallest(MOST_QUEUED, lanes.keys() - running.keys(), key=lambda id: self._order(lanes[id], []))
         ids = [*running, *queued]
         self._jobs = await leader.ask(lambda reader: {id: job for id in ids if (job := reader.component_job(id))})
-        if gate is not leader.rounds.components:  # the term has ended
+        if held_back is not leader.rounds.components:  # the term has ended
             return
         lanes, running = self._by_job()
         incomplete = [
@@ -62,7 +62,7 @@ class Admission:
         ]
         incomplete.sort(key=lambda job: self._order(lanes[job.id], running[job.id], job.has_started))
         self._verdict = decide(incomplete, leader.rounds.planner) if incomplete else Verdict()
-        if gate.set({id for id, job in self._jobs.items() if job.is_placed}, self._verdict.permits):
+        if held_back.set({id for id, job in self._jobs.items() if job.is_placed}, self._verdict.permits):
             leader.rounds.read_lanes_again()
         await self._make_way()
         for job in self._jobs.values():
@@ -163,6 +163,6 @@ class Admission:
 
 def _placed_as(record: JobRecord, lane: str, number: int) -> JobRecord:
     need = need_of(lane)
-    hints: Mapping[str, object] = shown_hints(lane) | {key: need.shape[key] for key in ("part_of", "ports")}
+    hints = shown_hints(lane) | {"part_of": need.shape["part_of"]}
     changes = {"requires": shown_requires(lane), "placement_hints": hints, "nodes": need.nodes, "number": number}
     return cast(JobRecord, {**record, **changes})

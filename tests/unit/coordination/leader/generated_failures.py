@@ -47,6 +47,9 @@ class Ending(NamedTuple):
     ran_ms: int
 
 
+PORT_TAKEN = Ending("n1", "port_taken", None, "port 9999 is taken", False, False, "nothing", False, 0)
+
+
 def job_fields(rng: random.Random) -> dict[str, Any]:
     kind = rng.choice(["run", "run", "run", "submit", "submit", "service", "interactive", "sbatch", "earlier release"])
     given = [name for name in ("max_attempts", "retry_backoff_seconds") if rng.random() < 0.2]
@@ -82,12 +85,19 @@ def _ending(rng: random.Random) -> Ending:
     return Ending(rng.choice(NODES), cause, code, error, is_lapse, has_started, saves, rng.random() < 0.15, ran_ms)
 
 
-async def play(leader: LeaderWithWorkers, id: str, seed: int) -> AsyncIterator[tuple[Ending, Any, Any]]:
+async def play(
+    leader: LeaderWithWorkers, id: str, seed: int, *, as_copy: bool = False
+) -> AsyncIterator[tuple[Ending, Any, Any]]:
     """Yields each ending, with the job's record before and after it."""
     rng = random.Random(seed)
-    leader.submit(id, **job_fields(rng))
+    fields = job_fields(rng)
+    if as_copy:
+        part = {"name": "copy", "job": "first", "ids": {"copy": id}, "ports": [], "needs": ["first"], "follow": {}}
+        spec = {"command": ["play"], "given": [], "component": part}
+        fields |= {"spec": json.dumps(spec).encode(), "requires": '{"cpus":1.0}', "max_attempts": 3}
+    leader.submit(id, **fields)
     record = leader.reader.job(id, history=False)
-    for ending in endings(rng):
+    for ending in [PORT_TAKEN] * as_copy + endings(rng):
         if record["state"] == "waiting":
             leader.clock.advance(MAX_BACKOFF_MS)
             leader.apply(c.Wake(leader.clock.now, 1))

@@ -43,7 +43,7 @@ def attempts(cluster: Cluster, learner: str, players: str) -> list[tuple[str, in
     return [(record["state"], record["attempt"]) for record in records]
 
 
-# -- the end of a job ----------------------------------------------------------------------------------------------------
+# -- the end of a job --------------------------------------------------------------------------------------------------
 
 
 async def test_one_entry_cancels_all_components(cluster: Cluster) -> None:
@@ -120,7 +120,7 @@ async def test_retry_of_the_job_retries_all_components(cluster: Cluster) -> None
     assert attempts(cluster, learner, players) == [("running", 2)] * 4
 
 
-# -- restarts ------------------------------------------------------------------------------------------------------------
+# -- restarts ----------------------------------------------------------------------------------------------------------
 
 
 async def test_lost_copies_are_replaced_alone_however_often(cluster: Cluster) -> None:
@@ -188,7 +188,7 @@ async def test_copy_whose_port_is_taken_moves_without_counting(cluster: Cluster)
     assert cluster.record(server)["worker"] != before
 
 
-# -- placement -----------------------------------------------------------------------------------------------------------
+# -- placement ---------------------------------------------------------------------------------------------------------
 
 
 async def test_job_starts_with_one_copy_of_each_and_further_copies_join(cluster: Cluster) -> None:
@@ -326,7 +326,7 @@ async def test_pools_see_what_the_job_lacks(cluster: Cluster) -> None:
     assert [(lane.need.gpus, lane.count) for lane in cluster.dispatcher.rounds.planner.lanes.values()] == [(1, 1)]
 
 
-# -- submission ----------------------------------------------------------------------------------------------------------
+# -- submission --------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(

@@ -27,7 +27,7 @@ STEP_SECONDS, FAULTY_STEPS, MOST_CALM_STEPS = 4, 50, 600
 
 def generated_job(rng: random.Random, nodes: int) -> list[dict[str, Any]]:
     names = ["first", "second", "third"][: rng.choice([2, 2, 3])]
-    servers = {name: port for name, port in zip(names, rng.sample(range(9000, 9005), 3), strict=False)}
+    servers = dict(zip(names, rng.sample(range(9000, 9005), 3), strict=False))
     order = rng.sample(names, len(names))
     parts = []
     for name in names:

@@ -20,7 +20,7 @@ from tests.unit.coordination.leader.test_new_leader import leading
 PAGE = ROOT / "docs/concepts/failures.md"
 BEGIN, END = "<!-- retries:begin -->\n", "<!-- retries:end -->"
 OUTCOMES = {rule.code: rule.outcome for rule in RULES}
-JOBS = 400
+JOBS, COPIES = 400, 30
 
 
 def test_documented_rules_match_the_code() -> None:
@@ -43,11 +43,15 @@ async def test_queue_carries_out_every_decision(tmp_path: Path, monkeypatch: pyt
         assert decide(failure._replace(done=failure.done._replace(error=None))) == decided[-1][1]
         return decided[-1][1]
 
+    async def needed_is_down(leader: Any, job: str) -> str:
+        return "first" * (len(decided) % 2)
+
     monkeypatch.setattr(attempt_ends, "decide", recording)
+    monkeypatch.setattr(attempt_ends, "needed_is_down", needed_is_down)
     async with leading(LeaderWithWorkers(str(tmp_path / "state.db"))) as leader:
         monkeypatch.setattr(leader.dispatcher.results._leader, "level", lambda: level)
-        for seed in range(JOBS):
-            async for ending, before, after in play(leader, f"j{seed}", seed):
+        for seed in range(JOBS + COPIES * (level == c.LEVEL)):
+            async for ending, before, after in play(leader, f"j{seed}", seed, as_copy=seed >= JOBS):
                 failure, decision = decided[-1]
                 if decision.ruling.is_unspent and level < c.RULINGS:
                     continue  # only a ruling can release such an attempt

@@ -54,6 +54,16 @@ FIELDS = {
     "node": Field([*NAMES, "unknown"], node=lambda name, node: name == node.name),
     "not_nodes": Field([["n0"], ["n1", "n3"]], node=lambda names, node: node.name not in names),
     "anti_affinity": Field(["db", "web"], node=lambda word, node: not node.tags.get(word)),
+    "part_of": Field(
+        [["a", "learner", [9000]], ["a", "players", [9000, 9001]], ["b", "learner", [9000]], ["b", "judge", []]],
+        node=lambda part, node: (
+            not any(
+                n and tag.startswith(f"port {port} of ") and not tag.endswith(f" of {part[0]}")
+                for tag, n in node.tags.items()
+                for port in part[2]
+            )
+        ),
+    ),
     "features": Field(
         [[name] for name in FEATURES] + [list(FEATURES)], node=lambda names, node: node.features.issuperset(names)
     ),
@@ -146,7 +156,7 @@ def requires_of(need: Need) -> dict[str, Any]:
 
 def fitting(requires: Mapping[str, Any], node: Node) -> list[int] | None:
     """What `Node.fitting` must return."""
-    if "services" in requires.get("features", ()):  # its `avoid` only ranks the nodes
+    if "part_of" in requires or "services" in requires.get("features", ()):  # its `avoid` only ranks the nodes
         requires = {name: value for name, value in requires.items() if name != "avoid"}
     if not all(FIELDS[name].node(value, node) for name, value in requires.items()):
         return None
@@ -205,7 +215,8 @@ class BruteForceCandidates(Candidates):
             if (free := fitting(requires_of(need), node)) is not None:
                 cost, gpus = self.score(need, node, free)
                 detour = not need.gpus and bool(node.gpus) != (need.prefer == "gpus")
-                avoided = need.shape.get("avoid", ()) if "services" in need.shape.get("features", ()) else ()
+                is_soft = "part_of" in need.shape or "services" in need.shape.get("features", ())
+                avoided = need.shape.get("avoid", ()) if is_soft else ()
                 if name in (*avoided, *need.shape.get("last_resort", ())):
                     detour = 2
                 lacks = sum(not self.has_files(name, root) for root in need.files)

@@ -260,7 +260,8 @@ def test_examples_of_each_requirement_fit_some_nodes_and_not_others(name: str) -
     dice = random.Random(0)
     nodes = [Node.of(random_offer(dice, node)) for node in NAMES * 10]
     for node in nodes[::2]:  # half of them are busy
-        node.take(need_of('{"anti_affinity": "db", "gpus": 1, "gpu_share": 0.5}'), range(len(node.gpus)))
+        busy = {"anti_affinity": "db", "part_of": ["b", "learner", [9000]], "gpus": 1, "gpu_share": 0.5}
+        node.take(need_of(json.dumps(busy)), range(len(node.gpus)))
     base = with_defaults({"cpus": 0, "gpus": int("gpu" in name or "capability" in name), "gpu_share": 0.1})
     nodes = [node for node in nodes if brute_force.fitting(base, node) is not None]
     fits = {brute_force.fitting(base | {name: v}, node) is not None for v in FIELDS[name].values for node in nodes}

@@ -1,4 +1,4 @@
-"""Holds back the lanes of components from the planner, except for what `admission` has allowed. Pure."""
+"""Holds back the lanes of components from the planner, except for what `components` has allowed. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from coordination.scheduling.components import Permit
 from coordination.scheduling.fit import need_of
 
 
-class Gate:
+class ComponentLanes:
     def __init__(self, on_news: Callable[[], None]) -> None:
         self.lanes: dict[int, ReadyLane] = {}  # of all components with pending copies
         self.has_news = False  # a lane is held back that the last review did not see
