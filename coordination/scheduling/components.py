@@ -70,6 +70,10 @@ def _needs(job: Incomplete) -> list[Need]:
     return [one.need for one in job.missing]
 
 
+def _kind(job: Incomplete) -> str:
+    return repr([job.user, *({**need.shape, "part_of": need.ports} for need in _needs(job))])
+
+
 def _all_needs(job: Incomplete) -> list[Need]:
     return _needs(job) + [one.attempts[0].need for one in job.held if not one.is_surplus]
 
@@ -92,10 +96,17 @@ class _Decision:
         # What a job holds that cannot be completed on these nodes counts like any running job.
         possible = [job for job in jobs if self._is_possible(job)]
         self._later = self._without(possible)
-        stuck = [job for job in possible if job.missing and not self._admit(job, possible)]
-        for job in stuck:
-            self.verdict.waits[job.id] = "the nodes that it needs go to other jobs with components first"
-            self._release_unstarted(job)
+        refused: dict[str, str] = {}  # a sweep queues many equal jobs, and each search may look at all nodes
+        stuck = []
+        for job in (job for job in possible if job.missing):
+            if not job.held and (kind := _kind(job)) in refused:
+                self.verdict.waits[job.id] = refused[kind]
+            elif not self._admit(job, possible):
+                self.verdict.waits[job.id] = "the nodes that it needs go to other jobs with components first"
+                self._release_unstarted(job)
+                stuck.append(job)
+            if not job.held and isinstance(reason := self.verdict.waits[job.id], str):
+                refused[kind] = reason
         self._break_deadlock([job for job in stuck if job.has_started])
 
     def _without(self, jobs: Iterable[Incomplete]) -> Room:

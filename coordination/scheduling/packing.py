@@ -64,7 +64,9 @@ class Room:
         return Spot(need, name, tuple(free[: need.gpus]))
 
     def fitting(self, need: Need, most: int, without: Collection[str] = ()) -> list[str]:
-        return list(islice((name for name in self.nodes if name not in without and self.spot(need, name)), most))
+        """Up to `most` nodes on which the need fits."""
+        usable = (name for name, slots in self._slots.items() if slots > 0 and name not in without)
+        return list(islice((name for name in usable if self.nodes[name].fitting(need) is not None), most))
 
     def pack(self, needs: Sequence[Need], without: Collection[str] = ()) -> list[Spot] | None:
         """Spots for all of these needs, on nodes that are not in `without`. The room is unchanged afterwards.
