@@ -25,7 +25,6 @@ from coordination.jobs.features import FEATURES, GANG_KEY, needed_by
 from coordination.jobs.fields import ALWAYS_SENT, SENT
 from coordination.jobs.lane import ONE_CPU, Head, lane_key, with_features
 from coordination.leader import trust_rules
-from coordination.scheduling.component_lanes import ComponentLanes
 from coordination.leader.endings import Endings
 from coordination.leader.leases import Exit, Lease, LeaseTable
 from coordination.leader.route_checks import RouteChecks
@@ -35,6 +34,7 @@ from coordination.queue.claimed import Claimed
 from coordination.queue.pending_lanes import ChangedLanes, ReadyLane
 from coordination.queue.specs import StoredSpec
 from coordination.reads.reader import HeldRow
+from coordination.scheduling.component_lanes import ComponentLanes
 from coordination.scheduling.fit import NO_END, Need, Offer, need_of
 from coordination.scheduling.late_features import LateFeatures
 from coordination.scheduling.planner import Assignment, Lane, Plan, Planner, spared_until

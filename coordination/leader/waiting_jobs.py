@@ -58,10 +58,10 @@ class WaitingJobs:
             return "no leader is known, and only the leader places jobs"
         if ending := self._leader.rounds.endings.workers(record["number"]):
             return f"its last attempt is still ending on {', '.join(ending)}"
-        before, placed = self.components.explain(record) if record.get("component") else ("", record)
+        before, placed, reason = self.components.explain(record) if record.get("component") else ("", record, "")
         if placed is None:
-            return before
-        reason = self._why_not_placed(placed, ahead, {} if cache is None else cache)
+            return before + reason
+        reason = reason or self._why_not_placed(placed, ahead, {} if cache is None else cache)
         for supply in self._leader.hooks.node_supplies:
             reason = supply.explain(reason, placed)
         return before + reason

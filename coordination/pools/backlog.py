@@ -40,6 +40,10 @@ class Backlog:
             if jobs := allowance.take(lane, _still_pending(counts, soon_ms)):
                 minds_routes = planner.gangs.pools_see_gaps and not planner.gangs.ignores_routes(lane.need)
                 found.append(Waiting(need, jobs, lane.bound_ms, planner.gangs.are_apart if minds_routes else None))
+        for lanes in planner.unplaceable:
+            first, *others = (Waiting(without_hints(lane.need)[-1], 1, lane.bound_ms) for lane in lanes)
+            if all(allowance.take(lane, 1) for lane in lanes):
+                found.append(first._replace(beside=tuple(others)))
         return found
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from coordination.pools.facts import Room, Waiting
 from coordination.scheduling.routes import first_group
@@ -34,7 +34,10 @@ def plan(backlog: Sequence[Waiting], rooms: dict[str, Room], supplies: Iterable[
     """`rooms` are the present and coming nodes, in the order in which they are to be used. Changes its arguments."""
     packing = _Packing(rooms, sorted(supplies, key=lambda one: (bool(one.delayed), one.price, one.pool)))
     for waiting in backlog:
-        if waiting.need.nodes == 1:
+        if waiting.beside:
+            trial = packing.copy()  # machines for only some components would stay idle
+            packing = trial if all(map(trial.add_gang, (waiting, *waiting.beside))) else packing
+        elif waiting.need.nodes == 1:
             packing.add_jobs(waiting)
         else:
             for _ in range(waiting.jobs):
@@ -47,6 +50,14 @@ class _Packing:
     def __init__(self, rooms: dict[str, Room], supplies: list[Supply]) -> None:
         self._rooms, self._supplies = rooms, supplies
         self.demand = Demand()
+
+    def copy(self) -> _Packing:
+        def copies(rooms: dict[str, Room]) -> dict[str, Room]:
+            return {name: room.copy() for name, room in rooms.items()}
+
+        made = _Packing(copies(self._rooms), [replace(one, delayed=copies(one.delayed)) for one in self._supplies])
+        made.demand = Demand(self.demand.new.copy(), self.demand.wanted.copy())
+        return made
 
     def add_jobs(self, waiting: Waiting) -> None:
         left = self._fill(self._rooms, waiting, waiting.jobs)

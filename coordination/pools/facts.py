@@ -13,12 +13,14 @@ from coordination.scheduling.trust import NO_RULES, Trust
 
 class Waiting(NamedTuple):
     """Equal pending jobs. `bound_ms` is how long each may run, or 0 if there is no limit. `are_apart` is set for
-    gangs that must avoid missing routes, and takes the names of two nodes."""
+    gangs that must avoid missing routes, and takes the names of two nodes. A job's other components are
+    `beside` it."""
 
     need: Need
     jobs: int
     bound_ms: int = 0
     are_apart: Callable[[str, str], bool] | None = None
+    beside: tuple[Waiting, ...] = ()
 
 
 @dataclass(slots=True)

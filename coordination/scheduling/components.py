@@ -20,6 +20,8 @@ from coordination.scheduling.planner import Planner
 from coordination.scheduling.quotas import OVER_QUOTA, Amounts
 from coordination.scheduling.running_usage import Running
 
+NOT_TOGETHER = f"each fits alone, but they do not fit together, {NEVER_FITS}"
+
 
 class Missing(NamedTuple):
     """The pending copy that a component without a node gets first."""
@@ -27,6 +29,7 @@ class Missing(NamedTuple):
     name: str
     seq: int
     need: Need
+    bound_ms: int
 
 
 class Held(NamedTuple):
@@ -58,6 +61,7 @@ class Verdict:
     permits: dict[int, Permit] = field(default_factory=dict)  # by the number of a copy
     waits: dict[str, Missing | str] = field(default_factory=dict)  # by job: the copy that comes next, or why none does
     releases: dict[str, list[str]] = field(default_factory=dict)  # the copies that must make way, by the job that waits
+    unplaceable: list[Incomplete] = field(default_factory=list)  # they need further nodes
     is_starting: bool = False  # some job fits now
 
 
@@ -115,19 +119,18 @@ class _Decision:
         return room
 
     def _is_possible(self, job: Incomplete) -> bool:
-        """If it is not, the planner gets copies that it cannot place, for pools to rent machines for."""
+        """Whether the job fits on the present nodes when they are idle."""
         if not job.missing:
             return True
         verdict, needs = self.verdict, _all_needs(job)
         if not _is_within(self._planner.quotas.limits(job.user), needs):
             verdict.waits[job.id] = f"{OVER_QUOTA}, which an admin must raise: it does not allow them together"
         elif unfit := [one for one in job.missing if self._idle.pack([one.need]) is None]:
-            verdict.permits |= dict.fromkeys((one.seq for one in unfit), Permit(frozenset(), False))
+            verdict.unplaceable.append(job)
             verdict.waits[job.id] = unfit[0]
         elif self._idle.pack(needs) is None:
-            hardest = self._hardest(job, self._idle)
-            verdict.permits[hardest.seq] = Permit(frozenset(self._idle.nodes), False)
-            verdict.waits[job.id] = f"each fits alone, but they do not fit together, {NEVER_FITS}"
+            verdict.unplaceable.append(job)
+            verdict.waits[job.id] = NOT_TOGETHER
         else:
             return True
         self._release_unstarted(job)

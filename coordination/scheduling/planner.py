@@ -234,6 +234,7 @@ class Planner:
         self.gangs, self._routes_version = Gangs(candidates), 0
         self._waiting: dict[int, _Waiting] = {}
         self._fresh: dict[int, None] = {}  # lanes that have been set since the last round
+        self.unplaceable: list[list[Lane]] = []  # for pools: the components of each job that needs further nodes
         self._completing: dict[int, None] = {}  # see `Lane.completes`
         self.shelves = Shelves()
         self.safety_net = SafetyNet()

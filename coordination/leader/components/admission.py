@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
 from heapq import nsmallest
-from typing import cast
+from typing import NamedTuple, cast
 
 from coordination.errors import Refused
 from coordination.jobs.lane import lane_key, shown_hints, shown_requires
@@ -18,14 +18,23 @@ from coordination.jobs.states import IN_PROGRESS
 from coordination.leader.core import LeaderCore
 from coordination.queue import commands as c
 from coordination.queue.pending_lanes import ReadyLane
-from coordination.reads.components import ComponentJob
-from coordination.scheduling.components import Held, Incomplete, Missing, Verdict, decide
+from coordination.reads.components import ComponentJob, Copy
+from coordination.scheduling.components import NOT_TOGETHER, Held, Incomplete, Missing, Verdict, decide
 from coordination.scheduling.fit import need_of
+from coordination.scheduling.planner import Lane
 from coordination.scheduling.running_usage import Running
 
 MOST_QUEUED = 100  # jobs without a node that one review considers
 PATIENCE_MS = 10_000  # how long a job must be blocked before attempts make way for it
 TOGETHER = "its job starts when one copy of each component fits"
+
+
+class Explanation(NamedTuple):
+    """`before` is followed by `reason`, or else by the reason why a job with the record `placed` is pending."""
+
+    before: str
+    placed: JobRecord | None = None
+    reason: str = ""
 
 
 class Admission:
@@ -62,6 +71,10 @@ class Admission:
         ]
         incomplete.sort(key=lambda job: self._order(lanes[job.id], running[job.id], job.has_started))
         self._verdict = decide(incomplete, leader.rounds.planner) if incomplete else Verdict()
+        leader.rounds.planner.unplaceable = [
+            [Lane(number=0, need=one.need, user=job.user, bound_ms=one.bound_ms) for one in job.missing]
+            for job in self._verdict.unplaceable
+        ]
         if held_back.set({id for id, job in self._jobs.items() if job.is_placed}, self._verdict.permits):
             leader.rounds.read_lanes_again()
         await self._make_way()
@@ -102,7 +115,12 @@ class Admission:
         for lane in sorted(lanes, key=lambda lane: -lane.heads[0].seq):
             need = rounds.need_of_lane(lane.requires)
             head = min(lane.heads, key=lambda head: head.seq in rounds.endings)
-            pending[need.component] = Missing(need.component, head.seq, rounds.planner.candidates.could(need) or need)
+            pending[need.component] = Missing(
+                need.component,
+                head.seq,
+                rounds.planner.candidates.could(need) or need,
+                lane_key(lane.requires).bound_ms,
+            )
         names = [name for name, one in job.components.items() if not one.is_placed and name not in oldest]
         missing = [pending[name] for name in names] if pending.keys() >= set(names) else []
         copies = [copy for one in job.components.values() for copy in one.copies]
@@ -141,28 +159,25 @@ class Admission:
         """An attempt whose process has exited keeps its result."""
         await self._leader.release_in_progress([id for id in ids if not self._leader.rounds.exits_of(id)], reason)
 
-    def explain(self, record: JobRecord) -> tuple[str, JobRecord | None]:
-        """The start of the reason why a copy is pending, and the record whose placement explains the rest."""
+    def explain(self, record: JobRecord) -> Explanation:
+        """Why a copy is pending."""
         assert record["component"] is not None
         id, own = record["component"]["job"], record["component"]["name"]
         if (job := self._jobs.get(id)) is None:
-            return f"{TOGETHER}, and it waits for its turn", None
+            return Explanation(f"{TOGETHER}, and it waits for its turn")
         waits = self._verdict.waits.get(id)
         if isinstance(waits, str):
-            return f"{TOGETHER}; {waits}", None
+            return Explanation(f"{TOGETHER}; ", record if waits == NOT_TOGETHER else None, waits)
         if waits is None and not job.is_placed:
-            late = (name for name, one in job.components.items() if not any(c.state != "waiting" for c in one.copies))
-            return f"{TOGETHER}, and {next(late, 'one of them')} is not due yet", None
-        name = waits.name if waits else own
-        copies = job.components[name].copies
-        copy = next((copy for copy in copies if copy.seq == (waits.seq if waits else record["number"])), None)
-        return "" if name == own else f"{TOGETHER}; {name}: ", _placed_as(
-            record, copy.requires, copy.seq
-        ) if copy else record
+            late = (name for name, one in job.components.items() if all(c.state == "waiting" for c in one.copies))
+            return Explanation(f"{TOGETHER}, and {next(late, 'one of them')} is not due yet")
+        name, number = (waits.name, waits.seq) if waits else (own, record["number"])
+        placed = next((_placed_as(record, copy) for copy in job.components[name].copies if copy.seq == number), record)
+        return Explanation("" if name == own else f"{TOGETHER}; {name}: ", placed)
 
 
-def _placed_as(record: JobRecord, lane: str, number: int) -> JobRecord:
-    need = need_of(lane)
-    hints = shown_hints(lane) | {"part_of": need.shape["part_of"]}
-    changes = {"requires": shown_requires(lane), "placement_hints": hints, "nodes": need.nodes, "number": number}
-    return cast(JobRecord, {**record, **changes})
+def _placed_as(record: JobRecord, copy: Copy) -> JobRecord:
+    need = need_of(copy.requires)
+    hints = shown_hints(copy.requires) | {"part_of": need.shape["part_of"]}
+    changes = {"requires": shown_requires(copy.requires), "placement_hints": hints, "nodes": need.nodes}
+    return cast(JobRecord, {**record, **changes, "number": copy.seq})

@@ -10,8 +10,12 @@ import pytest
 
 from coordination.errors import InvalidInput, Refused
 from coordination.leader import attempt_ends
+from coordination.pools import demand
+from coordination.pools.backlog import Backlog, free_soon
+from coordination.pools.facts import Room
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
+from coordination.scheduling.fit import Node
 from tests.unit.coordination.leader.components_cluster import Cluster, component
 from tests.unit.coordination.leader.test_new_leader import leading
 
@@ -319,11 +323,19 @@ async def test_urgent_copies_do_not_preempt_their_own_learner(cluster: Cluster) 
     assert (cluster.record(learner)["state"], cluster.record(learner)["attempt"]) == ("running", 1)
 
 
-async def test_pools_see_what_the_job_lacks(cluster: Cluster) -> None:
-    cluster.add_node("a", gpus=1)
+@pytest.mark.parametrize(("own", "allowed", "rented"), [(0, 1, 0), (0, 5, 2), (1, 1, 1)])
+async def test_pool_rents_machines_for_all_components_or_none(
+    cluster: Cluster, own: int, allowed: int, rented: int
+) -> None:
+    cluster.add_node("a", gpus=own)
     await cluster.post(*PAIR)
     await cluster.run_for(3)
-    assert [(lane.need.gpus, lane.count) for lane in cluster.dispatcher.rounds.planner.lanes.values()] == [(1, 1)]
+    planner, now = cluster.dispatcher.rounds.planner, cluster.clock.mono
+    cluster.add_node("template", gpus=1)
+    template = Room(Node.of(cluster.workers["template"].total), 8)
+    backlog = Backlog().look(planner, [template], now, 0)
+    found = demand.plan(backlog, {"a": free_soon(planner, "a", now, 0)}, [demand.Supply("pool", template, allowed)])
+    assert found.new["pool"] == rented
 
 
 # -- submission --------------------------------------------------------------------------------------------------------

@@ -23,6 +23,10 @@ from tests.unit.coordination.leader.components_cluster import Cluster, component
 from tests.unit.coordination.leader.test_new_leader import leading
 
 STEP_SECONDS, FAULTY_STEPS, MOST_CALM_STEPS = 4, 50, 600
+SEEDS = [
+    pytest.param(seed, marks=pytest.mark.campaign("properties") if seed >= 8 else ())
+    for seed in range(int(os.environ.get("P2P_COMPONENT_SEEDS", "150")))
+]
 
 
 def generated_job(rng: random.Random, nodes: int) -> list[dict[str, Any]]:
@@ -78,7 +82,7 @@ def is_settled(cluster: Cluster, id: str) -> bool:
     return record["state"] in FINISHED or NEVER_FITS in why or "which an admin must raise" in why
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("P2P_COMPONENT_SEEDS", "12"))))
+@pytest.mark.parametrize("seed", SEEDS)
 async def test_no_component_outlasts_its_job_and_no_jobs_wait_for_each_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
