@@ -143,6 +143,7 @@ class Lease:
     component: ComponentField | None = None
     report: ComponentReport | None = None  # the newest, and when it arrived
     reported_at: int = 0
+    first_reported_at: int = 0  # when it began to wait for the other components
 
     def readiness_now(self) -> Readiness:
         """A service that is being preempted gets no new connections."""

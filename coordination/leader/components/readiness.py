@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Sequence
+from itertools import chain
 from typing import NamedTuple
 
 from coordination.jobs.states import IN_PROGRESS
 from coordination.leader.core import LeaderCore
 from coordination.leader.leases import ComponentReport, Lease
-from coordination.reads.components import Component, ComponentJob
+from coordination.reads.components import Component, ComponentJob, Copy
 
 SILENT_MS = 5_000  # older reports let no attempt start
 SETTLE_MS = 500  # a report that arrives this soon after a failure may describe the time before it
@@ -51,6 +52,8 @@ class Answer(NamedTuple):
 class ComponentReadiness:
     def __init__(self, leader: LeaderCore) -> None:
         self._leader = leader
+        self._jobs: dict[str, ComponentJob | None] = {}  # as of the entry `_index`, for all nodes of a job
+        self._index = -1
 
     async def exchange(self, worker: str, reports: Sequence[ComponentReport]) -> list[Answer]:
         """Records the reports, and responds to those of attempts in progress. Releases the attempts that cannot be
@@ -59,16 +62,17 @@ class ComponentReadiness:
         leader.check_leads()
         leader.note_contact(worker)
         leases = [lease for report in reports if (lease := _record(leader, worker, report))]
-        ids = {lease.component["job"] for lease in leases if lease.component}
-        jobs = await leader.ask(lambda reader: {id: reader.component_job(id) for id in ids})
+        if self._index != leader.state.applied_index:
+            self._index, self._jobs = leader.state.applied_index, {}
+        jobs = self._jobs
+        if ids := {lease.component["job"] for lease in leases if lease.component} - jobs.keys():
+            jobs |= await leader.ask(lambda reader: {id: reader.component_job(id) for id in ids})
         answers, interrupted = [], dict[str, list[str]]()
         for lease in leases:
             assert lease.component is not None and lease.report is not None
             if (job := jobs[lease.component["job"]]) is None or leader.leases.of(worker, lease.job) is not lease:
                 continue
-            answers.append(
-                Answer(lease.job, lease.attempt, _waits(leader, job, lease), list(_ports(leader, job, lease)))
-            )
+            answers.append(Answer(*lease.report[:2], _waits(leader, job, lease), list(_ports(leader, job, lease))))
             if lease.report.runs and not lease.component["reconnects"] and (name := _cut_off_from(leader, job, lease)):
                 interrupted.setdefault(name, []).append(lease.job)
         for name, copies in interrupted.items():
@@ -95,15 +99,14 @@ async def needed_is_down(leader: LeaderCore, job_id: str) -> str:
     if (job := await leader.ask(lambda reader: reader.component_job(field["job"]))) is None:
         return ""
     for _ in range(round((SETTLE_MS + SILENT_MS) / LOOK_MS)):
-        servers = (
-            lease for one in _needed(job, own) if _not_ready(leader, one, since) for lease in _leases(leader, one)
-        )
-        awaited = (lease.worker for lease in (*members, *servers) if lease.reported_at < since)
+        servers = (_leases(leader, one) for one in _needed(job, own) if _not_ready(leader, one, since))
+        awaited = (lease.worker for lease in chain(members, *servers) if lease.reported_at < since)
         if all(leader.mono_ms() - leader.last_heard_at(worker) >= SILENT_MS for worker in awaited):
             break
         await asyncio.sleep(LOOK_MS / 1000)
     job = await leader.ask(lambda reader: reader.component_job(field["job"])) or job
-    down = [one.name for one in _needed(job, own) if _not_ready(leader, one, since) or _has_restarted(job, one, own)]
+    claimed_at = max((copy.token for copy in _own(job, own)), default=0)
+    down = [one.name for one in _needed(job, own) if _not_ready(leader, one, since) or one.restarted_at > claimed_at]
     return next(filter(None, [*down, *(_cut_off_from(leader, job, lease) for lease in members)]), "")
 
 
@@ -111,6 +114,7 @@ def _record(leader: LeaderCore, worker: str, report: ComponentReport) -> Lease |
     if (lease := leader.leases.of_attempt(worker, report.job, report.attempt)) is None or lease.component is None:
         return None
     lease.report, lease.reported_at = report, leader.mono_ms()
+    lease.first_reported_at = lease.first_reported_at or lease.reported_at
     return lease
 
 
@@ -130,10 +134,9 @@ def _waits(leader: LeaderCore, job: ComponentJob, lease: Lease) -> str:
         return ""
     if unplaced := [one.name for one in job.components.values() if not one.is_placed]:
         return f"waiting until one copy of {unplaced[0]} is placed"
-    own = job.component_of(lease.job)
-    if own is not None and any(job.is_outdated(copy) for copy in own.copies if copy.id == lease.job):
+    if any(map(job.is_outdated, _own(job, lease))):
         return "waiting to restart it, because a component that it needs has restarted"
-    since = leader.mono_ms() - SILENT_MS
+    since = max(leader.mono_ms() - SILENT_MS, lease.first_reported_at)
     return next((f"waiting for {why}" for one in _needed(job, lease) if (why := _not_ready(leader, one, since))), "")
 
 
@@ -178,6 +181,5 @@ def _cut_off_from(leader: LeaderCore, job: ComponentJob, lease: Lease) -> str:
     return next((one.name for one in _ports(leader, job, lease) if one.mode not in (DIRECT, UNKNOWN)), "")
 
 
-def _has_restarted(job: ComponentJob, needed: Component, lease: Lease) -> bool:
-    own = job.component_of(lease.job)
-    return own is not None and any(needed.restarted_at > copy.token for copy in own.copies if copy.id == lease.job)
+def _own(job: ComponentJob, lease: Lease) -> list[Copy]:
+    return [copy for one in job.components.values() for copy in one.copies if copy.id == lease.job]

@@ -38,10 +38,6 @@ class Forward:
         self._listeners: dict[socket.socket, asyncio.Task[None]] = {}
         self.connections: set[asyncio.Task[Any]] = set()
 
-    @property
-    def listens(self) -> bool:
-        return bool(self._listeners)
-
     async def point_to(self, target: NeededPort) -> None:
         """Raises OSError if the port is taken."""
         before = self._target or target
@@ -100,16 +96,12 @@ class Forward:
                         return
                 finally:
                     if stream is not None:
-                        await _close(stream)
+                        with suppress(TimeoutError):
+                            async with asyncio.timeout(CLOSE_SECONDS):
+                                await byte_streams.close(stream)
                 await asyncio.sleep(AGAIN_SECONDS)
                 if not self._listeners:
                     return
-
-
-async def _close(stream: ByteStream) -> None:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(CLOSE_SECONDS):
-            await byte_streams.close(stream)
 
 
 def check_free(port: int, hosts: Iterable[str] = ("0.0.0.0", "::")) -> None:  # noqa: S104 - it does not listen

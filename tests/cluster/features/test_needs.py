@@ -8,6 +8,7 @@ from __future__ import annotations
 import signal
 import socket
 import sys
+from contextlib import suppress
 
 import pytest
 
@@ -33,13 +34,16 @@ while True:
 """
 # Connects without a retry, and crashes if its second connection breaks.
 CLIENT = """
-import socket, sys
+import socket, sys, time
 first, second = (socket.create_connection(("localhost", int(sys.argv[1]))) for _ in range(2))
 first.sendall(bytes(3_000_000))
 first.shutdown(socket.SHUT_WR)
 print(first.makefile().read(), flush=True)
-second.recv(1)
-sys.exit(1)
+try:
+    second.recv(1)
+finally:
+    while sys.argv[2] == "True":  # it would reconnect
+        time.sleep(1)
 """
 
 
@@ -57,15 +61,15 @@ def submit(nodes, tmp_path):
     """Submits a server and a client, and returns their ids."""
     own, firsts = nodes["n1"], []
 
-    def submit(port, server_node, client_node, host="127.0.0.2"):
+    def submit(port, server_node, client_node, host="127.0.0.2", *, reconnects=False):
         server = {
             "command": [sys.executable, "-c", SERVER, host, str(port), str(tmp_path / "go")],
             "component": {"name": "server", "ports": [port]},
             "requires": {"node": server_node, "cpus": 0},
         }
         client = {
-            "command": [sys.executable, "-c", CLIENT, str(port)],
-            "component": {"name": "client", "of": "#0", "needs": ["server"]},
+            "command": [sys.executable, "-c", CLIENT, str(port), str(reconnects)],
+            "component": {"name": "client", "of": "#0", "needs": ["server"], "reconnects": reconnects},
             "requires": {"node": client_node, "cpus": 0},
             "max_attempts": 1,
         }
@@ -129,7 +133,26 @@ def test_client_of_a_server_on_loopback_needs_no_forward_and_outlives_its_node(n
 
 
 @pytest.mark.campaign("crashes")
-def test_taken_port_fails_both_attempts_and_names_the_program(nodes, submit):
+def test_forward_returns_for_an_adopted_client_that_reconnects(nodes, submit, tmp_path):
+    """Both ends are on the untrusted node, so its anchor relays."""
+    own, port = nodes["n1"], free_port()
+    (tmp_path / "go").touch()
+    _, client = submit(port, "guest", "guest", reconnects=True)
+    wait_until(lambda: has_result(own, client, 1))
+    nodes["guest"].kill(signal.SIGKILL)
+    nodes["guest"].start()
+
+    def responds():
+        with suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port), HUNG) as connection:
+            connection.shutdown(socket.SHUT_WR)
+            return connection.recv(9) == b"0"
+
+    wait_until(responds)
+    assert (own.job(client)["state"], own.job(client)["attempt"]) == ("running", 1)
+
+
+@pytest.mark.campaign("crashes")
+def test_taken_port_fails_the_attempt_and_names_the_program(nodes, submit):
     own, port = nodes["n1"], free_port()
     with socket.create_server(("127.0.0.1", port)) as foreign:
         server, _ = submit(port, "n1", "guest")

@@ -82,6 +82,14 @@ async def test_attempt_waits_until_a_recent_report_shows_all_ports(job):
     assert await job.waits() == "waiting for learner, which is exiting"
 
 
+async def test_report_from_before_the_wait_lets_no_attempt_start(job):
+    """A player that is restarted because the learner's host has lost power is back within a second."""
+    await job.start()
+    await job.listens(PORT)
+    job.cluster.clock.advance(1)
+    assert await job.waits() == "waiting for a report on learner from gpu"
+
+
 async def test_no_attempt_starts_while_a_component_has_no_copy_placed(job):
     await job.start()
     job.cluster.power_off("gpu")

@@ -36,6 +36,9 @@ class Wire:
         self.interrupted, self.may_reset = asyncio.Event(), asyncio.Event()
         self.requests, self.refusals = [], 0
 
+    def listens(self):
+        return any(one.port == self.target.port for one in listening([os.getpid()]))
+
     async def on_interrupt(self):
         self.interrupted.set()
         await self.may_reset.wait()
@@ -163,10 +166,16 @@ async def test_broken_stream_resets_the_client_only_after_the_interruption_is_ha
         assert await reading == "reset"
 
 
+async def test_stream_probes_an_idle_peer(wire):
+    async with wire.session.ws_connect(wire.url) as connection:
+        OverWebSocket(connection).keep_alive()
+        assert connection.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 10
+
+
 async def test_connection_waits_until_the_other_node_accepts_it(wire):
     wire.refusals = 2
     client, server = await wire.pair()
-    assert await asyncio.gather(act(client, "asks", 1), act(server, "responds", 2)) != ["reset"] * 2
+    assert "reset" not in await asyncio.gather(act(client, "asks", 1), act(server, "responds", 2))
     assert not wire.interrupted.is_set()
 
 
@@ -174,9 +183,9 @@ async def test_connections_outlast_the_listener_but_not_the_attempt(wire):
     client, server = await wire.pair()
     with client, server:
         await wire.forward.point_to(wire.target._replace(mode=UNKNOWN))
-        assert wire.forward.listens
+        assert wire.listens()
         await wire.forward.point_to(wire.target._replace(mode=DOWN))
-        assert not wire.forward.listens
+        assert not wire.listens()
         server.send(b"x")
         assert await asyncio.get_running_loop().sock_recv(client, 1) == b"x"
         await wire.forward.point_to(wire.target._replace(mode=DIRECT, attempt=2))
@@ -193,7 +202,7 @@ async def test_foreign_server_on_either_loopback_address_takes_the_port(wire, ho
         pytest.skip("this machine has no IPv6")
     with foreign, pytest.raises(OSError, match="in use"):
         await wire.forward.point_to(wire.target._replace(mode=mode))
-    assert not wire.forward.listens
+    assert not wire.listens()
 
 
 def test_connection_in_time_wait_does_not_take_a_port():
