@@ -19,7 +19,7 @@ SETTINGS = (*(key for key, what in _AFFECTS.items() if what is Affects.RUN), "ow
 # The keys of a spec that do not affect a job's outputs. Any other key counts, so a new field never gives stale results.
 NOT_IN_KEY = {key for key, what in _AFFECTS.items() if what is Affects.NOTHING}
 NOT_IN_KEY |= {*SETTINGS, "template", "publisher", "awaits", "indirect", images.BATCH}
-NOT_IN_KEY |= {"untrusted_attempts", "untrusted_input", "untrusted_author"}
+NOT_IN_KEY |= {"untrusted_attempts", "untrusted_input", "untrusted_author", "untrusted_component"}
 PREFIX = "cache:"  # of the unique key of a job with `cache`
 TRACE_VARIABLE = "TRACEPARENT"  # differs in each request
 _KEY = re.compile(rf"({PREFIX}[0-9a-f]{{40}})(?:/\w+)?")

@@ -19,6 +19,7 @@ from coordination.leader import quota_rules, trust_rules
 from coordination.leader.attempt_reports import AttemptReports
 from coordination.leader.attempts import Attempts
 from coordination.leader.components.admission import Admission
+from coordination.leader.components.following import Following
 from coordination.leader.components.readiness import ComponentReadiness
 from coordination.leader.core import LeaderCore
 from coordination.leader.file_queries import FileQueries
@@ -64,7 +65,7 @@ class Dispatcher(LeaderCore):
         self.results = Results(self, self.attempts, self.hangs)
         self.heartbeats = Heartbeats(self, self.attempts, self.results, self.maintenance)
         self.reports = AttemptReports(self)
-        self.file_queries = FileQueries(self, self.maintenance)
+        self.file_queries = FileQueries(self, self.maintenance, lambda: self.following.roots())  # noqa: PLW0108
         self.operator = OperatorCommands(self, self.maintenance, self.waiting)
         self.retention = Retention(self)
         self._unsubscribe: Callable[[], None] = lambda: None
@@ -76,8 +77,9 @@ class Dispatcher(LeaderCore):
         self.leases = LeaseTable(lease_ms=self.lease_ms)
         self.rounds = self.placement.new_rounds()
         self.files = FileHolders(self.hooks.missing_files_changed)
-        self.grants = Grants(self)
         self.waiting.components = Admission(self)
+        self.following = Following(self)
+        self.grants = Grants(self, self.following.roots)
         self.snapshots = SnapshotRecorder(self, self._note_snapshot)
 
     def _note_snapshot(self, job: str, members: list[Snapshot]) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.cached_trees import GATHER_SECONDS, CacheReport, Request, Turn
@@ -14,8 +14,8 @@ from coordination.leader.node_maintenance import NodeMaintenance
 
 
 class FileQueries:
-    def __init__(self, leader: LeaderCore, maintenance: NodeMaintenance) -> None:
-        self._leader, self._maintenance = leader, maintenance
+    def __init__(self, leader: LeaderCore, maintenance: NodeMaintenance, followed: Callable[[], set[str]]) -> None:
+        self._leader, self._maintenance, self._followed = leader, maintenance, followed
 
     async def report_files(self, report: FilesReport) -> bool:
         """See `FileHolders.report`."""
@@ -42,7 +42,7 @@ class FileQueries:
 
     async def needed(self, roots: Sequence[str]) -> set[str]:
         """The trees among `roots` that a name or a job needs."""
-        return await self._leader.ask(lambda reader: reader.files.needed(roots))
+        return await self._leader.ask(lambda reader: reader.files.needed(roots)) | self._followed().intersection(roots)
 
     async def surplus(self, node: str, roots: Sequence[str], *, named: bool) -> set[str]:
         """See `surplus_on`."""

@@ -6,7 +6,7 @@ which trees the node has deposited (`p2p.filestore.untrusted`). A node repeats a
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, NamedTuple, TypeVar
@@ -40,8 +40,8 @@ class _Given:
 
 
 class Grants:
-    def __init__(self, leader: LeaderCore) -> None:
-        self._leader = leader
+    def __init__(self, leader: LeaderCore, followed: Callable[[str], set[str]]) -> None:
+        self._leader, self._followed = leader, followed
         self._by_node: dict[str, _Given] = {}
 
     def _of(self, node: str) -> _Given:
@@ -74,12 +74,12 @@ class Grants:
     # -- trees ---------------------------------------------------------------------------------------------------------
 
     async def readable(self, node: str) -> set[str]:
-        """The trees of the jobs that the node has now."""
+        """The trees of the jobs that the node has now, and of the folders that they follow."""
         if not (jobs := list(self._leader.leases.by_worker.get(node, ()))):
             return set()
         tags = self._preferred_files(node)
         cached = {root for root, matched in self._of(node).offered.items() if matched & tags}
-        return cached | await self._leader.ask(lambda reader: reader.granted.trees(jobs))
+        return cached | self._followed(node) | await self._leader.ask(lambda reader: reader.granted.trees(jobs))
 
     def cache_offers(self, node: str, key: str, rejected: Collection[str]) -> tuple[CacheOffer, ...]:
         """The entries of this key that trusted nodes have used for jobs like those of the node."""

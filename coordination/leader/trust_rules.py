@@ -111,6 +111,9 @@ def cause_of(job: Claimed) -> Cause | None:
         remedy = "to avoid that, submit the jobs that produce it with --trusted-only"
         return Cause(f"its input {path!r} derives from an untrusted node", remedy)
     if (mark := spec.get(origins.ATTEMPTS)) and (cause := mark["cause"] if mark["seen"] == job.attempt else "files"):
+        if cause == "components":
+            origin = f"the untrusted node {mark['node']}" if mark["node"] else "an input from an untrusted node"
+            return Cause(f"a component of its job has used {origin}", "to avoid that, set trusted_only for all of them")
         what = "its gang includes" if cause == "gang" else "it starts from files that derive from"
         return Cause(f"{what} the untrusted node {mark['node']}", "to avoid that, submit it again with --trusted-only")
     return None

@@ -3,21 +3,26 @@
 The leader writes `INPUT` and `AUTHOR` when it pins a job's files. The queue writes `ATTEMPTS` in the entry that claims
 an attempt, so the mark precedes whatever that attempt leaves, and outlasts the node. A published version gets `TAG`,
 which outlasts the job.
+
+The components of a job exchange files and data while they run. Once one of them is marked, `COMPONENT` in the first one
+marks all attempts from then on, with those that are in progress.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, Literal
 
-from coordination.queue import specs
+from coordination.queue import specs, traits
 from coordination.queue.claimed import Claimed
-from coordination.queue.specs import UntrustedAttempts
+from coordination.queue.specs import UntrustedAttempts, UntrustedComponent
 from coordination.queue.tables.access import UNTRUSTED_NODE, AccessReads
 
 ATTEMPTS: Final = "untrusted_attempts"
 INPUT: Final = "untrusted_input"
 AUTHOR: Final = "untrusted_author"
+COMPONENT: Final = "untrusted_component"
 ANY = b'"untrusted_'  # searching for it saves parsing the specs of other jobs
 TAG = "from-untrusted-node"
 
@@ -28,6 +33,10 @@ _FIRST_UNTRUSTED = (
     "UNION SELECT attempt, worker FROM stored_logs WHERE seq = ?1) "
     "JOIN access ON kind = ?3 AND name = worker WHERE attempt <= ?2 ORDER BY attempt, worker LIMIT 1"
 )
+_EARLIER_COPIES = (
+    "SELECT seq FROM jobs WHERE (id = ?1 OR (id > ?1 || '.' AND id < ?1 || '/')) "
+    "AND state IN ('claimed', 'running') AND token < ?2 ORDER BY seq"
+)
 
 Run = Callable[..., Any]  # executes a statement
 
@@ -35,10 +44,44 @@ Run = Callable[..., Any]  # executes a statement
 def note_claims(run: Run, jobs: Sequence[Claimed], workers: Sequence[str]) -> list[Claimed]:
     """Marks the attempts that were just claimed on these workers. Returns them with their new specs."""
     untrusted = [name for name in workers if AccessReads(run).body(UNTRUSTED_NODE, name)]
-    return [
+    noted = [
         _noted(run, job, untrusted, len(workers)) if untrusted or job.attempt > 1 or ANY in job.spec else job
         for job in jobs
     ]
+    parts = {n: specs.parsed(job.spec) for n, job in enumerate(noted) if traits.is_component(job.requires)}
+    for n, spec in parts.items():
+        if (mark := spec.get(ATTEMPTS)) and mark["last"] == noted[n].attempt:
+            _mark_components(run, spec["component"]["job"], mark["node"], noted[n].token)
+    for n, spec in parts.items():
+        if whole := specs.parsed(_spec(run, spec["component"]["job"])).get(COMPONENT):
+            marked = _mark_copy(run, noted[n].seq, whole["node"], "components" if len(untrusted) < len(workers) else "")
+            noted[n] = noted[n]._replace(spec=marked)
+    return noted
+
+
+def _spec(run: Run, id: str) -> bytes:
+    return next((spec for (spec,) in run("SELECT spec FROM jobs WHERE id = ?", (id,)).fetchall()), b"{}")
+
+
+def _mark_components(run: Run, id: str, node: str, token: int) -> None:
+    """A process cannot be confined later, so the attempts in progress become outdated if the cluster demands that."""
+    if COMPONENT not in (first := specs.parsed(_spec(run, id))) and first:
+        rules = json.loads(AccessReads(run).body("confinement", "members") or "{}")
+        mark = UntrustedComponent(
+            node=node, confined_at=token if rules.get("enabled") and rules.get("untrusted_code") else 0
+        )
+        run("UPDATE jobs SET spec = ? WHERE id = ?", (specs.changed(_spec(run, id), {COMPONENT: mark}), id))
+        for one in first["component"]["ids"].values():
+            for (seq,) in run(_EARLIER_COPIES, (one, token)).fetchall():
+                _mark_copy(run, seq, node, "components")
+
+
+def _mark_copy(run: Run, seq: int, node: str, cause: Literal["", "components"]) -> bytes:
+    spec, attempt = run("SELECT spec, attempt FROM jobs WHERE seq = ?", (seq,)).fetchone()
+    mark = specs.parsed(spec).get(ATTEMPTS) or UntrustedAttempts(first=attempt, last=0, node="", seen=0, cause="")
+    mark |= {"last": attempt, "seen": attempt, "node": mark["node"] or node, "cause": mark["cause"] or cause}
+    run("UPDATE jobs SET spec = ? WHERE seq = ?", (marked := specs.changed(spec, {ATTEMPTS: mark}), seq))
+    return marked
 
 
 def _noted(run: Run, job: Claimed, untrusted: Sequence[str], nodes: int) -> Claimed:

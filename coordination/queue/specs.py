@@ -44,7 +44,13 @@ class UntrustedAttempts(TypedDict):
     last: int
     node: str  # one such node; empty if only an input has come from one
     seen: int  # the attempt that `cause` is about
-    cause: Literal["", "files", "gang"]  # it restores such files, or only some of its nodes are trusted
+    # It restores such files, or only some nodes of its gang or of its job's components are trusted.
+    cause: Literal["", "files", "gang", "components"]
+
+
+class UntrustedComponent(TypedDict):
+    node: str  # as above
+    confined_at: int  # attempts that were claimed before this entry must restart, to be confined
 
 
 _Sources = TypedDict("_Sources", {"from": dict[str, ReceivedSource]}, total=False)
@@ -75,6 +81,7 @@ class StoredSpec(SpecFields, GridFields, _Sources, total=False):
     own_limit: bool  # the time limit is not that of its kind
     one_cpu: bool  # see `coordination.jobs.lane`
     untrusted_attempts: UntrustedAttempts
+    untrusted_component: UntrustedComponent
     untrusted_input: str  # the path of an input or a source that may come from an untrusted node
     untrusted_author: str  # the member whose job an admin has rerun
 

@@ -8,12 +8,23 @@ from typing import Any, NamedTuple
 from coordination.jobs.compound_fields import ComponentField
 from coordination.jobs.states import FINISHED, IN_PROGRESS
 from coordination.queue import specs
+from coordination.queue.tables.snapshots import FOLLOWED
 
 _LANE = "(SELECT requires FROM shapes s WHERE s.shape = j.shape)"
 _COLUMNS = f"id, seq, state, attempt, token, worker, priority, blockers, {_LANE}"
 _JOB = f"SELECT spec, {_COLUMNS} FROM jobs j WHERE id = ?"  # noqa: S608 - constants
 _ARRAY = "SELECT seq, size, template, finished_ms IS NOT NULL FROM arrays WHERE id = ?"
 _MEMBERS = f"SELECT iif(?2 = 1, spec, NULL), {_COLUMNS} FROM jobs j WHERE seq > ?1 AND seq <= ?1 + ?2"  # noqa: S608
+# A copy that has completed keeps these trees of its last snapshot.
+_FOLLOWED = (
+    "SELECT j.id, s.rank, s.attempt, s.n, t.value ->> 'root' FROM jobs j JOIN snapshots s ON s.seq = j.seq "
+    "AND s.n = (SELECT max(n) FROM snapshots WHERE seq = j.seq) JOIN json_each(CAST(s.body AS TEXT)) t ON t.key = ?2 "
+    "WHERE j.id = ?1 OR (j.id > ?1 || '.' AND j.id < ?1 || '/') ORDER BY j.seq, s.rank"
+)
+_FOLLOWER = (
+    "SELECT j.spec FROM jobs j JOIN jobs f ON f.id = CAST(j.spec AS TEXT) ->> '$.component.job' WHERE j.id = ? "
+    "AND j.token >= coalesce(CAST(f.spec AS TEXT) ->> '$.untrusted_component.confined_at', 0)"
+)
 
 
 class Copy(NamedTuple):
@@ -51,6 +62,7 @@ class ComponentJob(NamedTuple):
 
     id: str
     components: dict[str, Component]
+    confined_at: int = 0  # see `specs.UntrustedComponent`
 
     @property
     def is_placed(self) -> bool:
@@ -62,7 +74,10 @@ class ComponentJob(NamedTuple):
         return next((one for one in self.components.values() if one.id == id.partition(".")[0]), None)
 
     def is_outdated(self, copy: Copy) -> bool:
-        """Whether the copy's newest attempt was claimed before the restart of a component that it restarts with."""
+        """Whether the copy's newest attempt was claimed before the restart of a component that it restarts with,
+        or must restart to be confined."""
+        if copy.state in IN_PROGRESS and copy.token < self.confined_at:
+            return True
         own = self.component_of(copy.id)
         if own is None or own.field["reconnects"] or not copy.attempt:
             return False
@@ -75,10 +90,20 @@ class ComponentJob(NamedTuple):
 def component_job(run: Callable[..., Any], id: str) -> ComponentJob | None:
     """The job whose first component has this id, if it exists. Deleted components are left out."""
     row = run("SELECT spec FROM jobs WHERE id = ?", (id,)).fetchone()
-    field = specs.parsed(row[0]).get("component") if row else None
-    if field is None or field["job"] != id:
+    spec = specs.parsed(row[0] if row else b"{}")
+    if (field := spec.get("component")) is None or field["job"] != id:
         return None
-    return ComponentJob(id, {one.name: one for id in field["ids"].values() if (one := _component(run, id))})
+    confined_at = spec["untrusted_component"]["confined_at"] if "untrusted_component" in spec else 0
+    return ComponentJob(
+        id, {one.name: one for id in field["ids"].values() if (one := _component(run, id))}, confined_at
+    )
+
+
+def followed(run: Callable[..., Any], id: str, path: str) -> list[tuple[str, int, int, int, str]]:
+    """The newest trees for this copy's folder. There are none while it must restart to be confined."""
+    fields = (specs.parsed(spec)["component"] for (spec,) in run(_FOLLOWER, (id,)).fetchall())
+    sources = (field["ids"][field["follow"][path]] for field in fields if path in field["follow"])
+    return [row for source in sources for row in run(_FOLLOWED, (source, FOLLOWED + path)).fetchall()]
 
 
 def _component(run: Callable[..., Any], id: str) -> Component | None:

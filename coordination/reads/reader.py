@@ -59,7 +59,7 @@ from coordination.queue.tables.kept_jobs import RetentionReads
 from coordination.queue.tables.notifications import NotificationReads
 from coordination.reads import confinement, resume_warnings
 from coordination.reads.cached import CachedReads
-from coordination.reads.components import component_job
+from coordination.reads.components import component_job, followed
 from coordination.reads.ended_jobs import EndedJobs, Mark
 from coordination.reads.error_groups import FailedJob, Failure, error_key
 from coordination.reads.experiments.metrics import MetricReads
@@ -176,6 +176,7 @@ class QueueReader:
         self.next_attempts = partial(next_attempts, self._execute)
         self.resume_check = partial(resume_check_table.of_attempt, self._execute)
         self.component_job = partial(component_job, self._execute)
+        self.followed = partial(followed, self._execute)
         self.standings = partial(standings, self._execute)
         self.confinement = partial(attempt_notes.confinement, self._execute)
         self.access = AccessReads(self._execute)

@@ -7,4 +7,5 @@ STDIN_FILE = "stdin"
 IDLE_WARNING = ".idle-warning"  # the node writes one line into it before it stops an idle interactive job
 JUPYTER = ".jupyter"  # a directory with JupyterLab's configuration, and its packages if the job has none
 HUB_VIEW = ".huggingface"  # the Hugging Face cache of a job with hf:// inputs
+FOLLOW = ".p2p-follow"  # the ledgers of followed folders, and their next files
 TEMPORARY = ".p2p-tmp"  # $TMPDIR of a confined job that has a root of its own

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, NotRequired, TypedDict
 
@@ -115,6 +115,16 @@ class ClaimedSpec(SentFields):
     def has_work_folder(self) -> bool:
         """Whether the job gets files in a private working directory."""
         return bool(self.working_dir or self.inputs or self.sources or self.image_start)
+
+    @property
+    def follows(self) -> Collection[str]:
+        """The folders that it gets from other components, relative to its `cwd`."""
+        return self.component["follow"] if self.component else ()
+
+    @property
+    def followed(self) -> Sequence[str]:
+        """The folders that other components get from it."""
+        return self.component.get("followed", ()) if self.component else ()
 
     @property
     def is_like_shell(self) -> bool:

@@ -153,6 +153,8 @@ class Outcome:
     known_failure: tuple[str, str] | None = None  # a last line of stderr, and the cause to report in place of it
     restore_warnings: list[JobWarning] = field(default_factory=list)  # recorded before its process starts
     environment_warnings: list[JobWarning] = field(default_factory=list)  # shown while it runs
+    follow_warnings: dict[str, list[JobWarning]] = field(default_factory=dict)  # likewise, by followed folder
+    last_checks: list[Callable[[], list[JobWarning]]] = field(default_factory=list)  # called after its exit; they block
     warnings: list[JobWarning] = field(default_factory=list)  # all others; see `warn`
     image_note: str = ""  # this and the next are for `image_notes`
     image_hint: str = ""  # what may explain a failure
@@ -287,7 +289,7 @@ class LocalJob:
         cwd = job_environment.folder(spec.cwd, self.home)
         if spec.working_dir:
             return str(self.work / (cwd or ""))
-        if cwd is None and (spec.has_work_folder or spec.output_paths):
+        if cwd is None and (spec.has_work_folder or spec.output_paths or spec.follows):
             return str(self.work)
         return cwd
 

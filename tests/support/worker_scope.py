@@ -94,6 +94,7 @@ CALLS = {
     "probes": Row(NODE, lambda s: _of(s.node, listener=[20_000, b"key", ["127.0.0.1"]])),
     "routes": Row(NODE, lambda s: _of(s.node, results=[])),
     "components": Row(NODE, lambda s: _of(s.node, reports=[[s.job, 1, "network", True, [], [], False]])),
+    "followed": Row(NODE, lambda s: _of(s.node, job=s.job, attempt=1, path="models")),
     "hints": Row(NODE, lambda s: _of(s.node)),
     "files": Row(NODE, lambda s: {"report": [s.node, "life", 1, [], [], True, False]}),
     "cache": Row(NODE, lambda s: {"report": [s.node, True, [], []]}),

@@ -145,11 +145,14 @@ class Admission:
 
     async def _restart_outdated(self, job: ComponentJob) -> None:
         first = next(iter(job.components.values()))
-        if first.is_finished or self._leader.rounds.exits_of(job.id) or not any(map(job.restarted_at, job.components)):
+        has_restarts = job.confined_at or any(map(job.restarted_at, job.components))
+        if first.is_finished or self._leader.rounds.exits_of(job.id) or not has_restarts:
             return
         for one in job.components.values():
             outdated = [copy for copy in one.copies if job.is_outdated(copy)]
-            if in_progress := [copy.id for copy in outdated if copy.state in IN_PROGRESS]:
+            if exposed := [copy.id for copy in outdated if copy.state in IN_PROGRESS and copy.token < job.confined_at]:
+                await self._release(exposed, "it restarts confined, because its job now uses an untrusted node")
+            elif in_progress := [copy.id for copy in outdated if copy.state in IN_PROGRESS]:
                 await self._release(in_progress, f"it restarts with {max(one.field['needs'], key=job.restarted_at)}")
             for copy in (copy for copy in outdated if copy.state == "completed"):
                 with suppress(Refused):  # its job has ended meanwhile

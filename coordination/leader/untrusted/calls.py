@@ -18,6 +18,7 @@ from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.components import readiness
+from coordination.leader.components.following import Source
 from coordination.leader.hangs import HangAnswer
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
@@ -39,7 +40,7 @@ OPEN = frozenset({
     "heartbeat", "keep", "finish", "describe", "secrets", "leave", "probes", "routes", "hangs", "metrics", "logs",
     "rungs", "resume", "image", "resume_checks", "notes", "snapshots",
     "files", "cache", "cache_turn", "holders", "missing_files", "needed_files", "surplus_files", "old_snapshots",
-    "hints", "departure", "components",
+    "hints", "departure", "components", "followed",
 })  # fmt: skip
 NOT_DEPOSITED = job_warnings.NOT_DEPOSITED(
     "its newest files are only on an untrusted node, until a trusted one has room: see p2pctl files usage"
@@ -131,6 +132,10 @@ class UntrustedCalls(FileCalls):
         if not await self._given([(job, attempt)]):
             raise Refused(409, "the attempt is over")
         return await self.leader.attempts.secrets_of(job, attempt, worker)
+
+    async def followed(self, worker: str, job: str, attempt: int, path: str) -> list[Source]:
+        self.check_own(worker)
+        return await self.leader.following.sources(worker, job, attempt, path)
 
     async def hangs(self, worker: str, reports: Sequence[HangReport]) -> list[HangAnswer]:
         self.check_own(worker)

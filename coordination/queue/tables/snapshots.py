@@ -6,7 +6,7 @@ docs/internals/snapshots.md describes the trees and how long each is kept.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from itertools import groupby
 from operator import attrgetter
 from typing import Any, NamedTuple, Self
@@ -19,6 +19,7 @@ from coordination.queue.tables.files import KEPT, MAX_SAVED_NAME, Outputs
 # How the process had ended when a snapshot was taken. STOPPED: it was released, preempted or drained.
 RUNNING, STOPPED, FAILED, COMPLETED = "", "stopped", "failed", "completed"
 PARTS = ("whole", "outputs", "checkpoints")
+FOLLOWED = "followed/"  # the start of the names of further parts
 
 
 class Snapshot(NamedTuple):
@@ -31,7 +32,8 @@ class Snapshot(NamedTuple):
 
     `saved_after_ms` is how long the attempt had run when it wrote its newest checkpoint, or 0 if it has saved no new
     work. `is_only_model` means that this work is a model that was saved once, and is not named like a checkpoint.
-    `has_project` means that `whole` also serves as the project tree (docs/internals/files.md)."""
+    `has_project` means that `whole` also serves as the project tree (docs/internals/files.md). `followed` has
+    a tree for each folder that other components follow (`p2p.worker.snapshots.followed`)."""
 
     whole: Outputs
     outputs: Outputs | None = None
@@ -43,13 +45,16 @@ class Snapshot(NamedTuple):
     saved_after_ms: int = 0
     is_only_model: bool = False
     has_project: bool = False
+    followed: Mapping[str, Outputs] = {}
 
     @property
     def trees(self) -> dict[str, Outputs]:
-        return {part: tree for part, tree in zip(PARTS, self[:3], strict=True) if tree is not None}
+        trees = {part: tree for part, tree in zip(PARTS, self[:3], strict=True) if tree is not None}
+        return trees | {FOLLOWED + path: tree for path, tree in self.followed.items()}
 
     def packed(self) -> bytes:
         fields = {**self._asdict(), **{part: tree._asdict() for part, tree in self.trees.items()}}
+        del fields["followed"]
         return json.dumps(fields, separators=(",", ":")).encode()
 
     @classmethod
@@ -69,7 +74,9 @@ class Snapshot(NamedTuple):
         after_ms = value.get("saved_after_ms")
         work = max(after_ms, 0) if type(after_ms) is int else 0, bool(value.get("is_only_model"))
         resumes, has_project = bool(value.get("resumes")), bool(value.get("has_project"))
-        return cls(whole, outputs or None, checkpoints or None, name, resumes, ending, metrics, *work, has_project)
+        followed = {key[len(FOLLOWED) :]: Outputs.of(value[key]) for key in value if key.startswith(FOLLOWED)}
+        trees = whole, outputs or None, checkpoints or None
+        return cls(*trees, name, resumes, ending, metrics, *work, has_project, followed)
 
 
 class Recorded(NamedTuple):
@@ -168,7 +175,8 @@ class SnapshotTable:
         for rank, member in new.items():
             row = (seq, n, rank, attempt, at_ms, int(member.resumes), bodies[rank])
             self._run("INSERT INTO snapshots VALUES (?,?,?,?,?,?,?)", row)
-        results = {member.checkpoints for member in new.values() if member.ending == COMPLETED}
+        completed = (member for member in new.values() if member.ending == COMPLETED)
+        results = {tree for member in completed for tree in (member.checkpoints, *member.followed.values())}
         for tree in sorted({tree for member in new.values() for tree in member.trees.values()}):
             self._run(
                 "INSERT OR IGNORE INTO snapshot_trees VALUES (?,?,?,?)", (seq, n, tree.root, int(tree in results))

@@ -8,6 +8,7 @@ from aiohttp import web
 
 from p2p.api.server.context import Context
 from p2p.features.components import routes
+from p2p.features.components.followers import Followers
 from p2p.features.components.gate import StartGate
 from p2p.loops.process_watch import ProcessWatchLoop
 from p2p.loops.worker_pull import WorkerPullLoop
@@ -22,8 +23,9 @@ def _serve(node: NodeParts, context: Context, app: web.Application) -> None:
 
 def _register_worker(node: NodeParts, worker: WorkerPullLoop) -> None:
     watch = node.loops[ProcessWatchLoop.name]
-    assert isinstance(watch, ProcessWatchLoop)
+    assert isinstance(watch, ProcessWatchLoop) and worker.files is not None
     worker.hooks.attempts.append(gate := StartGate(worker, watch.pids, partial(routes.open_stream, node)))
+    worker.hooks.attempts.append(Followers(node.files, worker.dispatcher, worker.files.snapshots))  # after the wait
     node.on_stop.append(gate.stop)
 
 

@@ -71,8 +71,8 @@ class ImageDirectories(AttemptHook):
 
     async def _prepare_plain(self, job: LocalJob, image: Image) -> None:
         """The outputs of a job whose `cwd` is only in the image would be deleted with the container."""
-        cwd = job.spec.cwd or ""
-        if job.spec.output_paths and cwd.startswith("/") and not Path(cwd).is_relative_to(job.directory):
+        cwd, has_files = job.spec.cwd or "", job.spec.output_paths or job.spec.follows
+        if has_files and cwd.startswith("/") and not Path(cwd).is_relative_to(job.directory):
             start = configs.normal(cwd)
             if not await in_thread(host_mounts.shared_paths, [cwd], job.user):
                 job.doing = f"copying {start} from its image"

@@ -124,7 +124,7 @@ def _unlink(files: list[Path]) -> None:
 def _overlaps(job: LocalJob, tops: list[str]) -> bool:
     """Whether the node has to read or write in one of these directories, which it cannot through an overlay."""
     start = job.spec.cwd or "."
-    outputs = (os.path.normpath(f"{start}/{path}") for path in job.spec.output_paths)
+    outputs = (os.path.normpath(f"{start}/{path}") for path in (*job.spec.output_paths, *job.spec.follows))
     paths = [*job.spec.inputs, *outputs]
     return any(f"{top}/".startswith(f"{path}/") or path.startswith(f"{top}/") for top in tops for path in paths)
 

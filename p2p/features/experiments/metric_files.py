@@ -64,7 +64,8 @@ def find(job: LocalJob) -> list[str]:
 def _find(job: LocalJob) -> list[str]:
     places = Places(job).all
     if not job.spec.has_work_folder and job.cwd in (job.folder, job.work):
-        places.append(Place(DECLARED, job.cwd, is_project=True))
+        followed = {DECLARED + b"/" + os.fsencode(path) for path in job.spec.follows}
+        places.append(Place(DECLARED, job.cwd, followed, is_project=True))
     undeclared = ((os.fsencode(job.work) + b"/" + path, stamp) for path, stamp in changed(job))
     found = _versions(_in_places(places)) | _versions(undeclared)
     before = read_manifest(job.folder / MANIFEST) if found else None

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import NamedTuple
 
@@ -349,6 +349,7 @@ def _warnings_of(job: LocalJob, report: AttemptReport, *, ok: bool, has_failed: 
     if job.spec.image:
         warnings += image_notes.warnings(job, has_failed=has_failed)
     warnings += [*outcome.warnings, *outcome.restore_warnings, *outcome.environment_warnings]
+    warnings += chain(*outcome.follow_warnings.values(), *(check() for check in outcome.last_checks))
     return warnings + job.route_warnings if not ok or job.rank == 0 else warnings  # once for a gang
 
 

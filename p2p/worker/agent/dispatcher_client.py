@@ -22,6 +22,7 @@ from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.components import readiness
+from coordination.leader.components.following import Source
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.cached_trees import CacheOffer, CacheReport, Listing, Request, Turn
 from coordination.leader.files.departures import DepartureOrder, Remaining
@@ -420,6 +421,13 @@ class DispatcherClient:
         "drop_snapshots",
         lambda d: d.snapshots.drop_spare,
         _fields(node=str, items=_each(_row(SpareSnapshot, str, int, int))),
+    )
+
+    followed = Call(
+        "followed",
+        lambda d: d.following.sources,
+        _fields(worker=str, job=str, attempt=int, path=str),
+        _listed("sources", list, _each(_row(Source))),
     )
 
     report_files = Call(

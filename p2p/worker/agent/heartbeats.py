@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from itertools import chain
 
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning
@@ -153,6 +154,7 @@ def _warning_of(job: LocalJob) -> JobWarning | None:
     if job.spec.interactive and (fault := job.gpu_use.fault) is not None:
         advice = "Save your work, and start a new job to get another GPU"
         found.insert(0, job_warnings.GPU_FAILED(f"{fault.message}. {advice}"))
+    found += chain(*outcome.follow_warnings.values())
     if text := error_text.joined(job_warnings.messages(outcome.environment_warnings)):
         found.append(outcome.environment_warnings[0] | {"message": text})
     if outcome.image_note:

@@ -56,6 +56,7 @@ log = logging.getLogger(__name__)
 
 TURN_SECONDS = 1.0
 SLOT_SECONDS = 8.0  # a job has at most one snapshot in each; the members of a gang have the same slots
+FOLLOWED_SLOT_SECONDS = 4.0
 AGAIN_SECONDS = 1.0
 STOP_SECONDS = 1.0  # the longest that checking a job's files may delay its stop
 GANG_OFFERS_PER_SECOND = 50  # of all members together
@@ -110,7 +111,7 @@ class JobSnapshots:
         if job.key not in self._attempts:
             borrowed = await self._files.run(snapshot_restore.read_borrowed, job) if job.nodes > 1 else {}
             places = SessionPlaces(job, self.undeclared) if job.is_session else Places(job)
-            writers = (SessionWriters if job.spec.interactive else JobWriters)(lambda: self._processes(job))
+            writers = (SessionWriters if job.spec.interactive else JobWriters)(lambda: self.processes(job))
             started = time.monotonic() if job.started_ms is None else _monotonic(job.started_ms)
             is_adopted = started < self._created_at
             activity = Activity(places, writers, started=started, borrowed=borrowed, is_adopted=is_adopted)
@@ -135,7 +136,7 @@ class JobSnapshots:
             own.trim(coming=size)
         self._files.make_room(size)
 
-    def _processes(self, job: LocalJob) -> list[Stat]:
+    def processes(self, job: LocalJob) -> list[Stat]:
         if job.pid is None or job.ended:
             return []
         return [stat for stat, _ in job_processes.members({job.pid: job.key}, self.runner_pid())]
@@ -222,7 +223,7 @@ class JobSnapshots:
     def is_saving(self, job: LocalJob) -> bool:
         """Whether the job has one of the files that it keeps open for writing, other than a log. Blocks."""
         places = Places(job)
-        written = JobWriters(lambda: self._processes(job)).open_files(places)
+        written = JobWriters(lambda: self.processes(job)).open_files(places)
         saves = (path for path, appends in written.items() if names.is_weights(path) or not appends)
         saves = (path for path in saves if places.is_for_resuming(path) or not names.is_log(path))
         return any(not job.act(half_saves.stays_open, places.locate(path)) for path in saves)
@@ -250,7 +251,8 @@ class JobSnapshots:
             delay, taken = await self._files.run(attempt.watcher.step, due_in)
             attempt.job.progress.saved_at = attempt.watcher.saved_at
             if taken is not None:
-                attempt.due_at = taken.at + SLOT_SECONDS - (taken.at + self._leader_clock) % SLOT_SECONDS
+                slot = FOLLOWED_SLOT_SECONDS if attempt.job.spec.followed else SLOT_SECONDS
+                attempt.due_at = taken.at + slot - (taken.at + self._leader_clock) % slot
                 attempt.copying = self._spawn(self._copy(attempt, taken), attempt.job)
             elif attempt.job.gpus:
                 self.gpu_faults.note_save(attempt.watcher.saved_at)

@@ -95,7 +95,8 @@ class Activity:
     ) -> None:
         self.places, self._writers, self._borrowed = places, writers, borrowed
         self._clock, self._wall_clock = clock, wall_clock
-        self.rhythm, self.growth, self.is_adopted = Rhythm(started), Growth(places), is_adopted
+        self.rhythm = Rhythm(started, is_followed=bool(places.job.spec.followed))
+        self.growth, self.is_adopted = Growth(places), is_adopted
         self._drafts = Drafts(places, self.growth, is_adopted=is_adopted)
         self._steady: set[bytes] = set()  # the series whose files had the same size in two successive snapshots
         self.listing: Listing = {}
@@ -106,6 +107,7 @@ class Activity:
         self.logs_grew = False  # since the last snapshot
         self.period = Period(started, started)
         self.open: dict[bytes, _Open] = {}  # files that were open for writing when that was last checked
+        self.unfinished: set[bytes] = set()  # likewise, with the logs
         self._doubts: dict[bytes, float] = {}  # by series: since when it has looked incomplete
         self._stop: _Stop | None = None
 
@@ -189,10 +191,11 @@ class Activity:
 
     def writing(self, *, ignore_drafts: bool = False) -> str:
         """Names a file that the job is writing, or has only just closed; "" if there is none."""
-        now, before, self.open = self._clock(), self.open, {}
+        now, before, self.open, self.unfinished = self._clock(), self.open, {}, set()
         for path, appends in self._writers.open_files(self.places).items():
             if (stamp := self.listing.get(path)) is None or not stamp.is_file:
                 continue
+            self.unfinished.add(path)
             if appends and not is_weights(path):
                 self.growth.note_appending(path)
             if self.growth.is_log(path):

@@ -57,6 +57,7 @@ class Files:
     outside_links: dict[bytes, bytes] = field(default_factory=dict)
     skipped: dict[bytes, str] = field(default_factory=dict)
     earlier: dict[bytes, tuple[Stamp, Entry]] = field(default_factory=dict)
+    grown: set[bytes] = field(default_factory=set)  # logs that are longer by now
     staged: list[bytes] = field(default_factory=list)  # each is in `staging` under its index
     lent: dict[bytes, int] = field(default_factory=dict)  # descriptors, which `opened` closes
     opened: ExitStack = field(default_factory=ExitStack)
@@ -96,16 +97,16 @@ class Files:
         added[project_manifest.PATH] = b"" if self.project is None else self.project.packed()
         entries = [entry for _, entry in self.earlier.values()]
         entries += self.below(b"", {*without, *map(parent_of, self.earlier)})
-        return tree_of([*entries, *(self._entry(path, data) for path, data in added.items() if data)])
+        return tree_of([*entries, *(self.entry(path, data) for path, data in added.items() if data)])
 
     def project_tree(self, uploaded: Collection[Entry], *, is_complete: bool) -> Tree:
         """The project's manifest, and its files above the job's start that are not as they were `uploaded`."""
         assert self.project is not None
-        described = self._entry(project_manifest.PATH, self.project._replace(is_complete=is_complete).packed())
+        described = self.entry(project_manifest.PATH, self.project._replace(is_complete=is_complete).packed())
         changed = (entry for entry in self.below(ABOVE) if entry not in uploaded)
         return tree_of([described, *(entry._replace(path=ABOVE + b"/" + entry.path) for entry in changed)])
 
-    def _entry(self, path: bytes, data: bytes) -> Entry:
+    def entry(self, path: bytes, data: bytes) -> Entry:
         written = self.staging / os.fsdecode(path)
         written.unlink(missing_ok=True)  # the store may have linked an earlier version
         written.write_bytes(data)
@@ -284,6 +285,7 @@ class Capture:
                 offset += length
         finally:
             os.close(target)
+        files.grown.update([path] if log_tail is not None and os.fstat(source).st_size > stamp.size else ())
         if offset < stamp.size or not _is_as_listed(source, stamp, log_tail):
             raise Changed(f"{user_path(path)} changed while it was read")
         files.staged.append(path)

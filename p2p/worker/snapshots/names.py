@@ -57,6 +57,7 @@ _TEMPORARY = re.compile(
 _RANDOM = re.compile(rb"tmp[a-z0-9_]{8}(?:\..*)?|\.tmp[A-Za-z0-9]{6}")  # of Python's tempfile, and of Rust's
 _WORD = re.compile(rb"[a-z]+")
 _NUMBERED = re.compile(rb"[A-Za-z0-9]*[0-9][A-Za-z0-9]*(?:\.[0-9]+)*")
+_UUID = re.compile(rb"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _COUNTED = re.compile(rb"([A-Za-z]+)[0-9]+")
 
 
@@ -153,6 +154,7 @@ def series_of(path: bytes) -> bytes:
 
 @lru_cache(maxsize=4_096)
 def _pattern(name: bytes) -> bytes:
+    name = _UUID.sub(b"0", name)  # some of its groups may lack digits
     return _NUMBERED.sub(lambda word: counted[1] + b"#" if (counted := _COUNTED.fullmatch(word[0])) else b"#", name)
 
 

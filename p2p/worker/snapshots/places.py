@@ -14,10 +14,11 @@ from typing import NamedTuple
 
 from coordination.jobs.values import resume_arguments
 from coordination.jobs.values.image_paths import follows_docker
-from coordination.jobs.values.output_paths import WHOLE_DIRECTORY, outermost
+from coordination.jobs.values.output_paths import WHOLE_DIRECTORY, contains, outermost
 from p2p.transfer.project_manifest import ABOVE
 from p2p.transfer.sending.choose import NEVER_SENT
 from p2p.worker import image_layout
+from p2p.worker.folder_layout import FOLLOW
 from p2p.worker.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, Stamp, walk
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.names import parent_of
@@ -25,6 +26,7 @@ from p2p.worker.snapshots.names import parent_of
 OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
 HISTORY = b"metrics"  # beside them in the tree of a snapshot: `p2p.features.experiments.metrics.history`
 _NOT_SOURCE = frozenset(map(os.fsencode, NEVER_SENT))
+_FOLLOW = os.fsencode(FOLLOW)
 OF_VARIABLE = {
     resume_arguments.START: DECLARED,
     resume_arguments.CHECKPOINTS: CHECKPOINTS,
@@ -54,6 +56,8 @@ class Places:
         others = [job.folder.parent, *(job.work / path for path in (*job.spec.inputs, *job.spec.links))]
         others += [job.work / image_layout.USER_BASE] if job.spec.setup and follows_docker(job.spec.image_mode) else []
         paths = outermost(job.spec.output_paths)  # a placeholder may have nested them
+        others += [job.cwd / path for path in job.spec.follows]
+        paths = [path for path in paths if not any(contains(folder, path) for folder in job.spec.follows)]
         self.declared = [_declared(job, path, others) for path in paths]
         if keeps_project(job) and job.cwd != job.work:
             self.declared.append(_place(job, ABOVE, job.work, [*others, job.cwd], is_project=True))
@@ -147,7 +151,7 @@ def list_place(place: Place) -> Listing:
     listing, start = {place.prefix: top} if is_named else {}, place.prefix + b"/"
 
     def skips(path: bytes, name: bytes) -> bool:
-        return start + path in place.skipped or (place.is_project and name in _NOT_SOURCE)
+        return start + path in place.skipped or name == _FOLLOW or (place.is_project and name in _NOT_SOURCE)
 
     def is_foreign(path: bytes, names: Set[bytes]) -> bool:
         is_environment = place.is_project and not ENVIRONMENT_MARKS.isdisjoint(names)

@@ -121,6 +121,7 @@ def _deleted(places: Places, uploaded: Mapping[bytes, int], present: Collection[
         return
     kept = [_from_top(job, place.path) for place in places.declared if place.path.is_relative_to(job.work)]
     inputs = [os.fsencode(posixpath.normpath(path)) for path in job.spec.inputs]
+    inputs += [_from_top(job, job.cwd / path) for path in job.spec.follows]
     for path in uploaded:
         if path not in present and _is_within(path, kept) and not _is_within(path, inputs):
             try:

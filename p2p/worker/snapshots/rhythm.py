@@ -11,12 +11,14 @@ import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import NamedTuple
 
 from p2p.worker.snapshots import names
 
 FIRST_QUIET_SECONDS = 2.0  # at least, for a series whose rhythm is not known yet
 LONGEST_QUIET_SECONDS = 20.0
+FOLLOWED_QUIET_SECONDS = 8.0  # in its place, if other components wait for the saves
 SHORTEST_QUIET_SECONDS = 0.01  # a tick of the file system's clock
 NEXT_SAVE_SECONDS = 5.0  # after such a pause, another file of a series belongs to another save
 PATIENCE_SECONDS, SHARDS_PATIENCE_SECONDS, LONGEST_PATIENCE_SECONDS = 4.0, 30.0, 600.0
@@ -41,6 +43,7 @@ class Series:
     is_directory: bool
     last: float  # when one of them changed
     pause: float  # the longest since the last snapshot; at first, an estimate
+    longest_quiet: float = LONGEST_QUIET_SECONDS
     inner_pause: float = 0.0  # the longest since `since`
     since: float = 0.0  # the first change after the last snapshot, or when `pause` was last revised
     revisions: int = 0  # how often it has changed throughout its patience
@@ -56,13 +59,14 @@ class Series:
         """How long it must stay unchanged. This shrinks over time, because alternating series are never all quiet for
         half of their pauses."""
         haste = min(max(self.revisions - 1, 1), MOST_HASTE)
-        return max(min(self.pause / 2, LONGEST_QUIET_SECONDS) / haste, SHORTEST_QUIET_SECONDS)
+        return max(min(self.pause / 2, self.longest_quiet) / haste, SHORTEST_QUIET_SECONDS)
 
     @property
     def patience(self) -> float:
         """Changes that continue for this long are not one save, so the pauses must have become shorter."""
         least = SHARDS_PATIENCE_SECONDS if names.is_shard(self.pattern) and not self.has_repeated else PATIENCE_SECONDS
-        return min(max(self.pause, least), LONGEST_PATIENCE_SECONDS)
+        is_followed = self.longest_quiet <= FOLLOWED_QUIET_SECONDS and not names.is_shard(self.pattern)
+        return min(max(self.pause, least), 2 * FOLLOWED_QUIET_SECONDS if is_followed else LONGEST_PATIENCE_SECONDS)
 
     @property
     def settles_at(self) -> float:
@@ -85,11 +89,13 @@ class Series:
 class Rhythm:
     """The changes of one attempt since its last snapshot."""
 
-    def __init__(self, started: float) -> None:
-        self._started = started
+    def __init__(self, started: float, *, is_followed: bool = False) -> None:
+        self._started, self._longest_quiet = started, FOLLOWED_QUIET_SECONDS if is_followed else LONGEST_QUIET_SECONDS
+        self._least_quiet = FIRST_QUIET_SECONDS if is_followed else LONGEST_QUIET_SECONDS  # see `taken`
         self._series: dict[bytes, Series] = {}
         self._newcomers: dict[tuple[bytes, bytes], float] = {}  # by directory and suffix: when a series last appeared
         self.changed: dict[bytes, Series] = {}
+        self._changed_since = started
 
     def paths(self) -> Iterator[bytes]:
         """The paths that differ from the last snapshot."""
@@ -119,6 +125,7 @@ class Rhythm:
         grouped = defaultdict[bytes, list[Change]](list)
         for change in sorted(changes, key=lambda change: change.at):
             grouped[names.series_of(change.path)].append(change)
+        self._changed_since = self._changed_since if self.changed else now
         for pattern, some in grouped.items():
             series = self._series.get(pattern) or self._add(pattern, some[0])
             # A file that changes in every scan may have changed many times, so only observed pauses count.
@@ -139,10 +146,12 @@ class Rhythm:
         kind = (names.parent_of(pattern), names.suffix(pattern))
         before = self._newcomers.get(kind)
         pause = max((change.at - self._started) / 2, 2 * FIRST_QUIET_SECONDS)
-        if before is not None and change.at - self._oldest_change(change.at) >= pause:
+        is_overdue = self._longest_quiet <= min(FOLLOWED_QUIET_SECONDS, change.at - self._changed_since)
+        if before is not None and (is_overdue or change.at - self._oldest_change(change.at) >= pause):
             pause = min(pause, change.at - before)
         self._newcomers[kind] = change.at
-        series = self._series[pattern] = Series(pattern, change.is_directory, change.at, pause, since=change.at)
+        series = Series(pattern, change.is_directory, change.at, pause, self._longest_quiet, since=change.at)
+        self._series[pattern] = series
         series.paths.add(change.path)
         return series
 
@@ -204,6 +213,10 @@ class Rhythm:
         return series.snapshots > 1 or is_alike or 0 < delay < series.quiet
 
     def taken(self) -> None:
+        """A followed job's next saves are awaited for twice the longest pause that was seen within a snapshot."""
+        saves = [series for series in self.changed.values() if not series.is_chatter]
+        gaps = [later - earlier for earlier, later in pairwise(sorted(series.last for series in saves))]
+        self._least_quiet = max([self._least_quiet, *(2 * gap for gap in (*gaps, *(one.inner_pause for one in saves)))])
         together = frozenset(pattern for pattern, series in self.changed.items() if not series.is_directory)
         shared: dict[frozenset[bytes], frozenset[bytes]] = {}  # thousands of series may have the same partners
         for series in self.changed.values():
@@ -212,4 +225,5 @@ class Rhythm:
             series.partners = shared[series.partners] if series.snapshots else together
             series.snapshots, series.saved_at = series.snapshots + 1, series.last
             series.paths, series.revisions, series.has_repeated = set(), 0, False
+            series.longest_quiet = min(self._least_quiet, self._longest_quiet)
         self.changed = {}

@@ -6,6 +6,7 @@ import math
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import ExitStack, suppress
+from functools import cache
 from time import monotonic
 from typing import Any, NamedTuple
 
@@ -20,6 +21,7 @@ from p2p.transfer.tree import BadTree, Entry, Tree
 from p2p.worker.snapshots.activity import Activity, End, Period
 from p2p.worker.snapshots.backlog import Backlog
 from p2p.worker.snapshots.capture import Capture, Changed, Files
+from p2p.worker.snapshots.followed import followed_tree
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, Listing, user_path
 from p2p.worker.snapshots.project_manifest import in_project, note_linking
@@ -28,6 +30,7 @@ from p2p.worker.snapshots.writers import JobWriters
 
 IDLE_SECONDS, BUSY_SECONDS, SHORTEST_SECONDS = 1.0, 0.05, 0.01  # between scans
 IDLE_SHARE, BUSY_SHARE = 0.005, 0.05  # CPU budget for scanning, as a fraction of one core
+FOLLOWED_SHARE = 0.02  # in place of the first, if other components wait for the saves
 LEAD_SECONDS = 2.0  # before a snapshot is due, the rhythm of the changes is measured
 LOGS_SECONDS, LOGS_SHARE = 10.0, 0.03  # least interval and largest share of time for snapshots of logs alone
 RESTLESS_SECONDS = 0.1  # files that change more often than this have no pause that could be waited for
@@ -102,6 +105,7 @@ class Watcher:
         self._metrics, self._work = metrics, work
         self._activity, self.capture, self._writers, self._clock = activity, capture, writers, clock
         self._lock = threading.Lock()
+        self._followed, self._uploaded = activity.places.job.spec.followed, cache(capture.uploaded)
         self._in_gang = self.is_wanted = in_gang  # `is_wanted`: take a snapshot even if nothing has changed
         self._given: Listing | None = None  # what the working directory had in the places, if that is known
         self._is_as_restored = False  # and no snapshot has been taken since
@@ -206,7 +210,7 @@ class Watcher:
             return max(2 * SHORTEST_SECONDS, self._cost / BUSY_SHARE)
         if self._activity.rhythm.changed:
             return max(min(IDLE_SECONDS, at_most), self._cost / BUSY_SHARE)
-        return max(IDLE_SECONDS, self._cost / IDLE_SHARE)
+        return max(IDLE_SECONDS, self._cost / (FOLLOWED_SHARE if self._followed else IDLE_SHARE))
 
     def _delay(self) -> float:
         """The interval between scans while a snapshot waits: short enough to measure the pauses, and to hit one."""
@@ -263,7 +267,9 @@ class Watcher:
         if self._in_gang and any(series.quiet < IDLE_SECONDS for series in activity.rhythm.changed.values()):
             self._watch_until = self._clock() + LEAD_SECONDS  # the other members need to know how long this lasts
         large = large_objects(entry for path, entry in files.entries.items() if path not in drafts)
-        return Taken(snapshot, activity.looked, activity.taken(drafts), self.saved_at, large)
+        period = activity.taken(drafts)
+        activity.logs_grew |= bool(self._followed and activity.unfinished)  # closing a file changes no timestamp
+        return Taken(snapshot, activity.looked, period, self.saved_at, large)
 
     def _pause(self, stack: ExitStack) -> None:
         """Pauses the job until the stack is closed, and scans its files again."""
@@ -281,7 +287,7 @@ class Watcher:
     ) -> Snapshot | None:
         """Puts the trees of a snapshot into the store. `complete` has the outputs and the checkpoints with nothing left
         out, which are stored too."""
-        if not files.listing and self._in_gang:
+        if not files.listing and self._in_gang and not self._followed:
             return None
         metrics = self._metrics(files.listing)
         whole = files.whole(without, metrics.history)
@@ -289,9 +295,14 @@ class Watcher:
             outputs, checkpoints = files.outputs(without), files.checkpoints(without)
         else:
             outputs, checkpoints = complete
-        trees = {tree.root: tree for tree in (whole, outputs, checkpoints, *(complete or ())) if tree.entries}
+        job, writing = self._activity.places.job, self._activity.unfinished if ending == RUNNING else ()
+        followed = {
+            path: followed_tree(job, path, files, without, writing, self._uploaded()) for path in self._followed
+        }
+        made = (whole, outputs, checkpoints, *(complete or ()), *followed.values())
+        trees = {tree.root: tree for tree in made if tree.entries}
         self.capture.keep(files, trees.values(), without)
-        has_backlog = ending == RUNNING and not self._in_gang and len(large_objects(whole.entries)) > 1
+        has_backlog = ending == RUNNING and not (self._in_gang or followed) and len(large_objects(whole.entries)) > 1
         self.backlog = Backlog(self.capture, files, without, metrics.history) if has_backlog else None
         newest = max(
             (path for path in files.listing if parent_of(path) == CHECKPOINTS and path not in without),
@@ -305,6 +316,7 @@ class Watcher:
             ending=ending,
             metrics=metrics.summary,
             has_project=files.project is not None,
+            followed={path: Outputs(tree.root, tree.size, tree.files) for path, tree in followed.items()},
             **self._work(files, without)._asdict(),
         )
 
@@ -353,7 +365,7 @@ class Watcher:
         """A completed job has its outputs instead. A directory that is found empty may have been wiped, so it replaces
         no snapshot unless the job was seen to empty it."""
         has_changed = bool(self._activity.rhythm.changed) or self._activity.logs_grew
-        if self._in_gang:
+        if self._in_gang or (self._followed and ending == COMPLETED):
             return True
         if ending == COMPLETED:
             return any(path.startswith(CHECKPOINTS) for path in files.listing)

@@ -21,7 +21,7 @@ import msgpack
 
 from p2p.transfer.sending.choose import NEVER_SENT
 from p2p.worker import image_layout
-from p2p.worker.folder_layout import HUB_VIEW, JUPYTER, TEMPORARY
+from p2p.worker.folder_layout import FOLLOW, HUB_VIEW, JUPYTER, TEMPORARY
 from p2p.worker.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, UNKNOWN, Stamp, read_manifest, walk
 from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import opened
@@ -96,7 +96,7 @@ def strays(job: LocalJob, since_ns: int | None = None) -> Iterator[Change]:
         return
     since_ns = since_ns or job.started_ms * 1_000_000 + 1
     own = (job.work, job.outputs_folder, job.checkpoints_folder, job.folder / JUPYTER, job.folder / image_layout.MIRROR)
-    beside = [path for path in job.folder.glob("*") if path not in own and path.name not in (HUB_VIEW, TEMPORARY)]
+    beside = [one for one in job.folder.glob("*") if one not in own and one.name not in (HUB_VIEW, TEMPORARY, FOLLOW)]
     for top in [*beside, *(job.work / path for path in job.spec.inputs)]:
         if not os.path.islink(top):  # noqa: PTH114 - Path raises EACCES
             start = os.fsencode(os.path.relpath(top, job.folder)) + b"/"
@@ -124,10 +124,10 @@ def _results(job: LocalJob) -> Iterator[tuple[bytes, Stamp]]:
 
 
 def _excluded(job: LocalJob) -> set[bytes]:
-    """The paths of inputs and of declared outputs."""
+    """The paths of inputs, declared outputs and followed folders."""
     if keeps_project(job):
         return {b""}
-    inputs, declared = job.spec.inputs, job.spec.output_paths
+    inputs, declared = job.spec.inputs, [*job.spec.output_paths, *job.spec.follows]
     start = start_folder(job) or b"."
     declared = [
         os.path.relpath(image_layout.on_host(job, path), job.cwd) if path[0] == "/" else path for path in declared

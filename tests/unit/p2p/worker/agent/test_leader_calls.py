@@ -16,6 +16,7 @@ from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.components import readiness
+from coordination.leader.components.following import Source
 from coordination.leader.files.cached_trees import CacheOffer, CacheReport, Listing, Request, Turn
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
@@ -163,6 +164,13 @@ CASES = [
         {"node": "n"},
         OldSnapshots(["r"], [Spare(SPARE, ("s",))]),
         {"superseded": ["r"], "spare": [(SPARE, ["s"])]},
+    ),
+    Case(
+        "followed",
+        "followed",
+        {"worker": "w", "job": "j", "attempt": 1, "path": "models"},
+        [Source("k", 0, 1, 2, "r")],
+        {"sources": [("k", 0, 1, 2, "r")]},
     ),
     Case("drop_snapshots", "drop_snapshots", {"node": "n", "items": [SPARE]}),
     Case(
