@@ -283,7 +283,11 @@ async def test_later_job_makes_way_when_each_has_lost_what_the_other_holds(clust
     assert "it made way, so that all components of job 1 fit" in cluster.record(second[0])["reason"]
 
 
-async def test_one_surplus_copy_makes_way_for_its_lost_learner(cluster: Cluster) -> None:
+@pytest.mark.parametrize("may_get_another_gpu", [False, True])
+async def test_one_surplus_copy_makes_way_for_its_lost_learner(cluster: Cluster, may_get_another_gpu: bool) -> None:
+    if may_get_another_gpu:
+        cluster.add_node("busy", gpus=1, cpus=1)
+        await started(cluster, TRAINING)
     cluster.add_node("spot", gpus=1)
     learner, players = await cluster.post(component("learner", gpus=1), component("players", count=3, cpus=2))
     cluster.add_node("cpu", cpus=2)
