@@ -127,7 +127,8 @@ def was_lost(job: Mapping[str, Any], attempt: int) -> bool:
 def not_counted(job: Mapping[str, Any], attempt: int) -> str:
     """A remark for the description of an attempt's end, or "" if the job's record shows no renewal by that attempt."""
     is_uncounted = attempt in job.get("uncounted_attempts", ())
-    return f" (attempt {attempt} does not count, because it saved new work)" if is_uncounted else ""
+    because = "" if job.get("component") else ", because it saved new work"  # a component has other reasons too
+    return f" (attempt {attempt} does not count{because})" if is_uncounted else ""
 
 
 def in_words(reason: str) -> str:

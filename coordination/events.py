@@ -121,7 +121,7 @@ EVENTS: dict[EventType, EventDoc] = {
         {
             **_FAILED,
             "backoff_seconds": "minimum delay before the retry",
-            "renewed": "true if the attempt did not count, because it had saved new work; otherwise absent",
+            "renewed": "true if the attempt did not count, as after saving new work; otherwise absent",
         },
     ),
     EventType.WORK_TIMEOUT: EventDoc(

@@ -330,7 +330,7 @@ class _QueuedJob(TypedDict):
     attempt: Annotated[int, says("number of the newest attempt; 0 if the job was never placed")]
     failed_attempts: Annotated[int, says("those that count; for a service, those since it last ran for a minute")]
     uncounted_attempts: NotRequired[
-        Annotated[list[int], says("the latest failed attempts that did not count, because they had saved new work")]
+        Annotated[list[int], says("the latest failed attempts that did not count, as after saving new work")]
     ]
     max_attempts: Annotated[int, says("0 for a service, which has no limit")]
     retry_backoff_seconds: float
