@@ -32,6 +32,7 @@ nav:
       - Pipelines: guides/pipelines.md
       - Schedules and notifications: guides/schedules.md
       - Multi-node jobs: guides/multi-node.md
+      - A learner and its players: guides/components.md
       - Shells, notebooks and ssh: guides/interactive.md
       - Services: guides/services.md
       - The Python client: guides/python.md
