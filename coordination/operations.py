@@ -360,10 +360,11 @@ class Operations:
         if "counts" in record and _has_in_progress(record):
             add_warnings(record, snapshot_warnings.of_array(self._dispatcher.leases, record["id"]))
         has_pools = any(supply.may_add_nodes for supply in self._dispatcher.hooks.node_supplies)
-        if "counts" in record and record["counts"]["pending"] and (has_pools or self._dispatcher.rounds.planner.quotas):
+        always = has_pools or ("counts" in record and record["component"])
+        if "counts" in record and record["counts"]["pending"] and (always or self._dispatcher.rounds.planner.quotas):
             member = await self._dispatcher.ask(lambda reader: reader.next_member(id))
             why = "" if member is None else self._dispatcher.waiting.why_pending(member)
-            if why.startswith(OVER_QUOTA) or (why and has_pools):
+            if why.startswith(OVER_QUOTA) or (why and always):
                 record["why_pending"] = why
         return masked(record)
 

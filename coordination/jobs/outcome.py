@@ -174,7 +174,7 @@ def code_name(code: int | None) -> str | None:
 
 def array_result(record: AnyRecord) -> str:
     """The `counts` of a finished array. If it was cancelled before it had members, only its own reason says why."""
-    has_reason = record.get("made") == 0 and record.get("reason")
+    has_reason = (record.get("made") == 0 or is_part(record)) and record.get("reason")
     return f"{counts(record)} ({record['reason']})" if has_reason else counts(record)
 
 

@@ -459,7 +459,7 @@ class _QueuedArray(TypedDict):
         says("estimated remaining time, from the run times of other members; null if unknown"),
     ]
     why_pending: NotRequired[
-        Annotated[str, says("why the next member waits: in lists if none is running, else for a quota or with pools")]
+        Annotated[str, says("why the next member waits: in lists if none runs, else for a quota, pool or component")]
     ]
     as_of: NotRequired[AsOf]
 

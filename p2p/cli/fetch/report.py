@@ -43,7 +43,8 @@ class FetchReport:
     def saw(self, record: AnyRecord, left: Left | None) -> None:
         """Notes a job's record, and what will be fetched of it."""
         id = record["id"]
-        if left is None:
+        is_unused = record["state"] == "cancelled" and not record["attempt"] and outcome.is_part(record)  # a spare copy
+        if left is None and not is_unused:
             self._nothing[id] = Nothing.of(record, self._choice.attempt)
         else:
             self._nothing.pop(id, None)
