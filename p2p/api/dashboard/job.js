@@ -2,7 +2,6 @@
 
 import { needs } from "./account.js";
 import { post } from "./api.js";
-import { componentsCard } from "./components.js";
 import { connect } from "./connect.js";
 import { curvesOf } from "./curves.js";
 import { ask, attempt } from "./dialog.js";
@@ -14,7 +13,7 @@ import { jobsPart } from "./jobs.js";
 import { logView } from "./logs.js";
 import { outputs } from "./outputs.js";
 import { pipelineOf } from "./pipeline.js";
-import { activityOf, attemptOf, farBar, farOf, nameOf, readiness, waitsFor } from "./progress.js";
+import { activityOf, attemptOf, copiesOf, farBar, farOf, nameOf, readiness, waitsFor } from "./progress.js";
 import { choiceOf } from "./results.js";
 import { answered } from "./source.js";
 import { now, refresh, state } from "./store.js";
@@ -44,6 +43,8 @@ export function mount(root, { id }) {
   const story = h("ol", { class: "story" });
   const members = table("Members of the gang", [["Rank", "n"], ["Worker", null], ["State", null], ["GPUs", "extra"], ["Started", "n extra"], ["Log", "acts"]]);
   const gang = h("section", { class: "card", "aria-label": "Gang", hidden: true }, h("h2", {}, "Gang"), members.node);
+  const componentRows = table("Components of the job", [["Component", null], ["Copies", null], ["Nodes", "extra"], ["Details", "what"]], { wide: true });
+  const components = h("section", { class: "card", "aria-label": "Components", hidden: true }, h("h2", {}, "Components"), componentRows.node);
   const outcome = h("section", { class: "card", "aria-label": "Progress and result", hidden: true });
   const array = h("section", { class: "card", "aria-label": "Array", hidden: true });
   let which = "";
@@ -63,11 +64,10 @@ export function mount(root, { id }) {
   const left = outputs(id, going.signal);
   const curves = curvesOf(id, going.signal);
   const pipeline = pipelineOf(id, going.signal);
-  const components = componentsCard();
   const timeline = timelineOf(going.signal);
   const doings = doing(id, going.signal);
   const connecting = connect(id, going.signal);
-  const head = [h("p", { class: "crumbs" }, h("a", { href: "#/jobs" }, "Jobs"), " / ", id), h("div", { class: "row" }, title, badge, h("span", { class: "push" }), actions), why, error, warnings, components.node, pipeline.node, array];
+  const head = [h("p", { class: "crumbs" }, h("a", { href: "#/jobs" }, "Jobs"), " / ", id), h("div", { class: "row" }, title, badge, h("span", { class: "push" }), actions), why, error, warnings, components, pipeline.node, array];
   const both = h("div", { class: "two" }, facing, h("div", { class: "stack" }, telling, outcome));
   const body = [curves.node, connecting.node, doings.node, timeline.node, both, gang, left.node];
   /** Arranges the cards. For a failed job the log comes first. */
@@ -123,7 +123,8 @@ export function mount(root, { id }) {
     why.hidden = !(stale + words);
     drawError(job);
     drawWarnings(job.warnings ?? []);
-    components.update(job);
+    components.hidden = !job.components;
+    if (changed(components, job.components)) place(componentRows.body, (job.components ?? []).map(componentRow));
     pipeline.update();
     if (changed(logCard, job.state === "failed")) {
       arrange(job.state === "failed");
@@ -285,6 +286,14 @@ export function mount(root, { id }) {
 function standing({ state: how }, over) {
   if (how === "ended") return "completed";
   return over ? "failed, or was stopped with the others" : (how ?? NONE);
+}
+
+function componentRow(one) {
+  const link = (id, words) => h("a", { href: `#/jobs/${encodeURIComponent(id)}` }, words);
+  const why = one.copy ? h("p", {}, link(one.copy, one.name + one.copy.slice(one.id.length)), `: ${one.why}`) : null;
+  const warnings = one.warnings.map((text) => h("p", {}, h("strong", {}, "Warning: "), text));
+  const copies = h("span", { class: "badges" }, copiesOf(one).map(([name, words]) => pill(name, words)));
+  return h("tr", {}, h("th", { scope: "row" }, link(one.id, one.name)), h("td", {}, copies), h("td", { class: "extra" }, one.nodes.length > 5 ? plural(one.nodes.length, "node") : one.nodes.join(", ") || NONE), h("td", { class: "what" }, why, warnings));
 }
 
 function howFar({ parts, words }) {

@@ -1,12 +1,11 @@
 // A table of jobs and arrays. It hides the columns in which they do not differ. A table of runs also has their latest metrics, and checkboxes that
 // select them for the Compare page.
 
-import { componentsInBrief } from "./components.js";
 import { attr, changed, h, list, place, say, table } from "./dom.js";
 import { NONE, ago, count, duration, exact, failureOf, inBrief, middle, plural, ranFor, shell } from "./format.js";
 import { pill } from "./icons.js";
 import { latestMetrics } from "./latest.js";
-import { activityOf, attemptOf, farBar, farOf, nameOf, readiness, waitsFor } from "./progress.js";
+import { activityOf, attemptOf, copiesOf, farBar, farOf, nameOf, readiness, waitsFor } from "./progress.js";
 import { now } from "./store.js";
 
 // Each column is [heading, class, value]. One with a `value(job)` is shown only if the values differ. Undefined means that it does not apply.
@@ -122,7 +121,8 @@ function jobRow(select, latest) {
       bar.node.classList.toggle("gone", !far);
       if (far) bar.update(far.parts);
       const error = job.error && job.state !== "completed" ? inBrief(failureOf(job) || job.error) : "";
-      const news = [waitsFor(job), job.state === "running" && readiness(job), far?.words, job.why_pending, job.why_pending && error ? `before: ${error}` : error, componentsInBrief(job)].filter(Boolean).join("; ");
+      const others = (job.components ?? []).slice(1).map((one) => `${one.name}: ${copiesOf(one).map(([, words]) => words).join(", ")}`);
+      const news = [waitsFor(job), job.state === "running" && readiness(job), far?.words, job.why_pending, job.why_pending && error ? `before: ${error}` : error, ...others].filter(Boolean).join("; ");
       const words = news || ((job.state === "cancelled" || job.stopped_early) && job.reason) || (called.includes(command) ? "" : command);
       say(text, words.length > 160 ? `${words.slice(0, 160)}…` : words);
     },

@@ -34,6 +34,11 @@ export function farOf(job) {
   return { parts: all.map(([name, n]) => [name, n / job.count]), words: [`${count(completed)} of ${count(job.count)} done${early}`, ...words.reverse(), left(job)].filter(Boolean).join(", ") };
 }
 
+/** A component's copies as [[state, words]]. They are cancelled whenever their job ends, so that is called stopped. */
+export function copiesOf({ counts }) {
+  return Object.entries(counts).map(([state, n]) => [state, `${count(n)} ${state === "cancelled" ? "stopped" : activityOf({ state })}`]);
+}
+
 /** A progress bar. Its parts also differ in height, and the text beside it has the numbers. */
 export function farBar() {
   const node = svg("svg", { class: "far", viewBox: "0 0 100 10", preserveAspectRatio: "none", "aria-hidden": "true" });

@@ -27,6 +27,7 @@ components:
 LEARN = 'until [ -e "$MARKS/0" ] && [ -e "$MARKS/1" ]; do sleep 0.02; done; echo learned; echo "$1" > model'
 PLAY = """\
 trap 'sleep 0.5; echo "$P2P_ARRAY_INDEX" > games; exit' TERM
+until p2pctl job "$P2P_JOB_ID" | grep -q "is running"; do :; done
 echo playing; touch "$MARKS/$P2P_ARRAY_INDEX"
 while :; do sleep 0.02; done
 """
