@@ -161,6 +161,8 @@ async def test_broken_stream_resets_the_client_only_after_the_interruption_is_ha
         wire.requests[0].transport.abort()
         await wire.interrupted.wait()
         assert await read_all(server) == "reset"
+        other_client, other_server = await wire.pair()  # takes longer than a reset would
+        await asyncio.gather(act(other_client, "asks", 1), act(other_server, "responds", 2))
         assert not reading.done()
         wire.may_reset.set()
         assert await reading == "reset"
