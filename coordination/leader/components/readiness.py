@@ -86,6 +86,9 @@ class ComponentReadiness:
         server = leader.leases.by_job.get(job)
         if server is None or (served := server.component) is None or port not in served["ports"]:
             return False
+        whole = await leader.ask(lambda reader: reader.component_job(served["job"]))
+        if whole and whole.confined_at and any(map(whole.is_outdated, whole.components[served["name"]].copies)):
+            return False  # it is about to restart, to be confined
         fields = (lease.component for lease in leader.leases.by_worker.get(node, {}).values())
         return any(one and one["job"] == served["job"] and served["name"] in one["needs"] for one in fields)
 

@@ -1,4 +1,4 @@
-"""Writes the files of a followed component into the folder of one follower (docs/internals/following.md). Blocks.
+"""Writes the files of a followed component into the folder of one follower (docs/internals/snapshots.md). Blocks.
 
 The job controls the folder and its ledger, so call these methods on its behalf (`LocalJob.act`). They raise OSError.
 """
@@ -133,7 +133,10 @@ class FollowedFolder:
             is_unknown = old is None or not old.source or old.mtime_ns != _mtime(present)
             if handle is not None and is_unknown and hash_file(handle) == (entry.size, entry.content):
                 return False
-        (staged := self._state / "staged" / os.fsdecode(name)).parent.mkdir(parents=True, exist_ok=True)
+        staged = self._state / "staged" / os.fsdecode(name)
+        if any(folder.is_symlink() for folder in staged.parents[: name.count(b"/")]):
+            raise NotADirectoryError(f"{os.fsdecode(name)!r} is below a link of another copy")
+        staged.parent.mkdir(parents=True, exist_ok=True)
         if entry.is_link:
             staged.symlink_to(os.fsdecode(entry.content))
         else:  # the program of an image may change to another user

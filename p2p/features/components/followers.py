@@ -1,4 +1,4 @@
-"""Keeps the followed folders of this node's attempts up to date (docs/internals/following.md)."""
+"""Keeps the followed folders of this node's attempts up to date (docs/internals/snapshots.md)."""
 
 from __future__ import annotations
 
@@ -33,7 +33,8 @@ class Followers(AttemptHook):
         return FollowedFolder(job, path, JobWriters(partial(self._snapshots.processes, job)).paused)
 
     async def add_files(self, job: LocalJob) -> None:
-        for path in job.spec.followed:
+        for path in job.spec.followed if not job.cwd.is_relative_to(job.folder) else ():
+            await self._files.run(job.make_folder)
             await self._files.run(job.act, self._folder(job, path).mark_as_source)
 
     async def before_start(self, job: LocalJob) -> None:
@@ -69,12 +70,13 @@ class Followers(AttemptHook):
                 except BlockingIOError:  # another follower in the same directory
                     await asyncio.sleep(least)
                     continue
-                except Exception as error:
+                except Exception as error:  # the job, or an untrusted node, may have written anything
                     failures.append(str(error))
                 problems = first_of([text[:500] for text in (*failures, *sorted(skipped))])
                 missing = [NOT_DELIVERED(f"in {path!r}: {problems}", path=path)] if problems else []
+                if not failures or path in job.outcome.follow_warnings:  # the start waits for a second try
+                    tried.set()
                 job.outcome.follow_warnings[path] = [*missing, *folder.warnings()]
-                tried.set()
             await asyncio.sleep(AGAIN_SECONDS if failures else seconds)
 
     async def _download(self, failures: list[str], root: str) -> None:

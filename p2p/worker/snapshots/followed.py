@@ -32,8 +32,10 @@ class Save(NamedTuple):
 
     @classmethod
     def read(cls, source: Source, tree: Tree, store: Store) -> Save:
+        """Raises BadTree if a path or a link leads out of the folder, as in the tree of an untrusted node."""
         times, *notes = msgpack.unpackb(read_object(tree.entries[-1], store))
-        files = {one.path.partition(b"/")[2]: (one, at) for one, at in zip(tree.entries[:-1], times, strict=True)}
+        inside = tree_of(one._replace(path=one.path.partition(b"/")[2] or b".") for one in tree.entries[:-1])
+        files = {one.path: (one, at) for one, at in zip(inside.entries, times, strict=True)}
         return cls(source.job, source.name, (source.attempt, source.number), files, *notes)
 
 

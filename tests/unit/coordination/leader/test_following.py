@@ -16,8 +16,9 @@ from coordination.queue.tables.snapshots import COMPLETED, RUNNING, Snapshot
 from tests.unit.coordination.leader.components_cluster import Cluster, component
 from tests.unit.coordination.leader.test_new_leader import leading
 
-LEARNER = component("learner", gpus=1, follow={"games": "players"})
+LEARNER = component("learner", gpus=1, ports=[9_999], follow={"games": "players"})
 PLAYERS = component("players", cpus=3, count=2, follow={"models": "learner"})
+CLIENTS = component("players", cpus=3, count=2, needs=["learner"], reconnects=True)
 
 
 @pytest.fixture
@@ -122,13 +123,14 @@ async def put(cluster, kind, name, **body):
 async def test_copy_on_an_untrusted_node_marks_the_whole_job_and_restarts_what_must_be_confined(cluster, confines):
     await put(cluster, "confinement", "members", enabled=confines, untrusted_code=confines)
     await put(cluster, "untrusted_node", "rented", digest="0")
-    learner, players = await started(cluster, LEARNER | {"trusted_only": True}, PLAYERS, nodes=["own"])
+    learner, players = await started(cluster, LEARNER | {"trusted_only": True}, CLIENTS, nodes=["own"])
     assert not any(one.job.get("confined") for one in cluster.workers["own"].attempts.values())
     save(cluster, f"{players}.0", "games", 1)
     cluster.add_node("rented")
     while not cluster.workers["rented"].attempts:
         await cluster.step(1)
     assert await told(cluster, learner, "games") == ([] if confines else [1])
+    assert await cluster.dispatcher.readiness.may_connect("rented", learner, 9_999) != confines
     await cluster.run_for(20)
     own = [one.job for one in cluster.workers["own"].attempts.values()]
     assert [(one["attempt"], one.get("confined", False)) for one in own] == [(1 + confines, confines)] * 2

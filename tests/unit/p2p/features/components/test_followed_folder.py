@@ -22,6 +22,7 @@ from p2p.runner.confinement import landlock
 from p2p.runner.linux.processes import read_stat
 from p2p.system.reach import Reach
 from p2p.transfer.sending.scan import scan
+from p2p.transfer.tree import BadTree, Entry, Tree
 from p2p.worker import job_moves
 from p2p.worker.agent.outputs import changes
 from p2p.worker.job_spec import ClaimedSpec
@@ -34,7 +35,7 @@ from tests.unit.p2p.worker.snapshots.conftest import _simulated_costs  # noqa: F
 from tests.unit.p2p.worker.snapshots.test_guarantee import CHATTER, LOGS, PATTERNS, Program, saved_in
 
 pytestmark = pytest.mark.system
-SEEDS = int(os.environ.get("P2P_FOLLOW_SEEDS", "7"))
+SEEDS = int(os.environ.get("P2P_SNAPSHOT_SEEDS", "7"))
 
 
 class Source(Attempt):
@@ -303,7 +304,7 @@ def test_full_disk_keeps_the_last_delivery_and_no_leftovers(monkeypatch, source,
     first, second = follower.get(source.saved({"a": b"1", "b": b"1"})), source.saved({"a": b"2", "b": b"3"})
 
     def copy_one(entry, target, real=source.store.copy_object):
-        if entry.path == b"files/b":
+        if entry.path == b"b":
             raise OSError(errno.ENOSPC, "full")
         real(entry, target)
 
@@ -339,6 +340,24 @@ def test_links_of_the_follower_are_not_followed(tmp_path, source, follower, is_c
     with pytest.raises(NotADirectoryError):
         follower.get(source.saved({"a": b"2"}))
     assert read(elsewhere) == {"a": b"kept"}
+
+
+@pytest.mark.parametrize("entry", [Entry(b"a", 0o120777, 0, b"b"), Entry(b"files/a", 0o120777, 0, b"..")])
+def test_tree_that_leads_out_of_the_folder_is_rejected(source, entry):
+    source.saved({"a": b"1"})
+    notes = source.store.tree(source.snapshots[-1].snapshot.followed["out"].root).entries[-1]
+    with pytest.raises(BadTree):
+        Save.read(following.Source("a", 0, 1, 1, ""), Tree((entry, notes), b""), source.store)
+
+
+def test_file_of_one_copy_is_not_written_through_a_link_of_another(tmp_path, source, follower):
+    source.write("real/a", b"1")
+    (source.out / "name").symlink_to("real")
+    os.utime(source.out / "name", (source.now + 1, source.now + 1), follow_symlinks=False)
+    other = Source(tmp_path, 1, source.store)
+    other.now += 10
+    with pytest.raises(NotADirectoryError):
+        follower.get(source.saved() + other.saved({"name/b": b"2"}))
 
 
 def test_follower_cannot_change_the_store(source, follower, tmp_path):

@@ -1,0 +1,109 @@
+"""Followed folders reach jobs in images, confined jobs, other users, gangs, and untrusted or slow nodes."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+import pytest
+
+from tests.cluster.access import test_job_user
+from tests.cluster.access.test_job_user import needs_root, public
+from tests.cluster.features.test_containers import registries, site
+from tests.cluster.files.test_untrusted_training import Site, trees_on
+from tests.support.nodes import QUICK, ClusterProcesses
+from tests.support.secured import log_of, secured_node
+
+as_other_user = test_job_user.node
+__all__ = ["as_other_user", "public", "registries", "site"]  # fixtures
+pytestmark = pytest.mark.campaign("workloads")
+
+LEARNER = """
+mkdir -p models; test -d games
+for step in 1 2 3 4; do
+    mkdir models/$step; echo $step > models/$step/weights; echo $step > models/config; rm -rf models/$((step - 1))
+    until test -e games/$step; do sleep 0.1; done
+done
+cat games/*
+"""
+PLAYER = """
+mkdir -p games; test -d models
+for step in 1 2 3 4; do
+    until grep -qs $step models/config; do sleep 0.1; done
+    echo $(cat models/*/weights) > games/$step
+done
+"""
+
+
+def play(node, learner=(), player=(), scripts=(LEARNER, PLAYER), **shared):
+    fields = (
+        {"name": "learner", "follow": {"games": "player"}},
+        {"name": "player", "follow": {"models": "learner"}, "of": "#0"},
+    )
+    common = {"requires": {"cpus": 0.1, "gpus": 0}, "max_attempts": 1, **shared}
+    jobs = [
+        {"command": ["sh", "-ec", script], "component": field, **common, **dict(own)}
+        for script, field, own in zip(scripts, fields, (learner, player), strict=True)
+    ]
+    status, response = node.request("POST", "/jobs", {"jobs": jobs})
+    assert status == 201, response
+    record = node.wait_for(response["ids"][0], "completed", "failed")
+    assert record["state"] == "completed", record["error"]
+    assert not [
+        one
+        for id in response["ids"]
+        for one in node.job(id)["warning_details"]
+        if one["code"] not in ("confined", "image")
+    ]
+    return log_of(node, record["id"]).split()
+
+
+@pytest.mark.parametrize("fields", [{}, {"image_mode": "no-entrypoint"}, {"cwd": "/etc"}], ids=str)
+def test_in_an_image(site, fields):
+    assert play(site.node, image=site.image, **fields) == list("1234")
+
+
+@needs_root
+@pytest.mark.parametrize("confine", [False, True])
+def test_as_another_user(as_other_user, confine):
+    assert play(as_other_user, confine=confine) == list("1234")
+
+
+def test_confined_and_in_directories_of_the_host(tmp_path):
+    for name in ("shared", "one", "two"):
+        (tmp_path / name).mkdir()
+    with secured_node(tmp_path) as node:
+        assert play(node, confine=True, outputs=["."]) == list("1234")
+        assert play(node, {"cwd": str(tmp_path / "one")}, {"cwd": str(tmp_path / "two")}) == list("1234")
+        assert play(node, cwd=str(tmp_path / "shared")) == list("1234")
+    for name in ("one", "two", "shared"):
+        assert sorted(path.name for path in (tmp_path / name / "models").iterdir()) == ["4", "config"]
+
+
+def test_on_untrusted_nodes_which_drop_old_trees(tmp_path):
+    with ExitStack() as running:
+        site = Site(tmp_path, running)
+        nodes = site.rent(2)
+        learner, player = ({"requires": {"cpus": 0.1, "gpus": 0, "node": node.node_id}} for node in nodes)
+        assert play(site.own, learner, player) == list("1234")
+        files = (tree for node in nodes[1:] for tree in (node.data / "files/trees").iterdir())
+        assert trees_on(nodes[1])
+        assert sum(b"files/config" in tree.read_bytes() for tree in files) <= 2
+
+
+def test_every_rank_of_a_gang_follows_and_is_followed(tmp_path):
+    learner = "mkdir -p models; echo $RANK > models/$RANK; until test -e games/seen; do sleep 0.1; done; cat games/seen"
+    player = "mkdir -p games; until test -e models/0; do sleep 0.1; done; cat models/0 models/1 > games/seen"
+    with ClusterProcesses(tmp_path, 2, flags=["--no-populate"]) as cluster:
+        assert play(cluster.start().leader(), {"nodes": 2}, scripts=(learner, player)) == ["0", "1"]
+
+
+def test_download_that_is_slower_than_the_saves_finishes(tmp_path):
+    """A model takes 20 s to reach the player, and is replaced every few seconds."""
+    learner = """mkdir -p models
+        until test -e games/done; do head -c 6000000 /dev/urandom > next; mv next models/model; sleep 2; done
+        cat games/done"""
+    player = "mkdir -p games; until test -e models/model; do sleep 0.1; done; wc -c < models/model > games/done"
+    with ClusterProcesses(tmp_path, 2, flags=["--no-populate"], settings=QUICK | {"files": {"copies": 1}}) as cluster:
+        cluster["n2"].settings = QUICK | {"files": {"copies": 1, "bandwidth_mb": 0.3}}
+        on = ({"requires": {"cpus": 0.1, "gpus": 0, "node": name}} for name in ("n1", "n2"))
+        assert play(cluster.start().leader(), *on, scripts=(learner, player)) == ["6000000"]
