@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, suppress
+from itertools import accumulate
 from pathlib import Path
 from typing import NamedTuple
 
@@ -148,6 +149,9 @@ class FollowedFolder:
         staged, at = self._state / "staged", max([time.time_ns(), *(old.mtime_ns for old in moved.values() if old)])
         for n, name in enumerate(moved, 1):
             os.utime(staged / os.fsdecode(name), ns=(at + n * STEP_NS,) * 2, follow_symlinks=False)
+        tops = {name: accumulate(name.split(b"/"), lambda *two: b"/".join(two)) for name in gone}
+        retyped = (name for name in gone if (staged / os.fsdecode(name)).is_dir() or moved.keys() & tops[name])
+        self._remove({name: gone[name] for name in retyped})  # a file becomes a directory, or the reverse
         for name, old in moved.items():
             steps = [*reversed((path := Path(os.fsdecode(name))).parents[:-1]), path]
             step = next(
@@ -159,6 +163,9 @@ class FollowedFolder:
                     job_moves.rename(target, aside)
                     self._displaced.add(str(aside))
                 job_moves.rename(staged / step, target)
+        self._remove(gone)
+
+    def _remove(self, gone: dict[bytes, _File]) -> None:
         for name, old in gone.items():
             if _mtime(path := self._top / os.fsdecode(name)) == old.mtime_ns and self._is_direct(path.parent):
                 with suppress(OSError):

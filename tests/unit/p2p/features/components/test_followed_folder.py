@@ -254,6 +254,7 @@ def test_links_inside_the_folder_are_delivered_and_others_reported(source, follo
 def test_file_and_directory_replace_each_other(source, follower):
     follower.get(source.saved({"a": b"1", "b/c": b"1"}))
     assert follower.get(source.saved({"a/d": b"2", "b": b"2"}, deleted=["a", "b"])) == {"a/d": b"2", "b": b"2"}
+    assert (follower.codes(), list(follower.job.folder.glob(".p2p-follow/**/displaced-*"))) == ([], [])
 
 
 def test_uploaded_files_stay_until_the_source_replaces_or_deletes_them(tmp_path):
