@@ -9,6 +9,7 @@ import json
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
+from coordination.causes import BY_HAND
 from coordination.errors import Refused
 from coordination.jobs.states import FINISHED, NOT_STARTED
 from coordination.queue import specs, traits
@@ -54,6 +55,11 @@ class Components:
     def others(self, job: str) -> dict[str, str]:
         """The ids of all components but the first, by name."""
         return {name: id for name, id in specs.parsed(self._spec(job))["component"]["ids"].items() if id != job}
+
+    def has_started(self, seq: int) -> bool:
+        """Whether a process of this copy has started since it was submitted or retried."""
+        query = "SELECT state FROM history WHERE seq = ? AND (state = 'running' OR reason = ?) ORDER BY n DESC LIMIT 1"
+        return bool(self._run(query, (seq, BY_HAND)).fetchall() == [("running",)])
 
     def failure(self, change: Change) -> tuple[str, int | None]:
         """The error and the exit code with which a failed copy ends its job."""

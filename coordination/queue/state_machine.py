@@ -858,7 +858,7 @@ class QueueState:
                 self._on_cancel(0, c.Cancel(self.now_ms, tuple(unfinished), causes.job_ended(first.state)))
             elif found.state == S.FAILED and found.seq not in self._arrays:
                 self._fail_with(first, change)
-            elif found.state == S.CANCELLED and not first.attempt:
+            elif found.state == S.CANCELLED and not self._components.has_started(first.seq):
                 self._cancel(first, f"its component {change.name} was cancelled")
 
     def _fail_with(self, first: _Row, change: Change) -> None:
