@@ -48,7 +48,7 @@ async def _needs_down(
 ) -> dict[str, str]:
     """For the components whose program has stopped working, the name of a needed one that was down, or ""."""
     crashed = [done for done in items if done.id in jobs and not done.ok and done.cause in STOPPED_WORKING]
-    ids = [done.id for done in crashed if jobs[done.id].policy.has_needs and jobs[done.id].attempt == done.attempt]
+    ids = [one.id for one in crashed if jobs[one.id].policy.is_component and jobs[one.id].attempt == one.attempt]
     return dict(zip(ids, await asyncio.gather(*(needed_is_down(leader, id) for id in ids)), strict=True)) if ids else {}
 
 

@@ -63,7 +63,7 @@ RULES = (
          lambda f: not (f.done.retryable or f.policy.is_service or f.done.cause in c.UNSPENT)),
     Rule("port_taken", Outcome.RENEWS, "It is a component, and another program on its node has one of its ports.",
          lambda f: f.done.cause == PORT_TAKEN and f.job.attempt < MAX_RENEWED_ATTEMPTS),
-    Rule("need_down", Outcome.RENEWS, "It is a component, and one that it `needs` was down.",
+    Rule("need_down", Outcome.RENEWS, "It is a component, and one that it `needs` was down, or the first had exited.",
          lambda f: f.need_down and f.job.attempt < MAX_RENEWED_ATTEMPTS, cause=NEED_DOWN),
     Rule("listed_signal", Outcome.FAILS, "`--no-retry-on` lists its signal N as 128 + N, or its time limit as 143.",
          lambda f: f.signal_code in f.policy.listed_signals,

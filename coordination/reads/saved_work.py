@@ -48,7 +48,7 @@ class Policy(NamedTuple):
     waives_own_codes: bool  # `OWN_CODES` are among them, but not for an attempt that saved new work
     listed_signals: frozenset[int]  # signal N is 128 + N
     wants_indexes: bool | None  # for GPUs instead of UUIDs; None if nothing was chosen
-    has_needs: bool = False  # it is a component that needs others
+    is_component: bool = False
     has_ports: bool = False  # it is a component that may restart others
     is_replaceable: bool = False  # it is a component, but not the first
 
@@ -142,7 +142,7 @@ def _policy(spec: StoredSpec, max_attempts: int, no_retry: str, requires: str) -
         waives_own_codes=restarts_crashes and OWN_EXIT_CODES in spans,
         listed_signals=_codes(",".join(span for span in spans if int(span.partition("-")[0]) > 128)),
         wants_indexes=spec["cuda_devices"] == "index" if spec.get("cuda_devices") else (is_wrapped or None),
-        has_needs=bool(part and part["needs"]),
+        is_component=part is not None,
         has_ports=bool(part and part["ports"]),
         is_replaceable=bool(part and part["ids"][part["name"]] != part["job"]),
     )

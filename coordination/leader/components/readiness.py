@@ -95,21 +95,25 @@ class ComponentReadiness:
 
 async def needed_is_down(leader: LeaderCore, job_id: str) -> str:
     """The name of a component that this failed copy needs, and that is not ready, has restarted or was cut off from it.
-    Otherwise "". Waits up to `SILENT_MS` for new reports."""
-    if (own := leader.leases.by_job.get(job_id)) is None or (field := own.component) is None or not field["needs"]:
+    Otherwise the first if it is exiting, because it may be storing the job's result, or "".
+    Waits up to `SILENT_MS` for new reports."""
+    if (own := leader.leases.by_job.get(job_id)) is None or (field := own.component) is None:
         return ""
     members, since = leader.leases.members(job_id), leader.mono_ms() + SETTLE_MS
     if (job := await leader.ask(lambda reader: reader.component_job(field["job"]))) is None:
         return ""
     for _ in range(round((SETTLE_MS + SILENT_MS) / LOOK_MS)):
         servers = (_leases(leader, one) for one in _needed(job, own) if _not_ready(leader, one, since))
-        awaited = (lease.worker for lease in chain(members, *servers) if lease.reported_at < since)
+        first = [one for one in leader.leases.members(job.id)[:1] if one.started_ms and job.id != job_id]
+        leases = chain(members if field["needs"] else (), first, *servers)
+        awaited = (lease.worker for lease in leases if lease.reported_at < since)
         if all(leader.mono_ms() - leader.last_heard_at(worker) >= SILENT_MS for worker in awaited):
             break
         await asyncio.sleep(LOOK_MS / 1000)
     job = await leader.ask(lambda reader: reader.component_job(field["job"])) or job
     claimed_at = max((copy.token for copy in _own(job, own)), default=0)
     down = [one.name for one in _needed(job, own) if _not_ready(leader, one, since) or one.restarted_at > claimed_at]
+    down += [next(iter(job.components)) for one in first if one.report and not one.report.runs]
     return next(filter(None, [*down, *(_cut_off_from(leader, job, lease) for lease in members)]), "")
 
 

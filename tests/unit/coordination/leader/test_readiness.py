@@ -167,3 +167,18 @@ async def test_lost_player_is_given_up_after_one_lease_however_long_it_ran(job):
         lease.renewed_at += 3_600_000
     assert leases.patience_ms(leases.by_job[job.player]) == leases.lease_ms
     assert leases.patience_ms(leases.by_job[job.learner]) > leases.lease_ms
+
+
+@pytest.mark.parametrize(("runs", "states"), [(True, ["failed", "failed"]), (False, ["running", "pending"])])
+async def test_server_that_fails_after_the_first_component_has_exited_does_not_fail_the_job(job, runs, states):
+    """The first component may take minutes to store its files."""
+    cluster = job.cluster
+    cluster.add_node("cpu")
+    client, server = await cluster.post(component("client", needs=["server"]), component("server", max_attempts=1))
+    await cluster.run_for(8)
+    failing = asyncio.create_task(cluster.exit(server, 1))
+    while not failing.done():
+        cluster.clock.advance(SETTLE_MS)
+        await job.report(client, "here", runs=runs)
+        await asyncio.wait([failing], timeout=0.01)
+    assert cluster.states(client, server) == states
