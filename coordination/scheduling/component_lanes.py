@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 
 from coordination.queue.pending_lanes import ReadyLane
 from coordination.scheduling.components import Permit
@@ -36,6 +36,11 @@ class ComponentLanes:
             self._on_news()
         if (head := next((head for head in lane.heads if head.seq in self._permits), None)) is None:
             return lane._replace(jobs=0, heads=()), False
-        permit, shape = self._permits[head.seq], json.loads(lane.requires)
-        shape["lacks_room"] = sorted({*shape.get("lacks_room", ()), *permit.not_nodes})
-        return ReadyLane(lane.shape, 1, json.dumps(shape), (head,)), permit.completes
+        permit = self._permits[head.seq]
+        requires = kept_off(lane.requires, permit.not_nodes, gpu_memory_above_mb=permit.gpu_memory_above_mb)
+        return ReadyLane(lane.shape, 1, requires, (head,)), permit.completes
+
+
+def kept_off(lane: str, nodes: Iterable[str], **hints: int) -> str:
+    shape = json.loads(lane)
+    return json.dumps(shape | hints | {"lacks_room": sorted({*shape.get("lacks_room", ()), *nodes})})

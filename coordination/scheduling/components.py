@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from coordination.scheduling.fit import Need
+from coordination.scheduling.fit import Need, without_hints
 from coordination.scheduling.packing import Room, Spot
 from coordination.scheduling.pending_reasons import NEVER_FITS
 from coordination.scheduling.planner import Planner
@@ -44,6 +44,7 @@ class Incomplete(NamedTuple):
     id: str
     number: int
     user: str
+    priority: int
     missing: list[Missing]  # empty while one of them is not pending, as during a backoff
     held: list[Held]
     has_started: bool  # some process runs
@@ -54,6 +55,7 @@ class Permit(NamedTuple):
 
     not_nodes: frozenset[str]
     completes: bool
+    gpu_memory_above_mb: int  # replaces the hint of its lane
 
 
 @dataclass
@@ -79,7 +81,7 @@ def _kind(job: Incomplete) -> str:
 
 
 def _all_needs(job: Incomplete) -> list[Need]:
-    return _needs(job) + [one.attempts[0].need for one in job.held if not one.is_surplus]
+    return _needs(job) + [without_hints(one.attempts[0].need)[-1] for one in job.held if not one.is_surplus]
 
 
 def _attempts(held: Iterable[Held]) -> list[Running]:
@@ -97,8 +99,9 @@ class _Decision:
         self._idle = self._free.emptied(planner.running)
         self._contested: dict[str, int] = {}  # nodes that an earlier job waits for, with its number
         self._promised = defaultdict[str, list[Need]](list)  # what earlier jobs will take of each quota
+        self._preempted: set[str] = set()  # copies whose resources go to earlier jobs
         # What a job holds that cannot be completed on these nodes counts like any running job.
-        possible = [job for job in jobs if self._is_possible(job)]
+        possible = [job for job in map(self._with_usable_hints, jobs) if self._is_possible(job)]
         self._later = self._without(possible)
         refused: dict[str, str] = {}  # a sweep queues many equal jobs, and each search may look at all nodes
         stuck = []
@@ -118,19 +121,25 @@ class _Decision:
         room.take(room.spots_of(_attempts(one for job in jobs for one in job.held)))
         return room
 
+    def _fits_when_idle(self, job: Incomplete) -> bool:
+        """A copy may also stay where no new one could start, as on a cordoned node."""
+        kept = job._replace(held=[one for one in job.held if not one.is_surplus])
+        return bool(self._idle.pack(_all_needs(job)) or (job.held and self._without([kept]).pack(_needs(job))))
+
+    def _with_usable_hints(self, job: Incomplete) -> Incomplete:
+        if not any(need.gpu_memory_above_mb for need in _needs(job)) or self._fits_when_idle(job):
+            return job
+        return job._replace(missing=[one._replace(need=without_hints(one.need)[-1]) for one in job.missing])
+
     def _is_possible(self, job: Incomplete) -> bool:
-        """Whether the job fits on the present nodes when they are idle."""
         if not job.missing:
             return True
-        verdict, needs = self.verdict, _all_needs(job)
-        if not _is_within(self._planner.quotas.limits(job.user), needs):
+        verdict = self.verdict
+        if not _is_within(self._planner.quotas.limits(job.user), _all_needs(job)):
             verdict.waits[job.id] = f"{OVER_QUOTA}, which an admin must raise: it does not allow them together"
-        elif unfit := [one for one in job.missing if self._idle.pack([one.need]) is None]:
+        elif not self._fits_when_idle(job):
             verdict.unplaceable.append(job)
-            verdict.waits[job.id] = unfit[0]
-        elif self._idle.pack(needs) is None:
-            verdict.unplaceable.append(job)
-            verdict.waits[job.id] = NOT_TOGETHER
+            verdict.waits[job.id] = next((one for one in job.missing if not self._idle.pack([one.need])), NOT_TOGETHER)
         else:
             return True
         self._release_unstarted(job)
@@ -167,7 +176,9 @@ class _Decision:
         surplus = [one for one in job.held if one.is_surplus]
         if victims := self._victims(job, self._free, surplus, planner.quotas.left(job.user)):
             verdict.releases[job.id] = victims
-        if not _is_within(self._quota_without(job.user, jobs), together) or (spots := self._later.pack(needs)) is None:
+        quota = self._quota_without(job.user, jobs)
+        victims = self._preempt(job, jobs, quota)
+        if not (victims or _is_within(quota, together)) or (spots := self._later.pack(needs)) is None:
             return False
         wanted = self._later.fitting(first.need, len(self._later.nodes))
         if len(set(wanted) - self._contested.keys()) < first.need.nodes and not job.held:
@@ -178,6 +189,19 @@ class _Decision:
         self._contested = dict.fromkeys(wanted, job.number) | self._contested
         self._later.take(spots)
         return True
+
+    def _preempt(self, job: Incomplete, jobs: Sequence[Incomplete], quota: Amounts) -> list[str]:
+        """Counts on the copies of less urgent incomplete jobs. Otherwise a job would give way to the one that it has
+        just preempted, and then preempt it again. The planner may spare them, but not while this job holds a node."""
+        most = job.priority - self._planner.policy.preempt_gap
+        held = [one for other in reversed(jobs) if other.priority <= most for one in other.held]
+        held = [one for one in held if one.attempts[0].preemptible and one.id not in self._preempted]
+        victims = self._victims(job, self._later, held, quota)
+        self._later.give(self._later.spots_of(_attempts(one for one in held if one.id in victims)))
+        self._preempted.update(victims)
+        if victims and job.held:
+            self.verdict.releases.setdefault(job.id, victims)
+        return victims
 
     def _permit(self, job: Incomplete, first: Missing, room: Room, spots: list[Spot], without: Collection[str]) -> None:
         """Lets `first` use the nodes on which it leaves room for the job's other copies. `spots` is one solution."""
@@ -195,7 +219,7 @@ class _Decision:
             for name in {*barred, *without}
             if name in room.nodes and room.nodes[name].admits(first.need) is not None
         )
-        self.verdict.permits[first.seq] = Permit(frozenset(admitting), bool(job.held))
+        self.verdict.permits[first.seq] = Permit(frozenset(admitting), bool(job.held), first.need.gpu_memory_above_mb)
         self.verdict.waits[job.id] = first
         self._promised[job.user] += _needs(job)
 

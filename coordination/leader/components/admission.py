@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
-from heapq import nsmallest
 from typing import NamedTuple, cast
 
 from coordination.errors import Refused
@@ -19,12 +18,14 @@ from coordination.leader.core import LeaderCore
 from coordination.queue import commands as c
 from coordination.queue.pending_lanes import ReadyLane
 from coordination.reads.components import ComponentJob, Copy
+from coordination.scheduling.component_lanes import kept_off
 from coordination.scheduling.components import NOT_TOGETHER, Held, Incomplete, Missing, Verdict, decide
 from coordination.scheduling.fit import need_of
 from coordination.scheduling.planner import Lane
 from coordination.scheduling.running_usage import Running
+from coordination.scheduling.wall_time import may_run
 
-MOST_QUEUED = 100  # jobs without a node that one review considers
+MOST_QUEUED = 100  # a review considers the first jobs without a node, and as many of the others in turn
 PATIENCE_MS = 10_000  # how long a job must be blocked before attempts make way for it
 TOGETHER = "its job starts when one copy of each component fits"
 
@@ -45,7 +46,7 @@ class Admission:
         self._jobs: dict[str, ComponentJob] = {}
         self._verdict = Verdict()
         self._blocked_at: dict[str, int] = {}  # monotonic, by job
-        self._reviewed_at = 0
+        self._reviewed_at = self._skipped = 0
 
     @property
     def is_busy(self) -> bool:
@@ -60,8 +61,11 @@ class Admission:
         if not (held_back.lanes or self._jobs or leader.rounds.planner.usage.components):
             return
         lanes, running = self._by_job()
-        queued = nsmallest(MOST_QUEUED, lanes.keys() - running.keys(), key=lambda id: self._order(lanes[id], []))
-        ids = [*running, *queued]
+        queued = sorted(lanes.keys() - running.keys(), key=lambda id: self._order(lanes[id], []))
+        later = queued[MOST_QUEUED:]  # the first ones may never fit
+        self._skipped = (self._skipped + MOST_QUEUED) % (len(later) or 1)
+        admitted = (id for id in later if any(lane.heads[0].seq in self._verdict.permits for lane in lanes[id]))
+        ids = dict.fromkeys([*running, *queued[:MOST_QUEUED], *admitted, *(2 * later)[self._skipped :][:MOST_QUEUED]])
         self._jobs = await leader.ask(lambda reader: {id: job for id in ids if (job := reader.component_job(id))})
         if held_back is not leader.rounds.components:  # the term has ended
             return
@@ -112,33 +116,30 @@ class Admission:
         oldest = {attempts[0].need.component: id for id, attempts in reversed(by_copy.items())}
         held = [Held(id, attempts, id not in oldest.values()) for id, attempts in reversed(by_copy.items())]
         pending: dict[str, Missing] = {}
+        candidates, now = rounds.planner.candidates, self._leader.mono_ms()
         for lane in sorted(lanes, key=lambda lane: -lane.heads[0].seq):
-            need = rounds.need_of_lane(lane.requires)
+            bound_ms = lane_key(lane.requires).bound_ms
+            leaving = [name for name in candidates.with_end if not may_run(bound_ms, candidates.nodes[name], now)]
+            need = rounds.need_of_lane(kept_off(lane.requires, leaving))
             head = min(lane.heads, key=lambda head: head.seq in rounds.endings)
-            pending[need.component] = Missing(
-                need.component,
-                head.seq,
-                rounds.planner.candidates.could(need) or need,
-                lane_key(lane.requires).bound_ms,
-            )
+            pending[need.component] = Missing(need.component, head.seq, candidates.could(need) or need, bound_ms)
         names = [name for name, one in job.components.items() if not one.is_placed and name not in oldest]
         missing = [pending[name] for name in names] if pending.keys() >= set(names) else []
         copies = [copy for one in job.components.values() for copy in one.copies]
         has_started = any(copy.state == "running" for copy in copies)
-        return Incomplete(job.id, copies[0].seq, lane_key(copies[0].requires).user, missing, held, has_started)
+        user, priority = lane_key(copies[0].requires).user, max(copy.priority for copy in copies)
+        return Incomplete(job.id, copies[0].seq, user, priority, missing, held, has_started)
 
     async def _make_way(self) -> None:
         """A node may be about to report free resources, so a job must stay blocked for a while."""
         leader, now = self._leader, self._leader.mono_ms()
         blocked = [id for id in self._verdict.releases if not self._is_ending(self._jobs[id])]
         self._blocked_at = {id: self._blocked_at.get(id, now) for id in blocked}
-        for id, since in list(self._blocked_at.items()):
-            if now - since >= PATIENCE_MS and leader.led_for_seconds() * 1000 >= leader.leases.lease_ms:
-                del self._blocked_at[id]
-                number = next(iter(self._jobs[id].components.values())).copies[0].seq
-                await self._release(
-                    self._verdict.releases[id], f"it made way, so that all components of job {number} fit"
-                )
+        due = next((id for id, since in self._blocked_at.items() if now - since >= PATIENCE_MS), None)
+        if due and leader.led_for_seconds() * 1000 >= leader.leases.lease_ms:  # one job, because that changes the rest
+            del self._blocked_at[due]
+            number = next(iter(self._jobs[due].components.values())).copies[0].seq
+            await self._release(self._verdict.releases[due], f"it made way, so that all components of job {number} fit")
 
     def _is_ending(self, job: ComponentJob) -> bool:
         return any(copy.seq in self._leader.rounds.endings for one in job.components.values() for copy in one.copies)
