@@ -37,6 +37,7 @@ class Forward:
         self._target: NeededPort | None = None
         self._listeners: dict[socket.socket, asyncio.Task[None]] = {}
         self.connections: set[asyncio.Task[Any]] = set()
+        self.is_patient = True  # a program that is being stopped needs its grace period for saving, not for waiting
 
     async def point_to(self, target: NeededPort) -> None:
         """Raises OSError if the port is taken."""
@@ -100,7 +101,7 @@ class Forward:
                             async with asyncio.timeout(CLOSE_SECONDS):
                                 await byte_streams.close(stream)
                 await asyncio.sleep(AGAIN_SECONDS)
-                if not self._listeners:
+                if not (self._listeners and self.is_patient):
                     return
 
 

@@ -95,6 +95,7 @@ class StartGate(AttemptHook):
 
     async def _turn(self, attempts: list[_Attempt]) -> None:
         for key, forward in list(self._forwards.items()):
+            forward.is_patient = not all(one.job.is_ending for one in self._users(key))
             if not self._users(key):
                 await forward.stop_listening()
                 if not forward.connections:  # what a program sent before it exited is still delivered

@@ -19,6 +19,7 @@ from coordination.leader.components.readiness import DIRECT, DOWN, FORWARD, UNKN
 from p2p.api.server.byte_streams import BROKEN, OverWebSocket
 from p2p.features.components.connections import Connection, set_up
 from p2p.features.components.forwards import Forward, check_free
+from p2p.system.tasks import cancel_all
 from p2p.worker.inspection.ports import listening
 from tests.support.ports import free_port
 
@@ -179,6 +180,17 @@ async def test_connection_waits_until_the_other_node_accepts_it(wire):
     client, server = await wire.pair()
     assert "reset" not in await asyncio.gather(act(client, "asks", 1), act(server, "responds", 2))
     assert not wire.interrupted.is_set()
+
+
+async def test_program_that_is_being_stopped_does_not_wait_for_a_server_that_is_gone(wire):
+    wire.refusals, wire.forward.is_patient = 1, False
+    with socket.create_connection(("localhost", wire.target.port)) as client:
+        client.setblocking(False)
+        accepting = asyncio.create_task(asyncio.get_running_loop().sock_accept(wire.listener))
+        reading = asyncio.create_task(read_all(client))
+        done, waiting = await asyncio.wait([accepting, reading], return_when=asyncio.FIRST_COMPLETED)
+        await cancel_all(waiting)
+    assert done == {reading} and reading.result() == "reset"
 
 
 async def test_connections_outlast_the_listener_but_not_the_attempt(wire):
