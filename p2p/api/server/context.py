@@ -37,6 +37,7 @@ from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.shared_work import SharedWork
 from p2p.loops.archive import ArchiveStatus
 from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.process_watch import JobView
@@ -45,7 +46,7 @@ from p2p.monitoring.status.node_status import NodeRecord, NodeSummary, WholeStat
 from p2p.raft.driver import View
 from p2p.system.histograms import Traffic
 from p2p.worker.gpu.record import GpuRecord
-from p2p.worker.inspection.ports import Connection
+from p2p.worker.inspection.ports import Connection, Port
 from p2p.worker.job_folders import Cleaned
 from p2p.worker.usage_history import UsageHistory
 
@@ -98,6 +99,7 @@ class Context:
     stopping: asyncio.Event = field(default_factory=asyncio.Event)
     traffic: Traffic = field(default_factory=Traffic)
     port_connections: dict[str, Connection] = field(default_factory=dict)  # by name (`p2p.api.routes.jobs.ports`)
+    port_lookups: SharedWork[list[Port]] = field(default_factory=SharedWork)
     shared_connections: set[tuple[Caller, str, int]] = field(default_factory=set)  # audited: (caller, job, hour)
 
     def alone(self) -> bool:

@@ -81,8 +81,11 @@ async def ports_here(node_context: Context, job: str, attempt: int) -> JobPorts:
 
 
 async def local_ports(node_context: Context, job: str, attempt: int) -> list[Port]:
-    pids = await node_context.attempt_pids(job, attempt)
-    return await asyncio.to_thread(listening, pids) if pids else []
+    async def look() -> list[Port]:  # reads all processes, so a burst of connections shares it
+        pids = await node_context.attempt_pids(job, attempt)
+        return await asyncio.to_thread(listening, pids) if pids else []
+
+    return await node_context.port_lookups.result(f"{job}/{attempt}", look)
 
 
 @routes.get(PATH, Policy(MEMBER, LOCAL), allow_head=False)
