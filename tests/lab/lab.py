@@ -128,6 +128,11 @@ class Lab:
     def __getitem__(self, name: str) -> Machine:
         return self.hosts[name]
 
+    @property
+    def machines(self) -> list[Machine]:
+        """The hosts, including those that `forget` has deleted from `hosts`."""
+        return [machine for machine in self._machines if machine is not self.laptop]
+
     def close(self) -> None:
         for machine in self._machines:
             machine.destroy()

@@ -117,8 +117,14 @@ class Machine:
 
     def received_bytes(self) -> int:
         """The bytes that its network interface has received since it booted, with the packets' headers."""
+        return self._interface_counter(0)
+
+    def sent_bytes(self) -> int:
+        return self._interface_counter(8)
+
+    def _interface_counter(self, column: int) -> int:
         counters = Path(f"/proc/{self._init}/net/dev").read_text()
-        return int(counters.partition(f"{self.spec.interface}:")[2].split()[0])
+        return int(counters.partition(f"{self.spec.interface}:")[2].split()[column])
 
     def block_inbound(self) -> None:
         """Accept no connections, including ssh, until the next boot."""

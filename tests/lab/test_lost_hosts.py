@@ -11,11 +11,13 @@ from types import SimpleNamespace
 import pytest
 
 from tests.lab.clients import Executor, Service
+from tests.lab.components import SOURCES, ComponentRun
 from tests.lab.lab import eventually
 from tests.lab.machine import Folder
 from tests.lab.programs import LIGHTNING, TORCH, TRANSFORMERS, value_in_name
 from tests.lab.test_shells import ask, on_terminal, wait_for_prompt
 from tests.lab.training import Training
+from tests.lab.users import ran_confined
 from tests.support.patience import patient
 
 KEEP = "p2pctl submit --node box-1 --no-cwd -- sh -c 'echo logged; echo kept > $P2P_OUTPUT_DIR/file'"
@@ -28,6 +30,13 @@ MOVES = (
     (replace(TRANSFORMERS, weights=""), "box-2"),  # the campaigns also compare its weights
     (TORCH, "box-2"),
 )
+SELF_PLAY = """
+gpus: 0
+cpus: 0.1
+components:
+  learner: {command: python3 learn.py, node: hidden, ports: [9999], follow: {games: players}}
+  players: {command: python3 play.py, not-node: hidden, count: 2, needs: [learner], follow: {models: learner}}
+"""
 
 
 def only_on(program, *nodes):
@@ -66,8 +75,11 @@ class TestLeader:
             programs = [only_on(program, doomed.name, node) for program, node in MOVES]
             cut.training = Training(lab, "training", programs, cuts=1)
             stack.callback(cut.training.close)
+            files = {"p2p.yaml": SELF_PLAY, "learn.py": SOURCES["learn.py"], "play.py": SOURCES["play.py"]}
+            cut.self_play = stack.enter_context(closing(ComponentRun(lab, lab.member, "self-play", files)))
             for run in cut.training.runs.values():
                 lab.wait_for(run.id, "running")
+            cut.self_play.wait_until_running()
             laptop.run("p2pctl uncordon box-3")
             cut.service = stack.enter_context(closing(Service(lab, doomed)))
             cut.finished = laptop.run(KEEP).strip()
@@ -83,6 +95,7 @@ class TestLeader:
             stack.callback(laptop.attempt, f"p2pctl cancel {ask(cut.shell, 'echo $P2P_JOB_ID')}")
             lab.use(lab["box-3"])
 
+            cut.self_play.wait_until(lambda: cut.self_play.output().count("learned from second") == 2)
             cut.training.wait_for_saves(doomed)
             eventually(lambda: lab.leader() is doomed or laptop.attempt("p2pctl transfer --to box-1").returncode == 0)
             laptop.run("p2pctl uncordon box-2")
@@ -125,6 +138,14 @@ class TestLeader:
         assert any("the host does not allow a mount there" in warning for warning in run.record()["warnings"])
         best = min(map(value_in_name, fetched.path("out").glob("best-*.ckpt")))
         assert best == pytest.approx(run.best_before_cut, abs=1e-6)
+
+    def test_lost_players_are_replaced_and_exchange_files_with_their_learner_behind_nat(self, cut):
+        run = cut.self_play
+        run.finish()
+        hosts = [("box-1", player["worker"]) for player in run.copies("players")]
+        games = [f"{game}-{index}-{host}" for game in ("first", "second") for index in (0, 1) for host in hosts[index]]
+        assert run.project.path("models/model").read_text().splitlines() == [f"{game} hidden" for game in games]
+        assert run.attempts("learner") == [1] and all(map(ran_confined, run.copies()))
 
     def test_host_rejoins_and_the_result_of_its_setup_is_intact(self, cut):
         cut.lab.revive()
