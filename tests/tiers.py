@@ -41,6 +41,7 @@ PARTS = {
     "churn": "in the lab: machines are replaced at a fixed pace, and upgrades from the older releases",
     "power-cuts": "in the lab: repeated power cuts under training frameworks",
     "trainers": "in the lab: eight public trainers continue on another host after a power cut",
+    "components": "in the lab: Optuna, Flower and a gang run as components, and each component loses its host",
     "workloads": "in the lab: further frameworks, engines, images and Slurm clients, and an S3 server",
 }
 

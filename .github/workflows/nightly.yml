@@ -29,6 +29,7 @@ jobs:
           - churn
           - power-cuts
           - trainers
+          - components
           - workloads
     runs-on: ubuntu-24.04
     timeout-minutes: 60

@@ -35,14 +35,14 @@ class OutboundOnlyHost:
     @contextmanager
     def in_use(self) -> Iterator[Machine]:
         if not self.host.is_on:
-            self._boot()
+            self.boot()
         self.lab.laptop.run(f"p2pctl uncordon {self.host.name}")
         try:
             yield self.host
         finally:
             self.lab.laptop.run(f"p2pctl cordon {self.host.name}")
 
-    def _boot(self) -> None:
+    def boot(self) -> None:
         self.host.power_on()
         self.host.block_inbound()
         self.host.start_node()

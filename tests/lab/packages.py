@@ -37,6 +37,8 @@ TRAINERS = (
     *(*HUGGING_FACE, "trl==1.20.0", "rl_zoo3==2.9.2", "ultralytics==8.4.190", "optuna==5.1.0"),
     *("jax==0.10.2", "keras==3.16.0", "orbax-checkpoint==0.12.13"),
 )
+OPTUNA_OVER_GRPC = ("optuna==5.1.0", "grpcio", "protobuf")
+FLOWER = ("flwr==1.42.0",)
 _TRAINER_IMPORTS = """
 import os, tempfile
 with tempfile.TemporaryDirectory() as folder:
