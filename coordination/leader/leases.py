@@ -158,6 +158,11 @@ class Lease:
         self.own_limit = "own_limit" in job or self.interactive or self.serves
 
     @property
+    def is_exiting(self) -> bool:
+        """Whether a component has started, and its newest report says that it does not run."""
+        return self.started_ms is not None and self.report is not None and not self.report.runs
+
+    @property
     def serves(self) -> bool:
         """Whether it works for others: it is a service, or a component that ends with the first one."""
         return self.probe is not None or (self.component is not None and self.component["job"] != self.job)

@@ -147,7 +147,7 @@ class Admission:
     async def _restart_outdated(self, job: ComponentJob) -> None:
         first = next(iter(job.components.values()))
         has_restarts = job.confined_at or any(map(job.restarted_at, job.components))
-        if first.is_finished or self._leader.rounds.exits_of(job.id) or not has_restarts:
+        if first.is_finished or self._has_exited(job.id) or not has_restarts:
             return
         for one in job.components.values():
             outdated = [copy for copy in one.copies if job.is_outdated(copy)]
@@ -161,7 +161,11 @@ class Admission:
 
     async def _release(self, ids: Iterable[str], reason: str) -> None:
         """An attempt whose process has exited keeps its result."""
-        await self._leader.release_in_progress([id for id in ids if not self._leader.rounds.exits_of(id)], reason)
+        await self._leader.release_in_progress([id for id in ids if not self._has_exited(id)], reason)
+
+    def _has_exited(self, id: str) -> bool:
+        lease = self._leader.leases.by_job.get(id)
+        return bool(self._leader.rounds.exits_of(id) or (lease and lease.is_exiting))
 
     def explain(self, record: JobRecord) -> Explanation:
         """Why a copy is pending."""

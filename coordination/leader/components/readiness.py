@@ -113,7 +113,7 @@ async def needed_is_down(leader: LeaderCore, job_id: str) -> str:
     job = await leader.ask(lambda reader: reader.component_job(field["job"])) or job
     claimed_at = max((copy.token for copy in _own(job, own)), default=0)
     down = [one.name for one in _needed(job, own) if _not_ready(leader, one, since) or one.restarted_at > claimed_at]
-    down += [next(iter(job.components)) for one in first if one.report and not one.report.runs]
+    down += [next(iter(job.components)) for one in first if one.is_exiting]
     return next(filter(None, [*down, *(_cut_off_from(leader, job, lease) for lease in members)]), "")
 
 

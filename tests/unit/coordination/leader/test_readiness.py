@@ -171,7 +171,7 @@ async def test_lost_player_is_given_up_after_one_lease_however_long_it_ran(job):
 
 @pytest.mark.parametrize(("runs", "states"), [(True, ["failed", "failed"]), (False, ["running", "pending"])])
 async def test_server_that_fails_after_the_first_component_has_exited_does_not_fail_the_job(job, runs, states):
-    """The first component may take minutes to store its files."""
+    """The first component may take minutes to store its files, and its node's capacity shows that only later."""
     cluster = job.cluster
     cluster.add_node("cpu")
     client, server = await cluster.post(component("client", needs=["server"]), component("server", max_attempts=1))
@@ -182,3 +182,5 @@ async def test_server_that_fails_after_the_first_component_has_exited_does_not_f
         await job.report(client, "here", runs=runs)
         await asyncio.wait([failing], timeout=0.01)
     assert cluster.states(client, server) == states
+    await cluster.run_for(2)
+    assert (cluster.record(client)["state"], cluster.record(client)["attempt"]) == (states[0], 1)
