@@ -665,7 +665,7 @@ def submit_one(
     client: Client, body: JsonObject, flags: Mapping[str, Any], key: str, *others: JsonObject, warn: Warn = say
 ) -> tuple[list[str], Submitted]:
     """`others` are the components after the first, if `body` is one."""
-    submission.warn_about_earlier_outputs([body], warn)
+    submission.warn_about_outputs([body], warn)
     try:
         if "component" in body:
             response = as_submitted(submission.post_components(client, [body, *others], key))
@@ -698,7 +698,7 @@ def _submit_file(
     overrides = job_overrides.Overrides(job_of(flags, []), flags, options)
     jobs = jobs_folders.send_folders(client, jobs_file.read(file, overrides), file, yes=options["yes"])
     git_state.add_to([job.body for job in jobs])
-    submission.warn_about_earlier_outputs(job.body for job in jobs)
+    submission.warn_about_outputs(job.body for job in jobs)
     with terminal.progress("submitting", total=len(jobs)) as bar:
         response = jobs_file.submit(client, jobs, file, bar.done)
     jobs.sort(key=lambda job: job.step or 0)

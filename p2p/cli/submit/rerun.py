@@ -68,7 +68,7 @@ def rerun(call: Call, id: Id, **options: Any) -> Answer:
     submitting.resolve(client, flags, options)
     changes = changes_of(client, earlier.body, flags, options)
     body, *others = (_changed(one, changes, options) for one in (earlier, *parts))
-    _check_params(earlier, body, changes)
+    _check_params(earlier, changes, body, *others)
     with _function_arguments(client, earlier, body):
         ids, response = submitting.submit_one(client, body, flags, options["idempotency_key"] or new_key(), *others)
     if not response["created"] and not options["idempotency_key"] and "unique_key" in body:
@@ -155,9 +155,10 @@ def check_complete(earlier: Spec, body: JsonObject, changes: JsonObject) -> None
         raise Failed(f"only the owner of {earlier.id} may read {', '.join(private)}", hint)
 
 
-def _check_params(earlier: Spec, body: JsonObject, changes: JsonObject) -> None:
+def _check_params(earlier: Spec, changes: JsonObject, *bodies: JsonObject) -> None:
     """A param without a placeholder is only a label, which is a mistake unless something else changes too."""
-    for name in spec_changes.unused_params(body, changes):
+    first, *others = (spec_changes.unused_params(body, changes) for body in bodies)
+    for name in (name for name in first if all(name in unused for unused in others)):
         problem = f"--param: the command of {earlier.id} has no {{{name}}}"
         if len(changes) == 1 or (name not in earlier.body.get("params", {}) and "command" not in changes):
             raise Usage(problem, f"give the command again after --, with {{{name}}} in it")

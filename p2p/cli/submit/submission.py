@@ -17,6 +17,7 @@ from coordination.jobs import exposure
 from coordination.jobs.received import as_record, job_path
 from coordination.jobs.values import sources
 from coordination.jobs.values.image_paths import follows_docker
+from coordination.jobs.values.output_paths import contains
 from p2p.cli.client import Client
 from p2p.cli.ids import full_id
 from p2p.cli.output.terminal import say
@@ -153,13 +154,17 @@ def report_reuse(jobs: Sequence[Mapping[str, Any]], ids: list[str], is_cached: I
         say(line)
 
 
-def warn_about_earlier_outputs(jobs: Iterable[Mapping[str, Any]], warn: Warn = say) -> None:
-    """For jobs that run in a directory of the host. Call it before they are submitted, and can write there."""
+def warn_about_outputs(jobs: Iterable[Mapping[str, Any]], warn: Warn = say) -> None:
+    """Those that a directory of the host has already, or that are followed. Call it before the jobs are submitted."""
     if jobs := [job for job in jobs if job.get("outputs")]:
         from p2p.transfer.sending import earlier_outputs
 
         if warning := earlier_outputs.on_host(jobs):
             warn(warning)
+    for job in (job for job in jobs if "component" in job and not is_other_component(job)):
+        for path, source in job["component"].get("follow", {}).items():
+            if any(contains(path, one) or contains(one, path) for one in job["outputs"]):
+                warn(f"the followed folder {path} is not among the job's outputs; p2pctl fetch JOB/{source} gets it")
 
 
 def warn_about_missing_folder(client: Client, jobs: Iterable[Mapping[str, Any]], warn: Warn = say) -> None:

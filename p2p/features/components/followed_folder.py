@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import msgpack
 
-from coordination.job_warnings import FOLLOWED_CONFLICT, FOLLOWED_NOT_KEPT, JobWarning, first_of
+from coordination.job_warnings import FOLLOWED_CONFLICT, FOLLOWED_NOT_KEPT, NOT_DELIVERED, JobWarning, first_of
 from p2p.filestore.store import Store
 from p2p.runner.confinement.behalf import by_node
 from p2p.system.syscalls import sync_file_system
@@ -32,6 +32,7 @@ from p2p.worker.reports.small_files import opened, write_new
 from p2p.worker.snapshots.followed import Save
 
 STEP_NS = 1_000  # between the times of two files, which a float can tell apart
+WITHHELD_SECONDS = 120.0  # before a warning about a file that its source does not close
 
 
 class _File(NamedTuple):
@@ -50,6 +51,7 @@ class FollowedFolder:
         beside = job.folder / FOLLOW / path if self._is_private else self._top.parent / FOLLOW / self._top.name
         self._state, self._changing = beside / whole["job"], threading.Lock()
         self._renamed, self._displaced = set[str](), set[str]()
+        self._withheld: dict[str, dict[bytes, float]] = {}  # by source: since when each file has been unfinished
 
     def mark_as_source(self) -> None:
         """Followers in the same directory of a host need no copies, and must not replace newer files."""
@@ -82,6 +84,9 @@ class FollowedFolder:
     def deliver(self, saves: Sequence[Save], store: Store, make_room: Callable[[int], None]) -> None:
         """Raises Missing, and BlockingIOError during a delivery for another follower in the same directory."""
         self._make_folders()
+        for save in saves:
+            since = self._withheld.get(save.source, {})
+            self._withheld[save.source] = {name: since.get(name, time.monotonic()) for name in save.unfinished}
         with self._changing, ExitStack() as stack:
             stack.callback(os.close, lock := os.open(self._state / "lock", os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW))
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -174,6 +179,9 @@ class FollowedFolder:
                         folder.rmdir()
 
     def warnings(self) -> Iterator[JobWarning]:
+        limit = time.monotonic() - WITHHELD_SECONDS
+        if late := {os.fsdecode(name) for one in self._withheld.values() for name, at in one.items() if at <= limit}:
+            yield NOT_DELIVERED(f"in {self._path!r} until they are closed: {first_of(sorted(late))}", path=self._path)
         if self._renamed:
             text = f"files of other copies got the names {first_of(sorted(self._renamed))}"
             yield FOLLOWED_CONFLICT(f"{text}; put $P2P_ARRAY_INDEX or the rank into their names", path=self._path)

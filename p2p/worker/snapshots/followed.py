@@ -47,9 +47,14 @@ def followed_tree(
     writing: Collection[bytes],
     uploaded: set[Entry],
 ) -> Tree:
-    """`writing` are the files that were open for writing."""
+    """`writing` are the files that were open for writing. Only the first copy or member passes on uploaded files, or
+    the others' would come back beside those that it has replaced."""
     top, kept, unfinished = DECLARED + b"/" + os.fsencode(folder) + b"/", [], []
-    skipped = [f"{folder!r} is not a folder"] if top[:-1] in files.entries else []
+    is_blocked = any(top.startswith(path + b"/") and not one.is_directory for path, one in files.listing.items())
+    skipped = [f"{folder!r} is not a folder"] if is_blocked else []
+    start = os.fsencode(os.path.relpath(job.cwd / folder, job.work)) + b"/"
+    seeds = {one.path[len(start) :]: one.content for one in uploaded if one.path.startswith(start)}
+    is_first = not (job.rank or (job.spec.array and job.spec.array["index"]))
     for path in sorted(path for path in files.listing if path.startswith(top) and path not in without):
         entry, name, stamp = files.entries.get(path), path[len(top) :], files.listing[path]
         if target := files.outside_links.get(path) or (entry and entry.is_link and entry.content):
@@ -57,11 +62,10 @@ def followed_tree(
         if path in writing or path in files.grown or (entry is None and not stamp.is_directory):
             unfinished.append(name)
             skipped += [] if entry else [f"{shown(name)} is unreadable, or leads out of the folder"]
-        elif entry is not None:
+        elif entry is not None and (is_first or seeds.get(name) != entry.content):
             kept.append((entry._replace(path=b"files/" + name), stamp.mtime_ns))
-    start = os.fsencode(os.path.relpath(job.cwd / folder, job.work)) + b"/"
-    seeds = sorted(one.path[len(start) :] for one in uploaded if one.path.startswith(start))
-    notes = [[at for _, at in kept], unfinished, [name for name in seeds if top + name not in files.listing], skipped]
+    deleted = sorted(name for name in seeds if top + name not in files.listing)
+    notes = [[at for _, at in kept], unfinished, deleted, skipped]
     described = files.entry(b"notes-%d" % job.spec.followed.index(folder), msgpack.packb(notes))
     return tree_of([*(entry for entry, _ in kept), described._replace(path=b"notes")])
 

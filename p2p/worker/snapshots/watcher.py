@@ -133,6 +133,8 @@ class Watcher:
         self._is_as_restored = bool(contents.entries) and not self._in_gang
         listing = self._activity.at_start = self._activity.listing
         self._given = None if contents.entries else listing
+        followed = tuple(b"%s/%s/" % (DECLARED, path.encode()) for path in self._followed)
+        self.is_wanted |= any(path.startswith(followed) for path in self._given or ())  # such as an initial model
         self.capture.saves.start_from(listing, is_restored=bool(contents.entries))
         restored = (entry for path, entry in contents.entries.items() if entry.is_file and path in listing)
         self.capture.known = {

@@ -92,6 +92,15 @@ def test_rerun_and_a_printed_spec_submit_all_components_again(queued, tmp_path) 
     p2pctl("rerun", "faster/players").refused(REFUSED, "cannot be submitted alone")
 
 
+def test_rerun_changes_a_param_that_only_another_component_uses(idle_node, tmp_path) -> None:
+    p2pctl = in_folder(idle_node, tmp_path)
+    parts = {"learner": {"command": "learn"}, "players": {"command": ["play", "{sims}"], "params": {"sims": 1}}}
+    (tmp_path / "project/job.json").write_text(json.dumps({"no-cwd": True, "components": parts}))
+    again = p2pctl("rerun", p2pctl("submit", "--file", "job.json").id, "--param", "sims=8")
+    assert again.code == DONE, again.err
+    assert p2pctl("job", "last/players", "--json").json["command"] == ["play", "8"]
+
+
 def test_a_schedule_rejects_components(queued) -> None:
     said = queued[0]("jobs", "schedules", "put", "nightly", "--cron", "0 3 * * *", "--file", "game.yaml")
     said.refused(2, "a schedule cannot submit a job with components")

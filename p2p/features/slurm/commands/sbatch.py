@@ -22,7 +22,7 @@ from p2p.cli.client import Client
 from p2p.cli.job_numbers import number_of
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
-from p2p.cli.submit.submission import MAX_STDIN_BYTES, hint_at_secrets, warn_about_earlier_outputs
+from p2p.cli.submit.submission import MAX_STDIN_BYTES, hint_at_secrets, warn_about_outputs
 from p2p.features.slurm.commands import options, script
 from p2p.features.slurm.commands.options import Given, Options
 from p2p.features.slurm.commands.request import request_of
@@ -144,7 +144,7 @@ def _submit(
     body = body_of(client, job, request, source, arguments) | (fields or {})
     if warning := exposure.warning([body]):
         say(warning)
-    warn_about_earlier_outputs([body])
+    warn_about_outputs([body])
     response = _submit_with_mail(client, body) if "notify" in body else submit(client, body)
     hint_at_secrets([{"env": body["slurm"]["environment"]}])
     return response

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from p2p.cli.submit import jobs_file
+from p2p.cli.submit import jobs_file, submission
 from p2p.cli.submit.job_keys import MODIFIERS
 from p2p.cli.submit.job_overrides import Overrides
 from p2p.system.errors import Usage
@@ -92,6 +92,14 @@ def test_options_apply_to_every_component_except_those_about_the_whole_job(tmp_p
     assert (players["name"], players.get("publish"), players["priority"]) == ("go/players", None, 7)
     with pytest.raises(Usage, match="--array: is not possible for a job with components"):
         read(tmp_path, SELF_PLAY, array="1-3")
+
+
+@pytest.mark.parametrize(("output", "notes"), [(".", 1), ("models", 1), ("models/best", 1), ("report", 0)])
+def test_outputs_of_the_job_that_it_only_follows_are_named(tmp_path, output, notes) -> None:
+    text = "components:\n  judge: {follow: {models: learner}}\n  learner: {}\n  players: {follow: {models: learner}}"
+    said: list[str] = []
+    submission.warn_about_outputs(bodies(tmp_path, f"command: x\noutput: {output}\n{text}"), said.append)
+    assert ["models" in line and "fetch JOB/learner" in line for line in said] == [True] * notes
 
 
 def test_a_single_port_or_name_needs_no_list(tmp_path) -> None:

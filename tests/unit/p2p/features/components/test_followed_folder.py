@@ -16,6 +16,7 @@ import pytest
 
 from coordination.leader.components import following
 from coordination.queue.tables.snapshots import COMPLETED
+from p2p.features.components import followed_folder
 from p2p.features.components.followed_folder import FollowedFolder
 from p2p.filestore.store import Store
 from p2p.runner.confinement import landlock
@@ -29,6 +30,7 @@ from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.followed import Save
 from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.restore import contents_of
 from p2p.worker.snapshots.writers import JobWriters
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 from tests.unit.p2p.worker.snapshots.conftest import _simulated_costs  # noqa: F401 - a fixture
@@ -231,6 +233,46 @@ def test_text_that_is_being_written_arrives_once_it_is_closed(source, follower):
     source.opened.add("game.jsonl")
     source.write("game.jsonl", b"mo", "ab")
     assert follower.get(source.saved())["game.jsonl"] == b"move\n"
+
+
+def test_file_that_stays_open_is_reported_until_it_arrives(monkeypatch, source, follower):
+    source.opened.add("games.jsonl")
+    assert (follower.get(source.saved({"games.jsonl": b"game\n"})), follower.codes()) == ({}, [])
+    monkeypatch.setattr(followed_folder, "WITHHELD_SECONDS", 0)
+    assert follower.codes() == ["not_delivered"]
+    source.opened.clear()
+    assert (follower.get(source.saved()), follower.codes()) == ({"games.jsonl": b"game\n"}, [])
+
+
+@pytest.mark.parametrize(("path", "snapshots"), [("out/initial.pt", 1), ("learn.py", 0)])
+def test_files_with_which_the_source_starts_are_delivered_before_its_first_save(tmp_path, path, snapshots):
+    """A learner may wait for games of its initial model."""
+    source = Source(tmp_path, output_paths=["."])
+    source.out.mkdir()
+    (source.job.work / path).write_bytes(b"0")
+    source.watcher.start_from(contents_of({}, 0, source.store))
+    source.run(60)
+    assert len(source.snapshots) == snapshots
+    assert not snapshots or Follower(tmp_path, source.store).get(source.save()) == {"initial.pt": b"0"}
+
+
+@pytest.mark.parametrize("which", [{"rank": 1}, {"array": {"index": 1}}])
+def test_uploaded_model_of_another_member_does_not_return_as_a_new_file(tmp_path, which):
+    store = Store(tmp_path / "store")
+    upload = Follower(tmp_path, store, {"model.pt": b"untrained"}, name="upload")
+    store.add((scanned := scan(upload.job.work)).tree, scanned.files, link=False)
+    first = Source(tmp_path, 0, store, working_dir=scanned.tree.root)
+    other = Source(tmp_path, 1, store, working_dir=scanned.tree.root, **which)
+    saves = first.saved({"model.pt": b"trained"}) + other.saved({"model.pt": b"untrained", "own": b"1"})
+    follower = Follower(tmp_path, store, {"model.pt": b"untrained"})
+    assert (follower.get(saves), follower.codes()) == ({"model.pt": b"trained", "own": b"1"}, [])
+
+
+def test_followed_folder_that_is_a_link_out_of_the_project_is_reported(tmp_path):
+    source = Source(tmp_path, output_paths=["."])
+    (tmp_path / "scratch").mkdir()
+    source.out.symlink_to(tmp_path / "scratch")
+    assert source.saved({"model": b"1"})[0].skipped == ["'out' is not a folder"]
 
 
 def test_tree_has_only_the_followed_folder_also_after_completion(tmp_path):
