@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -190,6 +191,7 @@ class LocalJob:
     outside: Outside = field(default_factory=Outside)
     pace: Pace | None = None  # once its metrics have been read
     outcome: Outcome = field(default_factory=Outcome)
+    pausing: threading.Lock = field(default_factory=threading.Lock, compare=False)  # see `JobWriters`
     # Cached, because they are read whenever any job starts or finishes.
     key: Key = field(init=False)
     shape: Shape = field(init=False)

@@ -23,7 +23,7 @@ from p2p.runner.confinement.behalf import by_node
 from p2p.system.syscalls import sync_file_system
 from p2p.transfer.content import hash_file
 from p2p.transfer.durable import delete
-from p2p.transfer.tree import MAX_BYTES, Entry
+from p2p.transfer.tree import MAX_BYTES, Entry, shown
 from p2p.worker import job_moves
 from p2p.worker.folder_layout import FOLLOW
 from p2p.worker.folder_scan import read_manifest, walk
@@ -125,7 +125,7 @@ class FollowedFolder:
                 is_taken = other.source not in ("", save.source)
                 if (marked := _marked(path, save.source)) in before or (is_taken and other.content != entry.content):
                     name, other = marked, before.get(marked, _File(0))
-                    self._renamed.add(os.fsdecode(name))
+                    self._renamed.add(shown(name))
                 elif is_taken:
                     continue
                 after[name] = _File(other.mtime_ns, save.source, entry.content, saved_ns)
@@ -166,7 +166,7 @@ class FollowedFolder:
                 if _mtime(target := self._top / step) not in (0, old and old.mtime_ns):
                     (aside := self._state / f"displaced-{at}" / step).parent.mkdir(parents=True, exist_ok=True)
                     job_moves.rename(target, aside)
-                    self._displaced.add(str(aside))
+                    self._displaced.add(shown(bytes(aside)))
                 job_moves.rename(staged / step, target)
         self._remove(gone)
 
@@ -180,7 +180,7 @@ class FollowedFolder:
 
     def warnings(self) -> Iterator[JobWarning]:
         limit = time.monotonic() - WITHHELD_SECONDS
-        if late := {os.fsdecode(name) for one in self._withheld.values() for name, at in one.items() if at <= limit}:
+        if late := {shown(name) for one in self._withheld.values() for name, at in one.items() if at <= limit}:
             yield NOT_DELIVERED(f"in {self._path!r} until they are closed: {first_of(sorted(late))}", path=self._path)
         if self._renamed:
             text = f"files of other copies got the names {first_of(sorted(self._renamed))}"
@@ -192,7 +192,7 @@ class FollowedFolder:
         """About the files that a finished job has written into the folder itself."""
         with self._changing, suppress(TypeError, ValueError, AttributeError):
             known = {(name, one.mtime_ns) for name, one in self._ledger()[1].items()}
-            if self._is_private and (own := sorted(os.fsdecode(name) for name, _ in set(self._files()) - known)):
+            if self._is_private and (own := sorted(shown(name) for name, _ in set(self._files()) - known)):
                 return [FOLLOWED_NOT_KEPT(f"{first_of(own)}, in the followed folder {self._top}", path=self._path)]
         return []
 

@@ -30,7 +30,7 @@ class Followers(AttemptHook):
         self._files, self._leader, self._snapshots = files, leader, snapshots
 
     def _folder(self, job: LocalJob, path: str) -> FollowedFolder:
-        return FollowedFolder(job, path, JobWriters(partial(self._snapshots.processes, job)).paused)
+        return FollowedFolder(job, path, JobWriters(partial(self._snapshots.processes, job), job.pausing).paused)
 
     async def add_files(self, job: LocalJob) -> None:
         for path in job.spec.followed if not job.cwd.is_relative_to(job.folder) else ():

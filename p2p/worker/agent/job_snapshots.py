@@ -111,7 +111,7 @@ class JobSnapshots:
         if job.key not in self._attempts:
             borrowed = await self._files.run(snapshot_restore.read_borrowed, job) if job.nodes > 1 else {}
             places = SessionPlaces(job, self.undeclared) if job.is_session else Places(job)
-            writers = (SessionWriters if job.spec.interactive else JobWriters)(lambda: self.processes(job))
+            writers = (SessionWriters if job.spec.interactive else JobWriters)(lambda: self.processes(job), job.pausing)
             started = time.monotonic() if job.started_ms is None else _monotonic(job.started_ms)
             is_adopted = started < self._created_at
             activity = Activity(places, writers, started=started, borrowed=borrowed, is_adopted=is_adopted)

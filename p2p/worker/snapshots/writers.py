@@ -10,6 +10,7 @@ import re
 import signal
 import stat
 import subprocess
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -27,10 +28,11 @@ _ATTEMPT = re.compile(rb"\.[0-9]+(?=/)")  # the end of the name of an attempt's 
 
 
 class JobWriters:
-    """`members` lists the processes of the job. Those of another user, or of a container daemon, are not seen."""
+    """`members` lists the processes of the job. Those of another user, or of a container daemon, are not seen.
+    Pauses with the same `lock` take turns, because the end of one would also end the other."""
 
-    def __init__(self, members: Callable[[], Sequence[Stat]]) -> None:
-        self._members = members
+    def __init__(self, members: Callable[[], Sequence[Stat]], lock: threading.Lock | None = None) -> None:
+        self._members, self._lock = members, lock or threading.Lock()
 
     def open_files(self, places: Places) -> dict[bytes, bool]:
         """The paths in these places that are open for writing, each with whether it is open for appending."""
@@ -49,17 +51,18 @@ class JobWriters:
     @contextmanager
     def paused(self) -> Iterator[None]:
         """Pauses the job's writes, as far as possible. Processes that were already stopped stay stopped."""
-        running = [process for process in self._members() if process.alive and process.state not in "Tt"]
-        command = ["/bin/sh", "-c", _CONTINUE, "p2p-pause", *(str(process.pid) for process in reversed(running))]
-        quiet = subprocess.DEVNULL
-        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=quiet, stderr=quiet, start_new_session=True):
-            for process in running:
-                with suppress(OSError):
-                    processes.signal_exactly(process.pid, process.start, signal.SIGSTOP)
-            deadline = time.monotonic() + STOP_SECONDS
-            while any(map(_runs, running)) and time.monotonic() < deadline:
-                time.sleep(STOP_CHECK_SECONDS)
-            yield
+        with self._lock:
+            running = [process for process in self._members() if process.alive and process.state not in "Tt"]
+            command = ["/bin/sh", "-c", _CONTINUE, "p2p-pause", *(str(one.pid) for one in reversed(running))]
+            quiet = subprocess.DEVNULL
+            with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=quiet, stderr=quiet, start_new_session=True):
+                for process in running:
+                    with suppress(OSError):
+                        processes.signal_exactly(process.pid, process.start, signal.SIGSTOP)
+                deadline = time.monotonic() + STOP_SECONDS
+                while any(map(_runs, running)) and time.monotonic() < deadline:
+                    time.sleep(STOP_CHECK_SECONDS)
+                yield
 
 
 def _runs(process: Stat) -> bool:

@@ -343,6 +343,15 @@ def test_copies_merge_and_keep_both_of_two_files_with_one_name(tmp_path, source,
     assert follower.get(saves) == {"0.copy0.tar.gz": b"c", "README": b"same"}
 
 
+def test_warnings_can_be_encoded_whatever_the_names(tmp_path, source, follower):
+    name = os.fsdecode(b"game-\xff")
+    (follower.out / f"own-{name}").write_bytes(b"1")
+    (follower.out / name).write_bytes(b"2")
+    follower.get(source.saved({name: b"a"}) + Source(tmp_path, 1, source.store).saved({name: b"b"}))
+    warnings = [*follower.folder.warnings(), *follower.folder.not_kept()]
+    assert [b"game-" in warning["message"].encode() for warning in warnings] == [True] * 3
+
+
 def test_full_disk_keeps_the_last_delivery_and_no_leftovers(monkeypatch, source, follower):
     first, second = follower.get(source.saved({"a": b"1", "b": b"1"})), source.saved({"a": b"2", "b": b"3"})
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from types import SimpleNamespace
 
 import pytest
@@ -77,3 +78,19 @@ async def test_problems_are_warnings_that_keep_the_last_delivery_and_end_by_them
         await asyncio.gather(*node.tasks)
     finally:
         await cancel_all(node.tasks)
+
+
+def test_pauses_of_one_job_take_turns(tmp_path):
+    """The end of one would resume the job in the middle of the other."""
+    job, entered = Follower(tmp_path, None).job, threading.Event()
+    hook = followers.Followers(None, None, SimpleNamespace(processes=lambda job: []))
+
+    def pause():
+        with hook._folder(job, "other")._paused():
+            entered.set()
+
+    with hook._folder(job, "out")._paused():
+        (second := threading.Thread(target=pause)).start()
+        is_concurrent = entered.wait(0.3)
+    second.join()
+    assert (is_concurrent, entered.is_set()) == (False, True)
