@@ -92,8 +92,8 @@ class WaitNotice:
     def _component(self, row: ComponentRow) -> None:
         """Prints each reason why another component does not run, and each of its warnings, once."""
         texts = {warning: (f"warning: {row['name']}: {plain(warning)}", 0.0) for warning in row["warnings"]}
-        if "why" in row and "failed" not in row["counts"]:
-            texts[row["why"]] = show_components.line(row), WAIT_NOTICE_SECONDS
+        if ("why" in row and "failed" not in row["counts"]) or row["counts"].keys() == {"completed"}:
+            texts[row.get("why", "")] = show_components.line(row), WAIT_NOTICE_SECONDS
         for reason, (text, delay) in texts.items():
             key, now = (row["name"], _NUMBER.sub("", reason)), time.monotonic()
             if self._of_components.setdefault(key, now + delay) <= now:
