@@ -491,11 +491,7 @@ class Operations:
             record["why_pending"] = self._dispatcher.waiting.why_pending(record, ahead, known_reasons)
         elif state == "waiting":
             record["why_pending"] = _why_waiting(record, self._dispatcher.now_ms())
-        elif (
-            state == "cancelled"
-            and record["component"]
-            and (nodes := self._dispatcher.rounds.endings.workers(record["number"]))
-        ):
+        elif state in ("cancelled", "failed") and (nodes := self._dispatcher.rounds.endings.workers(record["number"])):
             record["stopping_on"] = nodes
         lease = self._dispatcher.leases.by_job.get(record["id"])
         if lease is not None and lease.attempt == record["attempt"]:

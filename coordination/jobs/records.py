@@ -387,7 +387,7 @@ class _QueuedJob(TypedDict):
     members: NotRequired[Annotated[list[Member], says("for a gang, the members of its newest attempt")]]
     components: NotRequired[Annotated[list[ComponentRow], says("for a first component, all; omitted by GET /jobs")]]
     stopping_on: NotRequired[
-        Annotated[list[str], says("for a cancelled component, the nodes from which its last files are still expected")]
+        Annotated[list[str], says("for a stopped job, the nodes from which its last files are still expected")]
     ]
     missing_files: NotRequired[Annotated[list[MissingTree], says("files that no live node has; omitted in lists")]]
     notifications: NotRequired[Annotated[list[JobNotification], says("the 10 newest, if any; omitted in lists")]]

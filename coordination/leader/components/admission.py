@@ -79,7 +79,8 @@ class Admission:
             [Lane(number=0, need=one.need, user=job.user, bound_ms=one.bound_ms) for one in job.missing]
             for job in self._verdict.unplaceable
         ]
-        if held_back.set({id for id, job in self._jobs.items() if job.is_placed}, self._verdict.permits):
+        placed = {id for id, job in self._jobs.items() if job.is_placed and not leader.rounds.exits_of(id)}
+        if held_back.set(placed, self._verdict.permits):
             leader.rounds.read_lanes_again()
         await self._make_way()
         for job in self._jobs.values():

@@ -38,6 +38,15 @@ def link(jobs: list[NewJob], given: Mapping[int, JobSpec]) -> None:
             jobs[n] = job
 
 
+def warnings(given: Mapping[int, JobSpec]) -> list[str]:
+    """On one machine, a forgotten `ports` goes unnoticed."""
+    parts = {n: spec.component or {"name": ""} for n, spec in given.items()}
+    servers = {(one.get("of", f"#{n}"), one["name"]) for n, one in parts.items() if one.get("ports")}
+    needed = ((one.get("of", f"#{n}"), name) for n, one in parts.items() for name in one.get("needs", ()))
+    names = dict.fromkeys(name for job, name in needed if (job, name) not in servers)
+    return [f"{name} has no `ports`, so `needs` waits only for its start, and forwards nothing" for name in names][:10]
+
+
 def _linked(jobs: list[NewJob], given: list[JobSpec], places: list[int]) -> list[NewJob]:
     parts = [{**components.DEFAULTS, **(spec.component or {})} for spec in given]
     sizes = [parse(job.array).size if job.array else None for job in jobs]

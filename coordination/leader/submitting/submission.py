@@ -351,6 +351,7 @@ class Submission:
         for n, inputs in self._inputs.items():
             jobs[n] = _with_inputs(jobs[n], inputs, files, self.steps.awaited.get(n, {}))
         components.link(jobs, self._components)
+        self.warnings |= dict.fromkeys(components.warnings(self._components))
         gated = self.steps.gated(jobs)
         naming: dict[tuple[str, ...], list[int]] = {}
         for n, job in enumerate(jobs):

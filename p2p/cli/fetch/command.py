@@ -238,7 +238,7 @@ class _Fetching:
         return [left for left in found.values() if left and self._fetched.get(left.job) != left.version]
 
     def _choose(self, record: AnyRecord) -> Left | None:
-        while record.get("stopping_on"):
+        while record.get("component") and record.get("stopping_on"):
             self._report.say_once("waiting for the last files of the components that are still stopping")
             time.sleep(LOOK_SECONDS)
             record = get_record(self._ask, record["id"])

@@ -15,7 +15,7 @@ from typing import Annotated, Any, get_args
 import typer
 
 from coordination.jobs import outcome
-from coordination.jobs.received import as_record
+from coordination.jobs.received import AnyRecord, as_record
 from p2p.cli import follow, local_node, short_help
 from p2p.cli.call import Answer, Call, Shown, command, flag, option, with_options
 from p2p.cli.client import Client, add_other_nodes
@@ -154,7 +154,12 @@ def _attach(
                 )
             record, closing_lines, code = followed.record, followed.closing_lines, followed.exit_code
             if outcome.is_over(record):
+                record = _when_stopped(client, record, until)
                 into.bring(record)
+                if others := [f"{short}/{row['name']}" for row in record.get("components", ())[1:]]:
+                    say(
+                        f"the other components' files stay on the cluster: {_p2pctl(call)} fetch {' '.join(others)} DIR"
+                    )
                 for line in show_timeline.losses(record.get("timeline")):
                     say(line)
     except KeyboardInterrupt:
@@ -172,6 +177,16 @@ def _attach(
     else:
         say(f"job {short} is still {record['state']}; {_how_to_attach(call, short)}")
     return Answer({"jobs": [record], "exit_code": code}, shown, code)
+
+
+def _when_stopped(client: Client, record: AnyRecord, until: float | None) -> AnyRecord:
+    """A job counts as cancelled before its process has exited, and that may still save."""
+    if record.get("stopping_on"):
+        say("waiting for the program to exit, and for its last files")
+    while record.get("stopping_on") and (until is None or time.monotonic() < until):
+        time.sleep(follow.QUICK_LOOK_SECONDS)
+        record = follow.job_record(client, record["id"], follow.Contact(say))
+    return record
 
 
 def _p2pctl(call: Call) -> str:

@@ -18,6 +18,7 @@ from p2p.cli.submit.submission import OF_WHOLE_JOB, with_component_names
 
 KEY = "components"
 _OF_GPU = ("gpu_memory_mb", "gpu_model", "gpu_share", "min_compute_capability")
+_MISTAKEN = {"port": "ports", "replicas": "count", "follows": "follow"}
 _EXAMPLE = "such as learner: {command: python learn.py}"
 
 
@@ -67,6 +68,8 @@ def _read(written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> Set
 
 
 def _add_own_keys(one: Settings, written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> None:
+    for key in written.keys() & _MISTAKEN:
+        raise BadKey(key, f"did you mean `{_MISTAKEN[key]}`?")
     own = _read({key: value for key, value in written.items() if key not in OF_COMPONENT}, beside, names)
     requires = own.fields.get("requires", {})
     for key in _OF_GPU if requires.get("gpus") == 0 else ():

@@ -147,7 +147,7 @@ def left_by(record: AnyRecord, into: Path, choice: Choice) -> Left | None:
         parts = {rank: part for rank, part in parts.items() if all(rank != one.rank for one in taken)}
     taken = [part for part in taken if part.rank not in parts]
     # A component is stopped when its job ends, and its result is what it has left then.
-    is_last = attempt == record["attempt"] and (snapshot["final"] or not taken)
+    is_last = (attempt == record["attempt"] or not record.get("started_at")) and (snapshot["final"] or not taken)
     is_result |= is_last and record["state"] == "cancelled" and outcome.is_part(record)
     if attempt is None or not (parts or taken):
         return None

@@ -133,3 +133,26 @@ def test_a_job_that_a_copy_has_failed_says_where_its_log_is(running_node, tmp_pa
     command = waited.err.partition("its log: p2pctl ")[2].splitlines()[0]
     assert p2pctl(*command.split()).err == "no board\n"
     assert f"p2pctl {command}" in p2pctl("why", "last").out
+
+
+def test_follow_drops_no_undeclared_file_and_a_misspelled_folder_is_reported(running_node, tmp_path) -> None:
+    p2pctl, project = in_folder(running_node, tmp_path), tmp_path / "project"
+    players = {"command": "sleep 600", "needs": "learner", "follow": {"models": "learner", "modles": "learner"}}
+    parts = {"learner": {"command": "mkdir -p models; echo 1 > models/net; echo 2 > final"}, "players": players}
+    (project / "job.json").write_text(json.dumps({"components": parts}))
+    waited = p2pctl("submit", "--file", "job.json", "--wait")
+    assert "learner has no `ports`" in waited.err
+    assert [one["fields"]["paths"] for one in p2pctl("job", "last", "--json").json["warning_details"]] == [["modles"]]
+    assert p2pctl("fetch", "last", "got").code == DONE
+    assert [(project / "got" / name).read_text() for name in ("models/net", "final")] == ["1\n", "2\n"]
+
+
+def test_run_brings_back_what_the_learner_saves_when_a_copy_has_failed_its_job(running_node, tmp_path) -> None:
+    p2pctl, project = in_folder(running_node, tmp_path), tmp_path / "project"
+    (project / "learn.sh").write_text(PLAY.replace("$P2P_ARRAY_INDEX", "last"))
+    players = {"command": 'until [ -e "$MARKS/last" ]; do sleep 0.02; done; exit 7', "max-attempts": 1}
+    parts = {"learner": {"command": "sh learn.sh"}, "players": players}
+    (project / "p2p.yaml").write_text(json.dumps({"env": {"MARKS": str(tmp_path)}, "components": parts}))
+    ran = p2pctl("run")
+    assert (ran.code, (project / "games").read_text()) == (7, "last\n"), ran.err
+    assert "the other components' files stay on the cluster" in ran.err

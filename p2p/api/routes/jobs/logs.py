@@ -193,6 +193,10 @@ async def logs(request: web.Request) -> web.StreamResponse:
         if wanted.follow and number is None and job["attempt"] == 0:
             job = await _first_attempt(request, job)
         job_id, attempt = job["id"], number or job["attempt"]
+        if not number and job["state"] == "cancelled" and job.get("component"):  # its last may have waited in vain
+            attempt = max(
+                (row["attempt"] for row in job.get("history", ()) if row["state"] == "running"), default=attempt
+            )
         live = job["finished_at"] is None and attempt == job["attempt"]
         lost = causes.was_lost(job, attempt)
         if attempt > job["attempt"]:

@@ -49,7 +49,8 @@ def _outputs_of(
         warnings.append(job_warnings.SOME_OUTPUTS_DROPPED(job_warnings.first_of(final.skipped)))
     if final is not None and final.outside_links:
         warnings.append(job_warnings.FILES_NOT_KEPT(job_warnings.first_of(final.outside_links)))
-    if final is not None and not job.is_session and any(path.startswith((OUTPUTS, DECLARED)) for path in final.written):
+    chosen = (OUTPUTS, DECLARED) if set(job.spec.output_paths) - set(job.spec.followed) else OUTPUTS
+    if final is not None and not job.is_session and any(path.startswith(chosen) for path in final.written):
         return summary(final.outputs), [*warnings, *undeclared.left_behind(job)]
     scanned, more = undeclared.collect(job)
     tree = final.outputs if final is not None else tree_of(())  # placeholders, such as out/.gitkeep
@@ -70,10 +71,12 @@ def _can_read_outputs(job: LocalJob) -> bool:
 
 
 def _unwritten(job: LocalJob, final: Final | None) -> list[JobWarning]:
-    """A declared output that a completed job never wrote may be misspelled. Of a gang, only rank 0 is checked."""
+    """An output or a followed folder that a completed job never wrote may be misspelled. Only rank 0 is checked."""
     written = final.written if final is not None else ()
     places = [place for place in Places(job).declared if not job.rank and not any(map(place.holds, written))]
     prefixes = [place.prefix for place in places if not place.is_project]
+    for top in (DECLARED + b"/" + os.fsencode(path) for path in job.spec.followed if not job.rank):
+        prefixes += [] if top in prefixes or any(path.startswith(top + b"/") for path in written) else [top]
     paths = [os.fsdecode(prefix.partition(b"/")[2]) for prefix in prefixes]
     return (
         [job_warnings.OUTPUT_ABSENT(job_warnings.first_of([*map(user_path, prefixes)]), paths=paths)] if paths else []
