@@ -160,8 +160,11 @@ def _wait_for(ask: Ask, ids: list[str]) -> None:
 def _sorted_out(words: list[str], find: Callable[[str], str]) -> tuple[list[str], Path | None]:
     """Split the arguments into full ids and an optional folder. An ambiguous last word is an id if that job exists."""
     *others, last = words
-    is_path = "/" in last and last.rpartition("/")[0] not in {word.partition("/")[0] for word in others}  # not JOB/NAME
-    if others and not is_whole(last) and (is_path or last in (".", "..") or Path(last).is_dir()):
+    job, _, component = last.rpartition("/")
+    if job and job in {word.partition("/")[0] for word in others}:
+        with suppress(Failed, Usage):  # by its id, so that a job named like this folder does not count
+            return [*map(find, others), find(f"{find(job)}/{component}")], None
+    if others and not is_whole(last) and ("/" in last or last in (".", "..") or Path(last).is_dir()):
         return [find(word) for word in others], Path(last)
     ids = [find(word) for word in others]
     if others and split_number(last) and not any(map(split_number, others)):

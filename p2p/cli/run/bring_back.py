@@ -131,6 +131,8 @@ class Destination:
         if left.skips_end:
             rest = f"for those at its end: p2pctl fetch --failed {self._number} DIR"
             yield f"the job ended during a save, so these are the files of its last snapshot ({rest})"
+        elif record.get("stopping_on"):
+            yield f"the program is still stopping; for its last files, repeat: p2pctl run --attach {self._number}"
         elif left.is_snapshot and not ((snapshot := record.get("snapshot")) and snapshot["final"]):
             yield "these are the files of the job's last snapshot; what it wrote after that was not stored"
         yield from self._warnings(changes)

@@ -180,10 +180,10 @@ def _attach(
 
 
 def _when_stopped(client: Client, record: AnyRecord, until: float | None) -> AnyRecord:
-    """A job counts as cancelled before its process has exited, and that may still save."""
-    if record.get("stopping_on"):
+    """A first component is stopped after its job has ended, and may save on SIGTERM."""
+    if record.get("component") and record.get("stopping_on"):
         say("waiting for the program to exit, and for its last files")
-    while record.get("stopping_on") and (until is None or time.monotonic() < until):
+    while record.get("component") and record.get("stopping_on") and (until is None or time.monotonic() < until):
         time.sleep(follow.QUICK_LOOK_SECONDS)
         record = follow.job_record(client, record["id"], follow.Contact(say))
     return record
