@@ -6,40 +6,34 @@ from typing import Annotated, Any
 
 from pydantic import BeforeValidator, Field, model_validator
 
-from coordination.jobs.field_types import (
-    AS_WRITTEN,
-    Argument,
-    Mib,
-    Number,
-    ShortWord,
-    StrictModel,
-    Whole,
-    capability_text,
-)
+from coordination.jobs import field_types
 from coordination.pools.records import Resources
 from coordination.scheduling.fit import POOL_LABEL
 
 MOST_GPUS = 256
-Size = Annotated[Mib, Field(ge=0, le=1 << 40)]
+Size = Annotated[field_types.Mib, Field(ge=0, le=1 << 40)]
 _OR_LIST: dict[str, Any] = {"x-or": [{"type": "array", "items": {"type": "object"}}]}
 _OF_GPU = {"model": "gpu_model", "memory_mb": "gpu_memory_mb", "compute_capability": "compute_capability"}
 
 
-class PoolResources(StrictModel):
+class PoolResources(field_types.StrictModel):
     """What each machine of a pool offers to jobs."""
 
-    cpus: Number = Field(gt=0, le=65_536, description="number of cores")
+    cpus: field_types.Number = Field(gt=0, le=65_536, description="number of cores")
     memory_mb: Size = Field(0, description="memory; 0: unknown, so any request is assumed to fit")
     disk_mb: Size = Field(0, description="free disk space; 0: unknown, so any request is assumed to fit")
-    gpus: Whole = Field(
+    gpus: field_types.Whole = Field(
         0, ge=0, le=MOST_GPUS, description="number of GPUs, or a list of them", json_schema_extra=_OR_LIST
     )
-    gpu_model: Argument = Field("", max_length=200, description="such as H100")
+    gpu_model: field_types.Argument = Field("", max_length=200, description="such as H100")
     gpu_memory_mb: Size = Field(0, description="memory of each GPU")
-    compute_capability: Annotated[str, BeforeValidator(capability_text)] = Field(
-        "", pattern=r"^([0-9]{1,3}(\.[0-9]{1,3})?)?$", description="such as 9.0", json_schema_extra=AS_WRITTEN
+    compute_capability: Annotated[str, BeforeValidator(field_types.capability_text)] = Field(
+        "",
+        pattern=r"^([0-9]{1,3}(\.[0-9]{1,3})?)?$",
+        description="such as 9.0",
+        json_schema_extra=field_types.AS_WRITTEN,
     )
-    labels: dict[ShortWord, Annotated[Argument, Field(max_length=200)]] = Field(
+    labels: dict[field_types.ShortWord, Annotated[field_types.Argument, Field(max_length=200)]] = Field(
         {}, max_length=64, description="labels of the nodes"
     )
 

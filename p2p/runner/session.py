@@ -7,37 +7,23 @@ import os
 from collections.abc import Iterable, Sequence
 from typing import Any, Protocol, cast
 
+from p2p.runner import protocol
 from p2p.runner.environment import NOTHING
 from p2p.runner.linux.processes import peer_of
-from p2p.runner.protocol import (
-    MAX_REPORTS_PER_FRAME,
-    PROTOCOL,
-    VERSION,
-    ActivitySample,
-    AttemptReport,
-    FrameReader,
-    Key,
-    ProtocolError,
-    StartSpec,
-    check_env,
-    check_keys,
-    pack,
-    specs_from_wire,
-)
 
 MAX_UNSENT_BYTES = 256 * 1024 * 1024  # twice the reports of 20,000 failed attempts; then the client is dropped
 
 
 class Host(Protocol):
-    def on_hello(self, session: Session) -> list[AttemptReport]: ...
+    def on_hello(self, session: Session) -> list[protocol.AttemptReport]: ...
     def on_disconnected(self, session: Session) -> None: ...
-    def on_start(self, specs: Iterable[StartSpec]) -> None: ...
-    def on_stop(self, key: Key, *, reason: str, grace_seconds: float) -> None: ...
-    def on_kill(self, key: Key, *, reason: str, error: str) -> None: ...
-    def on_ack(self, keys: Iterable[Key]) -> None: ...
+    def on_start(self, specs: Iterable[protocol.StartSpec]) -> None: ...
+    def on_stop(self, key: protocol.Key, *, reason: str, grace_seconds: float) -> None: ...
+    def on_kill(self, key: protocol.Key, *, reason: str, error: str) -> None: ...
+    def on_ack(self, keys: Iterable[protocol.Key]) -> None: ...
     def on_sample(self, session: Session, number: Any) -> None: ...
-    def secrets_of(self, key: Key) -> Sequence[str]: ...
-    def on_enter(self, key: Key, argv: list[str]) -> str: ...
+    def secrets_of(self, key: protocol.Key) -> Sequence[str]: ...
+    def on_enter(self, key: protocol.Key, argv: list[str]) -> str: ...
     def on_shutdown(self) -> int: ...
     def log(self, line: str) -> None: ...
 
@@ -45,7 +31,7 @@ class Host(Protocol):
 class Session(asyncio.Protocol):
     def __init__(self, host: Host) -> None:
         self._host = host
-        self._reader = FrameReader()
+        self._reader = protocol.FrameReader()
         self._greeted = self._reads_rows = False
         self._shared_env = NOTHING
         self._transport: asyncio.Transport
@@ -65,7 +51,7 @@ class Session(asyncio.Protocol):
                 if self._transport.is_closing():
                     return
                 self._dispatch(message)
-        except ProtocolError as error:
+        except protocol.ProtocolError as error:
             self._host.log(f"closed a connection: {error}")
             self._send("error", message=str(error))
             self.close()
@@ -78,12 +64,12 @@ class Session(asyncio.Protocol):
     def _dispatch(self, message: dict[str, Any]) -> None:
         kind = message["kind"]
         if kind != "hello" and not self._greeted:
-            raise ProtocolError("the first message is hello")
+            raise protocol.ProtocolError("the first message is hello")
         match kind:
             case "start":
                 self._on_start(message)
             case "ack":
-                self._host.on_ack(check_keys(message.get("items")))
+                self._host.on_ack(protocol.check_keys(message.get("items")))
             case "sample":
                 self._host.on_sample(self, message.get("number"))
             case "hello":
@@ -97,51 +83,53 @@ class Session(asyncio.Protocol):
             case "shutdown":
                 self._send("shutdown", unfinished=self._host.on_shutdown())
             case _:
-                raise ProtocolError(f"unknown kind {kind[:50]!r}")
+                raise protocol.ProtocolError(f"unknown kind {kind[:50]!r}")
 
     def _on_hello(self, message: dict[str, Any]) -> None:
-        supported = {"shares_env": True, "rows": True, "enters": True, "fields": StartSpec._fields}
-        self._send("hello", protocol=PROTOCOL, version=VERSION, pid=os.getpid(), **supported)
-        if message.get("protocol") != PROTOCOL:
-            raise ProtocolError(f"this runner speaks protocol {PROTOCOL}, the client {message.get('protocol')!r}")
+        supported = {"shares_env": True, "rows": True, "enters": True, "fields": protocol.StartSpec._fields}
+        self._send("hello", protocol=protocol.PROTOCOL, version=protocol.VERSION, pid=os.getpid(), **supported)
+        if message.get("protocol") != protocol.PROTOCOL:
+            raise protocol.ProtocolError(
+                f"this runner speaks protocol {protocol.PROTOCOL}, the client {message.get('protocol')!r}"
+            )
         self._greeted, self._reads_rows = True, message.get("rows") is True
         self.send_reports("known", self._host.on_hello(self))
         self._send("known", items=[], last=True)
 
     def _on_start(self, message: dict[str, Any]) -> None:
         if "env" in message:
-            check_env(message["env"])
+            protocol.check_env(message["env"])
             self._shared_env = message["env"]
-        self._host.on_start(specs_from_wire(message.get("specs"), self._shared_env))
+        self._host.on_start(protocol.specs_from_wire(message.get("specs"), self._shared_env))
 
     def _on_stop(self, message: dict[str, Any]) -> None:
-        (key,) = check_keys([message.get("key")])
+        (key,) = protocol.check_keys([message.get("key")])
         reason, grace = message.get("reason"), message.get("grace_seconds")
         if not isinstance(reason, str) or not isinstance(grace, int | float) or not 0 <= grace < 1e9:
-            raise ProtocolError("stop: a reason and grace_seconds >= 0")
+            raise protocol.ProtocolError("stop: a reason and grace_seconds >= 0")
         if isinstance(error := message.get("kill"), str):
             self._host.on_kill(key, reason=reason, error=error)
         else:
             self._host.on_stop(key, reason=reason, grace_seconds=grace)
 
     def _on_secrets(self, message: dict[str, Any]) -> None:
-        values = [value for key in check_keys(message.get("items")) for value in self._host.secrets_of(key)]
+        values = [value for key in protocol.check_keys(message.get("items")) for value in self._host.secrets_of(key)]
         self._send("secrets", number=message.get("number"), values=values)
 
     def _on_enter(self, message: dict[str, Any]) -> None:
-        keys, argv = check_keys(message.get("items")), message.get("argv")
+        keys, argv = protocol.check_keys(message.get("items")), message.get("argv")
         if len(keys) != 1 or not isinstance(argv, list) or {*map(type, argv)} != {str}:
-            raise ProtocolError("enter: one item, and argv as a list of strings")
+            raise protocol.ProtocolError("enter: one item, and argv as a list of strings")
         self._send("enter", number=message.get("number"), problem=self._host.on_enter(keys[0], argv))
 
     # -- out
 
-    def send_reports(self, kind: str, reports: Sequence[AttemptReport]) -> None:
-        to_wire = AttemptReport.to_row if self._reads_rows else AttemptReport.to_wire
-        for start in range(0, len(reports), MAX_REPORTS_PER_FRAME):
-            self._send(kind, items=list(map(to_wire, reports[start : start + MAX_REPORTS_PER_FRAME])))
+    def send_reports(self, kind: str, reports: Sequence[protocol.AttemptReport]) -> None:
+        to_wire = protocol.AttemptReport.to_row if self._reads_rows else protocol.AttemptReport.to_wire
+        for start in range(0, len(reports), protocol.MAX_REPORTS_PER_FRAME):
+            self._send(kind, items=list(map(to_wire, reports[start : start + protocol.MAX_REPORTS_PER_FRAME])))
 
-    def send_sample(self, number: Any, samples: Sequence[ActivitySample]) -> None:
+    def send_sample(self, number: Any, samples: Sequence[protocol.ActivitySample]) -> None:
         self._send("sample", number=number, items=[sample.to_wire() for sample in samples])
 
     def displace(self) -> None:
@@ -154,7 +142,7 @@ class Session(asyncio.Protocol):
     def _send(self, kind: str, **body: Any) -> None:
         if self._transport.is_closing():
             return
-        self._transport.write(pack(kind, **body))
+        self._transport.write(protocol.pack(kind, **body))
         if self._transport.get_write_buffer_size() > MAX_UNSENT_BYTES:
             self._host.log("dropped a client that does not read")
             self._transport.abort()

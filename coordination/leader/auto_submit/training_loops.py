@@ -13,16 +13,7 @@ from typing import Any
 from coordination.causes import broken_dependency_in
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.jobs.training_loops import TrainingLoop, name_of
-from coordination.leader.auto_submit.iterations import (
-    LastJob,
-    Progress,
-    Step,
-    jobs_of,
-    keys_of,
-    next_step,
-    tags_of,
-    weights_of,
-)
+from coordination.leader.auto_submit import iterations
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
 from coordination.reads.reader import QueueReader
@@ -67,7 +58,7 @@ class TrainingLoopRunner:
                 self.why[name_of(name)] = f"waits: {waits}"
             except (InvalidInput, Refused, OutcomeUnknown) as error:  # the other loops continue
                 self._pause(name, f"cannot continue: {error}")
-        self._dispatcher.placement.weigh_groups(weights_of(self._reached))
+        self._dispatcher.placement.weigh_groups(iterations.weights_of(self._reached))
         return added
 
     def _pause(self, name: str, why: str) -> None:
@@ -79,29 +70,29 @@ class TrainingLoopRunner:
             raise _Waits("a voter runs an earlier version that does not support files; upgrade it")
         progress, record = await self._dispatcher.ask(
             lambda reader: (
-                Progress.of(loop, reader.files.find(name_of(name), 0)),
+                iterations.Progress.of(loop, reader.files.find(name_of(name), 0)),
                 reader.last_of_loop(name_of(name)),
             )
         )
-        last = LastJob.of(record) if record is not None else None
-        step, trouble = next_step(loop, progress, last, self._kept.get(name, "")), ""
-        if last is not None and step is Step.KEEP:
+        last = iterations.LastJob.of(record) if record is not None else None
+        step, trouble = iterations.next_step(loop, progress, last, self._kept.get(name, "")), ""
+        if last is not None and step is iterations.Step.KEEP:
             trouble = await self._keep(name, loop, last, progress.version)
             if not trouble:
                 return await self._advance(name, loop, force=force)
-        if last is not None and step is Step.PAUSED:
+        if last is not None and step is iterations.Step.PAUSED:
             trouble = await self._what_failed(last.record)
-        if step is Step.START or (trouble and force):
+        if step is iterations.Step.START or (trouble and force):
             return await self._start(name, loop, progress, last)
         if trouble:
             self._pause(name, f"is paused in iteration {progress.iteration + 1}: {trouble}")
         else:
-            self.why[name_of(name)] = progress.in_words(loop, is_over=step is Step.OVER)
-            if last is not None and step is not Step.OVER:
+            self.why[name_of(name)] = progress.in_words(loop, is_over=step is iterations.Step.OVER)
+            if last is not None and step is not iterations.Step.OVER:
                 self._awaited[name], self._reached[name_of(name)] = last.id, progress.iteration
         return 0
 
-    async def _keep(self, name: str, loop: TrainingLoop, last: LastJob, version: int) -> str:
+    async def _keep(self, name: str, loop: TrainingLoop, last: iterations.LastJob, version: int) -> str:
         """Stores the last job's outputs as the version after `version`. Returns an error message, or ""."""
         left = next((one for one in last.record["outputs"] if one["ok"]), None)
         if left is None:
@@ -117,7 +108,8 @@ class TrainingLoopRunner:
             left["size"],
             left["files"],
             kind="loop",
-            tags=tags_of(loop, last) + await self._dispatcher.ask(lambda reader: reader.sources.origin_tags(last.id)),
+            tags=iterations.tags_of(loop, last)
+            + await self._dispatcher.ask(lambda reader: reader.sources.origin_tags(last.id)),
             copies=0,
             keep=KEPT_VERSIONS,
         )
@@ -141,10 +133,12 @@ class TrainingLoopRunner:
         why = (found.get("error") or found["reason"] or "no reason is known").strip().splitlines()[-1]
         return f"{found['id']} has {_ENDED[found['state']]}: {why[:200]}; retry it, or populate with force"
 
-    async def _start(self, name: str, loop: TrainingLoop, progress: Progress, last: LastJob | None) -> int:
+    async def _start(
+        self, name: str, loop: TrainingLoop, progress: iterations.Progress, last: iterations.LastJob | None
+    ) -> int:
         """Submits the next iteration, after cancelling the rest of an abandoned one."""
         if last is not None and last.state != "completed":
-            keys = keys_of(loop, last.batch)
+            keys = iterations.keys_of(loop, last.batch)
             left = await self._dispatcher.ask(lambda reader: reader.holders(keys))
             if left:
                 await self._dispatcher.operator.cancel([*left.values()], "its loop started another iteration", key="")
@@ -153,12 +147,12 @@ class TrainingLoopRunner:
         self._reached[name_of(name)] = progress.iteration
         return added
 
-    async def _submit(self, name: str, loop: TrainingLoop, progress: Progress, *, after: str) -> int:
+    async def _submit(self, name: str, loop: TrainingLoop, progress: iterations.Progress, *, after: str) -> int:
         """`after` is the last job of the previous iteration. It keeps the keys unique even if a restarted loop reaches
         the same iteration and version again."""
         batch = f"{name_of(name)}/{progress.iteration + 1}/{after}"
         answer = await self._dispatcher.submitter.submit(
-            jobs_of(name, loop, batch, progress), batch=True, key=batch, digest="", user=f"loop {name}"
+            iterations.jobs_of(name, loop, batch, progress), batch=True, key=batch, digest="", user=f"loop {name}"
         )
         newest = self._awaited[name] = answer["ids"][-1]
         if not any(answer["created"]) and not await self._dispatcher.ask(lambda reader: reader.states([newest])):

@@ -11,7 +11,7 @@ from dataclasses import replace
 from math import ceil, log2
 from typing import Any, NamedTuple
 
-from p2p.cluster.membership import anchors
+from p2p.cluster.membership import anchors, events
 from p2p.cluster.membership.broadcast import Broadcasts, Feed, retransmit_limit
 from p2p.cluster.membership.config import (
     MAX_CLAIMS,
@@ -22,31 +22,6 @@ from p2p.cluster.membership.config import (
     MAX_SEEDS,
     MAX_TOMBSTONES,
     MembershipConfig,
-)
-from p2p.cluster.membership.events import (
-    Answered,
-    Changed,
-    Conflict,
-    Dismiss,
-    Effect,
-    Event,
-    ExchangeRefused,
-    Failed,
-    Garbled,
-    Hinted,
-    Joined,
-    JoinFailed,
-    JoinThrough,
-    Leave,
-    LoopLag,
-    Met,
-    Reply,
-    Requested,
-    Send,
-    SetCluster,
-    SetMeta,
-    Tick,
-    Updated,
 )
 from p2p.cluster.membership.hint import NO_LEADER, LeaderHint
 from p2p.cluster.membership.member import MalformedMessage, Member, MembershipError, Meta, State, checked_meta
@@ -130,7 +105,7 @@ class MembershipCore:
         self._story: deque[Transition] = deque(maxlen=config.story_entries)
         self._draw = draw
         self._now = now
-        self._out: list[Effect] = []
+        self._out: list[events.Effect] = []
         self._sent = 0
         self._pending: dict[int, tuple[float, Pending]] = {}
         self._probe: OwnProbe | None = None
@@ -184,25 +159,25 @@ class MembershipCore:
 
     # --- the one mutator ------------------------------------------------------------------------------------------
 
-    def step(self, event: Event, now: float) -> list[Effect]:
+    def step(self, event: events.Event, now: float) -> list[events.Effect]:
         """Handles one event. Raises MalformedMessage (counted, nothing changed), InvalidMeta, or MembershipError."""
         assert now >= self._now, f"time went from {self._now} back to {now}"
-        if type(event) is Requested or type(event) is Answered:
+        if type(event) is events.Requested or type(event) is events.Answered:
             self._check(event)
         self._now = now
         due = self._timers.next()
         if due is not None and now - due > self.config.lag_seconds:
             self._woke_late(now - due)
-        out: list[Effect] = []
+        out: list[events.Effect] = []
         self._out = out
         self._HANDLERS[type(event)](self, event)
         return out
 
-    def _check(self, event: Requested | Answered) -> None:
+    def _check(self, event: events.Requested | events.Answered) -> None:
         """Rejects messages that no correct peer sends, before changing any state."""
         message = event.message
         body = message.body
-        if isinstance(event, Answered):
+        if isinstance(event, events.Answered):
             if isinstance(body, Ping | Probe | News | Digest | Join):
                 self._malformed("a request arrived as a response")
         elif isinstance(body, Ack | Nack | Welcome | Refuse):
@@ -251,7 +226,7 @@ class MembershipCore:
             timers.set(ANCHOR, now)
         return timers
 
-    def on_tick(self, _: Tick) -> None:
+    def on_tick(self, _: events.Tick) -> None:
         while (key := self._timers.pop_due(self._now)) is not None:
             match key:
                 case ("suspect", str(node)):
@@ -318,14 +293,14 @@ class MembershipCore:
         if pending is not None:
             self._pending[self._sent] = (self._now + timeout, pending)
         message = self._message(node, body, updates)
-        self._out.append(Send(self._sent, address, node, message, pending is not None, timeout))
+        self._out.append(events.Send(self._sent, address, node, message, pending is not None, timeout))
         return self._sent
 
     def _reply(self, ticket: int, asker: Message, body: Body) -> None:
         updates: tuple[Member, ...] = ()
         if not isinstance(body, FullState | Welcome | Refuse):
             updates = self._piggyback(asker.sender, asker.boot, asker.cluster, asker=asker)
-        self._out.append(Reply(ticket, self._message(asker.sender, body, updates)))
+        self._out.append(events.Reply(ticket, self._message(asker.sender, body, updates)))
 
     def _piggyback(
         self, peer: NodeId, boot: str, cluster: ClusterId, *, asker: Message | None = None
@@ -421,7 +396,7 @@ class MembershipCore:
             return
         self.leader_hint = hint
         self._hint_sends = self._retransmits()
-        self._out.append(Hinted(hint))
+        self._out.append(events.Hinted(hint))
         if self.leaving or self.displaced_by:
             return
         if self._now - self._hinted_at >= self.config.hint_gap_seconds:
@@ -496,7 +471,7 @@ class MembershipCore:
         if message.cluster and message.cluster not in self._met and len(self._met) < MAX_RIVALS:
             self._met.add(message.cluster)
             known = self._roster.get(message.sender)
-            self._out.append(Met(message.cluster, message.sender, known.address if known else None))
+            self._out.append(events.Met(message.cluster, message.sender, known.address if known else None))
 
     def _ours(self, record: Member) -> bool:
         """Whether the record is from this cluster, or either side is blank."""
@@ -547,10 +522,10 @@ class MembershipCore:
             self._anchors_stale = True
             before = "" if old is None else str(old.state)
             self._story.append(Transition(self._now, record.node, before, str(record.state), record.incarnation, why))
-            self._out.append(Changed(record, old))
+            self._out.append(events.Changed(record, old))
         else:
             self._anchors_stale |= old.address != record.address
-            self._out.append(Updated(record, old))
+            self._out.append(events.Updated(record, old))
 
     # --- this node's own record -----------------------------------------------------------------------------------
 
@@ -585,23 +560,23 @@ class MembershipCore:
             pass
         elif older:
             if outbid is None:
-                self._out.append(Conflict(me, record, ours=False))
+                self._out.append(events.Conflict(me, record, ours=False))
         elif outbid is not None and record.incarnation > outbid:
             # It has raised its incarnation above ours again, so it is alive. It is the older one and keeps the name.
             self.displaced_by = record
             self._stop_timers()
-            self._out.append(Conflict(record, me, ours=True))
+            self._out.append(events.Conflict(record, me, ours=True))
             return
         if len(self._rivals) < MAX_RIVALS or record.boot in self._rivals:
             self._rivals[record.boot] = record.incarnation
         self._announce(record.incarnation + 1)
 
-    def on_set_meta(self, event: SetMeta) -> None:
+    def on_set_meta(self, event: events.SetMeta) -> None:
         meta: Meta = checked_meta(event.meta)
         if meta != self.me.meta and not self.leaving:
             self._announce(meta=meta)
 
-    def on_set_cluster(self, event: SetCluster) -> None:
+    def on_set_cluster(self, event: events.SetCluster) -> None:
         mine = self.me.cluster
         if event.cluster == mine or self.leaving:
             return
@@ -613,7 +588,7 @@ class MembershipCore:
             self._drop(node)
         self._timers.set(SYNC, self._now)
 
-    def on_leave(self, _: Leave) -> None:
+    def on_leave(self, _: events.Leave) -> None:
         if self.leaving:
             return
         self._announce(state=State.LEFT)
@@ -624,7 +599,7 @@ class MembershipCore:
             if node in self._roster.dialable:
                 self._send(self._roster.members[node], News(), self.config.probe_interval_seconds, updates=(self.me,))
 
-    def on_dismiss(self, event: Dismiss) -> None:
+    def on_dismiss(self, event: events.Dismiss) -> None:
         member = self._roster.get(event.node)
         if member is not None and member.state.here and event.node != self.node:
             self._put(member.as_(State.LEFT), "its credential has ended")
@@ -634,12 +609,12 @@ class MembershipCore:
         self._timers = Timers()
         self._probe = None
 
-    def on_loop_lag(self, event: LoopLag) -> None:
+    def on_loop_lag(self, event: events.LoopLag) -> None:
         if event.seconds > self.config.lag_seconds:
             self.stats["lag"] += 1
             self.health.add(1)
 
-    def on_garbled(self, _: Garbled) -> None:
+    def on_garbled(self, _: events.Garbled) -> None:
         self.stats["malformed"] += 1
 
     # --- suspicion ------------------------------------------------------------------------------------------------
@@ -796,7 +771,7 @@ class MembershipCore:
 
     # --- requests -------------------------------------------------------------------------------------------------
 
-    def on_requested(self, event: Requested) -> None:
+    def on_requested(self, event: events.Requested) -> None:
         ticket, message = event.ticket, event.message
         body = message.body
         refusal = self._refusal(message)
@@ -850,7 +825,7 @@ class MembershipCore:
         if address is None and known is not None:
             address = known.address
         self._out.append(
-            ExchangeRefused(refusal.code, refusal.detail, refusal.fix, by_us, message.sender, address, joining)
+            events.ExchangeRefused(refusal.code, refusal.detail, refusal.fix, by_us, message.sender, address, joining)
         )
 
     def _probe_for(self, ticket: int, message: Message, body: Probe) -> None:
@@ -870,7 +845,7 @@ class MembershipCore:
 
     # -- admitting other nodes -----------------------------------------------------------------------------------------
 
-    def _on_join(self, event: Requested, join: Join) -> None:
+    def _on_join(self, event: events.Requested, join: Join) -> None:
         """Rejects a join if the clocks differ or the table is full, and delays it if the name may be in use."""
         message, member = event.message, join.member
         apart = (join.unix_ms - event.unix_ms) / 1_000
@@ -922,7 +897,7 @@ class MembershipCore:
             "give this node another --node-id, or stop the other one",
         )
         self._refuse(ticket, message, refusal)
-        self._out.append(Conflict(holder, claimant, ours=False))
+        self._out.append(events.Conflict(holder, claimant, ours=False))
 
     def _admit(self, ticket: int, message: Message, join: Join) -> None:
         self._merge_record(join.member, message.sender, "joined")
@@ -931,7 +906,7 @@ class MembershipCore:
 
     # -- joining a cluster ---------------------------------------------------------------------------------------------
 
-    def on_join_through(self, event: JoinThrough) -> None:
+    def on_join_through(self, event: events.JoinThrough) -> None:
         if self.leaving or self.displaced_by:
             return
         for address in event.addresses[:MAX_SEEDS]:
@@ -948,11 +923,11 @@ class MembershipCore:
         if message.cluster == self.me.cluster:
             self._push(address, message.sender, welcome.state)
             self._timers.set(("again", message.sender), self._now + RESYNC_SECONDS * (1 + self._draw.random()) / 2)
-        self._out.append(Joined(message.cluster, message.sender, address))
+        self._out.append(events.Joined(message.cluster, message.sender, address))
 
     # -- responses -----------------------------------------------------------------------------------------------------
 
-    def on_answered(self, event: Answered) -> None:
+    def on_answered(self, event: events.Answered) -> None:
         message = event.message
         entry = self._pending.pop(event.id, None)
         pending = entry[1] if entry is not None else None
@@ -967,7 +942,7 @@ class MembershipCore:
         if pending is not None:
             self._on_reply(pending, message)
 
-    def on_failed(self, event: Failed) -> None:
+    def on_failed(self, event: events.Failed) -> None:
         entry = self._pending.pop(event.id, None)
         if entry is not None:
             if event.refused and isinstance(entry[1], Direct):
@@ -1051,7 +1026,7 @@ class MembershipCore:
                 self._failed_anchors[anchor] = self._now + self.config.anchor_retry_seconds
                 self._anchors_stale = True
             case JoinTry(address):
-                self._out.append(JoinFailed(address, why))
+                self._out.append(events.JoinFailed(address, why))
 
     # --- under test -----------------------------------------------------------------------------------------------
 
@@ -1082,16 +1057,16 @@ class MembershipCore:
         SWEEP: _sweep,
     }
     _HANDLERS: Mapping[type[Any], Callable[[MembershipCore, Any], None]] = {
-        Tick: on_tick,
-        Requested: on_requested,
-        Answered: on_answered,
-        Failed: on_failed,
-        Garbled: on_garbled,
-        JoinThrough: on_join_through,
-        Leave: on_leave,
-        Dismiss: on_dismiss,
-        SetMeta: on_set_meta,
-        SetCluster: on_set_cluster,
+        events.Tick: on_tick,
+        events.Requested: on_requested,
+        events.Answered: on_answered,
+        events.Failed: on_failed,
+        events.Garbled: on_garbled,
+        events.JoinThrough: on_join_through,
+        events.Leave: on_leave,
+        events.Dismiss: on_dismiss,
+        events.SetMeta: on_set_meta,
+        events.SetCluster: on_set_cluster,
         LeaderHint: on_hint,
-        LoopLag: on_loop_lag,
+        events.LoopLag: on_loop_lag,
     }

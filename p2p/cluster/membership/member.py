@@ -15,14 +15,7 @@ from typing import Any
 
 import msgpack
 
-from p2p.cluster.membership.config import (
-    MAX_ADDRESS_CHARS,
-    MAX_ID_CHARS,
-    MAX_INCARNATION,
-    MAX_META_BYTES,
-    MAX_META_KEYS,
-    MAX_VIA,
-)
+from p2p.cluster.membership import config
 from p2p.system.ids import ClusterId, DiskId, NodeId
 
 Scalar = str | int | float | bool | None
@@ -137,16 +130,16 @@ class Member:
         if not isinstance(fields, list) or len(fields) < 10:
             raise MalformedMessage("a member has ten fields")
         node, disk, boot, cluster, address, incarnation, started_ms, state, via, meta = fields[:10]
-        if not isinstance(via, list) or len(via) > MAX_VIA:
-            raise MalformedMessage(f"via is a list of at most {MAX_VIA} node ids")
+        if not isinstance(via, list) or len(via) > config.MAX_VIA:
+            raise MalformedMessage(f"via is a list of at most {config.MAX_VIA} node ids")
         return cls(
             node=NodeId(identifier(node, "node id")),
             disk=DiskId(identifier(disk, "disk id", blank=True)),
             boot=identifier(boot, "boot id"),
             cluster=ClusterId(identifier(cluster, "cluster id", blank=True)),
-            address=None if address is None else identifier(address, "address", limit=MAX_ADDRESS_CHARS),
-            incarnation=number(incarnation, "incarnation", MAX_INCARNATION),
-            started_ms=number(started_ms, "start time", MAX_INCARNATION),
+            address=None if address is None else identifier(address, "address", limit=config.MAX_ADDRESS_CHARS),
+            incarnation=number(incarnation, "incarnation", config.MAX_INCARNATION),
+            started_ms=number(started_ms, "start time", config.MAX_INCARNATION),
             state=_state(state),
             via=tuple(NodeId(identifier(anchor, "anchor")) for anchor in via),
             meta=_meta_from_wire(meta),
@@ -180,8 +173,8 @@ def first_record(
 def checked_meta(meta: Meta) -> Meta:
     """A copy of `meta`, checked for its size and types; raises InvalidMeta."""
     copy = dict(meta)
-    if len(copy) > MAX_META_KEYS:
-        raise InvalidMeta(f"meta has {len(copy)} keys; at most {MAX_META_KEYS} are announced")
+    if len(copy) > config.MAX_META_KEYS:
+        raise InvalidMeta(f"meta has {len(copy)} keys; at most {config.MAX_META_KEYS} are announced")
     for name, value in copy.items():
         if not isinstance(name, str) or not (value is None or isinstance(value, str | int | float)):
             raise InvalidMeta(f"meta[{name!r}] is not a scalar under a string")
@@ -189,12 +182,12 @@ def checked_meta(meta: Meta) -> Meta:
         size = len(msgpack.packb(copy))
     except (ValueError, OverflowError) as error:
         raise InvalidMeta(f"meta cannot be packed: {error}") from None
-    if size > MAX_META_BYTES:
-        raise InvalidMeta(f"meta takes {size} bytes; at most {MAX_META_BYTES} are announced")
+    if size > config.MAX_META_BYTES:
+        raise InvalidMeta(f"meta takes {size} bytes; at most {config.MAX_META_BYTES} are announced")
     return copy
 
 
-def identifier(value: Any, what: str, *, limit: int = MAX_ID_CHARS, blank: bool = False) -> str:
+def identifier(value: Any, what: str, *, limit: int = config.MAX_ID_CHARS, blank: bool = False) -> str:
     """A bounded string from a peer; raises MalformedMessage."""
     if not isinstance(value, str) or len(value) > limit or not (value or blank):
         raise MalformedMessage(f"{what} is not a string of 1 to {limit} characters")

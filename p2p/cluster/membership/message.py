@@ -12,14 +12,7 @@ from typing import Any
 
 import msgpack
 
-from p2p.cluster.membership.config import (
-    MAX_DETAIL_CHARS,
-    MAX_INCARNATION,
-    MAX_MEMBERS,
-    MAX_MESSAGE_BYTES,
-    MAX_TOMBSTONES,
-    MAX_UPDATES,
-)
+from p2p.cluster.membership import config
 from p2p.cluster.membership.hint import LeaderHint
 from p2p.cluster.membership.member import MalformedMessage, Member, identifier, number
 from p2p.system.ids import ClusterId, NodeId
@@ -140,8 +133,8 @@ def encode(message: Message) -> bytes:
 
 def decode(packed: bytes) -> Message:
     """Raises only MalformedMessage or its subclass WrongVersion, for any input."""
-    if len(packed) > MAX_MESSAGE_BYTES:
-        raise MalformedMessage(f"the message has {len(packed)} bytes; at most {MAX_MESSAGE_BYTES} are read")
+    if len(packed) > config.MAX_MESSAGE_BYTES:
+        raise MalformedMessage(f"the message has {len(packed)} bytes; at most {config.MAX_MESSAGE_BYTES} are read")
     try:
         wire = msgpack.unpackb(packed)
     except Exception as error:  # msgpack raises many exception types
@@ -151,8 +144,8 @@ def decode(packed: bytes) -> Message:
     if wire.get("v") != VERSION:
         raise WrongVersion(wire.get("v"))
     updates = wire.get("u")
-    if not isinstance(updates, list) or len(updates) > MAX_UPDATES:
-        raise MalformedMessage(f"updates are a list of at most {MAX_UPDATES} members")
+    if not isinstance(updates, list) or len(updates) > config.MAX_UPDATES:
+        raise MalformedMessage(f"updates are a list of at most {config.MAX_UPDATES} members")
     to = wire.get("t")
     return Message(
         sender=NodeId(identifier(wire.get("f"), "sender")),
@@ -202,7 +195,7 @@ def _body_from_wire(kind: Any, fields: Any) -> Body:
         case "state", [members, ages]:
             return _state_from_wire(members, ages)
         case "join", [member, unix_ms]:
-            return Join(Member.from_wire(member), number(unix_ms, "clock", MAX_INCARNATION))
+            return Join(Member.from_wire(member), number(unix_ms, "clock", config.MAX_INCARNATION))
         case "welcome", [members, ages]:
             return Welcome(_state_from_wire(members, ages))
         case "ack", []:
@@ -212,8 +205,8 @@ def _body_from_wire(kind: Any, fields: Any) -> Body:
         case "refuse", [code, detail, fix]:
             return Refuse(
                 identifier(code, "code"),
-                identifier(detail, "detail", limit=MAX_DETAIL_CHARS, blank=True),
-                identifier(fix, "fix", limit=MAX_DETAIL_CHARS, blank=True),
+                identifier(detail, "detail", limit=config.MAX_DETAIL_CHARS, blank=True),
+                identifier(fix, "fix", limit=config.MAX_DETAIL_CHARS, blank=True),
             )
     raise MalformedMessage(f"there is no message {kind!r:.40} with these fields")
 
@@ -223,11 +216,11 @@ def _state_to_wire(state: FullState) -> list[Any]:
 
 
 def _state_from_wire(members: Any, ages: Any) -> FullState:
-    if not isinstance(members, list) or len(members) > MAX_MEMBERS + MAX_TOMBSTONES:
+    if not isinstance(members, list) or len(members) > config.MAX_MEMBERS + config.MAX_TOMBSTONES:
         raise MalformedMessage("a state is a list of members")
     if not isinstance(ages, dict) or len(ages) > len(members):
         raise MalformedMessage("ages are a map of node ids to seconds")
     return FullState(
         tuple(Member.from_wire(member) for member in members),
-        {NodeId(identifier(node, "node id")): number(age, "age", MAX_INCARNATION) for node, age in ages.items()},
+        {NodeId(identifier(node, "node id")): number(age, "age", config.MAX_INCARNATION) for node, age in ages.items()},
     )

@@ -28,33 +28,9 @@ from typing import Any
 from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponential
 
 from p2p.cluster.lock_out import REMOVED, LockOut
+from p2p.cluster.membership import events
 from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.core import MembershipCore
-from p2p.cluster.membership.events import (
-    Answered,
-    Changed,
-    Conflict,
-    Dismiss,
-    Effect,
-    Event,
-    ExchangeRefused,
-    Failed,
-    Garbled,
-    Hinted,
-    Joined,
-    JoinFailed,
-    JoinThrough,
-    Leave,
-    LoopLag,
-    Met,
-    Reply,
-    Requested,
-    Send,
-    SetCluster,
-    SetMeta,
-    Tick,
-    Updated,
-)
 from p2p.cluster.membership.hint import LeaderHint
 from p2p.cluster.membership.member import MalformedMessage, Member, MembershipError, Meta, first_record
 from p2p.cluster.membership.message import VERSION, Join, Message, Ping, Refuse, WrongVersion, decode, encode
@@ -122,10 +98,10 @@ class Gossip:
         self.on_change: OnMember = ignore
         self.on_update: OnMember = ignore
         self.on_hint: Callable[[LeaderHint], None] = ignore
-        self.on_conflict: Callable[[Conflict], None] = ignore
+        self.on_conflict: Callable[[events.Conflict], None] = ignore
         self.on_refused: Callable[[JoinRefused], None] = ignore
-        self.on_turned_away: Callable[[ExchangeRefused], None] = ignore
-        self.on_joined: Callable[[Joined], None] = ignore
+        self.on_turned_away: Callable[[events.ExchangeRefused], None] = ignore
+        self.on_joined: Callable[[events.Joined], None] = ignore
         self.on_rotated: Callable[[str], None] = ignore  # the peer at this address rejected the token as rotated
         self.on_removed: Callable[[], None] = ignore  # a peer reports that this node is locked out or released
         self.on_broken: Callable[[BaseException], None] = ignore
@@ -140,7 +116,7 @@ class Gossip:
         self._record = first_record(node, disk, boot, started_ms=unix_ms(), address=address, cluster=cluster, meta=meta)
         self._adopt = adopt
         self._core: MembershipCore | None = None
-        self._early: list[Event] = []  # events before `start`
+        self._early: list[events.Event] = []  # events before `start`
         self._poster = Poster(node=node, token=token, tls=tls, lock_out=self._lock_out)
         self._capabilities = Capabilities(self._poster, self.member, self._draw)
         self._tasks: set[asyncio.Task[None]] = set()
@@ -176,7 +152,7 @@ class Gossip:
         self._closed = True
         if leave and not self._stopped:
             before = set(self._tasks)
-            self._step(Leave())
+            self._step(events.Leave())
             farewells = self._tasks - before
             if farewells:
                 await asyncio.wait(farewells, timeout=FAREWELL_SECONDS)
@@ -241,11 +217,11 @@ class Gossip:
 
     def set_meta(self, meta: Meta) -> None:
         """Announces this meta from now on; raises InvalidMeta. The same meta again costs nothing."""
-        self._step(SetMeta(meta))
+        self._step(events.SetMeta(meta))
 
     def set_cluster(self, cluster: ClusterId) -> None:
         """This node belongs to the cluster from now on; raises MembershipError if it belongs to another."""
-        self._step(SetCluster(cluster))
+        self._step(events.SetCluster(cluster))
 
     def set_leader(self, term: int, leader: NodeId | None, address: str | None) -> None:
         """Reports the leader that this node's replica knows. Older or less complete hints are ignored."""
@@ -255,7 +231,7 @@ class Gossip:
         """Records that these untrusted nodes have left."""
         for member in filter(None, (self.member(NodeId(node)) for node in nodes)):
             if member.state.here and is_marked(member) and not self._stopped:
-                self._step(Dismiss(member.node))
+                self._step(events.Dismiss(member.node))
 
     # --- capabilities ---------------------------------------------------------------------------------------------
 
@@ -264,7 +240,7 @@ class Gossip:
 
     # --- joining --------------------------------------------------------------------------------------------------
 
-    async def join(self, addresses: Iterable[str], *, patient: bool = True) -> Joined:
+    async def join(self, addresses: Iterable[str], *, patient: bool = True) -> events.Joined:
         """Tries all addresses with backoff until one admits this node, preferring cluster members to blank nodes.
 
         Rejections go to `refusals` and `on_refused` and are retried, since most can be fixed on the other side. Unless
@@ -283,13 +259,13 @@ class Gossip:
                     return await self._join_once(next(turns), addresses=asked, patient=patient)
         raise AssertionError("unreachable: joins are retried forever")
 
-    async def _join_once(self, asked: list[str], *, addresses: list[str], patient: bool) -> Joined:
+    async def _join_once(self, asked: list[str], *, addresses: list[str], patient: bool) -> events.Joined:
         rival = self._running().displaced_by
         if rival is not None:
             raise MembershipError(f"an older process has the node id {rival.node}: this one may not join as it")
         round_ = self._round = JoinRound(asked)
         try:
-            self._step(JoinThrough(tuple(asked), self._unix_ms()))
+            self._step(events.JoinThrough(tuple(asked), self._unix_ms()))
             # After a timeout, the responses that did arrive still count.
             await wait_for_event(round_.settled, 2 * self._config.request_timeout_seconds)
         finally:
@@ -301,7 +277,7 @@ class Gossip:
             raise refusals[0]
         raise NotJoined("; ".join([*map(str, refusals), *(f"{a}: {why}" for a, why in self.unreachable.items())]))
 
-    def _join_outcome(self, address: str, joined: Joined | None = None) -> None:
+    def _join_outcome(self, address: str, joined: events.Joined | None = None) -> None:
         if self._round is not None:
             self._round.outcome(address, joined)
 
@@ -314,11 +290,11 @@ class Gossip:
         try:
             message = decode(body)
         except WrongVersion as error:
-            self._step(Garbled(str(error)))
+            self._step(events.Garbled(str(error)))
             self._warn(("version",), "a peer was refused: %s", error)
             return encode(self._version_refusal(core, str(error)))
         except MalformedMessage as error:
-            self._step(Garbled(str(error)))
+            self._step(events.Garbled(str(error)))
             raise
         message = self._check_sender(message if limit is None else limit(message))
         if len(self._tickets) >= MAX_REQUESTS:
@@ -327,7 +303,7 @@ class Gossip:
         ticket = self._ticket
         future = self._tickets[ticket] = asyncio.get_running_loop().create_future()
         try:
-            self._step(Requested(ticket, message, self._unix_ms()))
+            self._step(events.Requested(ticket, message, self._unix_ms()))
             if future.done():
                 return encode(future.result())
             async with asyncio.timeout(HANDLE_SECONDS):
@@ -356,7 +332,7 @@ class Gossip:
             raise GossipStopped("this node's gossip is not running")
         return self._core
 
-    def _step(self, event: Event) -> None:
+    def _step(self, event: events.Event) -> None:
         if self._core is None and not self._stopped:
             self._early.append(event)
             return
@@ -392,12 +368,12 @@ class Gossip:
     def _tick(self) -> None:
         self._timer = None
         if not self._stopped:
-            self._step(Tick())
+            self._step(events.Tick())
 
     def _measure_lag(self, expected: float) -> None:
         late = self._now() - expected
         if late > self._config.lag_seconds and not self._stopped:
-            self._step(LoopLag(late))
+            self._step(events.LoopLag(late))
         at = next_beat(self._now() + LAG_EVERY_SECONDS)
         self._lag_timer = asyncio.get_running_loop().call_at(at, self._measure_lag, at)
 
@@ -413,37 +389,37 @@ class Gossip:
 
     # --- effects --------------------------------------------------------------------------------------------------
 
-    def _act(self, effect: Effect) -> None:
+    def _act(self, effect: events.Effect) -> None:
         match effect:
-            case Send():
+            case events.Send():
                 if len(self._tasks) >= MAX_EXCHANGES:
                     asyncio.get_running_loop().call_soon(self._too_many, effect.id)
                 else:
                     self._spawn(self._exchange(effect))
-            case Reply(ticket, message):
+            case events.Reply(ticket, message):
                 future = self._tickets.get(ticket)
                 if future is not None and not future.done():
                     future.set_result(message)
-            case Changed(member, old):
+            case events.Changed(member, old):
                 self._capabilities.record_changed(member)
                 self._call(self.on_change, member, old)
-            case Updated(member, old):
+            case events.Updated(member, old):
                 self._capabilities.record_changed(member)
                 self._call(self.on_update, member, old)
-            case Hinted(hint):
+            case events.Hinted(hint):
                 self._call(self.on_hint, hint)
-            case Conflict():
+            case events.Conflict():
                 self._conflict(effect)
-            case ExchangeRefused():
+            case events.ExchangeRefused():
                 self._refused(effect)
-            case Joined():
+            case events.Joined():
                 self._joined(effect)
-            case JoinFailed(address, why):
+            case events.JoinFailed(address, why):
                 self._join_failed(address, why)
-            case Met(cluster, node, address):
+            case events.Met(cluster, node, address):
                 log.info("met %s of cluster %s", node, cluster)
                 if address is not None:
-                    self._step(JoinThrough((address,), self._unix_ms()))
+                    self._step(events.JoinThrough((address,), self._unix_ms()))
 
     def _call(self, callback: Callable[..., None], *arguments: object) -> None:
         try:
@@ -453,19 +429,19 @@ class Gossip:
 
     def _too_many(self, id_: int) -> None:
         if not self._stopped:
-            self._step(Failed(id_, "too many exchanges in progress"))
+            self._step(events.Failed(id_, "too many exchanges in progress"))
 
-    async def _exchange(self, send: Send) -> None:
+    async def _exchange(self, send: events.Send) -> None:
         """Sends one request and passes the outcome to the core."""
         hedged = isinstance(send.message.body, Ping)
         joining = isinstance(send.message.body, Join)
-        event: Event
+        event: events.Event
         try:
             body = await self._poster.post(send.to_address, encode(send.message), send.timeout_seconds, hedged=hedged)
-            event = Answered(send.id, self._check_sender(decode(body)))
+            event = events.Answered(send.id, self._check_sender(decode(body)))
             self.rejection = ""
         except ExchangeFailed as error:
-            event = Failed(send.id, str(error), refused=error.refused)
+            event = events.Failed(send.id, str(error), refused=error.refused)
             if error.problem.get("field") == ROTATED:
                 self.on_rotated(send.to_address)
             if error.problem.get("field") == REMOVED:
@@ -478,23 +454,23 @@ class Gossip:
             elif error.status is not None:
                 self._warn((send.to_address, error.status), "%s responds to gossip with %s", send.to_address, error)
         except MalformedMessage as error:
-            event = Failed(send.id, str(error))
+            event = events.Failed(send.id, str(error))
             if isinstance(error, WrongVersion) and joining:
                 fix = f"run a version that speaks gossip {VERSION} on both nodes"
                 self._report_refusal(JoinRefused("version", str(error), fix, send.to_address))
             if not self._stopped:
-                self._step(Garbled(str(error)))
+                self._step(events.Garbled(str(error)))
         if self._stopped:
             return
         try:
             self._step(event)
         except MalformedMessage as error:
             self._warn((send.to_address, "malformed"), "%s: %s", send.to_address, error)
-            self._step(Failed(send.id, str(error)))
+            self._step(events.Failed(send.id, str(error)))
 
     # -- reporting -----------------------------------------------------------------------------------------------------
 
-    def _joined(self, joined: Joined) -> None:
+    def _joined(self, joined: events.Joined) -> None:
         self.refusals.pop(joined.address, None)
         self.unreachable.pop(joined.address, None)
         log.info("%s at %s admitted this node, cluster %s", joined.node, joined.address, joined.cluster or "(blank)")
@@ -517,7 +493,7 @@ class Gossip:
         else:
             self._warn((address, status), "%s refuses gossip with HTTP %d: %s; %s", address, status, reason, fix)
 
-    def _refused(self, refused: ExchangeRefused) -> None:
+    def _refused(self, refused: events.ExchangeRefused) -> None:
         where = refused.address or str(refused.node)
         if refused.joining:
             if refused.code != "self":
@@ -538,7 +514,7 @@ class Gossip:
         self._warn((refusal.address, refusal.code), "%s", refusal)
         self._call(self.on_refused, refusal)
 
-    def _conflict(self, conflict: Conflict) -> None:
+    def _conflict(self, conflict: events.Conflict) -> None:
         log.error(
             "two running processes have the node id %s: %s (boot %s) keeps it, %s (boot %s) must stop",
             *(conflict.holder.node, conflict.holder.address, conflict.holder.boot),

@@ -16,17 +16,8 @@ from pathlib import Path
 
 from coordination.job_warnings import BROKEN_LINK, LFS_POINTER, MOST_NAMED, NOT_SENT, JobWarning
 from coordination.wording import few
+from p2p.transfer.sending import omitted
 from p2p.transfer.sending.choose import OWN
-from p2p.transfer.sending.omitted import (
-    CREDENTIAL,
-    ENVIRONMENT,
-    JOB_FILE,
-    LFS,
-    STEP_OUTPUT,
-    as_line,
-    covers,
-    directory_of,
-)
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import read_end
@@ -92,8 +83,10 @@ class Failure:
         self._real_work = os.path.realpath(work)
         tails = [_COLORS.sub("", text).strip().splitlines()[-TAIL_LINES:][::-1] for text in texts]
         self._lines = list(dict.fromkeys(line[:MAX_LINE_CHARS] for tail in tails for line in tail))  # the last first
-        self._pointers = spec.not_sent.get(LFS, ())
-        self._rules = {pattern: rule for rule, patterns in spec.not_sent.items() if rule != LFS for pattern in patterns}
+        self._pointers = spec.not_sent.get(omitted.LFS, ())
+        self._rules = {
+            pattern: rule for rule, patterns in spec.not_sent.items() if rule != omitted.LFS for pattern in patterns
+        }
 
     def warnings(self) -> Iterator[JobWarning]:
         missing: dict[str, str] = {}  # the first thing that the job missed, by pattern
@@ -131,12 +124,12 @@ class Failure:
         path = self._inside(text)
         if path is None and text.startswith("../"):  # the job may have changed to a subdirectory
             path = self._inside(text.rpartition("../")[2])
-        if path is None or any(covers(input_path, path) for input_path in self._spec.inputs):
+        if path is None or any(omitted.covers(input_path, path) for input_path in self._spec.inputs):
             return
         exists = (self._work / path).exists()
         pattern = None if exists else self._pattern_for(path) or self._pattern_by_name(text)
         if pattern is not None:
-            yield (path if covers(pattern, path) else text), pattern
+            yield (path if omitted.covers(pattern, path) else text), pattern
         elif is_reported_missing and (not exists or _has_no_files(self._work / path)):
             # The job searched a directory whose files were ignored.
             directory = path.partition("*")[0].rpartition("/")[0] if "*" in path else path
@@ -150,7 +143,7 @@ class Failure:
         return path[len(self._real_work) + 1 :] if path.startswith(f"{self._real_work}/") else None
 
     def _pattern_for(self, path: str) -> str | None:
-        return next((pattern for pattern in self._rules if covers(pattern, path)), None)
+        return next((pattern for pattern in self._rules if omitted.covers(pattern, path)), None)
 
     def _pattern_by_name(self, text: str) -> str | None:
         """The pattern for a relative path of a job that has changed its directory."""
@@ -158,8 +151,8 @@ class Failure:
             return None
         path = os.path.normpath(text)
         for pattern in self._rules:
-            steps = directory_of(pattern).split("/") if "*" not in pattern else []
-            if any(covers(pattern, "/".join(filter(None, (*steps[:n], path)))) for n in range(len(steps) + 1)):
+            steps = omitted.directory_of(pattern).split("/") if "*" not in pattern else []
+            if any(omitted.covers(pattern, "/".join(filter(None, (*steps[:n], path)))) for n in range(len(steps) + 1)):
                 return pattern
         return None
 
@@ -171,7 +164,7 @@ class Failure:
         for module in modules:
             for pattern in self._rules:
                 if _provides(pattern, module.replace(".", "/")):
-                    widest = self._pattern_for(directory_of(pattern)) or pattern
+                    widest = self._pattern_for(omitted.directory_of(pattern)) or pattern
                     yield widest, widest
 
     def _pointers_read(self) -> list[str]:
@@ -194,13 +187,13 @@ class Failure:
 
 def _has_files_in(pattern: str, directory: str) -> bool:
     """Whether the pattern stands for files in the directory or below it."""
-    base = directory_of(pattern)
-    return covers(directory, base) or ("**/" in pattern and covers(base, directory))
+    base = omitted.directory_of(pattern)
+    return omitted.covers(directory, base) or ("**/" in pattern and omitted.covers(base, directory))
 
 
 def _provides(pattern: str, module: str) -> bool:
     """Whether the pattern stands for the source of a module, whose name is given as a path."""
-    directory, name = directory_of(pattern), pattern.rpartition("/")[2]
+    directory, name = omitted.directory_of(pattern), pattern.rpartition("/")[2]
     if not name.endswith((".py", ".so")):
         return False
     if name.startswith("*"):
@@ -209,7 +202,7 @@ def _provides(pattern: str, module: str) -> bool:
 
 
 def _why_missing(path: str, pattern: str, rule: str) -> str:
-    if rule == ENVIRONMENT:
+    if rule == omitted.ENVIRONMENT:
         return (
             f"{_quoted(path)}. {_quoted(pattern)} is a Python environment, and environments are never sent. "
             "Create it on the node with --setup"
@@ -218,14 +211,14 @@ def _why_missing(path: str, pattern: str, rule: str) -> str:
     subject = "It" if path.rstrip("/") == pattern.rstrip("/") else _quoted(pattern)
     by = f" by {_quoted(text)} (line {number} of {file})" if text else ""
     reasons = {
-        CREDENTIAL: "contains credentials",
-        JOB_FILE: "is the job file of cached steps",
-        STEP_OUTPUT: "is a declared output of a step",
+        omitted.CREDENTIAL: "contains credentials",
+        omitted.JOB_FILE: "is the job file of cached steps",
+        omitted.STEP_OUTPUT: "is a declared output of a step",
     }
     reason = reasons.get(rule, f"is ignored{by}")
     if not file.endswith(OWN):
         file = OWN
-    line = as_line(pattern.removeprefix(file.removesuffix(OWN)))
+    line = omitted.as_line(pattern.removeprefix(file.removesuffix(OWN)))
     return (
         f"{_quoted(path)}. {subject} was not sent because it {reason}. "
         f"To send it, add the line {_quoted(line)} at the end of {file}"
