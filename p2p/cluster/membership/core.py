@@ -293,7 +293,7 @@ class MembershipCore:
         if pending is not None:
             self._pending[self._sent] = (self._now + timeout, pending)
         message = self._message(node, body, updates)
-        self._out.append(events.Send(self._sent, address, node, message, pending is not None, timeout))
+        self._out.append(events.Send(self._sent, address, node, message, timeout))
         return self._sent
 
     def _reply(self, ticket: int, asker: Message, body: Body) -> None:

@@ -112,16 +112,12 @@ Event = (
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Post this message; return the reply as `Answered`, or `Failed` after `timeout_seconds`.
-
-    `expects_reply`: a decision depends on the reply. Otherwise the reply matters only for its updates.
-    """
+    """Post this message; return the reply as `Answered`, or `Failed` after `timeout_seconds`."""
 
     id: int
     to_address: str
     to_node: NodeId | None
     message: Message
-    expects_reply: bool
     timeout_seconds: float
 
 

@@ -78,11 +78,6 @@ class Stream:
     def answered(self) -> bool:
         return self._head is not None
 
-    @property
-    def buffered(self) -> int:
-        """Bytes that have arrived and were not read yet."""
-        return sum(map(len, self._received))
-
     # -- for the users of the stream ---------------------------------------------------------------------------------
 
     async def send(self, data: bytes) -> None:

@@ -77,7 +77,7 @@ async def test_credit_is_returned_only_for_consumed_data() -> None:
     pieces = WINDOW // CHUNK - 1
     for _ in range(pieces):
         end.stream.on_data(bytes(CHUNK))
-    assert end.stream.buffered == pieces * CHUNK
+    assert sum(map(len, end.stream._received)) == pieces * CHUNK
     chunks = end.stream.chunks()
     for _ in range(pieces):
         await anext(chunks)

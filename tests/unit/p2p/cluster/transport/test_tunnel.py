@@ -286,7 +286,7 @@ async def test_slow_reader_buffers_at_most_a_window_and_blocks_the_writer(world:
             await asyncio.sleep(0.2)
         (side,) = world.near._sides.values()
         (stream,) = side.streams.values()
-        assert 0 < stream.buffered <= WINDOW
+        assert 0 < sum(map(len, stream._received)) <= WINDOW
         assert world.far._sides[next(iter(world.far._sides))].link.outbox.bytes <= WINDOW
         assert len(produced) * len(piece) < 16 << 20  # the sockets' own buffers on loopback
         async for _ in response.chunks:
@@ -315,7 +315,7 @@ async def test_slow_server_applies_backpressure_to_the_request_body(world: World
         (side,) = world.far._sides.values() or [None]
         (near,) = world.near._sides.values() or [None]
         for stream in side.streams.values() if side else ():
-            most = max(most, stream.buffered)
+            most = max(most, sum(map(len, stream._received)))
         most = max(most, near.link.outbox.bytes if near else 0)
 
     await persist(look, asking.done)
