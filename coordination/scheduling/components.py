@@ -62,7 +62,7 @@ class Permit(NamedTuple):
 class Verdict:
     permits: dict[int, Permit] = field(default_factory=dict)  # by the number of a copy
     waits: dict[str, Missing | str] = field(default_factory=dict)  # by job: the copy that comes next, or why none does
-    releases: dict[str, list[str]] = field(default_factory=dict)  # the copies that must make way, by the job that waits
+    releases: dict[str, list[str]] = field(default_factory=dict)  # the copies to release, by the job that waits
     unplaceable: list[Incomplete] = field(default_factory=list)  # they need further nodes
     is_starting: bool = False  # some job fits now
 

@@ -19,6 +19,52 @@ class Fault(NamedTuple):
 
 
 FAULTS: dict[str, Fault] = {
+    # Components
+    "two jobs with components wait for each other's GPUs": Fault(
+        "127baea1",
+        "coordination/scheduling/components.py",
+        "self._break_deadlock([job for job in stuck if job.has_started])",
+        "pass",
+        "tests/unit/coordination/leader/test_components.py"
+        "::test_later_job_makes_way_when_each_has_lost_what_the_other_holds",
+    ),
+    "a job with components and a gang wait for each other": Fault(
+        "127baea1",
+        "coordination/scheduling/planner.py",
+        "(lane.completes and not reservation.preempts) or ",
+        "",
+        "tests/unit/coordination/leader/test_components.py"
+        "::test_job_that_holds_a_gpu_overtakes_the_reservation_of_a_gang_that_waits_for_it",
+    ),
+    "two jobs with components split a quota": Fault(
+        "780258ee",
+        "coordination/scheduling/components.py",
+        "self._promised[job.user] += _needs(job)",
+        "pass",
+        "tests/unit/coordination/leader/test_components.py::test_two_jobs_do_not_split_a_quota",
+    ),
+    "a component starts on a report from before its wait": Fault(
+        "c4ee2887",
+        "coordination/leader/components/readiness.py",
+        "max(leader.mono_ms() - SILENT_MS, lease.first_reported_at)",
+        "leader.mono_ms() - SILENT_MS",
+        "tests/unit/coordination/leader/test_readiness.py::test_report_from_before_the_wait_lets_no_attempt_start",
+    ),
+    "a follower sees two saves mixed": Fault(
+        "16dec324",
+        "p2p/features/components/followed_folder.py",
+        "if len(moved) + len(gone) > 1:",
+        "if False:",
+        "tests/unit/p2p/features/components/test_followed_folder.py::test_running_reader_never_sees_two_saves_mixed",
+    ),
+    "follow drops the learner's undeclared model": Fault(
+        "905ba3c8",
+        "p2p/worker/agent/outputs/job_outputs.py",
+        "set(job.spec.output_paths) - set(job.spec.followed)",
+        "True",
+        "tests/cluster/cli/test_components.py"
+        "::test_follow_drops_no_undeclared_file_and_a_misspelled_folder_is_reported",
+    ),
     # Confinement on older kernels, and other software
     "a member's inputs are copied for every job on Landlock 1": Fault(
         "fe580d69",

@@ -26,7 +26,7 @@ from coordination.scheduling.running_usage import Running
 from coordination.scheduling.wall_time import may_run
 
 MOST_QUEUED = 100  # a review considers the first jobs without a node, and as many of the others in turn
-PATIENCE_MS = 10_000  # how long a job must be blocked before attempts make way for it
+PATIENCE_MS = 10_000  # how long a job must be blocked before attempts are released for it
 TOGETHER = "its job starts when one copy of each component fits"
 
 
@@ -82,7 +82,7 @@ class Admission:
         placed = {id for id, job in self._jobs.items() if job.is_placed and not leader.rounds.exits_of(id)}
         if held_back.set(placed, self._verdict.permits):
             leader.rounds.read_lanes_again()
-        await self._make_way()
+        await self._release_for_blocked()
         for job in self._jobs.values():
             await self._restart_outdated(job)
 
@@ -131,7 +131,7 @@ class Admission:
         user, priority = lane_key(copies[0].requires).user, max(copy.priority for copy in copies)
         return Incomplete(job.id, copies[0].seq, user, priority, missing, held, has_started)
 
-    async def _make_way(self) -> None:
+    async def _release_for_blocked(self) -> None:
         """A node may be about to report free resources, so a job must stay blocked for a while."""
         leader, now = self._leader, self._leader.mono_ms()
         blocked = [id for id in self._verdict.releases if not self._is_ending(self._jobs[id])]
@@ -140,7 +140,9 @@ class Admission:
         if due and leader.led_for_seconds() * 1000 >= leader.leases.lease_ms:  # one job, because that changes the rest
             del self._blocked_at[due]
             number = next(iter(self._jobs[due].components.values())).copies[0].seq
-            await self._release(self._verdict.releases[due], f"it made way, so that all components of job {number} fit")
+            await self._release(
+                self._verdict.releases[due], f"it was stopped, so that all components of job {number} fit"
+            )
 
     def _is_ending(self, job: ComponentJob) -> bool:
         return any(copy.seq in self._leader.rounds.endings for one in job.components.values() for copy in one.copies)

@@ -280,7 +280,7 @@ async def test_later_job_makes_way_when_each_has_lost_what_the_other_holds(clust
     await cluster.run_for(60)
     assert cluster.states(*first, *second) == ["running", "running", "pending", "pending"]
     assert cluster.record(first[0])["attempt"] == 1
-    assert "it made way, so that all components of job 1 fit" in cluster.record(second[0])["reason"]
+    assert "it was stopped, so that all components of job 1 fit" in cluster.record(second[0])["reason"]
 
 
 @pytest.mark.parametrize("may_get_another_gpu", [False, True])
