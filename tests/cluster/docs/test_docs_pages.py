@@ -18,7 +18,7 @@ import pytest
 
 from coordination.jobs.kinds import Kinds
 from tests.support import forked_shell
-from tests.support.nodes import NodeProcess, node_offering, wait_until
+from tests.support.nodes import ROOT, NodeProcess, node_offering, wait_until
 from tests.support.platforms.programs import needs, needs_packages
 from tests.support.ports import free_port
 from tests.support.sources.documents import Page, activated, run
@@ -32,6 +32,7 @@ SAID = {
         "againstthefirstnetwork:",
         "network.npz",
         "newest_against_first",
+        "network.npz\nstate.json",
     ),
     "docs/guides/run.md": ("rate0.1", "faston2cores", "wastrainedatrate0.1", "rate0.2", "atrate0.4", "atrate0.5"),
     "docs/guides/grids.md": (
@@ -84,6 +85,8 @@ def node(shared_node: NodeProcess) -> Iterator[NodeProcess]:
 def test_examples_run_as_written(node: NodeProcess, tmp_path: Path, name: str) -> None:
     (tmp_path / "config").mkdir()
     (tmp_path / "config/token").write_text("a node without a token reads no header")
+    if name.startswith("examples/"):  # its commands run in a checkout
+        (tmp_path / "examples").symlink_to(ROOT / "examples")
     with Page(name) as page:
         script = "\n".join(page.take("bash")).replace("localhost:8770", node.address)
         for n, block in enumerate(page.take("python")):
