@@ -45,7 +45,7 @@ class PopulatorHealth(TypedDict):
 
 
 class Populator:
-    """Fills the queue. `p2p.loops.auto_submit` calls it periodically."""
+    """Fills the queue. `p2p.loops.queue_populator` calls it periodically."""
 
     def __init__(
         self,

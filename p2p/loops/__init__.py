@@ -1,5 +1,5 @@
-"""A node's background loops: one subclass of `base.Loop` per module, named after its `DaemonType`. Only `access` and
-`auto_submit` have two. The loops of a feature and of `p2p.monitoring.alerting` are in those packages.
+"""A node's background loops: one subclass of `base.Loop` per module, named after its `DaemonType`. Only `access` has
+two. The loops of a feature and of `p2p.monitoring.alerting` are in those packages.
 
 A loop decides when something happens. The rules are in `coordination`, `p2p.worker` and `p2p.filestore`.
 `p2p.node.daemons` builds and starts the loops. Start with `base`, then `worker_pull` and `job_reaper`.

@@ -15,7 +15,6 @@ from p2p.filestore.backup.archive import Archive
 from p2p.loops.access import AccessSyncLoop, LockOutLoop
 from p2p.loops.archive import ArchiveLoop, LeaderCheck
 from p2p.loops.audit_log import AuditLogLoop
-from p2p.loops.auto_submit import QueuePopulatorLoop, SchedulerLoop
 from p2p.loops.departure import DepartureLoop
 from p2p.loops.file_alerts import FileAlertsLoop
 from p2p.loops.file_copies import FileCopiesLoop
@@ -24,6 +23,8 @@ from p2p.loops.file_report import FileReportLoop
 from p2p.loops.job_reaper import JobReaperConfig, JobReaperLoop
 from p2p.loops.node_history import NodeHistoryLoop
 from p2p.loops.queue_maintenance import QueueMaintenanceLoop
+from p2p.loops.queue_populator import QueuePopulatorLoop
+from p2p.loops.scheduler import SchedulerLoop
 from p2p.loops.spot_notices import SpotNoticeLoop
 from p2p.loops.tls_watch import TlsWatchLoop
 from p2p.loops.token_watch import TokenWatchLoop

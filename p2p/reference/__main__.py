@@ -5,12 +5,12 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from p2p.reference import catalogues, http_api, job_file, keywords, python_api, settings, slurm, stored_fields
+from p2p.reference import alerts, events, http_api, job_file, keywords, python_api, settings, slurm, stored_fields
+from p2p.reference.warnings import page as warnings_page
 
 FOLDER = Path("docs/reference")
-PAGES = {"http-api.md": http_api.page, "settings.md": settings.page, "events.md": catalogues.events_page}
-PAGES |= {"alerts.md": catalogues.alerts_page, "python.md": python_api.page, "slurm.md": slurm.page}
-PAGES |= {"warnings.md": catalogues.warnings_page}
+PAGES = {"http-api.md": http_api.page, "settings.md": settings.page, "events.md": events.page, "alerts.md": alerts.page}
+PAGES |= {"python.md": python_api.page, "slurm.md": slurm.page, "warnings.md": warnings_page}
 
 
 def main(arguments: list[str]) -> int:

@@ -119,7 +119,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "the admin is not told about a way out of confinement": Fault(
         "4d8b1071",
-        "p2p/monitoring/alerting/detectors/odd_nodes.py",
+        "p2p/monitoring/alerting/detectors/open_hosts.py",
         "if not found:",
         "if True:",
         "tests/cluster/access/test_confinement_switch.py::test_way_out_raises_an_alert_and_why_names_it",
@@ -311,7 +311,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "the members of a gang copy different saves": Fault(
         "4d467965",
-        "coordination/leader/snapshots/offers.py",
+        "coordination/leader/snapshots/turns.py",
         "if has_silent or has_had_turn else",
         "if has_silent else",
         "tests/unit/coordination/leader/test_gang_turns.py::test_gang_records_a_snapshot_for_each_copy_of_its_slowest_member",
@@ -734,7 +734,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "MLflow's runs lack their commit": Fault(
         "2647751b",
-        "p2p/features/experiments/node.py",
+        "p2p/features/experiments/trackers.py",
         'for key in ("commit", "branch")',
         "for key in ()",
         "tests/unit/p2p/features/experiments/test_trackers.py::test_runs_are_named_tagged_and_grouped",

@@ -23,7 +23,7 @@ MAX_LISTED = 1_000  # superseded trees, and spare snapshots, in one response
 class SnapshotReceipt(NamedTuple):
     """`serials`: for each offer, its newest recorded candidate. `clock_ms` is the leader's clock, by which the members
     of a gang take their snapshots at the same time. `waits_ms`: for each offer, how long no snapshot is to be taken
-    (`Turns`), or `FUTILE`; an older leader sends none."""
+    (`turns`), or `FUTILE`; an older leader sends none."""
 
     serials: Sequence[int]
     clock_ms: int

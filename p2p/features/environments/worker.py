@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import re
 import threading
 from collections.abc import Iterable, Mapping
@@ -14,9 +13,8 @@ from pathlib import Path
 
 from config.settings import WorkerSettings
 from coordination import job_warnings
-from coordination.jobs.values.environment_files import LOCKS
 from coordination.wording import last_line
-from p2p.features.environments import earlier_bytecode, installers, recipes
+from p2p.features.environments import earlier_bytecode, installers, locks, recipes
 from p2p.features.environments.build import Site
 from p2p.features.environments.host import Pythons
 from p2p.features.environments.late_bytecode import LateBytecode
@@ -29,7 +27,7 @@ from p2p.features.environments.runs import Order, Runs, SetupFailed
 from p2p.filestore.keeper import NoRoom
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.tree_cache import Cached
-from p2p.transfer.tree import BadTree, Entry, Tree
+from p2p.transfer.tree import BadTree
 from p2p.worker.agent.inputs.input_paths import PathBlocked
 from p2p.worker.agent.inputs.work_folder import WorkFolders, placing
 from p2p.worker.hooks import Ahead, Setup
@@ -41,7 +39,6 @@ DECODED_RESULTS = 8
 PLACING_SECONDS = 0.5  # a shorter placing is not reported
 PYTHONS = "pythons"
 _EXCEPTION = re.compile(r"\w+Error: ")
-_LOCKS = frozenset(map(os.fsencode, LOCKS.values()))
 
 
 class JobSetup(Setup):
@@ -93,12 +90,12 @@ class JobSetup(Setup):
             if output is not None and output.cause and not _EXCEPTION.match(end := last_line(output.tail)):
                 order.job.outcome.known_failure = end, output.cause
             return None
-        return prepared._replace(result=_without_uploaded_locks(order.project, prepared.result))
+        return prepared._replace(result=locks.without_uploaded(order.project, prepared.result))
 
     async def _cache_with_locks(self, order: Order, cached: Cached) -> None:
         """Caches a new result also for the project with the lock files that its build has written."""
         result = await self._files.run(self._load, cached.root)
-        new_locks = _missing_locks(order.project, result)
+        new_locks = locks.missing_from(order.project, result)
         if not new_locks or result.warnings:  # one about an outdated lock file would not be true of that project
             return
         with suppress(NoRecipe, BadTree):
@@ -199,24 +196,3 @@ class JobSetup(Setup):
 
 def _warn(job: LocalJob, warnings: Iterable[str]) -> None:
     job.outcome.environment_warnings += map(job_warnings.ENVIRONMENT, warnings)
-
-
-def _missing_locks(project: Project, result: Result) -> list[Entry]:
-    """The result's lock files that the project lacks, or has in another version.
-
-    `p2pctl run` brings them back, as a shell would leave them, so the project's next job has them in its working
-    directory. They only record what the build has installed, so that job uses the same result.
-    """
-    return [lock for lock in _locks_of(result) if project.entries.get(lock.path) != lock]
-
-
-def _without_uploaded_locks(project: Project, result: Result) -> Result:
-    """The result without the lock files that the project has, so that those keep their modification times."""
-    if not (uploaded := {lock for lock in _locks_of(result) if project.entries.get(lock.path) == lock}):
-        return result
-    entries = tuple(entry for entry in result.private.entries if entry not in uploaded)
-    return result._replace(private=Tree(entries, result.private.raw + b" without locks"))
-
-
-def _locks_of(result: Result) -> list[Entry]:
-    return [entry for entry in result.private.entries if entry.is_file and entry.path.rpartition(b"/")[2] in _LOCKS]

@@ -1,7 +1,7 @@
 """A service is a named job that is restarted until it is cancelled. Users reach it by port forwarding.
 
 The guide is docs/guides/services.md. The leader has the node of each running service probe it, and keeps the result in
-the attempt's lease. The job's record then says whether the service is ready, and where. Start with `node`.
+the attempt's lease. The job's record then says whether the service is ready, and where. Start with `loop`.
 
     node.py                 what services add to a node: the loop and the routes
     loop.py                 on the leader, one probing task for each running service

@@ -2,55 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable
 from functools import partial
 
 from aiohttp import web
 
 from coordination.daemon_types import DaemonType
-from coordination.jobs.values.services import Readiness
-from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.leases import Lease
 from p2p.api.server.context import Context
 from p2p.features.services import routes
-from p2p.loops.base import Loop
+from p2p.features.services.loop import ServiceProbesLoop
 from p2p.node.feature import NodeFeature
 from p2p.node.parts import NodeParts
-from p2p.system.tasks import cancel_all
-
-NOT_READY_SECONDS, READY_SECONDS = 1.0, 5.0  # between the probes of one service
-
-
-class ServiceProbesLoop(Loop):
-    """Has the nodes probe the running services, and keeps each result in the service's lease. Runs on the leader. Each
-    service has a task of its own, so that an unreachable node delays no other probe."""
-
-    name = "ServiceProbesLoop"
-
-    def __init__(self, dispatcher: Dispatcher, probe: Callable[[Lease], Awaitable[Readiness]]) -> None:
-        super().__init__(NOT_READY_SECONDS)
-        self._dispatcher, self._probe = dispatcher, probe
-        self._tasks: dict[int, asyncio.Task[None]] = {}  # by the identity of the lease, which the task keeps alive
-
-    async def clean_up(self) -> None:
-        tasks, self._tasks = self._tasks, {}
-        await cancel_all(list(tasks.values()))
-
-    async def turn(self) -> None:
-        running = {id(lease): lease for lease in self._dispatcher.leases.services() if lease.started_ms is not None}
-        for task in self._tasks.values():
-            if task.done():
-                task.result()  # raises what stopped it
-        await cancel_all([self._tasks.pop(key) for key in self._tasks.keys() - running.keys()])
-        for key in running.keys() - self._tasks.keys():
-            self._tasks[key] = asyncio.create_task(self._watch(running[key]))
-
-    async def _watch(self, lease: Lease) -> None:
-        while True:
-            lease.readiness = await self._probe(lease)
-            self.stats["probes"] += 1
-            await asyncio.sleep(READY_SECONDS if lease.readiness.port else NOT_READY_SECONDS)
 
 
 def _serve(node: NodeParts, context: Context, app: web.Application) -> None:

@@ -15,7 +15,7 @@ from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.schedules import Schedule
 from coordination.leader.auto_submit.schedules import FILE, Scheduler
 from coordination.queue import commands as c
-from p2p.loops.auto_submit import SchedulerLoop
+from p2p.loops.scheduler import SchedulerLoop
 from tests.unit.coordination.drive import T0
 from tests.unit.coordination.leader.test_new_leader import LocalLeader
 

@@ -10,7 +10,7 @@ import pytest
 
 from config.settings import WorkerSettings
 from coordination.scheduling.fit import Offer
-from p2p.features.experiments.node import Trackers
+from p2p.features.experiments.trackers import Trackers
 from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import Hooks
 from p2p.worker.job_spec import ClaimedSpec

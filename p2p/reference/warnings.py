@@ -1,0 +1,25 @@
+"""Generates docs/reference/warnings.md from the catalogue of warnings."""
+
+from __future__ import annotations
+
+from coordination.job_warnings import CATALOGUE
+from p2p.reference.fields import table
+
+HEAD = """# Warnings
+
+This page is generated from `coordination/job_warnings.py` (`python -m p2p.reference`).
+
+In a job's record (`p2pctl job --json`), each item of `warning_details` and `not_retried` has a `code`, `fields` and a
+`message`. Decide by the code and the fields, because messages may be reworded. Ignore codes that you do not know. A
+`rule` is one of [the retry rules](../concepts/failures.md). `not_retried` may be empty if no attempt was left.
+
+The table names the fields of each code. A member's warning also has `rank` and `attempt` in a gang, or `node` while the
+member runs, and `job` in an array. Lists have at most 20 items. Any field may be absent, as it is in the warnings
+of earlier releases.
+"""
+
+
+def page() -> str:
+    """Returns the page as Markdown."""
+    rows = ([f"`{kind.code}`", kind.meaning] for kind in CATALOGUE.values())
+    return "\n".join([HEAD, *table(("code", "meaning"), rows)])
