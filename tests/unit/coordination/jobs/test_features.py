@@ -94,6 +94,10 @@ class Leader(LeaderWithWorkers):
         offer = Offer(node=worker, cpus=8, features=has)
         self.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 8))
         jobs, _ = await self.dispatcher.placement.claim(worker, wait_seconds=0)
+        if not jobs and self.dispatcher.rounds.components.lanes:  # they are placed after a review
+            self.clock.advance(1_000)
+            await self.dispatcher.waiting.wake_due()
+            jobs, _ = await self.dispatcher.placement.claim(worker, wait_seconds=0)
         return [job["id"] for job in jobs]
 
     def record(self, job: str) -> dict[str, Any]:
