@@ -211,10 +211,11 @@ def test_flower_with_a_superlink_reaches_the_model_of_an_undisturbed_run(lab, ou
     supernode = "flower-supernode --insecure --superlink 127.0.0.1:8000"
     supernode += " --port 909{array_index} --node-config partition-id={array_index}"
     driver = "flwr run app local-deployment --stream"
+    env = {"FLWR_HOME": "flwr-home"}  # in ~/.flwr, Flower would keep using an app that a power cut has truncated
     components = {
-        "driver": {"command": driver, "env": {"FLWR_HOME": "flwr-home"}, **ON_DRIVER_HOSTS},
-        "server": {"command": "flower-superlink --insecure", "ports": [8000], **ON_SERVER_HOSTS},
-        "clients": {"command": supernode, **ON_CLIENT_HOSTS},
+        "driver": {"command": driver, "env": env, **ON_DRIVER_HOSTS},
+        "server": {"command": "flower-superlink --insecure", "ports": [8000], "env": env, **ON_SERVER_HOSTS},
+        "clients": {"command": supernode, "env": env, **ON_CLIENT_HOSTS},
     }
     files = {"app/pyproject.toml": FLOWER_APP, "flwr-home/config.toml": FLOWER_CONNECTION}
     files |= sources("flower_app", "federated_task", "allowance", folder="app/")
