@@ -57,9 +57,13 @@ def play(node, learner=(), player=(), scripts=(LEARNER, PLAYER), **shared):
     return log_of(node, record["id"]).split()
 
 
-@pytest.mark.parametrize("fields", [{}, {"image_mode": "no-entrypoint"}, {"cwd": "/etc"}], ids=str)
+@pytest.mark.parametrize("fields", [{}, {"image_mode": "no-entrypoint"}], ids=str)
 def test_in_an_image(site, fields):
     assert play(site.node, image=site.image, **fields) == list("1234")
+
+
+def test_in_an_image_with_a_working_directory_of_the_host(site, tmp_path):
+    assert play(site.node, image=site.image, cwd=str(tmp_path)) == list("1234")
 
 
 @needs_root
