@@ -60,7 +60,7 @@ def schema() -> Schema:
     role = spec["$defs"]["ComponentField"]["properties"]
     own = {key: role[key] for key in ("follow", "reconnects")} | _OF_COMPONENT
     own |= {key: {"description": role[key]["description"], **_of_type(list[str])} for key in ("ports", "needs")}
-    own |= {key: {"$ref": f"#/$defs/Job/properties/{key}"} for key in keys if key not in ("array", "grid")}
+    own |= {key: one for key, one in keys.items() if key not in ("array", "grid")}
     kinds = {"Job": dict(sorted((keys | {"components": _COMPONENTS}).items())), "Component": dict(sorted(own.items()))}
     job = {"$ref": "#/$defs/Job"}
     closed = {"patternProperties": {f"^{FREE}": {}, "^<<$": {}}, "additionalProperties": False}

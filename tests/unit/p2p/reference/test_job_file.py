@@ -23,6 +23,11 @@ def test_schema_is_up_to_date() -> None:
     assert job_file.FILE.read_text(encoding="utf-8") == job_file.text(), "run: python -m p2p.reference"
 
 
+def test_schema_refers_only_to_whole_definitions() -> None:
+    """Some tools resolve a reference by its last segment."""
+    assert set(re.findall(r'"\$ref": "#/\$defs/(.*)"', job_file.text())) <= job_file.schema()["$defs"].keys()
+
+
 def test_every_flag_of_submit_is_a_key() -> None:
     flags = job_file.flags()
     assert {"gpus", "from", "not-preemptible", *job_keys.MODIFIERS} <= flags.keys()
