@@ -31,7 +31,7 @@ def documented_snippets() -> list[str]:
     section = (ROOT / "docs/internals/queue.md").read_text(encoding="utf-8").partition("## A new field of a job")[2]
     snippets = re.findall(r"```text\n(.*?) *```", section, re.DOTALL)[: len(EDITS)]
     snippets = [text.replace('_flag("threads"', '_flag("example-threads"') for text in snippets]
-    snippets = [re.sub(r"(?<![\w-])threads", NAME, text).replace("level=10", f"level={LEVEL + 1}") for text in snippets]
+    snippets = [re.sub(r"(?<![\w-])threads", NAME, text).replace("level=N", f"level={LEVEL + 1}") for text in snippets]
     return [textwrap.dedent(text) for text in snippets]
 
 
