@@ -7,7 +7,7 @@
 # host: 127.0.0.1                 # default: 127.0.0.1 without a token, 0.0.0.0 with one
 port: 8770
 # advertise: gpu-07.example.org:8770   # address for peers; none: outbound-only
-peers: []                         # cluster members to join through: [a:8770, b:8770]
+peers: []                         # nodes to join through: [a:8770, b:8770]
 # voter: true                     # request a vote; false: never vote; unset: automatic
 priority: 0                       # election priority; the highest is preferred as leader
 spot: false                       # true: a short-lived machine; other nodes are preferred for votes and files

@@ -462,7 +462,7 @@ class Settings(Section):
     host: str = Field(description="listen address; default: 127.0.0.1 without a token, 0.0.0.0 with one")
     port: int = Field(DEFAULT_PORT, ge=0, le=65535, description="listen port; 0: any free port")
     advertise: str | None = Field(None, description="HOST:PORT at which peers reach this node; none: outbound-only")
-    peers: tuple[str, ...] = Field((), description="addresses of cluster members to join through")
+    peers: tuple[str, ...] = Field((), description="addresses of the cluster's nodes to join through")
     voter: bool | None = Field(None, description="true: request a vote; false: never vote; null: automatic")
     priority: int = Field(0, ge=-1_000, le=1_000, description="election priority; the highest is preferred as leader")
     spot: bool = Field(False, description="a short-lived machine; other nodes are preferred for votes and files")
@@ -519,7 +519,7 @@ class Settings(Section):
             if wrong is not None:
                 raise ValueError(f"must be HOST:PORT,HOST:PORT,…; {wrong!r} is not HOST:PORT")
             if len(peers) > MAX_PEERS:
-                raise ValueError(f"must have at most {MAX_PEERS} addresses; one live member is enough to join")
+                raise ValueError(f"must have at most {MAX_PEERS} addresses; one live node is enough to join")
         return peers
 
     @field_validator("journal")
@@ -647,7 +647,7 @@ def parser() -> argparse.ArgumentParser:
     flags.add_argument(
         "--advertise", metavar="HOST:PORT", help="address at which peers reach this node; none: outbound-only"
     )
-    flags.add_argument("--peers", metavar="H:P,H:P", help="addresses of cluster members to join through")
+    flags.add_argument("--peers", metavar="H:P,H:P", help="addresses of the cluster's nodes to join through")
     flags.add_argument("--voter", action="store_true", dest="voter", default=None, help="request to be a voter")
     flags.add_argument("--no-voter", action="store_false", dest="voter", default=None, help="never be a voter")
     flags.add_argument("--priority", type=int, help="election priority; the highest leads (default: 0)")

@@ -108,7 +108,7 @@ EVENTS: dict[EventType, EventDoc] = {
             **_ATTEMPT,
             "timeout_ms": "run time limit in milliseconds, or 0 for no limit",
             "waited_ms": "time spent pending, in milliseconds",
-            "workers": "nodes of all members, if the job is a gang",
+            "workers": "nodes of all ranks, if the job is a gang",
         },
     ),
     EventType.WORK_STARTED: EventDoc(

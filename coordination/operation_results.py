@@ -37,7 +37,7 @@ class QueueFigures(TypedDict):
     in_progress: Annotated[int, says("claimed and running")]
     waiting: Annotated[int, says("jobs that wait for dependencies, a start time or a retry delay")]
     array_members_to_come: Annotated[
-        int, says("array members that have no record yet; not included in the other counts")
+        int, says("runs of arrays that have no record yet; not included in the other counts")
     ]
     completed_hour: int
     failed_hour: int

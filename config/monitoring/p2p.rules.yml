@@ -165,7 +165,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} members are dead, as the leader sees it"
+          summary: "{{ $value }} nodes are dead, as the leader sees it"
           description: "Nodes that Prometheus cannot reach are counted here too. Remove a node that is permanently gone."
           runbook: docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md#remove-a-node-permanently
 

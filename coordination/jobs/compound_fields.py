@@ -25,7 +25,7 @@ class Source(StrictModel):
     job: str = Field(min_length=1, max_length=64, description="its id; in a batch, #0 is the first job")
     best: Annotated[str, Field(min_length=1, max_length=200), AfterValidator(_objective)] | None = Field(
         None,
-        description="take only the array's member with the lowest value of this metric; `acc:max`: the highest; "
+        description="take only the array's run with the lowest value of this metric; `acc:max`: the highest; "
         "`val:last` or `acc:last:max`: by the last value. A name such as `acc` needs `:max` or `:min`",
     )
 

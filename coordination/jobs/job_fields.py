@@ -293,7 +293,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_shell=True,
         is_keyword=False,
         about_job="root of the uploaded tree; the job runs in a copy of it",
-        about_array="root of the uploaded tree; each member runs in a copy of it",
+        about_array="root of the uploaded tree; each run gets a copy of it",
         about_claim="root of the uploaded tree; the job runs in a copy of it",
     )
     image: Annotated[str, Field(max_length=500), AfterValidator(images.checked)] | None = job_field(
@@ -303,7 +303,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         f"`{images.PASSWORD}` is a secret, and comes with `{images.USERNAME}`",
         in_array=True,
         in_shell=True,
-        about_array="container image of each member",
+        about_array="container image of each run",
     )
     image_mode: Literal["plain", "docker", "no-entrypoint"] = job_field(
         "how the `image` is run; docker: as by `docker run`, with its ENTRYPOINT, CMD, WORKDIR and the home of its "
@@ -422,7 +422,7 @@ class DeclaredFields(StrictModel, defer_build=True):
     __annotations__["from"] = Annotated[dict[SourcePath, SourceField], BeforeValidator(by_path)]
     vars()["from"] = job_field(
         "jobs and arrays to wait for, by the path in the job's folder that gets their outputs; an array gives one "
-        "folder per member, or only its `best` member; the path `.` puts outputs at their own paths, and takes a list "
+        "folder per run, or only its `best` run; the path `.` puts outputs at their own paths, and takes a list "
         "of sources; a list has `JOB` or `JOB:PATH`; files at `.` replace uploaded ones, and two sources must not "
         "have different files at one path",
         dict,
@@ -430,7 +430,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         json_schema_extra={"x-or": [{"type": "array", "items": {"type": "string"}}, {"type": "string"}]},
         feature=Feature("job_sources", "files from other jobs", level=12, when=bool),
         per_request=True,
-        checked="these jobs exist; `best` is for arrays; an array without it has at most 1,000 members; no path is "
+        checked="these jobs exist; `best` is for arrays; an array without it has at most 1,000 runs; no path is "
         "also that of an input, or of a declared output of its source; `.` is not for a whole array or a `cwd` on the "
         "node",
         in_shell=True,
@@ -532,7 +532,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         'creates one job for each index, such as "0-99" or "1,5,7-9%2" (at most 2 run concurrently); the number 10 '
         "means 1-10",
         route=Route.QUEUE,
-        checked="it is a list of indexes, with at most 100,000 members and 512 MiB in all",
+        checked="it is a list of indexes, with at most 100,000 runs and 512 MiB in all",
         is_keyword=False,
     )
     grid: GridField | None = job_field(
@@ -592,7 +592,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         about_array=_SUBMITTER,
     )
     stop_early: Annotated[Text, Field(max_length=300), AfterValidator(halving_rule)] | None = job_field(
-        "the metric by which poor members of an array or a grid are stopped early: `val` if lower is better, or "
+        "the metric by which poor runs of an array or a grid are stopped early: `val` if lower is better, or "
         "`acc:max`; options may follow, as in `val,after=5,factor=2`",
         feature=Feature("stop_early", "early stopping", level=12),
         checked="it names one metric and valid options; the job is an array or a grid, with one node and a folder",

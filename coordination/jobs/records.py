@@ -37,7 +37,7 @@ class Submitted(TypedDict):
     id: str
     number: Annotated[int | None, says("number of the job or array; null if its record has been deleted since")]
     created: Annotated[bool, says("false if a job with this unique_key or Idempotency-Key already existed")]
-    count: NotRequired[Annotated[int, says("number of members, for an array")]]
+    count: NotRequired[Annotated[int, says("number of runs, for an array")]]
     cached: NotRequired[Annotated[bool, says("only with `cache`: whether `id` is that of an earlier job")]]
     notify_channels: NotRequired[
         Annotated[list[str], says("with `notify`: which of email, webhooks and command apply")]
@@ -51,7 +51,7 @@ class SubmittedBatch(TypedDict):
 
     ids: Annotated[list[str], says("in the order of submission")]
     created: list[bool]
-    counts: NotRequired[Annotated[list[int | None], says("number of members of each array, if the batch has arrays")]]
+    counts: NotRequired[Annotated[list[int | None], says("number of runs of each array, if the batch has arrays")]]
     cached: NotRequired[Annotated[list[bool], says("if any job has `cache`: whether each id is of an earlier job")]]
     notify_channels: NotRequired[
         Annotated[list[str], says("with `notify`: which of email, webhooks and command apply")]
@@ -123,16 +123,16 @@ class ReceivedSource(TypedDict):
     """A job or an array whose outputs a job receives. The keys after `best` are added when it has finished."""
 
     job: str
-    best: NotRequired[Annotated[str, says("the metric that chooses one member of the array")]]
-    member: NotRequired[Annotated[str, says("id of the best member")]]
-    params: NotRequired[Annotated[dict[str, Any], says("params of the best member")]]
+    best: NotRequired[Annotated[str, says("the metric that chooses one run of the array")]]
+    member: NotRequired[Annotated[str, says("id of the best run")]]
+    params: NotRequired[Annotated[dict[str, Any], says("params of the best run")]]
     score: NotRequired[Annotated[float, says("the value by which it was chosen")]]
-    note: NotRequired[Annotated[str, says("which member is the best by its last value, if that is another")]]
+    note: NotRequired[Annotated[str, says("which run is the best by its last value, if that is another")]]
     trees: NotRequired[
         Annotated[dict[str, dict[str, str]], says("roots of the outputs, by subfolder (or the empty string) and rank")]
     ]
     rank_folders: NotRequired[Annotated[bool, says("whether each rank's files are also below `rank-N`")]]
-    warning: NotRequired[Annotated[str, says("why members were left out, and doubts about the best one")]]
+    warning: NotRequired[Annotated[str, says("why runs were left out, and doubts about the best one")]]
 
 
 # `from` is a keyword, so it cannot be declared in a class.
@@ -161,7 +161,7 @@ class LeftFiles(TypedDict):
     """The outputs of an attempt."""
 
     attempt: int
-    rank: Annotated[int, says("rank of the gang member; otherwise 0")]
+    rank: Annotated[int, says("rank in the gang; otherwise 0")]
     root: Annotated[str, says("digest of the file listing")]
     size: Annotated[int, says("bytes")]
     files: int
@@ -172,7 +172,7 @@ class LeftFiles(TypedDict):
 class StoringMember(TypedDict):
     """A job, or a member of a gang, whose process has exited and whose files are not safe yet."""
 
-    rank: Annotated[int, says("rank of the gang member; otherwise 0")]
+    rank: Annotated[int, says("rank in the gang; otherwise 0")]
     worker: str
     holds_resources: Annotated[bool, says("whether its resources stay reserved until its files are safe")]
     outputs: Annotated[LeftFiles | None, says("its probable outputs, once they can be downloaded")]
@@ -384,7 +384,7 @@ class _QueuedJob(TypedDict):
     ready: NotRequired[Annotated[bool, says("only for a service, from the leader: whether it takes connections")]]
     ready_port: NotRequired[Annotated[int | None, says("with `ready`: the port to which connections go")]]
     why_not_ready: NotRequired[Annotated[str | None, says("with `ready`: the result of a failed probe, or its state")]]
-    members: NotRequired[Annotated[list[Member], says("for a gang, the members of its newest attempt")]]
+    members: NotRequired[Annotated[list[Member], says("for a gang, the ranks of its newest attempt")]]
     components: NotRequired[Annotated[list[ComponentRow], says("for a first component, all; omitted by GET /jobs")]]
     stopping_on: NotRequired[
         Annotated[list[str], says("for a stopped job, the nodes from which its last files are still expected")]
@@ -404,7 +404,7 @@ class JobRecord(_QueuedJob, JobFields, PipelineFields, SavedFields, RetentionFie
 class LeftByMembers(TypedDict):
     """The total outputs of an array's completed members."""
 
-    jobs: Annotated[int, says("number of members with outputs")]
+    jobs: Annotated[int, says("number of runs with outputs")]
     files: int
     size: Annotated[int, says("bytes")]
 
@@ -426,13 +426,13 @@ class MemberFields(ArrayFields):
 
     command: list[str]
     params: dict[str, Any]
-    inputs: Annotated[dict[str, Input], says("input files, by path in each member's folder")]
+    inputs: Annotated[dict[str, Input], says("input files, by path in each run's folder")]
     slurm: Annotated[dict[str, Any] | None, says("the submitted `slurm`, without `script` and `environment`")]
 
 
 class _QueuedArray(TypedDict):
     id: str
-    number: Annotated[int, says("number of the array; its members have the following numbers")]
+    number: Annotated[int, says("number of the array; its runs have the following numbers")]
     kind: str
     group: str
     state: State
@@ -441,9 +441,9 @@ class _QueuedArray(TypedDict):
     seed: NotRequired[Annotated[int, says("seed of the samples, as submitted or as chosen by the leader")]]
     count: int
     counts: StateCounts
-    made: Annotated[int, says("number of members whose records exist")]
+    made: Annotated[int, says("number of runs whose records exist")]
     to_come: int
-    at_once: Annotated[int | None, says("maximum number of concurrent members; null: no limit")]
+    at_once: Annotated[int | None, says("maximum number of concurrent runs; null: no limit")]
     priority: int
     requires: dict[str, Any]
     depends_on: list[str]
@@ -453,13 +453,13 @@ class _QueuedArray(TypedDict):
     created_at: At
     finished_at: At | None
     reason: str | None
-    stopped_early_count: NotRequired[Annotated[int, says("only with `stop_early`: completed members that it stopped")]]
+    stopped_early_count: NotRequired[Annotated[int, says("only with `stop_early`: completed runs that it stopped")]]
     seconds_left: Annotated[
         float | None,
-        says("estimated remaining time, from the run times of other members; null if unknown"),
+        says("estimated remaining time, from the durations of other runs; null if unknown"),
     ]
     why_pending: NotRequired[
-        Annotated[str, says("why the next member waits: in lists if none runs, else for a quota, pool or component")]
+        Annotated[str, says("why the next run waits: in lists if none runs, else for a quota, pool or component")]
     ]
     as_of: NotRequired[AsOf]
 
@@ -487,7 +487,7 @@ class ArrayRecord(ArraySummary):
     pinned: NotRequired[Annotated[bool, says("only if the array is pinned against automatic deletion")]]
     files_deleted: NotRequired[Annotated[FilesDeleted, says("only if its files were deleted")]]
     missing_files: NotRequired[Annotated[list[MissingTree], says("only if its inputs are missing")]]
-    warnings: Annotated[list[str], says("warnings of the first three completed and running members, and their number")]
+    warnings: Annotated[list[str], says("warnings of the first three completed and active runs, and their number")]
     warning_details: Annotated[list[WarningDetails], says("each item of `warnings`, with its code and fields")]
 
 
@@ -555,7 +555,7 @@ class KnownId(TypedDict):
 
 
 class Ids(TypedDict):
-    ids: Annotated[list[KnownId], says("newest first; an array is listed without its members")]
+    ids: Annotated[list[KnownId], says("newest first; an array is listed without its runs")]
     more: Annotated[bool, says("whether more ids match")]
 
 
@@ -578,7 +578,7 @@ class NamedJob(TypedDict):
 
 
 class Named(TypedDict):
-    jobs: Annotated[list[NamedJob], says("newest first; an array is listed without its members")]
+    jobs: Annotated[list[NamedJob], says("newest first; an array is listed without its runs")]
     complete: Annotated[bool, says("false if the search stopped at its limit, so that older jobs may match too")]
 
 

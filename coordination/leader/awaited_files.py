@@ -164,17 +164,17 @@ class _Sources:
     def _members(self, array: ArrayRow) -> JsonObject:
         ids = self._reader.sources.completed_members(array["number"], array["count"]).values()
         if len(ids) < array["counts"]["completed"]:
-            raise NoFiles(f"the records of some members of {array['id']} were deleted")
+            raise NoFiles(f"the records of some runs of {array['id']} were deleted")
         records = {id.rpartition(".")[2]: self._record(id) for id in ids}
         empty = [index for index, record in records.items() if _stopped_without_files(record)]
         if len(empty) == len(records):
-            raise NoFiles(f"every completed member of {array['id']} was stopped early, before it had saved any outputs")
+            raise NoFiles(f"every completed run of {array['id']} was stopped early, before it had saved any outputs")
         placed = _placed({index: record for index, record in records.items() if index not in empty})
         warnings = []
         if len(ids) < array["count"]:
-            warnings.append(f"has only the {len(ids):,} of {array['count']:,} members that completed")
+            warnings.append(f"has only the {len(ids):,} of {array['count']:,} runs that completed")
         if empty:
-            which = "members {}, which were" if empty[1:] else "member {}, which was"
+            which = "runs {}, which were" if empty[1:] else "run {}, which was"
             stopped = which.format(job_warnings.first_of(empty))
             warnings.append(f"has no folder for {stopped} stopped early before saving any outputs")
         return placed | ({"warning": "; ".join(warnings)} if warnings else {})
@@ -187,7 +187,7 @@ class _Sources:
             names = sorted({name for run in runs for name in run["metrics"]})
             known = f"they have {job_warnings.first_of(names)}" if names else "they have no metrics"
             known = "it ended as NaN or infinite" if goal.metric in names else known
-            raise NoFiles(f"no completed member of {array['id']} has a value of {goal.metric!r}; {known}")
+            raise NoFiles(f"no completed run of {array['id']} has a value of {goal.metric!r}; {known}")
         record = self._record(found.run["id"])
         chosen = _placed({"": record}) | {"member": record["id"], "params": record["params"], "score": found.score}
         chosen |= {"note": found.note} if found.note else {}
@@ -200,7 +200,7 @@ class _Sources:
                 f"had no value of {goal.metric}": found.unscored,
             }
             why = " and ".join(f"{n:,} {what}" for what, n in left_out.items() if n)
-            warnings = [f"is the best of only {ranked:,} of {size:,} members, because {why}", *warnings]
+            warnings = [f"is the best of only {ranked:,} of {size:,} runs, because {why}", *warnings]
         elif warnings:
             warnings = [f"is from {record['id']}", *warnings]
         if warnings:

@@ -38,7 +38,7 @@ class GraphStep(TypedDict):
 GraphEdge = TypedDict(
     "GraphEdge",
     {
-        "from": Annotated[str, says("the dependency; a member of an array is represented by the array")],
+        "from": Annotated[str, says("the dependency; a run of an array is represented by the array")],
         "to": str,
         "when": Annotated[Condition, says("the result that `to` waits for")],
         "paths": Annotated[list[str], says("where `to` receives the outputs of `from`; empty if it only waits")],
@@ -48,7 +48,7 @@ GraphEdge.__doc__ = "A dependency between two steps."
 
 
 class Graph(TypedDict):
-    id: Annotated[str, says("the requested job or array; for a member, its array")]
+    id: Annotated[str, says("the requested job or array; for a run, its array")]
     steps: Annotated[list[GraphStep], says("at most 60, each after its dependencies")]
     edges: list[GraphEdge]
     omitted: Annotated[int, says("lower bound of the connected steps that are not listed")]

@@ -436,7 +436,7 @@ class QueueReader:
             for warning in warning_table.of_job(self._execute, seq, error, completed=True)
         ]
         if rows and (total := self._all("count_members_with_warnings", (first, last))[0][0]) > len(rows):
-            text = f"{total:,} members have warnings; to list them: p2pctl jobs --array {array} --limit 0"
+            text = f"{total:,} runs have warnings; to list them: p2pctl jobs --array {array} --limit 0"
             warnings.append(job_warnings.MORE_MEMBERS(text, count=total))
         return warnings
 

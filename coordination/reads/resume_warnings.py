@@ -33,7 +33,7 @@ def of_array(run: Run, after: int, before: int) -> list[JobWarning]:
         return []
     first, *others = (resume_check_table.failed(run, seq) for seq in members[: 1 + MOST_NAMED])
     named = first_of([*(checks[0].id for checks in others), *[""] * (len(members) - 1 - len(others))])
-    more = [MORE_MEMBERS(f"other members did not resume either: {named}")] if others else []
+    more = [MORE_MEMBERS(f"other runs did not resume either: {named}")] if others else []
     return [about(first[0].id, of_job(run, members[0])[0], job=first[0].id), *more]
 
 

@@ -265,7 +265,7 @@ class Source(NamedTuple):
     rank: int | None = None
 
     def __str__(self) -> str:
-        return self.stream if self.rank is None else f"{self.stream} of member {self.rank}"
+        return self.stream if self.rank is None else f"{self.stream} of rank {self.rank}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -337,7 +337,7 @@ class Output:
         `notice` reports the job's state. Raises Failed, Unreachable or Closed."""
         self._record = record or job_record(self._client, self._id, self._contact, until)
         if "counts" in self._record:
-            raise Failed(f"{self._id} is an array", f"follow a member: p2pctl logs -f {self._id}.INDEX")
+            raise Failed(f"{self._id} is an array", f"follow a run: p2pctl logs -f {self._id}.INDEX")
         self._first = max(int(self._record["attempt"]), 1)
         if not strict and not self._record.get("folder", True):
             self._sinks = {}  # the job was submitted without logs

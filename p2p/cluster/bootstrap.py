@@ -105,7 +105,7 @@ def decide(me: Hello, replies: Mapping[str, Hello | str]) -> Decision:
     if len(clusters) > 1:
         return Refuse(
             f"the peers belong to {len(clusters)} clusters ({', '.join(clusters)}), which never merge: "
-            "name the members of one in --peers"
+            "name the nodes of one in --peers"
         )
     if clusters:
         return Join(clusters[0], tuple(sorted(a for a, hello in others.items() if hello.cluster)))
@@ -136,7 +136,7 @@ def confirms(me: Hello, replies: Mapping[str, Hello | str], members: tuple[tuple
     if me.cluster:
         return f"{me.node} belongs to cluster {me.cluster}"
     if (me.node, me.disk) not in members:
-        return f"{me.node} is not among the members"
+        return f"{me.node} is not among the nodes"
     mine = members_seen(me, replies)
     if mine != members:
         return f"{me.node} sees {', '.join(node for node, _ in mine)}"

@@ -87,7 +87,7 @@ def leave(folder: Path, *, force: bool) -> JsonObject:
         ready = node_client.readiness(host)
         if ready["ready"] or ready["reason"] == "draining":
             raise OrderError(
-                f"{host.node_id} is still a member of the cluster; nothing was changed",
+                f"{host.node_id} is still in the cluster; nothing was changed",
                 f"an admin first hands its jobs and files over: p2pctl nodes remove {host.node_id}; "
                 "if that has just been done, try again in a few seconds",
             )

@@ -17,7 +17,7 @@ A repeatable option takes one value or a list, and `NAME=VALUE` options also tak
 |---|---|
 | `command` | a list, which runs without a shell, or a string, which runs in `sh` if it has shell syntax |
 | `working-dir`, `grid-file`, `cwd` | relative to the file; with `working-dir`, `cwd` is inside the upload |
-| `array` | `10` means ten members, and `"10"` the single index 10 |
+| `array` | `10` means ten runs, and `"10"` the single index 10 |
 | `stdin` | the text itself |
 | `continue` | `true` makes `--continue` the default of `p2pctl run`; `submit` ignores it |
 | `components` | [programs that run as one job](../guides/components.md), by name |
@@ -34,8 +34,8 @@ For completion in an editor, save [job.schema.json](job.schema.json) beside the 
 """
 VARIABLES = {
     "P2P_JOB_ID P2P_JOB_NUMBER P2P_JOB_NAME P2P_JOB_GROUP": "the job's id, number, name (if it has one) and group",
-    "P2P_ARRAY_ID P2P_ARRAY_NUMBER P2P_ARRAY_INDEX P2P_ARRAY_SIZE": "the array's id and number, the member's index, "
-    "and the number of members",
+    "P2P_ARRAY_ID P2P_ARRAY_NUMBER P2P_ARRAY_INDEX P2P_ARRAY_SIZE": "the array's id and number, the run's index, "
+    "and the number of runs",
     "P2P_USER": "the job's user, which the jobs that it submits inherit",
     "P2P_ATTEMPT P2P_FENCE_TOKEN": "the attempt's number, from 1, and a token that increases with each attempt",
     "P2P_CPUS P2P_MEMORY_MB": "the requested cores, and the requested memory if any",
@@ -58,11 +58,11 @@ VARIABLES = {
     "GIT_CEILING_DIRECTORIES": "a boundary that stops git from finding a repository above the job folders",
     "P2P_NODE_PREFIX": "the node's Python environment; unset it to let pip or uv change that environment",
     "MASTER_ADDR MASTER_PORT RANK NODE_RANK WORLD_SIZE": "in a gang, the values that torchrun and similar tools read",
-    "LOCAL_RANK LOCAL_WORLD_SIZE": "0 and 1 in a gang whose members have one GPU or none; to let Lightning start "
+    "LOCAL_RANK LOCAL_WORLD_SIZE": "0 and 1 in a gang whose ranks have one GPU or none; to let Lightning start "
     "several CPU processes, use `env -u LOCAL_RANK`",
     "GLOO_SOCKET_IFNAME NCCL_SOCKET_IFNAME": "the network interface that reaches the gang, if not already set",
     "P2P_GANG_NODES P2P_GANG_ADDRESSES": "the ids and addresses of a gang's nodes in rank order, separated by commas",
-    "P2P_GANG_KEY": "a random secret that the members of this attempt share",
+    "P2P_GANG_KEY": "a random secret that the ranks of this attempt share",
     "SLURM_…": "Slurm's variables, in jobs from `p2pctl slurm sbatch`",
     "WANDB_NAME WANDB_RUN_GROUP MLFLOW_RUN_CONTEXT": "run names and tags for experiment trackers, if not already set",
     "TRACEPARENT": "the job's trace context, if tracing is enabled",

@@ -28,7 +28,7 @@ def new_cluster_warning(data_dir: Path, peers: Sequence[str]) -> str | None:
         if len(members) > 1 and other != data_dir:
             rest = ", ".join(sorted(members.keys() - {other.name})[:5])
             return (
-                f"{other} is the data of node {other.name}, a member of a cluster with {rest}; this start makes a new "
+                f"{other} is the data of node {other.name}, which is in a cluster with {rest}; this start makes a new "
                 f"node and a new cluster. To have that one back: --node-id {other.name}, with the flags it had"
             )
     return None

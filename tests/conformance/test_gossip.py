@@ -115,7 +115,7 @@ async def test_meta_and_capabilities_reach_all_nodes(cluster: Cluster) -> None:
     assert reader.gossip.capabilities_of(NodeId("n5")) == {"asked_for": "n5"}, "an anchor responds on its behalf"
     assert all(peer.gossip.members()[NodeId("n2")].meta["role"] == "worker" for peer in peers[:3])
     assert await reader.gossip._capabilities.fetch(NodeId("n2")) == {"cpus": 64}
-    with pytest.raises(ExchangeFailed, match="no member"):
+    with pytest.raises(ExchangeFailed, match="no node"):
         await reader.gossip._capabilities.fetch(NodeId("nobody"))
 
 

@@ -62,7 +62,7 @@ def too_many_rows(count: int) -> str:
     """Samples are no remedy, because the job holds all rows from which they are drawn."""
     return (
         f"has {count:,} rows, which do not fit into a job of {MAX_JOB_BYTES >> 20} MiB; submit them in several parts, "
-        "or use an array whose members each read their own row from a file"
+        "or use an array whose runs each read their own row from a file"
     )
 
 

@@ -34,7 +34,7 @@ class Indexes(NamedTuple):
             if position < len(span):
                 return span[position]
             position -= len(span)
-        raise IndexError("the position is beyond the last member")
+        raise IndexError("the position is beyond the last run")
 
     def position(self, index: int) -> int | None:
         """The position of the member with this index, or None if there is no such member."""
@@ -52,7 +52,7 @@ def parse(text: str) -> Indexes:
     ValueError with a message for the user."""
     listed, throttled, most = text.replace(" ", "").partition("%")
     if throttled and not (most.isascii() and most.isdigit() and len(most) <= 6 and int(most) > 0):
-        raise ValueError(f"what follows % must be the maximum number of concurrent members, not {most[:20]!r}")
+        raise ValueError(f"what follows % must be the maximum number of concurrent runs, not {most[:20]!r}")
     spans = []
     for part in listed.split(","):
         match = _PART.fullmatch(part)
@@ -65,11 +65,11 @@ def parse(text: str) -> Indexes:
         if last > MAX_INDEX:
             raise ValueError(f"{last} is larger than the maximum index, {MAX_INDEX}")
         if last < first or step < 1:
-            raise ValueError(f"{part[:20]!r} has no members")
+            raise ValueError(f"{part[:20]!r} has no runs")
         spans.append(range(first, last + 1, step))
     indexes = Indexes(tuple(spans), int(most or 0))
     if indexes.size > MAX_MEMBERS:
-        raise ValueError(f"at most {MAX_MEMBERS} members per array, but this one has {indexes.size}")
+        raise ValueError(f"at most {MAX_MEMBERS} runs per array, but this one has {indexes.size}")
     ordered = sorted(spans, key=lambda span: span[0])
     if any(before[-1] >= span[0] for before, span in pairwise(ordered)):
         _refuse_repeated(spans)

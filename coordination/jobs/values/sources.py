@@ -48,7 +48,7 @@ def by_path(value: Any) -> Any:
 
 def _pair(word: Any) -> tuple[str, str]:
     if not isinstance(word, str | int):
-        raise ValueError("a list has JOB or JOB:PATH; for the best member write {model: {job: train, best: val}}")
+        raise ValueError("a list has JOB or JOB:PATH; for the best run write {model: {job: train, best: val}}")
     job, path = split(str(word))
     return path, job
 

@@ -46,7 +46,7 @@ def of_array(leases: LeaseTable, array: str) -> list[JobWarning]:
     first = sorted(warned, key=lambda job: int(job.removeprefix(prefix)))[:MOST_NAMED]
     warnings = [about(job, warned[job], job=job) for job in first]
     if len(warned) > len(first):
-        warnings.append(MORE_MEMBERS(f"{len(warned):,} running members have warnings", count=len(warned)))
+        warnings.append(MORE_MEMBERS(f"{len(warned):,} active runs have warnings", count=len(warned)))
     return warnings
 
 

@@ -135,8 +135,8 @@ class Reuse:
             self._retried[earlier.id] = (earlier, job)
             return [_runs_again(earlier, job)]
         if not earlier.is_finished:
-            return [f"its failed and cancelled members do not run again, because {obstacle}"]
-        self._passed_over.append(f"{earlier.id} is incomplete and {obstacle}, so all members run again")
+            return [f"its failed and cancelled runs are not repeated, because {obstacle}"]
+        self._passed_over.append(f"{earlier.id} is incomplete and {obstacle}, so all runs are repeated")
         return None
 
     def _may_fail(self, array: c.NewJob) -> bool:
@@ -213,12 +213,12 @@ def _obstacle(earlier: Earlier, job: c.NewJob, level: int, now_ms: int, reader: 
     """Why the missing members of `earlier` cannot run as `job` asks, or ""."""
     record = reader.array_row(earlier.id)
     if record is None or earlier.is_pruned:
-        return "the records of some members were deleted"
+        return "the records of some runs were deleted"
     if level < c.RESUMING:
         return "a voter runs an earlier release"
     if (record["kind"], record["group"]) != (job.kind, job.group):
-        return "its missing members cannot move to another kind or group"
-    return "its missing members cannot wait for `not_before`" if job.not_before_ms > now_ms else ""
+        return "its missing runs cannot move to another kind or group"
+    return "its missing runs cannot wait for `not_before`" if job.not_before_ms > now_ms else ""
 
 
 def _keeps_failing(earlier: Earlier, job: c.NewJob, reader: QueueReader) -> bool:
@@ -252,9 +252,9 @@ def _settings(job: c.NewJob) -> tuple[str, str, int, str, int, int, int, str]:
 
 def _runs_again(earlier: Earlier, job: c.NewJob) -> str:
     """Tells the user which members are reused and which are not."""
-    parts = [f"only {earlier.kept:,} of {parse(job.array).size:,} members have results"]
+    parts = [f"only {earlier.kept:,} of {parse(job.array).size:,} runs have results"]
     if earlier.again:
-        parts.append(f"{_members(earlier)} will run again (failed, cancelled, or outputs gone)")
+        parts.append(f"{_members(earlier)} will be repeated (failed, cancelled, or outputs gone)")
     if earlier.unmade:
         parts.append(f"{earlier.unmade:,} that never started will run now")
     return "; ".join(parts)
@@ -266,7 +266,7 @@ def _stays_failed(earlier: Earlier) -> str:
 
 
 def _members(earlier: Earlier) -> str:
-    return f"member{'s' * (len(earlier.again) > 1)} {first_of([id.rpartition('.')[2] for id in earlier.again])}"
+    return f"run{'s' * (len(earlier.again) > 1)} {first_of([id.rpartition('.')[2] for id in earlier.again])}"
 
 
 # -- reruns ------------------------------------------------------------------------------------------------------------

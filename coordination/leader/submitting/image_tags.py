@@ -23,9 +23,9 @@ from coordination.reads.cached import Earlier
 
 CHECK_SECONDS = 7.0  # for all checks of a submission, which must be answered within the deadline of a write
 LEAST_SECONDS = 2.0  # that a check needs
-RESTARTED = "its image was deleted from the registry, so all members start again in the tag's present image"
+RESTARTED = "its image was deleted from the registry, so all runs start again in the tag's present image"
 NOT_PINNED = (
-    "untrusted nodes do not record the image of a tag, so attempts and members there may get different images if it "
+    "untrusted nodes do not record the image of a tag, so attempts and runs there may get different images if it "
     "moves; to prevent that, name the image by its digest"
 )
 _IMAGE = b'"image":"'  # searching for it saves parsing the specs of other jobs
@@ -41,7 +41,7 @@ def prepared(leader: LeaderCore, jobs: tuple[c.NewJob, ...]) -> tuple[tuple[c.Ne
         jobs = tuple(job._replace(spec=start + job.spec[1:]) if job.id in tagged else job for job in jobs)
     older = {*_nodes(leader, features.ENGINE)}.difference(_nodes(leader, features.PINS))
     older.update(leader.voters_below(c.IMAGE_PINS))
-    problem = "attempts and members may get different images if the tag moves, until these nodes are upgraded"
+    problem = "attempts and runs may get different images if the tag moves, until these nodes are upgraded"
     warnings = [f"{problem}: {shortened_list(sorted(older))}"] if older else []
     if leader.untrusted_nodes().keys() & _nodes(leader, features.ENGINE):
         warnings.append(NOT_PINNED)

@@ -104,15 +104,15 @@ class Steps:
             to_come = reader.member_to_come(job)
             raise InvalidInput(field, no_job(job, to_come["array"]["id"] if to_come else None))
         if "best" in source and not size:
-            raise InvalidInput(field, "best chooses a member of an array, but the source is a single job")
+            raise InvalidInput(field, "best chooses a run of an array, but the source is a single job")
         if "best" not in source and size > MAX_FOLDERS:
             raise InvalidInput(
-                field, f"the array has {size:,} members, and the limit is {MAX_FOLDERS:,}; take only the best one"
+                field, f"the array has {size:,} runs, and the limit is {MAX_FOLDERS:,}; take only the best one"
             )
         if size and "best" not in source:
             if is_in_place(path):
                 raise InvalidInput(
-                    field, "the members of an array would overwrite each other at '.'; name a folder, or take the best"
+                    field, "the runs of an array would overwrite each other at '.'; name a folder, or take the best"
                 )
         elif not is_in_place(path) and (output := next((one for one in outputs if contains(path, one)), None)):
             raise InvalidInput(

@@ -279,7 +279,7 @@ class Submission:
             if members * size > MAX_ARRAY_BYTES:
                 raise InvalidInput(
                     "array" if grid is None else "grid",
-                    f"each of {members} members may have at most {MAX_ARRAY_BYTES // members} bytes, but has {size}: "
+                    f"each of {members} runs may have at most {MAX_ARRAY_BYTES // members} bytes, but has {size}: "
                     "put long data into a file that they read",
                 )
         return NewJob(

@@ -117,4 +117,4 @@ class ImageReads:
     def member_warnings(self, after: int, before: int) -> list[JobWarning]:
         """The same for the members of an array, which have the numbers between these two."""
         ((count, example),) = self._run(_REPLACED, (after, before)).fetchall()
-        return [OTHER_IMAGE(f"{count:,} of its members used another image; see {example}")] if count else []
+        return [OTHER_IMAGE(f"{count:,} of its runs used another image; see {example}")] if count else []

@@ -45,7 +45,7 @@ class JobUsage(TypedDict):
     name: str | None
     user: str | None
     state: str
-    pinned: Annotated[bool, says("for an array, also if only some members are pinned")]
+    pinned: Annotated[bool, says("for an array, also if only some runs are pinned")]
     outputs: Annotated[int, says("bytes, of all attempts")]
     snapshots: Annotated[int, says("bytes of the latest snapshot, including checkpoints")]
     logs: Annotated[int, says("bytes of stored logs")]

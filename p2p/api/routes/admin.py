@@ -42,14 +42,14 @@ async def voters(request: web.Request) -> Json[Voters]:
 @routes.post("/admin/voters/add", Policy(ADMIN, extra_seconds=70.0, awaits_deposed=True))  # a new voter has to catch up
 @operation("addVoter", body=NodeBody, example={"node": "gpu-07"}, problems=(404, 409))
 async def add(request: web.Request, body: NodeBody) -> Json[Voters]:
-    """Adds a member as a learner, which becomes a voter once it has caught up."""
+    """Adds a node as a learner, which becomes a voter once it has caught up."""
     return answer(request, await context(request).cluster.add_voter(body.node))
 
 
 @routes.post("/admin/voters/remove", Policy(ADMIN, extra_seconds=70.0, awaits_deposed=True))
 @operation("removeVoter", body=NodeBody, example={"node": "gpu-07"}, problems=(404, 409))
 async def remove(request: web.Request, body: NodeBody) -> Json[Voters]:
-    """Removes a member's vote. It remains a member. For the leader, the response waits until another voter leads."""
+    """Removes a node's vote. It stays in the cluster. For the leader, the response waits until another voter leads."""
     return answer(request, await context(request).cluster.remove_voter(body.node))
 
 

@@ -41,7 +41,7 @@ STREAM = DeclaredAnswer(
     "(docs/reference/events.md). A listener that is too slow gets `LOST` with the number of missed events",
 )
 NO_SOURCE = "; no node with a copy of the queue is reachable"
-JOBS = string("jobs", "only events of these comma-separated job ids; an array's id selects its members")
+JOBS = string("jobs", "only events of these comma-separated job ids; an array's id selects its runs")
 GROUP = string("group", "only events of jobs of this group")
 SSE_PING_SECONDS = 15.0
 MAX_LISTENERS = 100

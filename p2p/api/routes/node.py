@@ -86,7 +86,7 @@ class MarkedNode(NodeRecord, Cordon):
 
 
 class Nodes(TypedDict):
-    nodes: Annotated[dict[str, MarkedNode], says("members by id")]
+    nodes: Annotated[dict[str, MarkedNode], says("nodes by id")]
     as_of: AsOf
 
 

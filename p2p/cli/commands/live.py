@@ -25,7 +25,7 @@ def doctor(
 ) -> Answer:
     """Diagnose problems in the cluster and suggest fixes.
 
-    Queries one node about the cluster, then every member about itself. If no node responds, the local machine is
+    Queries one node about the cluster, then every node about itself. If no node responds, the local machine is
     checked. Takes at most about five seconds and changes nothing. Exits with 0 if there are at most warnings, with 1 if
     there is a problem or no node responds, and with 2 for invalid usage.
 

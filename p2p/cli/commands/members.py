@@ -69,7 +69,7 @@ def removed(call: Call) -> Answer:
     """List the nodes that are locked out.
 
     CERTIFICATE is `locked` if the node's latest certificate is rejected too, whatever id it claims. Otherwise only the
-    id is rejected: the certificate is `shared` with a member, or `unknown`, or the cluster has no TLS.
+    id is rejected: the certificate is `shared` with another node, or `unknown`, or the cluster has no TLS.
     """
     response = call.client().get("/admin/removed-nodes")
     rows = [
@@ -91,7 +91,7 @@ def readmit(
 ) -> Answer:
     """Let a removed node, or another machine with its id, join the cluster again.
 
-    A node that was down learns of this from another member. If it has none to ask, stop it, delete access.json in its
+    A node that was down learns of this from another node. If it has none to ask, stop it, delete access.json in its
     data directory, and start it again.
     """
     response = call.client().post(f"/nodes/{quote(node, safe='')}/readmit", {"new_certificate": new_certificate})

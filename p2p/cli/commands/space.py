@@ -25,7 +25,7 @@ WHEN_FREED = "after files.keep_unused_hours without use, or after an hour if a n
 @command(app, "rm")
 def rm(
     call: Call,
-    ids: Annotated[list[str], argument("ID…", "Finished jobs, arrays or members (ARRAY.INDEX).", a_job)],
+    ids: Annotated[list[str], argument("ID…", "Finished jobs, arrays or runs (ARRAY.INDEX).", a_job)],
     force: Annotated[bool, flag("--force", "Delete the files of pinned jobs too.")] = False,
     inputs: Annotated[
         bool, flag("--inputs", "Also delete the working directory and inputs. The job then cannot be retried.")

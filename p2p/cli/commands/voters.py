@@ -39,6 +39,6 @@ def add(call: Call, node: Node) -> Answer:
 
 @command(app, "remove")
 def remove(call: Call, node: Node) -> Answer:
-    """Stop a node from voting in leader elections. The node remains a member of the cluster."""
+    """Stop a node from voting in leader elections. The node stays in the cluster."""
     data = call.client().post("/admin/voters/remove", {"node": node})
     return Answer(data, show.voters(data))

@@ -168,7 +168,7 @@ def _visited(asker: Asker, members: tuple[Member, ...], say: Progress) -> tuple[
     def count_visit() -> None:
         nonlocal count
         count += 1
-        say(f"querying the members: {count} of {len(chosen)}")
+        say(f"querying the nodes: {count} of {len(chosen)}")
 
     calls: list[Callable[[], Any]] = [partial(visit_node, asker, str(m.address)) for m in chosen]
     timed_out = Visit(outcome=Outcome.SILENT, why="no response before the deadline")

@@ -96,8 +96,8 @@ def address(c: ClusterFacts) -> list[Finding]:
     unreachable = [m for m in visited if m.visit is not None and m.visit.outcome is not Outcome.ANSWERED]
     others = [m for m in visited if m.node != c.asked.node]
     if not c.on_member and others and all(m in unreachable for m in others) and len(others) > 1:
-        says = f"none of the {len(others)} other members is reachable from this machine"
-        fix = f"this is harmless if this machine need not reach them; run p2pctl cluster doctor on a member: {_PORTS}"
+        says = f"none of the {len(others)} other nodes is reachable from this machine"
+        fix = f"this is harmless if this machine need not reach them; run p2pctl cluster doctor on a node: {_PORTS}"
         return [warning("address", says, fix)]
     finding = problem if c.on_member else warning
     found = [finding("address", _why_unreachable(m), _address_fix(m), m.node) for m in unreachable]
@@ -106,7 +106,7 @@ def address(c: ClusterFacts) -> list[Finding]:
             says = f"{report.node} responds at the address it advertises ({m.address})"
             found.append(problem("address", says, f"give each node its own `advertise`: {_BEHIND_NAT}", m.node))
     if c.not_visited:
-        says = f"{c.not_visited} members were not checked, because the cluster is too large for one run"
+        says = f"{c.not_visited} nodes were not checked, because the cluster is too large for one run"
         found.append(warning("address", says, "run it again through another node: p2pctl cluster doctor --url"))
     return found
 
@@ -256,7 +256,7 @@ def quorum(c: ClusterFacts) -> list[Finding] | None:
         found.append(warning("quorum", says, "p2pctl cluster voters add one more, or p2pctl cluster voters remove one"))
     candidates = [m for m in c.members if m.state == "alive" and m.address]
     if len(voters) == 1 and len(candidates) >= 3 and c.asked.uptime > YOUNG_SECONDS:
-        says = f"only {voters[0]} votes, of {len(candidates)} members: its loss stops the queue"
+        says = f"only {voters[0]} votes, of {len(candidates)} nodes: its loss stops the queue"
         found.append(warning("quorum", says, f"p2pctl cluster voters add NODE; {see(OPERATIONS, 'Two-node clusters')}"))
     return found + _two_nodes(c, voters)
 
@@ -360,8 +360,8 @@ Judge = Callable[[ClusterFacts], list[Finding] | None]  # None: the facts for th
 # check name -> (function, message if it passes)
 CHECKS: dict[str, tuple[Judge, str]] = {
     "ready": (ready, "the queried node is ready"),
-    "alive": (alive, "every member is alive"),
-    "address": (address, "the advertised address of every live member is reachable"),
+    "alive": (alive, "every node is alive"),
+    "address": (address, "the advertised address of every live node is reachable"),
     "clock": (clock, "the clocks agree within 2 s"),
     "version": (version, "all nodes have the same version and run the same code"),
     "token": (token, "the nodes accept the given token"),

@@ -49,7 +49,7 @@ def fetch(
         list[str],
         argument(
             "ID… [FOLDER]",
-            "Jobs, arrays, members (ARRAY.INDEX) or components (JOB/NAME), and the destination folder. Write ./NAME "
+            "Jobs, arrays, runs (ARRAY.INDEX) or components (JOB/NAME), and the destination folder. Write ./NAME "
             "for a folder that looks like an id.",
             a_job,
         ),

@@ -87,7 +87,7 @@ def invite(
 
 def leave(
     call: Call,
-    force: Annotated[bool, flag("--force", "Proceed even if the node is still a member. May lose files.")] = False,
+    force: Annotated[bool, flag("--force", "Proceed even if the node has not left. May lose files.")] = False,
 ) -> Answer:
     """Stop this machine's node and jobs, and delete its credentials and its copy of the queue.
 
@@ -157,7 +157,7 @@ def _is_trusted(call: Call, node: str, chosen: bool | None, listed: JsonObject, 
 def _notes(issued: JsonObject) -> list[str]:
     node, notes = issued["node"], []
     if issued["is_member"]:
-        notes.append(f"{node} is a member, so the line works only on its machine, where it upgrades and restarts it")
+        notes.append(f"{node} has joined, so the line works only on its machine, where it upgrades and restarts it")
     if issued["was_removed"]:
         notes.append(f"{node} was removed; the line readmits it with new credentials")
     until = clock(issued["expires_at"])

@@ -31,7 +31,7 @@ from p2p.system.errors import CliError, Failed, Usage
 
 app = typer.Typer()
 FAILED_SHOWN = 20  # attempts, below the jobs of a node
-PARTS = "ARRAY.INDEX selects an array member, and JOB/NAME a component."
+PARTS = "ARRAY.INDEX selects a run of an array, and JOB/NAME a component."
 
 Id = Annotated[str, argument("ID", f"Name, number or id of a job or array, or `last`. {PARTS}", a_job)]
 Ids = Annotated[
@@ -59,20 +59,20 @@ def jobs(
     node: Annotated[
         str | None, option("--node", "NODE", "Only jobs that run, or last ran, on this node.", a_node)
     ] = None,
-    array: Annotated[str | None, option("--array", "ID", "Only the members of this array.", a_job)] = None,
+    array: Annotated[str | None, option("--array", "ID", "Only the runs of this array.", a_job)] = None,
     search: Annotated[
         str | None, option("--search -q", "TEXT", "Only jobs whose id, name, command, node or error contains TEXT.")
     ] = None,
-    members: Annotated[bool, flag("--members", "List each array member in its own row, newest jobs first.")] = False,
+    members: Annotated[bool, flag("--members", "List each run of an array in its own row, newest jobs first.")] = False,
     limit: Annotated[int, option("--limit", "N", "Maximum number of rows (0: no limit).")] = 100,
 ) -> None:
     """List jobs: running, then queued, then finished, newest first.
 
-    An array is one row with a bar of its members: = completed, > in progress, . queued, - cancelled, x failed.
+    An array is one row with a bar of its runs: = completed, > in progress, . queued, - cancelled, x failed.
 
     The column USER appears if some job's user differs from your login name.
 
-    Members are listed individually, as ARRAY.INDEX, with --array, --node, --search, --members or --json. With --node,
+    Runs are listed individually, as ARRAY.INDEX, with --array, --node, --search, --members or --json. With --node,
     the attempts that failed on that node in the last day are listed too. Long lists are printed page by page as they
     arrive.
     """
@@ -204,7 +204,7 @@ def why(call: Call, id: Id) -> Answer:
 def stack(
     call: Call,
     id: Id,
-    member: Annotated[int | None, option("--member --rank", "N", "Rank of the member, for a multi-node job.")] = None,
+    member: Annotated[int | None, option("--member --rank", "N", "Rank, for a multi-node job.")] = None,
 ) -> Answer:
     """Show the Python stack trace of a running job, and save it with the attempt. The job keeps running.
 
@@ -253,7 +253,7 @@ def cancel(
     mine: Mine = False,
     yes: queue.Yes = False,
 ) -> Answer:
-    """Cancel jobs, arrays or array members. Running jobs get SIGTERM, then SIGKILL after the grace period.
+    """Cancel jobs, arrays or their runs. Running jobs get SIGTERM, then SIGKILL after the grace period.
 
     --queued takes the place of the ids. --include-running, --user, --mine and --yes apply only to it.
     """

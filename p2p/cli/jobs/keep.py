@@ -21,7 +21,7 @@ app = typer.Typer()
 def keep(call: Call, ids: Ids, undo: Annotated[bool, flag("--undo", "Remove the pins.")] = False) -> Answer:
     """Pin jobs, so that their records, files and logs are never deleted automatically.
 
-    The pin of an array covers all its members. A job can be pinned before it finishes.
+    The pin of an array covers all its runs. A job can be pinned before it finishes.
     """
     client, done, unknown = call.client(), list[str](), list[str]()
     for batch in record_batches(full_ids(client, ids, changes=undo)):
@@ -30,7 +30,7 @@ def keep(call: Call, ids: Ids, undo: Annotated[bool, flag("--undo", "Remove the 
         unknown += response["unknown"]
     verb = "unpinned" if undo else "pinned"
     if unknown:
-        hint = "pin the array if a member has no record yet"
+        hint = "pin the array if a run has no record yet"
         raise Failed(f"there is no job {', '.join(unknown)}", f"{verb}: {', '.join(done)}" if done else hint)
     lines = []
     for id in done:

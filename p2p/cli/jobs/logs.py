@@ -66,8 +66,8 @@ def logs(
     attempt: Annotated[
         int | None, option("--attempt", "N", "Attempt whose output to print (default: the latest).")
     ] = None,
-    member: Annotated[int | None, option("--member --rank", "N", "Rank of the member, for a multi-node job.")] = None,
-    node: Annotated[str | None, option("--node", "NODE", "Node of the member, for a multi-node job.")] = None,
+    member: Annotated[int | None, option("--member --rank", "N", "Rank, for a multi-node job.")] = None,
+    node: Annotated[str | None, option("--node", "NODE", "Node of one rank, for a multi-node job.")] = None,
     grep: Annotated[
         str | None,
         option("--grep -g", "PATTERN", "Print only lines that match this regular expression, ignoring case."),
@@ -86,9 +86,9 @@ def logs(
     Without --follow, stdout is printed first, then stderr. With --follow, the command resumes after a lost connection
     or a node restart, and exits with 0 when the job finishes. Use `p2pctl wait` to get the job's exit code.
 
-    For a multi-node job (gang), each line is prefixed with the member's rank. --member or --node prints one member's
-    output unchanged. For an array, lines are prefixed with the index, and --follow prints each member's output when
-    that member finishes.
+    For a multi-node job (gang), each line is prefixed with its rank. --rank or --node prints one rank's
+    output unchanged. For an array, lines are prefixed with the index, and --follow prints each run's output when
+    that run finishes.
     """
     pattern = _pattern(grep)
     if stream not in STREAMS:
@@ -158,7 +158,7 @@ def _ranks(record: AnyRecord, part: Part, *, follow: bool) -> list[int]:
         return []
     if count > MOST_MEMBERS:
         id = record["id"]
-        raise Usage(f"--member: required, because {id} is a gang of {count}", f"p2pctl logs {id} --member 0")
+        raise Usage(f"--rank: required, because {id} is a gang of {count}", f"p2pctl logs {id} --rank 0")
     return list(range(count)) if follow else [one["rank"] for one in record.get("members", ())]
 
 
@@ -173,7 +173,7 @@ def wait_for(
     """Wait for jobs or arrays to finish, and return the job's exit code.
 
     The exit code is 0 if the job completed, its own code if it failed with one, and 128 + N if signal N killed it (143
-    is SIGTERM, which a time limit sends). It is 120 for a failure without a code or an array with failed members, 121
+    is SIGTERM, which a time limit sends). It is 120 for a failure without a code or an array with failed runs, 121
     for a cancelled job, and 124 if --within expires. With several jobs, the first one listed that did not complete
     determines the code.
 
@@ -218,7 +218,7 @@ def until_over(client: Client, ids: Sequence[str], within: float | None = None) 
     failed = [shown_id(record) for record in records if record.get("counts", {}).get("failed")]
     if failed:
         others = f" (also for {len(failed) - 1:,} more)" if failed[1:] else ""
-        say(f"to see the errors of the failed members: p2pctl why {failed[0]}{others}")
+        say(f"to see the errors of the failed runs: p2pctl why {failed[0]}{others}")
     code = next((code for code in codes if code), 0)
     return Answer({"jobs": records, "unfinished": late, "exit_code": code}, lines, code)
 
@@ -233,7 +233,7 @@ def sinks_of(record: AnyRecord) -> dict[Source, Sink]:
     """The destinations of a job's output, or of each gang member's, while the command waits."""
     count = 1 if record.get("slurm") else record.get("nodes", 1)  # srun collects all output on the first node
     if count > MOST_MEMBERS:
-        say(f"{record['id']} is a gang of {count}: showing the output of its first {MOST_MEMBERS} members")
+        say(f"{record['id']} is a gang of {count}: showing the output of its first {MOST_MEMBERS} ranks")
     ranks = range(min(count, MOST_MEMBERS))
     return both(ignore_closed=True) if count == 1 else of_members(ranks, ignore_closed=True)
 

@@ -111,7 +111,7 @@ class AsTable:
         elif more:
             terminal.show([f"these are the first {self._shown}; there are more: --limit N"])
         if self._has_arrays and terminal.is_terminal(sys.stdout):
-            terminal.show(["a row with a bar is an array; its members: p2pctl jobs --array ID"])
+            terminal.show(["to list the runs of a row with a bar: p2pctl jobs --array ID"])
 
     def fail(self, error: CliError) -> None:
         if self._shown:

@@ -29,7 +29,7 @@ Kind = Annotated[
     str | None, option("--kind", "KIND", "Only jobs of this kind (a job template in config/jobs.yaml).", a_kind)
 ]
 Group = Annotated[str | None, option("--group", "GROUP", "Only jobs of this group.", a_group)]
-Array = Annotated[str | None, option("--array", "ID", "Only members of this array.", a_job)]
+Array = Annotated[str | None, option("--array", "ID", "Only runs of this array.", a_job)]
 MaxAge = Annotated[float | None, option("--max-age", "HOURS", "Only jobs that failed within this many hours.")]
 Limit = Annotated[int | None, option("--limit", "N", "Maximum number of jobs, newest first.")]
 IncludeRunning = Annotated[bool, flag("--include-running", "Also cancel jobs that are in progress.")]

@@ -281,7 +281,7 @@ def _facts(record: AnyRecord, now: float) -> list[str]:
         ("metrics", _named(record.get("metrics"))),
         ("stop early", record.get("stop_early")),
         ("rungs", ", ".join(map(_rung, record.get("rungs", ())))),
-        ("members", f"{record['count']}: {outcome.counts(record)}" if "counts" in record else None),
+        ("runs", f"{record['count']}: {outcome.counts(record)}" if "counts" in record else None),
         ("how far", details(record) if "counts" in record else far(record)),
         ("node", record.get("worker")),
         ("now", _held(record) if record.get("storing") else None),
@@ -412,7 +412,7 @@ def _why(record: AnyRecord, now: float) -> str:
             since = age(now - (record["started_at"] or now))
             return f"{record['worker']} runs attempt {record['attempt']}, started {since}{whose}{quiet}"
     if "counts" in record:
-        waits = f"; the next member {record['why_pending']}" if record.get("why_pending") else ""
+        waits = f"; the next run {record['why_pending']}" if record.get("why_pending") else ""
         return outcome.counts(record) + waits
     return str(record.get("why_pending") or record.get("reason") or "the reason is unknown")
 

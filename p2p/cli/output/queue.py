@@ -22,7 +22,7 @@ _STATES = ("waiting", "pending", "claimed", "running", "completed", "failed", "c
 
 def stats(data: JsonObject) -> Shown:
     oldest = f"; the oldest for {span(data['oldest_item_age_seconds'])}" if data["pending"] else ""
-    to_come = f", {data['array_members_to_come']} array members to come" if data.get("array_members_to_come") else ""
+    to_come = f", {data['array_members_to_come']} runs of arrays to come" if data.get("array_members_to_come") else ""
     shown: Shown = [
         f"{data['pending']} pending{oldest}; {data['in_progress']} in progress; {data['waiting']} waiting{to_come}",
         f"in the last hour {data['completed_hour']} completed and {data['failed_hour']} failed",

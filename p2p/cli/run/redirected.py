@@ -95,7 +95,7 @@ class RedirectedOutput:
         if any(log.was_truncated for log in every_log):
             faults.append(_OVERWRITTEN)
         if 1 < len(self.sinks) < record.get("nodes", 1):
-            faults.append(f"it has only the first {len(self.sinks)} members of the gang")
+            faults.append(f"it has only the first {len(self.sinks)} ranks of the gang")
         for source, by_attempt in logs.items():
             last = by_attempt.get(record["attempt"])
             if last is None or not _is_whole(last):
@@ -149,7 +149,7 @@ class RedirectedOutput:
         return lines
 
     def _logs_command(self, record: AnyRecord, attempt: int) -> str:
-        member = " --member 0" if record.get("nodes", 1) > 1 else ""
+        member = " --rank 0" if record.get("nodes", 1) > 1 else ""
         return f"{self._p2pctl} logs {self._job} --attempt {attempt}{member} --stream stdout --offset 0"
 
 

@@ -395,7 +395,7 @@ def submit(
         _flag(
             "best",
             "METRIC",
-            "Take only the best member of each array in --from: the lowest METRIC, or the highest with METRIC:max. "
+            "Take only the best run of each array in --from: the lowest METRIC, or the highest with METRIC:max. "
             "METRIC:last and METRIC:last:max compare the last values.",
             PLACE,
         ),
@@ -503,7 +503,7 @@ def submit(
     log file. The path may contain {array_index} and the names of params in braces. An array without --working-dir
     shares one directory, so each of its paths must contain {array_index}.
 
-    --grid and --grid-file submit one array whose members are named by their values. {NAME} is replaced in the command,
+    --grid and --grid-file submit one array whose runs are named by their values. {NAME} is replaced in the command,
     --output, --resume-with, --name, --env and --cwd. Values are passed exactly as written. Put a value that contains a
     comma in double quotes: --grid 'layers="64,64",128'.
 

@@ -28,7 +28,7 @@ from p2p.transfer.sending import git_state
 
 app = typer.Typer()
 CALLS = "calls/"  # `p2p.Client` stores large function arguments under such a name, and drops it after the submission
-Id = Annotated[str, argument("ID", "Job, array or array member (ARRAY.INDEX) to run again.", a_job)]
+Id = Annotated[str, argument("ID", "Job, array or run (ARRAY.INDEX) to run again.", a_job)]
 
 
 class _Command(typer.core.TyperCommand):
@@ -52,7 +52,7 @@ def rerun(call: Call, id: Id, **options: Any) -> Answer:
     of the same name. Other options replace the earlier value, and so does a command after --. For a Slurm script, the
     words after -- replace its arguments. --working-dir uploads new code.
 
-    An array or grid is submitted again as a whole. ARRAY.INDEX submits only that member. Samples keep their seed.
+    An array or grid is submitted again as a whole. ARRAY.INDEX submits only that run. Samples keep their seed.
     A job with components is submitted with all of them. A new command is that of the first.
     The new job runs even if the earlier one had --cache, and replaces the cached result if it is otherwise unchanged
     and completes. --input NAME selects the newest version. To remove a value, edit the output of `p2pctl job --spec`.

@@ -536,7 +536,7 @@ def _bottom(view: View, state: State, width: int) -> Text:
     if view.confirming:
         rows = state.picture.jobs if state.picture is not None else ()
         sizes = [row.members.size for row in rows if row.id == view.confirming and row.members is not None]
-        all_ = f" with all its {sizes[0]} members" if sizes else ""
+        all_ = f" with all its {sizes[0]} runs" if sizes else ""
         return _fit(Text(f" cancel {view.confirming}{all_}? y: yes, any other key: no", "bold white on red"), width)
     if state.message:
         return _fit(Text(f" {state.message}", "bold"), width)

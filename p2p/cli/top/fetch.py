@@ -295,7 +295,7 @@ class Fetcher:
             if len(found) >= MAX_MEMBERS:
                 break
         table = show_jobs.table(found, time.time()).without(("KIND", "AGE", "FILES", "COMMAND"))
-        return ["", f"members, {len(found)} of them:", *terminal.aligned(table)]
+        return ["", f"runs, {len(found)} of them:", *terminal.aligned(table)]
 
     def _log(self, client: Client, id: str, stream: str) -> list[str]:
         path = f"/jobs/{quote(id, safe='')}/logs?stream={stream}&tail={LOG_LINES}"
@@ -345,7 +345,7 @@ def _flat(shown: list[str | Table]) -> list[str]:
 def _node_lines(found: Picture, node: str) -> list[str]:
     row = next((row for row in found.nodes if row.node == node), None)
     if row is None:
-        return ["this node is no longer a member"]
+        return ["this node is no longer in the cluster"]
     facts = [
         ("state", f"{row.state} {row.mark}".strip()),
         ("role", row.role),

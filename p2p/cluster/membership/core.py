@@ -861,7 +861,7 @@ class MembershipCore:
         elif member.node == self.node:
             self._refuse_claimant(event.ticket, message, self.me, member)
         elif known is None and self._roster.size >= MAX_MEMBERS:
-            refusal = Refuse("full", f"{self.node} has reached the limit of {MAX_MEMBERS} members", "run fewer nodes")
+            refusal = Refuse("full", f"{self.node} has reached the limit of {MAX_MEMBERS} nodes", "run fewer nodes")
             self._refuse(event.ticket, message, refusal)
         elif known is not None and known.state.here and not known.same_process(member):
             self._verify(event.ticket, message, join, known)

@@ -87,7 +87,7 @@ class Capabilities:
         """Fetches a description now; raises ExchangeFailed."""
         member = self._find(node)
         if member is None:
-            raise ExchangeFailed(f"there is no member {node}")
+            raise ExchangeFailed(f"there is no node {node}")
         version = member.meta.get(META_KEY)
         description = await self._ask(member)
         self._wanted.pop(node, None)

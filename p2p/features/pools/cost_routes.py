@@ -28,7 +28,7 @@ routes = Routes(tag="costs")
 
 By = Literal["pool", "user", "job", "group", "kind"]
 BY: Query[By] = string(
-    "by", "field to sum the costs by; the members of an array count as one job", get_args(By), default="pool"
+    "by", "field to sum the costs by; the runs of an array count as one job", get_args(By), default="pool"
 )
 DAYS = integer("days", "length of the period, in days before now", least=1, most=30, default=7)
 LIMIT = integer("limit", "maximum number of rows", least=0, most=10_000, default=100)

@@ -68,7 +68,7 @@ def port_forward(
         str | None, argument("[[HERE:]PORT]", "Port of the job, optionally preceded by a different local port.")
     ] = None,
     words: Annotated[list[str] | None, argument("[-- COMMAND…]", "Command to run while the port is forwarded.")] = None,
-    member: Annotated[int | None, option("--member --rank", "N", "Rank of the member, for a multi-node job.")] = None,
+    member: Annotated[int | None, option("--member --rank", "N", "Rank, for a multi-node job.")] = None,
 ) -> None:
     """Forward a local port to a running job or a service, such as TensorBoard, Jupyter or an inference server.
 

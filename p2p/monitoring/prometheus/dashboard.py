@@ -143,7 +143,7 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
     (
         "Nodes",
         (
-            Panel("Members by state", "none", ((f"max by (state) (p2p_members{{{CLUSTER}}})", "{{state}}"),)),
+            Panel("Nodes by state", "none", ((f"max by (state) (p2p_members{{{CLUSTER}}})", "{{state}}"),)),
             Panel("Gossip health (0 is best)", "none", ((f"p2p_gossip_health_score{{{NODE}}}", "{{instance}}"),)),
             Panel("Probe round trips", "s", _quantiles("p2p_gossip_probe_seconds", NODE, "instance")),
             Panel(

@@ -107,7 +107,7 @@ class NodeSummary(TypedDict):
 
 
 class WholeStatus(NodeSummary):
-    peers: Annotated[dict[str, NodeRecord], says("members by id, including this node")]
+    peers: Annotated[dict[str, NodeRecord], says("nodes by id, including this node")]
     loops: dict[str, LoopRecord]
     work_queue: Annotated[
         QueueFigures | QueueStatus | None,

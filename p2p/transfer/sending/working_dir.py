@@ -119,7 +119,7 @@ class WorkingDir:
             if size and credentials.is_dotenv(path) and path not in self.chosen.included
         ):
             lines.append(
-                f"sent, and readable by every member of the cluster: {_named(dotenv)} "
+                f"sent, and readable by every member and admin: {_named(dotenv)} "
                 f"(if it has keys, replace them, add it to {OWN} and use --secret; "
                 "`p2pctl jobs rm --inputs JOB` deletes that job's upload and outputs)"
             )

@@ -231,7 +231,7 @@ class JobSnapshots:
     def _show_problem(self, attempt: _Attempt, now: float) -> None:
         problem = attempt.copy_problem or attempt.watcher.problem
         if not problem and attempt.job.nodes > 1 and now - attempt.copies.waits_since >= GANG_OVERDUE_SECONDS:
-            problem = "the newest files are in no snapshot yet, because the members are not all between two saves"
+            problem = "the newest files are in no snapshot yet, because the ranks are not all between two saves"
         if NO_ROOM in problem:
             whose = "the other nodes have" if attempt.copy_problem else "its host has"
             attempt.job.protection.short_of_disk = f"{whose} no room for its snapshot"

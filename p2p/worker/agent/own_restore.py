@@ -27,7 +27,7 @@ async def paths_in(files: NodeFiles, roots: Collection[str]) -> set[bytes]:
     while True:
         try:
             if not all(map((await files.leader.holders(list(roots))).get, roots)):
-                raise Unavailable("no node has the files of one of its members")
+                raise Unavailable("no node has the files of one of its ranks")
             return _with_directories([await files.listed_anywhere(root) for root in roots])
         except (Unavailable, Refused, OutcomeUnknown) as error:
             if time.monotonic() >= until:

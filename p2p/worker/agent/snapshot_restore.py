@@ -64,7 +64,7 @@ async def restore(files: NodeFiles, job: LocalJob, others: Collection[LocalJob])
         except (Unavailable, Missing, BadTree) as error:
             log.warning("job %s, attempt %d: a snapshot cannot be restored: %s", *job.key, error)
             if job.nodes > 1 and (own or await _is_held(files, source)):
-                raise Unavailable(f"other members of the gang may have its newest snapshot: {error}") from None
+                raise Unavailable(f"other ranks of the gang may have its newest snapshot: {error}") from None
             continue
         older = job_warnings.OLDER_SNAPSHOT(
             "from an older snapshot, because no node had the newest", attempt=job.attempt
@@ -134,7 +134,7 @@ def _lay_out(
     warnings += [f"over other files, which were moved to {aside}" for aside in sorted(writer.moved_to)]
     if contents.conflicts:
         named = job_warnings.first_of([user_path(path) for path in sorted(contents.conflicts)])
-        warnings.append(f"with each member's own version of files that differ between members: {named}")
+        warnings.append(f"with each rank's own version of files that differ between ranks: {named}")
     return contents, [*map(job_warnings.SNAPSHOT_RESTORED, warnings), *_about_left_out(contents, job.attempt)]
 
 

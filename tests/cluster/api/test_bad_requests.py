@@ -191,7 +191,7 @@ JOBS = [
     in_job("grace-negative", "grace_seconds", "greater than or equal", grace_seconds=-1),
     in_job("grace-long", "grace_seconds", "less than or equal to 3600", grace_seconds=3_601),
     in_job("fence-unknown", "fence", "'attempt' or 'strict'", fence="loose"),
-    in_job("array-backwards", "array", "has no members", array="5-1"),
+    in_job("array-backwards", "array", "has no runs", array="5-1"),
     in_job("requires-list", "requires", "dictionary|object|Requires", requires=[]),
     in_needs("unknown", "gpu", "did you mean `gpus`", 1),
     in_needs("gpus-negative", "gpus", "greater than or equal to 0", -1),

@@ -68,7 +68,7 @@ def test_lists_have_one_row_and_details_have_every_component(queued) -> None:
     p2pctl, _ = queued
     _, row = p2pctl("jobs", "--mine").out.splitlines()
     assert "players: 3 " in row
-    assert "the next member" in p2pctl("why", "game/players").out
+    assert "the next run" in p2pctl("why", "game/players").out
     assert "game/players" in p2pctl("jobs", "--mine", "--members").out
     for verb in ("job", "why"):
         shown = p2pctl(verb, "game").out

@@ -284,7 +284,7 @@ def test_invalid_flag_is_reported_before_any_request(words: list[str], names: st
         (["--label", "a b=c"], "--label a b: "),
         (["--env", "P2P_URL=x"], "--env"),
         (["--no-retry-on", "0"], "--no-retry-on: "),
-        (["--array", "5-1"], "--array: '5-1' has no members"),
+        (["--array", "5-1"], "--array: '5-1' has no runs"),
         (["--depends-on", "nope"], "--depends-on"),
         (["--kind", "selfplai"], "--kind: there is no kind 'selfplai'; did you mean 'selfplay'?"),
         (["--fence", "loose"], "--fence: "),

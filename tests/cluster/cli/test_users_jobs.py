@@ -45,7 +45,7 @@ def test_quota_holds_back_a_claim_until_it_is_cleared(idle_node):
     assert "--cpus: the job needs 3 CPUs, but the quota of cy is 2 CPUs" in run("submit", "--cpus", 3, "--", "true").err
     array = idle_node.submit(command=["true"], user="cy", array="1-3")
     assert claim() == [f"{array}.1", f"{array}.2"]
-    assert "the next member waits for quota: the quota of cy is 2 CPUs, with 2 in use" in run("why", array).out
+    assert "the next run waits for quota: the quota of cy is 2 CPUs, with 2 in use" in run("why", array).out
     assert run("quota", "list").out.splitlines()[1].split() == ["cy", "0", "2", "of", "2", "2", "of", "5", "1"]
     assert "\np2p_jobs_over_quota 1.0\n" in idle_node.request("GET", "/metrics")[1]
     assert run("quota", "clear", "cy").code == 0

@@ -201,7 +201,7 @@ def test_invite_keeps_the_kind_of_a_member_unless_an_admin_trusts_it(admin: Admi
     assert "gpu-9 is ready" in paste(invite().out, home, 0) and token() not in (before, admin.node.token)
     assert (admin.node.job(job)["state"], admin.node.job(job)["attempt"]) == ("running", 1)
     admin.node.request("POST", f"/jobs/{job}/cancel")
-    assert "is still a member" in paste(leave, home, 1)
+    assert "is still in the cluster" in paste(leave, home, 1)
     assert "cluster token" not in (removed := admin("nodes", "remove", "gpu-9")).out + removed.err
     wait_until(lambda: "rejects this node" in (home / "p2p-fleet/logs/p2p.log").read_text())
     paste(leave, home, 0)
@@ -228,16 +228,16 @@ def test_node_under_systemd_is_reconfigured_removed_and_readmitted(admin: Admin,
         wait_until((home / "started").exists)
 
         again = invite("--set", "labels={zone: eu}")
-        assert "is a member" in again.err and "gpu-8 is ready" in paste(again.out, home, 0, inside)
+        assert "has joined" in again.err and "gpu-8 is ready" in paste(again.out, home, 0, inside)
         assert "zone: eu" in (home / "p2p-fleet/config/resources.yaml").read_text()
         (home / "go").touch()
         wait_until(lambda: admin.node.job(job)["state"] == "completed")
         assert admin.node.job(job)["attempt"] == 1
 
-        assert "is still a member" in paste(leave, home, 1, inside)
+        assert "is still in the cluster" in paste(leave, home, 1, inside)
         assert admin("nodes", "remove", "gpu-8").code == DONE
         attempt = f'{leave}; echo "exit code $?"'  # it is refused until the node has heard of its removal
-        left = wait_until(lambda: "still a member" not in (said := paste(attempt, home, 0, inside)) and said)
+        left = wait_until(lambda: "still in the cluster" not in (said := paste(attempt, home, 0, inside)) and said)
         assert "exit code 0" in left, left
         assert not {"token", "node.pem"} & {path.name for path in (home / "p2p-fleet/config").iterdir()}
 

@@ -61,7 +61,7 @@ def test_command_that_reads_no_input_still_returns_all_its_output(box: NodeProce
 
 def test_failures_are_explained(box: NodeProcess, job: str) -> None:
     p2pctl("exec", job, "--", "no-such-program", via=box).refused(127, "cannot run 'no-such-program' in the job")
-    p2pctl("exec", job, "--rank", "1", "--", "true", via=box).refused(1, "no member of rank 1")
+    p2pctl("exec", job, "--rank", "1", "--", "true", via=box).refused(1, "no rank 1")
     box.wait_for(finished := box.submit(command=["true"], requires={"cpus": 0}), "completed")
     p2pctl("exec", finished, "--", "true", via=box).refused(1, "is completed")
 

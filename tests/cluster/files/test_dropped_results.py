@@ -61,7 +61,7 @@ def test_array_shows_the_warnings_of_its_members(running_node: NodeProcess, tmp_
     for command in ("job", "wait", "why"):
         out = p2pctl(command, array, via=running_node).out
         assert f"{array}.1: left out of its outputs: 'pipe'" in out
-        assert "4 members have warnings" in out
+        assert "4 runs have warnings" in out
         assert f"{array}.0" not in out
     assert p2pctl("jobs", "--array", array, via=running_node).out.count("warning:") == 4
     said = p2pctl("fetch", array, str(tmp_path / "all"), via=running_node)

@@ -37,7 +37,7 @@ def test_job_gets_the_members_of_a_grid_as_fetch_does_or_only_the_best(
     weights, chosen, described = best.out.splitlines()
     assert (best.code, weights, chosen) == (DONE, "1", f"{grid}.3 1"), best.err
     assert json.loads(described)["model"]["score"] == 1
-    assert "the best of only 2 of 3 members" in best.err
+    assert "the best of only 2 of 3 runs" in best.err
     job = p2pctl("job", json.loads(p2pctl("jobs", "--json", via=node).out)["jobs"][0]["id"], via=node)
     assert f"{grid}.3 at model (lowest val: 1; lr=1)" in job.out
 

@@ -212,7 +212,7 @@ def test_every_member_of_a_gang_is_restored_to_the_same_save(cluster, tmp_path):
     job.do(folders[1], "write('out/shard-1.pt', 'v2')")
     record = job.complete(*folders)
     assert [job.file("out/shard-1.pt", f"?rank={rank}") for rank in range(2)] == [None, "v2"]
-    assert "differ between members: 'out/host'" in record["warnings"][0]
+    assert "differ between ranks: 'out/host'" in record["warnings"][0]
     assert job.file("out/shard-1.pt", "?attempt=1&rank=1&snapshot=1") == "v1"
     Client(job.node.url).fetch(job.id, tmp_path, attempt=1)
     assert read(tmp_path)["attempt-1/out/shard-1.pt"] == "v1"

@@ -79,7 +79,7 @@ async def receive(request: web.Request) -> web.Response:
 
 @routes.post(token_delivery.FETCH_PATH, Policy(NODE, LOCAL))
 async def fetch(request: web.Request) -> web.Response:
-    """Returns the cluster token to a member that missed its rotation. It needs a certificate and an earlier token."""
+    """Returns the cluster token to a node that missed its rotation. It needs a certificate and an earlier token."""
     check_query(request)
     node_context, certificate, node = context(request), certificate_of(request), request.headers.get(ASKER, "")
     token, access = node_context.token, node_context.access

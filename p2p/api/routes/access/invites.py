@@ -58,7 +58,7 @@ class NewInvite(StrictModel):
     trusted: bool = Field(True, description="false: the machine gets a worker's credential, and not the cluster token")
 
 
-IsMember = Annotated[bool, says("whether the node is a member already, so that the invite only upgrades it")]
+IsMember = Annotated[bool, says("whether the node has already joined, so that the invite only upgrades it")]
 
 
 class InviteList(TypedDict):

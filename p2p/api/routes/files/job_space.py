@@ -52,7 +52,7 @@ class JobsToClear(StrictModel):
     """Finished jobs whose files are to be deleted."""
 
     ids: Annotated[list[JobId], Field(min_length=1, max_length=1_000)] = Field(
-        description="ids of jobs, arrays or array members"
+        description="ids of jobs, arrays or their runs"
     )
     force: bool = Field(False, description="include pinned jobs")
     inputs: bool = Field(False, description="also delete working directories and inputs, which prevents a retry")
@@ -94,7 +94,7 @@ class Freed(TypedDict):
 class DeletedJobFiles(Freed):
     """The result of deleting the files of jobs."""
 
-    jobs: Annotated[int, says("number of jobs, counting each array member")]
+    jobs: Annotated[int, says("number of jobs, counting each run of an array")]
     skipped: Annotated[list[str], says("jobs that were retried, pinned or pruned during the request")]
 
 

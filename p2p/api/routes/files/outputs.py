@@ -40,7 +40,7 @@ ATTEMPT = integer(
 SNAPSHOT = flag(
     "snapshot", "1: the latest snapshot, or the last of `attempt`, even if its attempt has published outputs"
 )
-RANK = integer("rank", "rank of a gang member", least=0, most=1 << 20)
+RANK = integer("rank", "rank in a gang", least=0, most=1 << 20)
 AFTER = integer("after", "number of entries to skip", least=0, most=1 << 30, default=0)
 LIMIT = integer("limit", "maximum number of entries", least=0, most=10_000, default=1_000)
 PATH = {"path": ("the path of a file in the output folder", {"type": "string", "minLength": 1})}
@@ -161,7 +161,7 @@ async def _job(request: web.Request) -> AnyRecord:
     id = id_in_path(request)
     job = await find_job(context(request), id)
     if "counts" in job:
-        raise Refused(409, f"{id} is an array; request a member's files: /jobs/{id}.INDEX/files", field="id")
+        raise Refused(409, f"{id} is an array; request a run's files: /jobs/{id}.INDEX/files", field="id")
     if "files_deleted" in job and not job["outputs"] and not job["snapshot"]:
         raise Refused(404, f"the files of job {id} were {deleted_files.describe(job['files_deleted'])}", field="id")
     return job

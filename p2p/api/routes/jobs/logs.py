@@ -59,10 +59,10 @@ OFFSET = integer(
 LIMIT = integer("limit", "maximum number of bytes", least=0, most=MAX_OFFSET)
 FOLLOW = flag("follow", "1: stream new output; the response ends cleanly only when the attempt has finished")
 ATTEMPT = integer("attempt", "attempt number; by default the newest", least=1, most=1 << 31)
-RANK = integer("rank", "rank of a gang member", least=0, most=1 << 20)
-NODE = string("node", "node of a gang member")
+RANK = integer("rank", "rank in a gang", least=0, most=1 << 20)
+NODE = string("node", "node of one rank of a gang")
 RANGE = Header("Range", "a range of byte offsets (RFC 9110 §14); excludes follow, tail, offset and limit")
-JOB = {"id": ("id of a job, or of an array member (<array>.<index>)", {"type": "string", "minLength": 1})}
+JOB = {"id": ("id of a job, or of an array's run (<array>.<index>)", {"type": "string", "minLength": 1})}
 
 
 def _counts(name: str, about: str) -> Header:
@@ -184,7 +184,7 @@ async def logs(request: web.Request) -> web.StreamResponse:
     else:
         job = await find_job(node_context, job_id)
         if "counts" in job:
-            raise Refused(409, f"{job_id} is an array; request a member's log: /jobs/{job_id}.INDEX/logs", field="id")
+            raise Refused(409, f"{job_id} is an array; request a run's log: /jobs/{job_id}.INDEX/logs", field="id")
         if not job.get("folder", True):  # an older leader omits the field
             raise Refused(404, f"job {job['id']} has no logs: it was submitted without a folder", field="id")
         if job.get("files_deleted", {}).get("logs"):
@@ -395,7 +395,7 @@ async def find_one(node_context: Context, job_id: str, what: str) -> AnyRecord:
     """Like `find_job`, but raises Refused (409) for an array, with a hint at its members' ``…/what`` path."""
     job = await find_job(node_context, job_id)
     if "counts" in job:
-        raise Refused(409, f"{job_id} is an array; request a member: /jobs/{job_id}.INDEX/{what}", field="id")
+        raise Refused(409, f"{job_id} is an array; request a run: /jobs/{job_id}.INDEX/{what}", field="id")
     return job
 
 
@@ -417,7 +417,7 @@ def attempt_worker(job: AnyRecord, attempt: int, rank: int | None) -> str | None
             return str(found)
         if rank > 0:
             known = " that is still known; select it by node" if attempt < job["attempt"] else ""
-            detail = f"attempt {attempt} of job {job['id']} has no member of rank {rank}{known}"
+            detail = f"attempt {attempt} of job {job['id']} has no rank {rank}{known}"
             raise Refused(404, detail, field="rank")
     if attempt == job["attempt"] and job["worker"] is not None:
         return str(job["worker"])

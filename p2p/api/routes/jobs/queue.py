@@ -72,7 +72,7 @@ class RetryBody(OfOneUser):
 
     kind: KindName | None = Field(None, description="jobs of this kind")
     group: ShortWord | None = Field(None, description="jobs of this group")
-    array: Text | None = Field(None, min_length=1, max_length=64, description="members of this array")
+    array: Text | None = Field(None, min_length=1, max_length=64, description="runs of this array")
     error: Text | None = Field(
         None, min_length=1, max_length=500, description="jobs with this error, as `/work_queue/reasons` shows it"
     )

@@ -56,7 +56,7 @@ from p2p.api.server.policy import MEMBER, VIEWER, Policy, Routes
 routes = Routes(tag="jobs")
 
 MAX_TEXT, MOST_IDS = 200, 300
-JOB = {"id": ("id of a job, an array, or an array member (<array>.<index>)", {"type": "string", "minLength": 1})}
+JOB = {"id": ("id of a job, an array, or a run of an array (<array>.<index>)", {"type": "string", "minLength": 1})}
 LOCATION = Header("Location", "URL path of the job; absent for a batch", always=False)
 USER = Header(
     submitter.HEADER,
@@ -70,7 +70,7 @@ STATE = string("state", "only jobs in this state", tuple(JobState))
 KIND = string("kind", "only jobs of this kind, given by name or alias", more={"x-kind": True})
 GROUP = string("group", "only jobs of this group")
 WORKER = string("worker", "only jobs whose current or last node is this one")
-ARRAY = string("array", "only the members of this array")
+ARRAY = string("array", "only the runs of this array")
 CONTAINS = string(
     "q",
     "case-insensitive text to find in the id, name, kind, group, worker, command or error",
@@ -82,9 +82,9 @@ ENDED_AFTER = string(
     "only jobs that finished later, oldest first: unix seconds, or the previous page's `cursor`",
     more={"pattern": MARK},
 )
-JOBS = string("jobs", "with ended_after: comma-separated job ids; an array's id selects its members")
+JOBS = string("jobs", "with ended_after: comma-separated job ids; an array's id selects its runs")
 PREFIX = string("prefix", "id prefix; by default every id matches", more={"maxLength": MAX_TEXT})
-NUMBER = integer("number", "only the job, array or array member with this number", least=0, most=1 << 60)
+NUMBER = integer("number", "only the job, array or run with this number", least=0, most=1 << 60)
 NAME = string("name", "only jobs with exactly this name", more={"minLength": 1, "maxLength": MAX_TEXT})
 LAST = flag("last", "only the newest job that neither a job nor a schedule submitted")
 ID_LIMIT = integer("limit", "maximum number of ids", least=1, most=100, default=10)
@@ -273,7 +273,7 @@ def _ids(text: str | None) -> list[str] | None:
 )
 async def people_list(request: web.Request) -> Json[JobList]:
     """Lists jobs for display, with each array as one row. Running jobs come first, then waiting ones, then finished
-    ones, newest first. An array matches `state` if any member is in that state. ``/jobs?array=`` lists the members."""
+    ones, newest first. An array matches `state` if any run is in that state. ``/jobs?array=`` lists the runs."""
     as_of = await context(request).read_point(request)
     cursor = PLACE.of(request)
     try:
@@ -311,7 +311,7 @@ async def ids(request: web.Request) -> Json[KnownIds]:
     beyond={"name": "it has printable characters only, and is not combined with `last`", **owner_filter.CHECKED},
 )
 async def names(request: web.Request) -> Json[NamedJobs]:
-    """Finds jobs and arrays by name among the newest 250,000, not counting array members. With `name`, it lists the six
+    """Finds jobs and arrays by name among the newest 250,000, not counting their runs. With `name`, it lists the six
     newest, and up to six unfinished ones. Without `name` and `last`, it lists the newest job of each recent name."""
     as_of = await context(request).read_point(request)
     name, last = NAME.of(request), LAST.of(request)
@@ -358,7 +358,7 @@ async def record(request: web.Request) -> Json[Found]:
     problems=(404, 409),
     beyond={"reason": "it has printable characters only"},
     verbs={
-        "cancel": "Cancels an unfinished job, or an array with all its members.",
+        "cancel": "Cancels an unfinished job, or an array with all its runs.",
         "release": "Returns a job in progress to the queue, without counting the attempt.",
         "retry": "Restarts a job that failed, was cancelled or lost its outputs, with a full set of attempts.",
         "rerun": "Restarts a finished job, even one that completed, with a full set of attempts.",

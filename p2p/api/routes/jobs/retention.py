@@ -24,7 +24,7 @@ EXAMPLE = {"ids": ["1m85kfb2b77y6kh4qe0b0"]}
 class FetchedBody(StrictModel):
     """The jobs whose final results were downloaded completely."""
 
-    ids: Annotated[list[Text], Field(max_length=MOST_IDS, description="ids of jobs or array members")]
+    ids: Annotated[list[Text], Field(max_length=MOST_IDS, description="ids of jobs or runs of arrays")]
     part: Literal["all", "outputs", "checkpoints"] = Field(
         default="all", description="what was downloaded; a job counts as fetched after `all`, or after both other parts"
     )
@@ -33,7 +33,7 @@ class FetchedBody(StrictModel):
 class KeepBody(StrictModel):
     """The jobs to pin or unpin."""
 
-    ids: Annotated[list[Text], Field(max_length=MOST_IDS, description="ids of jobs, arrays or array members")]
+    ids: Annotated[list[Text], Field(max_length=MOST_IDS, description="ids of jobs, arrays or their runs")]
     pinned: StrictBool = Field(default=True, description="false removes the pins")
 
 

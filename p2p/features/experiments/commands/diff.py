@@ -25,7 +25,7 @@ app = typer.Typer()
 NOT_COMPARED = ("rerun_of", "not_sent", "project", "working_dir")
 AS_TEXT = ("slurm.script", "stdin")  # compared line by line
 MAX_VALUE_CHARS = 300
-_HELP = "Job, array or array member (ARRAY.INDEX)."
+_HELP = "Job, array or run (ARRAY.INDEX)."
 
 
 @command(app, "diff")

@@ -46,7 +46,7 @@ def plot(
     Metrics come from TensorBoard event files, metrics.csv, trainer_state.json, the patterns of `p2pctl submit --metric`
     and the job's own reports.
 
-    Several jobs, or the members of an array, are overlaid. If each has a single value, as after a sweep, one line joins
+    Several jobs, or the runs of an array, are overlaid. If each has a single value, as after a sweep, one line joins
     the values. To share the charts, use the dashboard: /dashboard#/compare?jobs=ID,ID.
     """
     client = call.client()

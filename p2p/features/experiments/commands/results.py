@@ -29,7 +29,7 @@ app = typer.Typer()
 @command(app, "results")
 def results(
     call: Call,
-    ids: Annotated[list[str], argument("ID…", "Jobs, arrays or members (ARRAY.INDEX).", a_job)],
+    ids: Annotated[list[str], argument("ID…", "Jobs, arrays or runs (ARRAY.INDEX).", a_job)],
     sort: Annotated[
         str | None,
         option(
@@ -50,7 +50,7 @@ def results(
 ) -> Answer | None:
     """Compare runs in a table: their parameters, best and last metrics, state, duration and GPU hours.
 
-    An array stands for its members. Runs without the value to sort by come last. The duration and the GPU hours cover
+    An array stands for its runs. Runs without the value to sort by come last. The duration and the GPU hours cover
     all attempts. The table names the columns that do not fit; --csv and --json have all of them.
 
     The CSV has id, name, state, stopped_early, attempts, duration_seconds, gpu_hours, the parameters, and NAME_last,

@@ -42,7 +42,7 @@ MOST_ATTEMPTS = 10  # per job; the newest are used
 MOST_POINTS, LEAST_POINTS, ALL_POINTS = 500, 20, 100_000  # per line, and per response
 ASK_SECONDS = 1.0
 JOBS = replace(
-    string("jobs", "comma-separated job ids; an array's id selects its members", more={"minLength": 1}),
+    string("jobs", "comma-separated job ids; an array's id selects its runs", more={"minLength": 1}),
     required=True,
 )
 NAME = string("name", "only this metric, such as train.loss")

@@ -30,7 +30,7 @@ routes = Routes()
 
 MOST_RUNS = MAX_MEMBERS
 JOBS = replace(
-    string("jobs", "comma-separated job ids or numbers; an array selects its members", more={"minLength": 1}),
+    string("jobs", "comma-separated job ids or numbers; an array selects its runs", more={"minLength": 1}),
     required=True,
 )
 SORT = string(
@@ -49,7 +49,7 @@ OFFSET = integer("offset", "number of runs to skip", least=0, most=MOST_RUNS, de
 class Results(ResultPage):
     """A table of runs. All fields except `runs` ignore `limit` and `offset`."""
 
-    deleted: Annotated[int, says("number of array members whose records were deleted, and that have no row")]
+    deleted: Annotated[int, says("number of runs whose records were deleted, and that have no row")]
     as_of: AsOf
 
 
@@ -67,8 +67,8 @@ class Results(ResultPage):
     },
 )
 async def results(request: web.Request) -> Json[Results]:
-    """Returns one row for each run, with its parameters, metrics, state, duration and GPU hours. Members that their
-    array has not created yet have rows too, and deleted members are counted."""
+    """Returns one row for each run, with its parameters, metrics, state, duration and GPU hours. Runs that their
+    array has not created yet have rows too, and deleted runs are counted."""
     node_context, sort, desc = context(request), SORT.of(request), DESC.of(request)
     if desc and sort is None:
         raise InvalidInput("desc", "requires sort")

@@ -20,7 +20,7 @@ def exec_in_job(
     call: Call,
     id: Id,
     argv: Annotated[list[str], argument("-- COMMAND...", "The program and its arguments.")],
-    rank: Annotated[int | None, option("--rank", "N", "Rank of the member, for a multi-node job.", min=0)] = None,
+    rank: Annotated[int | None, option("--rank", "N", "Rank, for a multi-node job.", min=0)] = None,
     terminal: Annotated[
         bool | None,
         flag(

@@ -40,9 +40,7 @@ def shell(
         list[str] | None,
         argument("[JOB] [-- COMMAND…]", "Existing job, and a program to run instead of your shell.", a_job),
     ] = None,
-    rank: Annotated[
-        int | None, option("--rank", "N", "Rank of the member, for a running multi-node job.", min=0)
-    ] = None,
+    rank: Annotated[int | None, option("--rank", "N", "Rank, for a running multi-node job.", min=0)] = None,
     detach: Annotated[
         bool, flag("--detach", "Print the new job's id once it runs, instead of attaching to it.")
     ] = False,
@@ -99,7 +97,7 @@ def _main(argv: Sequence[str]) -> list[str]:
 def _find(client: Client, text: str) -> AnyRecord:
     record = as_record(client.read(f"/jobs/{full_id(client, text, ask=client.read, changes=True)}"))
     if "counts" in record:
-        raise Failed(f"{record['id']} is an array", f"name a member: p2pctl jobs shell {shown_id(record)}.INDEX")
+        raise Failed(f"{record['id']} is an array", f"name a run: p2pctl jobs shell {shown_id(record)}.INDEX")
     return record
 
 

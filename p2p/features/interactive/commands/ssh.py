@@ -27,14 +27,14 @@ def print_ssh_config(
     """Print the lines for ~/.ssh/config with which `ssh JOB.p2p` enters a running job.
 
     scp, sftp, rsync and editors then accept the same host name. JOB is a name, a number or an id, and
-    JOB.rank1.p2p is a member of a multi-node job. The lines name this p2pctl and this cluster, and contain no token.
+    JOB.rank1.p2p is one rank of a multi-node job. The lines name this p2pctl and this cluster, and contain no token.
 
     Put the lines above any `Host *` section that sets a proxy or host key checks, and replace them if you move
     p2pctl. They turn off host key checks for these names, because each connection gets a new key. On Windows and
     before OpenSSH 8.5 they also hide ssh's notices, which -o LogLevel=INFO shows.
 
     Terminals, -L, -D, -A and ControlMaster work, and -R works on loopback. -X and -w are rejected. rsync must be
-    installed in the job. Member 4 of array 123 is 123_4.p2p.
+    installed in the job. Run 4 of array 123 is 123_4.p2p.
     """
     if not re.fullmatch(r"[a-z][a-z0-9-]*", domain):
         raise Usage(f"--domain: {domain[:80]!r} must be one word of lowercase letters, digits and hyphens")

@@ -89,7 +89,7 @@ def sacct(
     parsable: Annotated[bool, flag("--parsable -p", "End each value with the delimiter.")] = False,
     parsable2: Annotated[bool, flag("--parsable2 -P", "Separate the values with the delimiter.")] = False,
     delimiter: Annotated[str, option("--delimiter", "TEXT", "Delimiter of -p and -P.")] = "|",
-    array: Annotated[bool, flag("--array", "Print one row per array member.")] = False,
+    array: Annotated[bool, flag("--array", "Print one row per run of an array.")] = False,
     allocations: Annotated[bool, flag("--allocations -X", "Omit steps, which is the default.")] = False,
     allclusters: Annotated[bool, flag("--allclusters -L", "The same as --clusters all.")] = False,
     clusters: querying.Clusters = None,

@@ -40,7 +40,7 @@ _STEP = re.compile(r"[0-9]{1,13}(_[0-9]+)?\..*")
 @command(app, "scancel", context_settings={"help_option_names": ["--help"]})
 def scancel(
     call: Call,
-    jobs: Annotated[list[str] | None, argument("JOB…", "Job numbers or ids; 12_3 is an array member.", a_job)] = None,
+    jobs: Annotated[list[str] | None, argument("JOB…", "Job numbers or ids; 12_3 is a run of an array.", a_job)] = None,
     user: Annotated[str | None, option("--user -u", "USERS", "Only jobs of these users, separated by commas.")] = None,
     me: Annotated[bool, flag("--me", "Only your own jobs.")] = False,
     name: Annotated[
@@ -60,7 +60,7 @@ def scancel(
     quiet: Annotated[bool, flag("--quiet -Q", "Do not report unknown or finished jobs.")] = False,
     clusters: Annotated[str, option("--clusters -M", "all", "Only `all` is accepted; see --context.")] = "all",
 ) -> Answer:
-    """Cancel or signal jobs, arrays or array members, by number or by filter.
+    """Cancel or signal jobs, arrays or their runs, by number or by filter.
 
     Cancelled jobs get SIGTERM, then SIGKILL after the grace period. `--signal KILL` cancels too. Other signals leave
     the job running, and need a job from sbatch. Finished jobs are skipped. For a member, the jobs of other users are
@@ -172,7 +172,7 @@ class _Run:
                 for member in reversed(members):
                     self.signal(member, f"{label}_{member.partition('.')[2]}", number, target)
                 if not members:
-                    self._errors.append((label, "no member of the array is running"))
+                    self._errors.append((label, "no run of the array is running"))
             else:
                 self.client.post(f"{job_path(id)}/signal", {"signal": number, "target": target})
                 self._done.append(id)

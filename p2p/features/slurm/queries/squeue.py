@@ -93,7 +93,7 @@ def squeue(
     state: Annotated[
         Several, option("--states --state -t", "STATES", "Only jobs in these states, such as R,PD or all.")
     ] = None,
-    array: Annotated[bool, flag("--array -r", "Print one row per array member.")] = False,
+    array: Annotated[bool, flag("--array -r", "Print one row per run of an array.")] = False,
     start: Annotated[bool, flag("--start", "List pending jobs with their earliest start times.")] = False,
     sort: Annotated[str, option("--sort -S", "CODES", "Sort order as format codes; - reverses one.")] = ORDER,
     noheader: querying.NoHeader = False,

@@ -105,16 +105,16 @@ def test_indexes_are_parsed_in_slurm_syntax(text: str, indexes: list[int], at_on
         ("1-5:", "neither an index nor a range"),
         ("1,,2", "neither an index nor a range"),
         ("\u0661-\u0663", "neither an index nor a range"),
-        ("5-1", "'5-1' has no members"),
-        ("1-5:0", "'1-5:0' has no members"),
+        ("5-1", "'5-1' has no runs"),
+        ("1-5:0", "'1-5:0' has no runs"),
         ("1-5,3", "index 3 occurs twice"),
         ("1-9:2,2-10:2,9", "index 9 occurs twice"),
         ("10000000", "larger than the maximum index"),
-        ("1-100001", "at most 100000 members per array, but this one has 100001"),
+        ("1-100001", "at most 100000 runs per array, but this one has 100001"),
         ("1-60000,100001-160000", "this one has 120000"),
-        ("1-5%", "maximum number of concurrent members"),
-        ("1-5%0", "maximum number of concurrent members"),
-        ("1-5%x", "maximum number of concurrent members"),
+        ("1-5%", "maximum number of concurrent runs"),
+        ("1-5%0", "maximum number of concurrent runs"),
+        ("1-5%x", "maximum number of concurrent runs"),
     ],
 )
 def test_invalid_indexes_are_rejected_with_the_reason(text: str, words: str) -> None:
@@ -156,7 +156,7 @@ def test_array_index_is_left_for_the_members_to_fill() -> None:
         ({"array": 0}, "array", ""),
         ({"array": 1.5}, "array", ""),
         ({"array": ["1-3"]}, "array", ""),
-        ({"array": "1-100000", "env": {"A": "x" * 6_000}}, "array", "100000 members may have at most 5368 bytes"),
+        ({"array": "1-100000", "env": {"A": "x" * 6_000}}, "array", "100000 runs may have at most 5368 bytes"),
     ],
 )
 def test_invalid_array_is_rejected_with_the_field(body: dict[str, Any], field: str, words: str) -> None:

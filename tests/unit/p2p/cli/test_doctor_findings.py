@@ -202,7 +202,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "w4",
         "n2 responds",
     ),
-    "too many to visit": (cluster(not_visited=750), "address", WARNING, None, "750 members were not checked"),
+    "too many to visit": (cluster(not_visited=750), "address", WARNING, None, "750 nodes were not checked"),
     "clock far ahead": (
         cluster(member("n3", says={"clock": Clock(ahead=90.0, doubt=0.2)})),
         "clock",
@@ -276,7 +276,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "quorum",
         WARNING,
         None,
-        "only n1 votes, of 3 members",
+        "only n1 votes, of 3 nodes",
     ),
     "lag": (
         cluster(voters=VotersFacts(voters=(VoterFacts(node="n2", state="alive", lag=7_000),), leader_for=99.0)),
@@ -549,7 +549,7 @@ def test_laptop_that_reaches_no_other_member_gets_one_warning() -> None:
     facts = cluster(*(member(n, visit=gone(Outcome.SILENT)) for n in ("n2", "n3")), on_member=False)
     (finding,) = judge_cluster.address(facts)
     assert (finding.level, finding.node) == (WARNING, None)
-    assert "none of the 2 other members" in finding.says
+    assert "none of the 2 other nodes" in finding.says
 
 
 @pytest.mark.parametrize(

@@ -59,5 +59,5 @@ def test_concurrent_members_do_not_interleave_within_lines() -> None:
 
 def test_every_member_has_both_streams() -> None:
     assert [str(source) for source in of_members([0, 1])] == [
-        "stdout of member 0", "stdout of member 1", "stderr of member 0", "stderr of member 1",
+        "stdout of rank 0", "stdout of rank 1", "stderr of rank 0", "stderr of rank 1",
     ]  # fmt: skip

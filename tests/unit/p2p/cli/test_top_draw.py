@@ -262,7 +262,7 @@ def test_an_array_is_one_row_with_a_bar_and_its_figures() -> None:
     assert "312 of 900 done" in narrow
     view = View(focus=JOBS)
     press(view, ["c"], cluster(jobs=found))
-    assert "cancel a with all its 900 members? y: yes" in shown(cluster(jobs=found), view)[-1].plain
+    assert "cancel a with all its 900 runs? y: yes" in shown(cluster(jobs=found), view)[-1].plain
 
 
 def test_a_thousand_nodes_and_a_page_of_jobs_are_drawn() -> None:

@@ -117,7 +117,7 @@ A, B = (NodeId("a"), DiskId("a")), (NodeId("b"), DiskId("b"))
     [
         pytest.param(hello("a", "b"), {"b": hello("b")}, (A, B), "", id="the same"),
         pytest.param(hello("a", "b", cluster="C"), {"b": hello("b")}, (A, B), "belongs to cluster C", id="a member"),
-        pytest.param(hello("a", "b"), {"b": hello("b")}, (B,), "not among the members", id="left out"),
+        pytest.param(hello("a", "b"), {"b": hello("b")}, (B,), "not among the nodes", id="left out"),
         pytest.param(hello("a"), {}, (A, B), "a sees a", id="sees fewer"),
         pytest.param(hello("a", "b c"), {"b": hello("b"), "c": "x"}, (A, B), "a cannot reach c", id="cannot reach one"),
         pytest.param(

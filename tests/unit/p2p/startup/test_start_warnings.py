@@ -24,7 +24,7 @@ def data(tmp_path: Path) -> Path:
 def test_new_cluster_beside_a_members_data_gives_a_warning(data: Path) -> None:
     warning = new_cluster_warning(data / "box", [])
     assert warning is not None
-    assert "a member of a cluster with n2, n3; this start makes a new node and a new cluster" in warning
+    assert "which is in a cluster with n2, n3; this start makes a new node and a new cluster" in warning
     assert "--node-id n1" in warning
 
 

@@ -64,5 +64,5 @@ async def test_an_array_names_three_members_with_the_warning_and_counts_the_rest
     for index in (12, 11, 10, 9):
         await report(leader, "n1", f"{array}.{index}", {"checkpoint_error": "the disk is full"})
     named = [f"{array}.{index}: {WARNING}" for index in (9, 10, 11)]
-    assert await warnings(leader, array) == [*named, "4 running members have warnings"]
+    assert await warnings(leader, array) == [*named, "4 active runs have warnings"]
     assert await warnings(leader, other) == []

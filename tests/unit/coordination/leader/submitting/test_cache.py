@@ -136,7 +136,7 @@ async def test_only_the_failed_member_runs_again_with_the_new_limits(leader: Lea
     more = {"requires": {"memory_mb": 64}, "timeout_seconds": 5, "grace_seconds": 1, "priority": 9}
     response = await leader.send(GRID | more, BEST)
     assert (response["ids"][0], response["cached"]) == (grid, [True, False])
-    assert "only 1 of 2 members have results; member 2 will run again" in response["warnings"][0]
+    assert "only 1 of 2 runs have results; run 2 will be repeated" in response["warnings"][0]
     assert leader.states(grid) == ["completed", "pending"]
     member = leader.record(f"{grid}.2")
     assert {key: member[key] for key in more} == more

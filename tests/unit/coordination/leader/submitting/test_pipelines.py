@@ -128,7 +128,7 @@ async def test_best_member_is_chosen_among_those_that_completed(
     assert (got["member"], got["params"], got["score"]) == (f"{source}.{index}", {"lr": str(index)}, score)
     assert got["trees"] == {"": {"0": root_of(f"{source}.{index}")}}
     assert record["warnings"][0].startswith(
-        "its inputs: 'model' is the best of only 3 of 5 members, because 1 did not complete and 1 had no value of val"
+        "its inputs: 'model' is the best of only 3 of 5 runs, because 1 did not complete and 1 had no value of val"
     )
 
 
@@ -140,7 +140,7 @@ async def test_failed_member_cancels_a_job_that_takes_all_unless_it_accepts_any_
     leader.complete(f"{source}.2")
     assert (await leader.settled(strict))["reason"] == f"dependency {source} failed"
     assert list(leader.record(lenient)["from"]["a"]["trees"]) == ["2"]
-    assert "only the 1 of 2 members" in leader.record(lenient)["warnings"][0]
+    assert "only the 1 of 2 runs" in leader.record(lenient)["warnings"][0]
 
 
 async def test_members_that_were_stopped_early_without_files_are_left_out(leader: Leader) -> None:
@@ -153,7 +153,7 @@ async def test_members_that_were_stopped_early_without_files_are_left_out(leader
         leader.apply(c.Finish(leader.clock.now, (done,)))
     record = await leader.settled(job)
     assert list(record["from"]["runs"]["trees"]) == ["1", "3"]
-    assert "has no folder for member 2, which was stopped early" in record["warnings"][0]
+    assert "has no folder for run 2, which was stopped early" in record["warnings"][0]
 
 
 async def test_cancelled_array_cancels_a_job_that_waits_for_its_best_until_that_is_retried(leader: Leader) -> None:
@@ -256,7 +256,7 @@ async def test_source_with_a_taken_unique_key_is_replaced_by_its_holder(leader: 
         ({"outputs": "data"}, {"from": "#0:data"}, "would arrive at 'data/data'; use the path '.'"),
         ({"outputs": "data/a.csv"}, {"from": "#0:data"}, "would arrive at 'data/data/a.csv'"),
         ({"outputs": "model", "array": 2}, BEST, "would arrive at 'model/model'"),
-        ({"array": 2}, {"from": "#0:."}, "the members of an array would overwrite each other"),
+        ({"array": 2}, {"from": "#0:."}, "the runs of an array would overwrite each other"),
         ({}, {"from": "#0:.", "cwd": "/srv"}, "needs a directory of the job's own"),
         ({}, {"from": "#0:/"}, "not a path inside"),
         ({}, {"from": {".": []}}, "must be"),

@@ -41,7 +41,7 @@ def test_the_node_that_has_a_log(job: dict[str, Any], attempt: int, rank: int | 
 
 @pytest.mark.parametrize(("job", "attempt", "rank"), [(ALONE, 2, 1), (GANG, 2, 2), (GANG, 1, 1)])
 def test_unknown_rank_is_rejected(job: dict[str, Any], attempt: int, rank: int) -> None:
-    with pytest.raises(Refused, match=f"no member of rank {rank}"):
+    with pytest.raises(Refused, match=f"no rank {rank}"):
         attempt_worker(job, attempt, rank)
 
 

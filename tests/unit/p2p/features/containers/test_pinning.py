@@ -159,7 +159,7 @@ async def test_member_whose_image_was_deleted_continues_in_the_new_one_with_a_wa
     assert [await cluster.attempt(f"{array}.{n}", node) for n, node in attempts] == ["two", "two", "one"]
     record = cluster.record(f"{array}.2")
     assert record["image_digest"] == digest("two") and "the registry no longer has" in record["warnings"][0]
-    assert cluster.record(array)["warnings"] == [f"1 of its members used another image; see {array}.2"]
+    assert cluster.record(array)["warnings"] == [f"1 of its runs used another image; see {array}.2"]
 
 
 async def test_gang_whose_image_was_deleted_starts_again_in_one_image_without_losing_an_attempt(

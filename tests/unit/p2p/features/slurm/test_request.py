@@ -122,7 +122,7 @@ def test_input_variables_override_the_script_but_not_the_command_line() -> None:
 @pytest.mark.parametrize(
     ("script", "why"),
     [
-        ("-N1\n--array=5-1", "s:3: --array: '5-1' has no members"),
+        ("-N1\n--array=5-1", "s:3: --array: '5-1' has no runs"),
         ("--time=soon", "s:2: --time: must be minutes"),
         ("--nodelist=a,b", "s:2: --nodelist: a job can name only one node"),
         ("--constraint=a|b", "s:2: --constraint: only a list of required labels"),

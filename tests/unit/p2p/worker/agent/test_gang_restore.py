@@ -123,7 +123,7 @@ async def test_member_with_own_restore_does_not_fall_back_if_its_files_are_lost_
 
     job = node.job(1, node.snapshot({"0": b"new"}, {"1": b"new"}), node.snapshot({"0": b"old"}), restore="own")
     node.ensure = lose
-    with pytest.raises(Unavailable, match="other members"):
+    with pytest.raises(Unavailable, match="other ranks"):
         await snapshot_restore.restore(node, job, [])
 
 

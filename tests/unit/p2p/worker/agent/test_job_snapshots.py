@@ -188,7 +188,7 @@ async def test_the_newest_snapshot_that_some_node_has_is_restored(node, away, fo
 async def test_a_member_of_a_gang_does_not_fall_back_to_an_older_snapshot_alone(node):
     job = node.add("a", snapshots=await node.inherited("step-1", "step-2"), gang={"rank": 1, "members": ["n1", "n2"]})
     node.away = {node.recorded[-1].whole.root}
-    with pytest.raises(Unavailable, match="other members"):
+    with pytest.raises(Unavailable, match="other ranks"):
         await node.snapshots.restore(job)
 
 

@@ -78,7 +78,7 @@ async def test_array_has_one_warning_and_one_notification(leader):
     await leader.dispatcher.reports.keep_resume_checks([unread(f"{id}.{n}") for n in range(1, 6)])
     first, others = warnings(leader, id)
     assert first.startswith(f"{id}.1: attempt 2 did not resume")
-    assert others == f"other members did not resume either: {id}.2, {id}.3, {id}.4, and 1 more"
+    assert others == f"other runs did not resume either: {id}.2, {id}.3, {id}.4, and 1 more"
     assert leader.events(id) == ["warning"]
     said = []
     notice = follow.WarningNotice(said.append)
