@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from coordination.causes import GPU_FAILED, MEMBER_LOST
 from coordination.leader.components.readiness import needed_is_down
 from coordination.leader.core import LeaderCore
-from coordination.leader.failure_signs import signs_of
+from coordination.leader.failure_signs import signs_of, with_summary
 from coordination.leader.retry_decision import STOPPED_WORKING, Decision, Failure, decide
 from coordination.queue import commands as c
 from coordination.reads.saved_work import SavedWork, Standing
@@ -70,7 +70,7 @@ def rulings_of(items: Sequence[c.AttemptDone | c.Lapse], rulings: Sequence[c.Rul
 
 def _journaled(failure: Failure, decision: Decision, *, has_ruling: bool) -> c.AttemptDone:
     """The result, with those parts of the decision that the queue does not take from a ruling."""
-    done, ruling = failure.done._replace(cause=decision.cause), decision.ruling
+    done, ruling = with_summary(failure.done)._replace(cause=decision.cause), decision.ruling
     if done.details is not None:
         done = done._replace(details=done.details | {"rule": decision.rule})
     if failure.policy.is_service and ruling.is_last and failure.signal_code:

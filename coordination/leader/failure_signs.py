@@ -9,12 +9,14 @@ import re
 from typing import Any, NamedTuple
 
 from coordination import job_warnings
+from coordination.causes import HUNG
 from coordination.job_warnings import JobWarning
 from coordination.jobs import error_text
 from coordination.queue import commands as c
 from coordination.reads.error_groups import last_line
 
 MAX_IMPORT_ERROR_CHARS = 120
+MAX_SUMMARY_CHARS = 2_000
 _IMPORT = re.compile(r"(?:ModuleNotFoundError|ImportError): ")
 _BUG = re.compile(r"(?:Name|UnboundLocal|Attribute|Type|Key|Index|ZeroDivision|Syntax|Import|ModuleNotFound)Error\b")
 _NO_DIRECTORY = "cannot enter the directory"  # runners of all releases report a missing folder in these words
@@ -56,12 +58,33 @@ def with_valid_details(done: c.AttemptDone) -> c.AttemptDone:
     return done._replace(details=_checked(done.details) or _parsed(done))
 
 
+def with_summary(done: c.AttemptDone) -> c.AttemptDone:
+    """Makes the worker's guess the last line of the failure, which is the one that lists and messages show. A worker
+    must not do this itself, because an older leader decides by that line."""
+    if done.details is None or "summary" not in done.details:
+        return done
+    details, error = done.details.copy(), done.error or ""
+    summary, failure = details.pop("summary"), error_text.split(error, details["warnings"]).failure or ""
+    if done.cause == HUNG:  # the leader has replaced the error
+        return done._replace(details=details)
+    separator = "\n" if ": " in failure else ": "
+    shown = summary if summary.startswith(failure) else f"{failure}{separator}{summary}"
+    return done._replace(error=shown + error[len(failure) :], details=details)
+
+
 def _checked(reported: Any) -> c.Details | None:
     """Drops the keys of later releases."""
     if not isinstance(reported, dict) or not job_warnings.are_valid(warnings := reported.get("warnings")):
         return None
     line = last_line(str(reported.get("last_line", ""))[: job_warnings.MAX_CHARS])
-    return {"warnings": warnings, "last_line": line, "lacks_directory": bool(reported.get("lacks_directory"))}
+    known: c.Details = {
+        "warnings": warnings,
+        "last_line": line,
+        "lacks_directory": bool(reported.get("lacks_directory")),
+    }
+    if isinstance(summary := reported.get("summary"), str):
+        known["summary"] = summary[:MAX_SUMMARY_CHARS]
+    return known
 
 
 def _parsed(done: c.AttemptDone) -> c.Details:

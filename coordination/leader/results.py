@@ -109,6 +109,8 @@ def _without_passwords(item: c.AttemptDone) -> c.AttemptDone:
     if (details := item.details) is not None:
         warnings = [job_warnings.masked(warning, masked_text) for warning in details["warnings"]]
         details = details | {"warnings": warnings, "last_line": masked_text(details.get("last_line", ""))}
+        if "summary" in details:
+            details["summary"] = masked_text(details["summary"])
     return item._replace(error=masked_text(item.error), details=details)
 
 

@@ -134,6 +134,7 @@ class Details(TypedDict):
 
     warnings: list[JobWarning]  # in the order of the text
     last_line: NotRequired[str]  # that the failed program wrote
+    summary: NotRequired[str]  # the worker's guess at the cause. The leader moves it into the error, for display
     lacks_directory: NotRequired[bool]  # its process could not enter its working directory
     rule: NotRequired[str]  # that the leader has applied (`leader.retry_decision`)
 

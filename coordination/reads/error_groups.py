@@ -20,7 +20,8 @@ MOST_SHOWN = 300  # characters of an error; a number in it counts as one
 MOST_ASKED = 500  # characters of an error that is used as a filter
 MOST_NAMED = 5  # kinds and workers of one group
 
-_EXIT = re.compile(r"^(?:(?:exit code \d+|killed by [^:\n]{1,60}): *)+")  # see `p2p.runner.attempts.failure_sentence`
+# See `p2p.runner.attempts.failure_sentence`.
+_EXIT = re.compile(r"^(?:(?:exit code \d+|killed by [^:\n]{0,59}[A-Z0-9)]): *)+")
 _COLOURS = re.compile(r"\x1b\[[0-9;?]*[ -/]*[@-~]")
 _NUMBERS = re.compile(r"0x[0-9a-fA-F]+|\b(?=[0-9a-f-]{0,40}\d)[0-9a-f-]{8,}\b|\d+(?:[.,:]\d+)*")
 

@@ -21,11 +21,12 @@ from coordination.jobs import error_text
 from coordination.leader import failure_signs
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone, AttemptLog
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
-from coordination.wording import span
+from coordination.wording import last_line, span
+from p2p.runner import logs as runner_logs
 from p2p.runner.client import AttemptReport, RunnerClient
-from p2p.runner.logs import tail
+from p2p.runner.scripts import WINDOWS_LINES
 from p2p.system.job_user import acting
-from p2p.worker import input_notes
+from p2p.worker import failure_summary, input_notes
 from p2p.worker.agent import same_path
 from p2p.worker.agent.attempt_notes import AttemptNotes
 from p2p.worker.agent.dispatcher_client import DispatcherClient
@@ -257,6 +258,8 @@ def result_of(
         failure = None if ok else job.reportable(_with_advice(ending, job, report, has_failed=has_failed))
         error, warnings = error_text.compose(failure, job.masked(warnings))
         details = failure_signs.details_of(job.reportable(ending), warnings)
+        if summary := _summary(ending, job, report):
+            details["summary"] = job.reportable(_with_advice(summary, job, report, has_failed=has_failed))
     if outcome.has_folder:
         has_only_copy = bool(outcome.storage_failure) or any(map(_leaves_only_copy, warnings))
         note_end(job.directory, failed=not ok and cause not in NO_FAILURE, has_only_copy=has_only_copy)
@@ -313,11 +316,26 @@ def _read_files(
 def _ending(job: LocalJob, report: AttemptReport) -> str:
     """How an attempt that did not complete has ended, with the end of its output."""
     ending = job.outcome.storage_failure or report.error or f"it finished with {report.reason}"
-    if report.reason == "exit" and _has_merged_output(job) and (output := tail(job.directory, "stdout")):
+    if report.reason == "exit" and _has_merged_output(job) and (output := runner_logs.tail(job.directory, "stdout")):
         ending = f"{ending}: {output}"
     if (known := job.outcome.known_failure) is not None and ending.endswith(known[0]):
         return f"{ending.partition(': ')[0]}: {known[1]}"
     return ending
+
+
+def _summary(ending: str, job: LocalJob, report: AttemptReport) -> str:
+    """The cause of a program's failure, or "" if `ending` ends with it."""
+    has_output = ending and job.spec.folder and report.reason in ("exit", "out_of_memory")
+    if not has_output or job.outcome.known_failure is not None or ending.endswith(WINDOWS_LINES):
+        return ""
+    stderr, stdout = (read_end(job.folder / name, failure_summary.READ_BYTES) for name in ("stderr", "stdout"))
+    if _has_merged_output(job):
+        stderr = stdout
+    elif len(ending) < runner_logs.TAIL_BYTES // 2 and ending.count("\n") < runner_logs.TAIL_LINES - 1:
+        stderr = ending.partition(": ")[2]  # that is all of it, and the log may begin with the output of a setup
+    found = failure_summary.summary(ending, job.reportable(stderr), job.reportable(stdout))
+    is_shown = found == ending or (found in last_line(ending) and not ending.startswith(found))
+    return "" if is_shown else found
 
 
 def _with_advice(ending: str, job: LocalJob, report: AttemptReport, *, has_failed: bool) -> str:

@@ -221,3 +221,10 @@ async def test_gang_that_cannot_parse_uuids_is_switched_unless_its_author_has_de
     )
     assert await leader.dispatcher.results.finish((done,)) == [None]
     assert leader.reader.job("a")["reason"] == reason
+
+
+async def test_summary_of_a_failure_is_shown_and_decides_nothing(leader: LeaderWithWorkers) -> None:
+    details = {"warnings": [], "last_line": "====", "summary": "ImportError: x at https://a:hunter2@host/"}
+    record = await fail(leader, "a", "n1", error="exit code 1: ====", details=details)
+    assert record["reason"] == "retry: exit"
+    assert record["failure"].startswith("exit code 1: ====\nImportError: x") and "hunter2" not in record["error"]

@@ -5,13 +5,16 @@ from __future__ import annotations
 from pathlib import Path
 
 import msgpack
+import pytest
 
 from coordination import job_warnings
-from coordination.leader.failure_signs import FailureSigns, signs_of, with_valid_details
+from coordination.leader.failure_signs import FailureSigns, signs_of, with_summary, with_valid_details
 from coordination.queue.commands import AttemptDone
 from p2p.runner.client import AttemptReport
+from p2p.runner.logs import tail
 from p2p.runner.masking import Mask
 from p2p.worker.agent.attempt_results import result_of
+from tests.unit.p2p.worker.test_failure_summary import BATCH, log
 from tests.unit.p2p.worker.test_occupancy import Machine
 
 
@@ -48,3 +51,35 @@ def test_signs_do_not_depend_on_the_error(tmp_path: Path) -> None:
         import_error="ImportError: y", bug="ImportError"
     )
     assert signs("cannot enter the directory '/x': gone", "spawn_failed") == FailureSigns(lacks_directory=True)
+
+
+def failed_with(folder: Path, stderr: str, *warnings: job_warnings.JobWarning) -> AttemptDone:
+    (folder / "stderr").write_text(stderr)
+    return with_valid_details(result(folder, *warnings, error=f"exit code 1: {tail(str(folder))}"))
+
+
+def test_cause_above_the_end_of_the_log_becomes_the_last_line_before_the_warnings(tmp_path: Path) -> None:
+    done = failed_with(tmp_path, log("torchrun"), warning := job_warnings.METRICS("none"))
+    assert BATCH not in done.error, "an older leader decides by this text"
+    assert with_summary(done).error.endswith(f"====\n{BATCH}; {warning['message']}")
+
+
+def test_cause_that_is_the_last_line_is_not_repeated(tmp_path: Path) -> None:
+    done = failed_with(tmp_path, log("chain"))
+    assert with_summary(done).error == done.error
+
+
+def test_cause_is_masked(tmp_path: Path) -> None:
+    done = with_summary(failed_with(tmp_path, log("torchrun").replace("33", "hunter2-hunter2")))
+    assert "must be even" in done.error and b"hunter2" not in msgpack.packb(done)
+
+
+@pytest.mark.parametrize("hidden", ["TypeError: x", "ImportError: x", "torch.OutOfMemoryError: CUDA out of memory"])
+def test_found_cause_does_not_change_the_facts_for_a_retry(tmp_path: Path, hidden: str) -> None:
+    done = failed_with(tmp_path, log("torchrun").replace(BATCH, hidden))
+    assert (done.details["summary"], done.cause, signs_of(done)) == (hidden, "exit", FailureSigns())
+
+
+def test_gpu_memory_error_is_detected_although_another_line_is_the_cause(tmp_path: Path) -> None:
+    done = failed_with(tmp_path, f"RuntimeError: CUDA out of memory\n{BATCH}\nwandb: done\n")
+    assert (done.details["summary"], done.cause) == (BATCH, "cuda_oom")
