@@ -5,25 +5,33 @@ opens it and streams the job's bytes. Each POST sends its body, and ``?end=1`` s
 bytes sent before, which makes a POST safe to retry. Both are relayed like other requests, also to outbound-only nodes.
 
 Only ports on which a process of the job listens can be reached, so this gives no access to the node's network.
-`port_access` decides who may open a connection.
+
+A port such as Jupyter's runs code as the job, so only the job's owner and admins may connect. The exception is the
+`port` of a service, which is also open to the members in its `share` and to their jobs. The node that a client calls
+decides, and closes the connection when the client's token or role ends (`p2p.api.server.open_reads`).
 """
 
 from __future__ import annotations
 
 import asyncio
 import re
+import time
 from collections.abc import AsyncIterator
 from typing import Annotated, cast
 
 from aiohttp import web
 from typing_extensions import TypedDict
 
-from coordination.errors import Refused
+from coordination.access.callers import CALLER
+from coordination.errors import Refused, not_owner, not_shared
 from coordination.http.link import BYTES
+from coordination.jobs.received import AnyRecord
+from coordination.jobs.values import services
 from coordination.responses import says
-from p2p.api.routes.jobs import port_access
-from p2p.api.routes.jobs.logs import JOB, JOB_ID, NODE, RANK
+from p2p.access import users
+from p2p.api.routes.jobs.logs import JOB, JOB_ID, NODE, RANK, find_job
 from p2p.api.routes.jobs.processes import ONE_OF_THEM, ask_its_node, running_attempt
+from p2p.api.server import audit, ownership
 from p2p.api.server.bodies import query_int, query_text, read_raw, refuse_others
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
@@ -39,6 +47,8 @@ MOST_CONNECTIONS = 500
 CONNECT_SECONDS = 2.0
 ROOM_SECONDS = 3.0  # how long to wait for the job to read earlier data
 CHUNK_BYTES = 64 << 10
+AUDIT_SECONDS = 3_600  # a client may connect for each of its requests, and would displace all other records
+MOST_REMEMBERED = 10_000
 # This stream has the dashboard's origin, so a browser must never render or execute it.
 _NOT_A_PAGE = {"Content-Type": BYTES, "X-Content-Type-Options": "nosniff"}
 _NAME = re.compile("[0-9a-zA-Z]{16,64}")  # of a connection; knowing it grants write access
@@ -92,7 +102,7 @@ async def local_ports(node_context: Context, job: str, attempt: int) -> list[Por
 async def connect(request: web.Request) -> web.StreamResponse:
     """Opens a connection to a job's port, and streams the bytes received from it."""
     refuse_others(request, ())
-    await port_access.check(request, request.match_info["job"], request.match_info["port"])
+    await check_access(request, request.match_info["job"], request.match_info["port"])
     if (node := elsewhere(request, request.match_info["node"])) is not None:
         return await relay(request, node, request.rel_url.raw_path)
     connections, name = context(request).port_connections, request.match_info["connection"]
@@ -114,6 +124,37 @@ async def connect(request: web.Request) -> web.StreamResponse:
     finally:
         connections.pop(name, None)
         writer.transport.abort()
+
+
+async def check_access(request: web.Request, job_id: str, port: str) -> None:
+    """Raises Refused (403, 404, 503)."""
+    if not ownership.is_restricted():
+        return
+    node_context, name = context(request), CALLER.get().name
+    job = await find_job(node_context, job_id)
+    if job.get("user") == name:
+        return
+    if (shared := services.shared_port(job, name)) is None or _is_namesake(node_context, job, name):
+        raise not_owner(f"job {job['id']}", job.get("user"), field="id")
+    if port != str(shared):
+        raise not_shared(job["id"], shared)
+    await _audit_shared(node_context, job["id"], shared)
+
+
+def _is_namesake(node_context: Context, job: AnyRecord, name: str | None) -> bool:
+    """Whether the service was shared with a removed user, whose name now belongs to the caller."""
+    user = node_context.access.get(users.USER, name or "")
+    return services.MEMBERS not in job["share"] and (user is None or user["created_at"] > job["created_at"])
+
+
+async def _audit_shared(node_context: Context, job: str, port: int) -> None:
+    caller, seen = CALLER.get(), node_context.shared_connections
+    key = (caller, job, int(time.time() // AUDIT_SECONDS))
+    if key not in seen:
+        if len(seen) >= MOST_REMEMBERED:
+            seen.clear()
+        seen.add(key)
+        await audit.record_entry(node_context, job, f"port={port}", verb="CONNECT")
 
 
 async def _open(request: web.Request) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from p2p.api.routes.jobs import port_access
+from p2p.api.routes.jobs import ports
 from tests.unit.p2p.api.team import Team, team  # noqa: F401
 
 WEB = {"command": ["true"], "service": True, "name": "web", "port": 8000}
@@ -39,9 +39,9 @@ async def test_new_user_does_not_inherit_the_share_of_a_removed_namesake(team: T
 
 async def test_connections_of_a_user_are_audited_once_an_hour(team: Team, monkeypatch: pytest.MonkeyPatch) -> None:
     job = await team.submit("ann", **WEB, share="bob")
-    monkeypatch.setattr(port_access.audit, "record_entry", recorded := AsyncMock())
+    monkeypatch.setattr(ports.audit, "record_entry", recorded := AsyncMock())
     for now, records in ((0, 1), (3_599, 1), (3_600, 2)):
-        monkeypatch.setattr(port_access, "time", Mock(time=Mock(return_value=now)))
+        monkeypatch.setattr(ports, "time", Mock(time=Mock(return_value=now)))
         assert await may_connect(team, "bob", job) and recorded.await_count == records
 
 
