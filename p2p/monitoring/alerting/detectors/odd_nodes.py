@@ -7,17 +7,19 @@ alert starts as `info` and escalates if it lasts.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
 
-from coordination.alert_catalogue import CLOCK_OFF, NODE_REFUSED, OTHER_CODE, AlertName
+from coordination.alert_catalogue import CLOCK_OFF, CONFINEMENT_OPEN, NODE_REFUSED, OTHER_CODE, AlertName
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
+from coordination.scheduling.trust import ALLOW
 from coordination.wording import few, span
+from p2p.access.confinement import reported
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import Member, State
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.cluster.refused_nodes import SET_CLOCK
-from p2p.monitoring.alerting.detectors import open_hosts
 from p2p.monitoring.alerting.detectors.repair_lines import RepairLines
 
 TELL_SECONDS = 2.0
@@ -36,7 +38,7 @@ class OddNodes:
             await self._tell_leader(refused)
             return
         breaches = {NODE_REFUSED.about(node): f"node {node} cannot join: {why}" for node, why in refused.items()}
-        breaches |= self._wrong_clocks() | open_hosts.breaches(self._dispatcher, self._cluster.capabilities_of)
+        breaches |= self._wrong_clocks() | open_hosts(self._dispatcher, self._cluster.capabilities_of)
         self._alerts.reconcile(NODE_REFUSED.source, breaches, now_ms)
         code = {OTHER_CODE.name: says} if (says := other_code(self._cluster.members(), self._repair.restart)) else {}
         self._alerts.reconcile(OTHER_CODE.source, code, now_ms)
@@ -59,6 +61,31 @@ class OddNodes:
             await self._peers.call("POST", address, "/peer/refused", {"nodes": refused}, seconds=TELL_SECONDS)
         except (PeerUnreachable, PeerRefused):
             pass  # retried in the next iteration; a leader of an older release has no such endpoint
+
+
+def open_hosts(
+    dispatcher: Dispatcher, capabilities_of: Callable[[str], Mapping[str, Any] | None]
+) -> dict[AlertName, str]:
+    """The alert about nodes on which a confined job could leave its confinement. It omits the nodes for which an admin
+    has accepted unconfined jobs."""
+    trust, capacities = dispatcher.rounds.trust, dispatcher.rounds.capacities
+    if not trust.confined_users:
+        return {}
+    guarded = (node for node in sorted(capacities) if not trust.allows(node, capacities[node].pool))
+    found = {
+        node: ways
+        for node in guarded
+        if dispatcher.is_present(node) and (ways := reported(capabilities_of(node), "ways_out"))
+    }
+    if not found:
+        return {}
+    programs = few(sorted({program for ways in found.values() for program in ways}))
+    return {
+        CONFINEMENT_OPEN.name: (
+            f"on {few([*found])}, a member's job can leave its confinement through {programs}, and read the node's "
+            f"credentials. p2pctl cluster doctor says what closes that; to accept the risk: {ALLOW} NODE"
+        )
+    }
 
 
 def other_code(members: Iterable[Member], restart: Callable[[str], str] = lambda node: "") -> str:

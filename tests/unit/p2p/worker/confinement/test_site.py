@@ -15,7 +15,7 @@ from coordination.scheduling.trust import Trust
 from p2p.cli.doctor import judge_work, reading
 from p2p.cli.doctor.facts import ConfinementFacts
 from p2p.loops.worker_pull import WorkerPullLoop
-from p2p.monitoring.alerting.detectors import open_hosts
+from p2p.monitoring.alerting.detectors.odd_nodes import open_hosts
 from p2p.runner.protocol import StartSpec
 from p2p.worker.agent.confinement_watch import OLD_RUNNER, ConfinementWatch
 from p2p.worker.agent.outputs import denials
@@ -68,7 +68,7 @@ def test_alert_names_the_nodes_with_a_way_out_whose_risk_no_admin_has_accepted()
     trust = Trust(confined_users=frozenset({"ann"}), allowed=frozenset({"accepted"}))
     rounds = SimpleNamespace(trust=trust, capacities=dict.fromkeys(reports, SimpleNamespace(pool="")))
     leader = SimpleNamespace(rounds=rounds, is_present=bool)
-    (said,) = open_hosts.breaches(leader, lambda node: {"confinement": {"ways_out": reports[node]}}).values()
+    (said,) = open_hosts(leader, lambda node: {"confinement": {"ways_out": reports[node]}}).values()
     assert said.startswith("on open, a member's job can leave its confinement through systemd,")
 
 
