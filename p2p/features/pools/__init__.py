@@ -9,7 +9,7 @@
        ├── observer.py      the queue and the nodes, as the decision needs them
        └── provider_calls.py ── providers/     request, list and delete machines
     routes.py               /pools ── settings.py (what an admin can set), report.py (what a user sees)
-    cost_routes.py          /costs ── allocations.py (which attempts ran on the machines)
+    cost_routes.py          /costs, from the attempts that ran on the machines
     join_routes.py          /join/pool ── joining.py and join_line.py (the join command), node_options.py,
                             node_certificate.py
     report_routes.py        /join/pool/report, where a machine says why it cannot join

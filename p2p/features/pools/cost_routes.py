@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Collection, Container, Mapping
 from functools import partial
 from typing import Annotated, Literal, get_args
 
@@ -15,13 +15,13 @@ from typing_extensions import TypedDict
 from coordination.leader.dispatcher import Dispatcher
 from coordination.pools.costs import Allocation, Amount, Costs, divide, paid_period, total
 from coordination.pools.records import HOUR_MS, Machine
+from coordination.reads.owners import USER
 from coordination.reads.reader import QueueReader
 from coordination.responses import AsOf, At, says
 from coordination.wording import count, span
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import Json, Query, fresh, integer, operation, string
 from p2p.api.server.policy import VIEWER, Policy, Routes
-from p2p.features.pools import allocations
 from p2p.features.pools.store import MACHINE, MOST_PAST, PAST_MACHINE, machine_from
 
 routes = Routes(tag="costs")
@@ -33,6 +33,33 @@ BY: Query[By] = string(
 DAYS = integer("days", "length of the period, in days before now", least=1, most=30, default=7)
 LIMIT = integer("limit", "maximum number of rows", least=0, most=10_000, default=100)
 Held = Mapping[str, list[Allocation]]
+SLICE = 2_000  # jobs per query
+_LAST = (1 << 63) - 1
+_POOL_NODE = "GLOB '*-????????-[1-9]*'"  # a prefilter for `coordination.pools.names`
+_END_OF_SLICE = "SELECT seq FROM jobs WHERE seq > ? ORDER BY seq LIMIT 1 OFFSET ?"
+# The history names only the first node of a gang. The others are on record for the newest attempt, and for an earlier
+# attempt if their logs were stored. An attempt without an end is still in progress, or its history was trimmed.
+_ALLOCATIONS = f"""
+WITH attempts AS MATERIALIZED (
+    SELECT j.seq, h.attempt, h.worker, min(h.at_ms) AS from_ms, max(h.n) AS n
+    FROM jobs j CROSS JOIN history h ON h.seq = j.seq
+    WHERE j.seq > :after AND j.seq <= :last AND j.attempt > 0 AND coalesce(j.finished_ms, :now) >= :since
+        AND h.state IN ('claimed', 'running')
+        AND (h.worker {_POOL_NODE} OR EXISTS (SELECT 1 FROM members m WHERE m.seq = j.seq))
+    GROUP BY j.seq, h.attempt
+), others AS (
+    SELECT seq, attempt, worker FROM members WHERE seq > :after AND seq <= :last AND rank > 0
+    UNION SELECT seq, attempt, worker FROM stored_logs WHERE seq > :after AND seq <= :last AND rank > 0
+), placed AS (
+    SELECT seq, worker, from_ms, n FROM attempts
+    UNION ALL SELECT seq, o.worker, from_ms, n FROM others o JOIN attempts USING (seq, attempt)
+)
+SELECT p.worker, p.from_ms, coalesce(e.at_ms, :now), j.id, {USER}, j.grp, j.kind, s.requires
+FROM placed p CROSS JOIN jobs j ON j.seq = p.seq CROSS JOIN shapes s ON s.shape = j.shape
+LEFT JOIN history e ON e.seq = p.seq AND e.n = p.n + 1
+WHERE e.at_ms IS NOT NULL OR p.n = j.moves"""  # noqa: S608 - constants
+_CLAIMS = "SELECT worker, claimed FROM json_each(?) CROSS JOIN workers ON worker = value"
+_DESCRIBED = "SELECT json_extract(CAST(spec AS TEXT), '$.name') FROM jobs WHERE id = ?"
 
 
 class Cost(TypedDict):
@@ -88,7 +115,7 @@ async def costs(request: web.Request) -> Json[CostReport]:
     since_ms = until_ms - days * 24 * HOUR_MS
     machines, warnings = await _machines(dispatcher, since_ms, until_ms)
     new = [name for name, machine in machines.items() if machine.requested_ms >= since_ms]
-    claims = await dispatcher.ask(lambda reader: allocations.claims(reader, new))
+    claims = await dispatcher.ask(lambda reader: count_claims(reader, new))
     held = await _allocations(dispatcher, machines, since_ms, until_ms)
     body = await asyncio.to_thread(
         lambda: _page(divide(machines.values(), held, by=by, since_ms=since_ms, until_ms=until_ms), by, limit)
@@ -117,7 +144,7 @@ async def _machines(dispatcher: Dispatcher, since_ms: int, until_ms: int) -> tup
 
 async def _allocations(dispatcher: Dispatcher, machines: Mapping[str, Machine], since_ms: int, now_ms: int) -> Held:
     def read(after: int, reader: QueueReader) -> tuple[list[Allocation], int | None]:
-        return allocations.read_slice(reader, machines, after=after, since_ms=since_ms, now_ms=now_ms)
+        return read_slice(reader, machines, after=after, since_ms=since_ms, now_ms=now_ms)
 
     held, after = defaultdict(list), 0 if machines else None
     while after is not None:
@@ -148,7 +175,7 @@ def _rounded(amount: Amount) -> Cost:
 
 def _add_names(rows: list[CostOf], reader: QueueReader) -> None:
     for row in rows:
-        row["name"] = allocations.name_of(reader, row["of"] or "")
+        row["name"] = name_of(reader, row["of"] or "")
 
 
 def _missing_attempts(claims: Mapping[str, int], held: Held) -> list[str]:
@@ -159,3 +186,33 @@ def _missing_attempts(claims: Mapping[str, int], held: Held) -> list[str]:
         f"the records lack {count(missing, 'attempt')} on these machines, usually because finished jobs were deleted; "
         "that time counts as idle, or for other jobs on the same machine"
     ]
+
+
+def read_slice(
+    reader: QueueReader, nodes: Container[str], *, after: int, since_ms: int, now_ms: int
+) -> tuple[list[Allocation], int | None]:
+    """Reads when attempts held the resources of pool nodes, for `coordination.pools.costs`.
+
+    There is no index by node, because it would slow down every claim. The jobs are read in slices instead, so that
+    other reads can run in between.
+
+    The allocations on these pool nodes of the jobs that follow number `after` and had not finished before `since_ms`.
+    Also returns the `after` of the next slice, if there may be one.
+    """
+    end = reader.query(_END_OF_SLICE, (after, SLICE - 1))
+    last = end[0][0] if end else None
+    rows = reader.query(_ALLOCATIONS, {"after": after, "last": last or _LAST, "since": since_ms, "now": now_ms})
+    return [Allocation._make(row) for row in rows if row[0] in nodes], last
+
+
+def count_claims(reader: QueueReader, nodes: Collection[str]) -> dict[str, int]:
+    """How many attempts each node has had, including those of deleted jobs."""
+    return dict(reader.query(_CLAIMS, (json.dumps(list(nodes)),)))
+
+
+def name_of(reader: QueueReader, id: str) -> str | None:
+    """The name of a job or an array, if it has one."""
+    rows = reader.query(_DESCRIBED, (id,))
+    array = None if rows else reader.array_row(id)
+    name: str | None = rows[0][0] if rows else array["name"] if array else None
+    return name

@@ -5,7 +5,7 @@ the attempt's lease. The job's record then says whether the service is ready, an
 
     node.py                 what services add to a node: the loop and the routes
     loop.py                 on the leader, one probing task for each running service
-    routes.py               /services/{name}, and /peer/ready ── readiness.py (the probe, on the service's node)
+    routes.py               /services/{name}, and /peer/ready (the probe, on the service's node)
     commands.py             p2pctl jobs port-forward, for a service or any other job
        └── forward.py       follows a service to the node on which it is ready
 

@@ -14,7 +14,6 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from p2p.features.interactive.in_job import ssh_modes
 from p2p.features.interactive.protocol import Terminal
 from p2p.runner.linux.processes import initial_environment, signal_group
 from p2p.system.exit_codes import of_failed_start
@@ -22,6 +21,9 @@ from p2p.worker.steps import pipes, processes
 
 _TERMINFO = ("/etc/terminfo", "/lib/terminfo", "/usr/share/terminfo", "/usr/lib/terminfo")
 _NO_LOGIN = ("nologin", "false")
+_INPUT, _OUTPUT, _LOCAL, _INPUT_SPEED, _OUTPUT_SPEED, _CHARACTERS = 0, 1, 3, 4, 5, 6  # the fields of `tcgetattr`
+_DISABLED = 255  # a control character that is turned off, which is 0 on Linux
+IUTF8 = 0o40000  # `termios` has it only from Python 3.13
 
 
 class NotStarted(Exception):
@@ -52,7 +54,7 @@ class Process:
             try:
                 streams = self._open_terminal(terminal, ours, theirs) if terminal else self._open_pipes(ours, theirs)
                 if modes:  # before the command can read or change them
-                    ssh_modes.apply(modes, streams[0])
+                    _apply_modes(modes, streams[0])
                 self.pid = processes.start(argv, env, None, streams, terminal=self.has_terminal)
             except OSError as error:
                 raise NotStarted(argv[0], error) from None
@@ -71,7 +73,7 @@ class Process:
         ours.callback(os.close, self._input)
         self.resize(terminal.rows, terminal.columns)
         modes = termios.tcgetattr(side)
-        modes[0] |= ssh_modes.IUTF8  # Backspace then erases a whole character
+        modes[0] |= IUTF8  # Backspace then erases a whole character
         termios.tcsetattr(side, termios.TCSANOW, modes)
         return side, side, side
 
@@ -151,3 +153,38 @@ def _known(name: str) -> str:
     if name.isprintable() and "/" not in name and any(Path(top, name[:1], name).is_file() for top in _TERMINFO):
         return name
     return "xterm-256color"
+
+
+def _opcodes(first: int, names: str) -> dict[int, int]:
+    """Consecutive opcodes with their constants, without those that Linux lacks."""
+    return {code: getattr(termios, name) for code, name in enumerate(names.split(), first) if hasattr(termios, name)}
+
+
+_CONTROLS = _opcodes(
+    1,
+    "VINTR VQUIT VERASE VKILL VEOF VEOL VEOL2 VSTART VSTOP VSUSP VDSUSP VREPRINT VWERASE VLNEXT VFLUSH VSWTCH VSTATUS "
+    "VDISCARD",
+)
+_FLAGS = {
+    _INPUT: _opcodes(30, "IGNPAR PARMRK INPCK ISTRIP INLCR IGNCR ICRNL IUCLC IXON IXANY IXOFF IMAXBEL") | {42: IUTF8},
+    _LOCAL: _opcodes(50, "ISIG ICANON XCASE ECHO ECHOE ECHOK ECHONL NOFLSH TOSTOP IEXTEN ECHOCTL ECHOKE PENDIN"),
+    _OUTPUT: _opcodes(70, "OPOST OLCUC ONLCR OCRNL ONOCR ONLRET"),
+}
+_SPEEDS = {128: _INPUT_SPEED, 129: _OUTPUT_SPEED}
+
+
+def _apply_modes(modes: Mapping[int, int], terminal: int) -> None:
+    """Applies the terminal modes that an ssh client sends (RFC 4254, section 8) to a pty.
+
+    Character size and parity are left out, because a pty does not have them.
+    """
+    attributes = termios.tcgetattr(terminal)
+    for code, value in modes.items():
+        if code in _CONTROLS:
+            attributes[_CHARACTERS][_CONTROLS[code]] = value if value < _DISABLED else 0
+        elif code in _SPEEDS and value:  # speed 0 would hang up
+            attributes[_SPEEDS[code]] = getattr(termios, f"B{value}", termios.B38400)
+        for field, bits in _FLAGS.items():
+            if code in bits:
+                attributes[field] = attributes[field] | bits[code] if value else attributes[field] & ~bits[code]
+    termios.tcsetattr(terminal, termios.TCSANOW, attributes)

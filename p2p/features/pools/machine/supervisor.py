@@ -16,13 +16,15 @@ import sys
 import threading
 import time
 from collections import deque
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from p2p.access import join_script
 from p2p.deploy.onhost import node_client
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.processes import lock_holder, runner_pid, send_signal
 from p2p.deploy.onhost.protocol import JsonObject, OrderError
-from p2p.features.pools.machine import node_files, release_cache, start_report
+from p2p.features.pools.machine import node_files, release_cache
 from p2p.features.pools.machine.install import PLAN, STOP_SIGNALS
 from p2p.runner.linux import processes
 from p2p.startup.respawn import CLUSTER_LOST, Rule, Supervisor, rotate
@@ -30,6 +32,8 @@ from p2p.startup.respawn import CLUSTER_LOST, Rule, Supervisor, rotate
 RULE = Rule(pause_seconds=lambda exits: exits - 1, max_exits=5)
 POLL_SECONDS, CHORE_SECONDS = 0.1, 600.0
 READY_SECONDS, RUNNER_SECONDS, KILL_SECONDS, ON_LOST_SECONDS = 180.0, 10.0, 10.0, 600.0
+KEPT_LINES = 20
+FLUSH_SECONDS = 5.0
 
 
 class MachineSupervisor(Supervisor):
@@ -130,33 +134,31 @@ def main(folder: Path) -> int:
     except (OrderError, OSError) as error:
         sys.stderr.write(f"error: {folder.name}: {error}\n")
         _delete(folder)
-        start_report.failure(plan, f"its node cannot be configured: {error}")
+        _report_failure(plan, f"its node cannot be configured: {error}")
         return 2
     with reservation:
-        start_report.step(plan, "starting its node")
+        _report_step(plan, "starting its node")
         return _in_foreground(host, plan) if plan["options"]["foreground"] else _in_background(host, plan)
 
 
 def _in_foreground(host: LocalHost, plan: JsonObject) -> int:
     """The cluster rejects the report of a node that has joined."""
     supervisor = MachineSupervisor(host, plan["on_lost"], None)
-    with start_report.last_errors() as lines:
+    with _last_errors() as lines:
         check = threading.Timer(READY_SECONDS, _report_unless_ready, (host, plan, lines))
         check.daemon = True
         check.start()
         code = supervisor.run()
         check.cancel()
     if code not in (0, CLUSTER_LOST) and not supervisor.stopping:
-        start_report.failure(plan, f"its node exited with code {code}", lines)
+        _report_failure(plan, f"its node exited with code {code}", lines)
     return code
 
 
 def _report_unless_ready(host: LocalHost, plan: JsonObject, lines: deque[str]) -> None:
     ready = node_client.readiness(host)
     if not ready["ready"] and ready["reason"] != "draining":
-        start_report.failure(
-            plan, f"its node was not ready within {READY_SECONDS:g} s: {ready['reason']}", lines.copy()
-        )
+        _report_failure(plan, f"its node was not ready within {READY_SECONDS:g} s: {ready['reason']}", lines.copy())
 
 
 def _in_background(host: LocalHost, plan: JsonObject) -> int:
@@ -173,9 +175,9 @@ def _in_background(host: LocalHost, plan: JsonObject) -> int:
     if problem := _wait_until_joined(host, child):
         lines = []
         with contextlib.suppress(OSError):
-            lines = log.read_text(errors="replace").splitlines(keepends=True)[-start_report.KEPT_LINES :]
+            lines = log.read_text(errors="replace").splitlines(keepends=True)[-KEPT_LINES:]
         sys.stderr.writelines([*lines, f"error: {host.node_id}: {problem}\n"])
-        start_report.failure(plan, problem, lines)
+        _report_failure(plan, problem, lines)
         return 1
     sys.stdout.write(f"{host.node_id} has joined; its supervisor is process {child}, and its log is {log}\n")
     return 0
@@ -209,6 +211,40 @@ def _delete(folder: Path) -> None:
     if folder.exists():
         with contextlib.suppress(OSError):  # the disk may be full
             sys.stderr.write(f"warning: some files in {folder} cannot be deleted\n")
+
+
+def _report_step(plan: JsonObject, text: str) -> None:
+    if "report_to" in plan:  # the join script of an earlier release does not report
+        join_script.Reporter(*plan["report_to"]).step(text)
+
+
+def _report_failure(plan: JsonObject, problem: str, output: Iterable[str] = ()) -> None:
+    """Tells the cluster why a pool's node did not start, with the end of its output."""
+    if "report_to" in plan:
+        join_script.Reporter(*plan["report_to"]).failure(problem, "".join(output))
+
+
+@contextlib.contextmanager
+def _last_errors() -> Iterator[deque[str]]:
+    """Keeps the last lines that this process and its children write to stderr, and passes all of them on."""
+    lines, original, (source, sink) = deque[str](maxlen=KEPT_LINES), os.dup(2), os.pipe()
+
+    def copy() -> None:
+        with os.fdopen(source, "rb") as pipe:
+            for line in pipe:
+                lines.append(line.decode(errors="replace"))
+                with contextlib.suppress(OSError):  # a full disk or a closed terminal must not block the node
+                    os.write(original, line)
+
+    copier = threading.Thread(target=copy, daemon=True)
+    copier.start()
+    os.dup2(sink, 2)
+    os.close(sink)
+    try:
+        yield lines
+    finally:
+        os.dup2(original, 2)
+        copier.join(FLUSH_SECONDS)
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ import pytest
 from coordination.pools.names import label_of, machine_name
 from coordination.queue import commands as c
 from coordination.reads.reader import QueueReader
-from p2p.features.pools import allocations
+from p2p.features.pools import cost_routes
 from tests.unit.coordination.drive import T0, Queue, connection, new_job
 
 A, B, OTHER = (machine_name("p", label_of("cluster"), number) for number in (1, 20, 3))
@@ -24,7 +24,7 @@ class Stored(Queue):
     def held(self, since: int = 0) -> list[tuple[str, str, int, int]]:
         found, after = [], 0
         while after is not None:
-            more, after = allocations.read_slice(self.reader, {A, B}, after=after, since_ms=T0 + since, now_ms=self.now)
+            more, after = cost_routes.read_slice(self.reader, {A, B}, after=after, since_ms=T0 + since, now_ms=self.now)
             found += more
         return sorted((one.job, one.node, one.from_ms - T0, one.to_ms - T0) for one in found)
 
@@ -54,7 +54,7 @@ def test_each_attempt_on_a_pool_node_lasts_from_its_claim_to_its_end_or_until_no
 def test_slices_cover_every_job_that_had_not_finished_before_the_period(
     queue: Stored, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(allocations, "SLICE", 2)
+    monkeypatch.setattr(cost_routes, "SLICE", 2)
     queue.submit(new_job("a", array="1-6"))
     for n in range(1, 7):
         queue.claim(f"a.{n}", worker=A)
@@ -86,13 +86,13 @@ def test_attempts_that_a_long_history_has_lost_are_omitted_but_still_counted(que
         queue.wake()
     assert {end - start for _, _, start, end in queue.held()} == {1}
     assert len(queue.held()) < 80
-    assert allocations.claims(queue.reader, [A, B]) == {A: 80}
+    assert cost_routes.count_claims(queue.reader, [A, B]) == {A: 80}
 
 
 def test_allocation_has_the_user_and_jobs_and_arrays_have_names(queue: Stored) -> None:
     spec = b'{"command":["true"],"user":"ann","name":"train"}'
     queue.submit(new_job("j", spec=spec, group="vision"), new_job("a", array="1-2", spec=spec))
     queue.claim("j", worker=A)
-    [one], _ = allocations.read_slice(queue.reader, {A}, after=0, since_ms=0, now_ms=queue.now)
+    [one], _ = cost_routes.read_slice(queue.reader, {A}, after=0, since_ms=0, now_ms=queue.now)
     assert (one.user, one.group, one.kind) == ("ann", "vision", "command")
-    assert [allocations.name_of(queue.reader, id) for id in ("j", "a", "gone")] == ["train", "train", None]
+    assert [cost_routes.name_of(queue.reader, id) for id in ("j", "a", "gone")] == ["train", "train", None]
