@@ -24,9 +24,8 @@ from p2p.worker.agent.dispatcher_client import NO_ANSWER
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.hangs import probes, samples
 from p2p.worker.hangs.activity import Activity
-from p2p.worker.hangs.inquiry import Inquiry
+from p2p.worker.hangs.inquiry import LEAST_SECONDS, Inquiry, Rhythm
 from p2p.worker.hangs.output import Output, point_of
-from p2p.worker.hangs.rhythm import LEAST_SECONDS, Rhythm
 from p2p.worker.hangs.verdict import Finding
 from p2p.worker.inspection.processes import members
 from p2p.worker.local_job import Key, LocalJob

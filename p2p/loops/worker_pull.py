@@ -31,11 +31,10 @@ from p2p.worker import folder_paths, gang_interface, image_layout
 from p2p.worker.agent import resuming
 from p2p.worker.agent.attempt_notes import AttemptNotes
 from p2p.worker.agent.attempt_results import ResultOutbox
-from p2p.worker.agent.capacity import CapacityReporter, Site
+from p2p.worker.agent.capacity import CapacityReporter, Exits, Site
 from p2p.worker.agent.checkpoints import Checkpoints
 from p2p.worker.agent.confinement_watch import ConfinementWatch
 from p2p.worker.agent.dispatcher_client import NO_ANSWER, DispatcherClient
-from p2p.worker.agent.exits import Exits
 from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.agent.gpu_faults import GpuFaults, with_cause
 from p2p.worker.agent.heartbeats import Heartbeats

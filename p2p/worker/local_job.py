@@ -149,7 +149,7 @@ class Outcome:
     outputs: bytes | None = None  # set once its outputs are stored; empty if there are none
     project: Outputs | None = None  # the tree that is published beside them (docs/internals/files.md)
     saved: bytes | None = None  # its last $P2P_CHECKPOINT_DIR, while some voter predates snapshots
-    yields_place: bool = False  # no retry will claim its resources, so the next job may have them; see `exits`
+    yields_place: bool = False  # no retry will claim its resources, so the next job may have them; see `Exits`
     storage_failure: str = ""  # why it fails although its process succeeded
     known_failure: tuple[str, str] | None = None  # a last line of stderr, and the cause to report in place of it
     restore_warnings: list[JobWarning] = field(default_factory=list)  # recorded before its process starts

@@ -9,9 +9,11 @@ import asyncio
 import logging
 import os
 import time
+from collections import deque
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import pairwise
 
 from coordination.errors import Refused
 from coordination.leader.attempt_notes import WorkerNote
@@ -23,7 +25,6 @@ from p2p.worker.allocations import Allocations
 from p2p.worker.folder_layout import CHECKPOINT_FILE
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.reports import progress_log, report_file
-from p2p.worker.reports.first_work import WATCH_SECONDS, FirstWork
 from p2p.worker.resume_check.checks import ResumeChecks
 
 log = logging.getLogger(__name__)
@@ -33,6 +34,10 @@ LONG_SECONDS = 60.0  # a first attempt has notes from this age
 SOON_SECONDS = 2.0  # or from this one, if it has declared outputs or fails
 OUTPUT = ("stdout", "stderr", progress_log.PROGRESS, report_file.REPORTS)
 UNSEEN_ENDS = ("machine_restarted", "runner_lost")  # the runner noticed these exits only later
+STEADY = 4  # consecutive outputs at similar intervals
+JITTER_SECONDS = 0.5
+LONGEST_SECONDS = 600.0  # after a longer silence, the program has probably been working without output
+WATCH_SECONDS = 3_600.0
 
 
 @dataclass(slots=True)
@@ -189,3 +194,33 @@ def _written(job: LocalJob, names: Iterable[str]) -> list[tuple[int, int]]:
                 if (status := os.lstat(f"{job.directory}/{name}")).st_size:
                     found.append((status.st_mtime_ns // 1_000_000, status.st_size))
     return found
+
+
+@dataclass(slots=True)
+class FirstWork:
+    """When a program began to work, judged by the times at which its output grew. Pure, in seconds.
+
+    The first output is often a banner or a warning, after which the program loads its data. Work begins with the first
+    steady output, and one interval before it, because a line reports a step that is done.
+    """
+
+    started: float
+    is_settled: bool = False
+    at: float | None = None
+    _first: list[float] = field(default_factory=list)
+    _newest: deque[float] = field(default_factory=lambda: deque(maxlen=STEADY))
+
+    def note_output(self, now: float) -> None:
+        self._first = [*self._first, now][:2]
+        self._newest.append(now)
+        gaps = [later - earlier for earlier, later in pairwise(self._newest)]
+        if len(self._newest) == STEADY and max(gaps) <= 2 * min(gaps) + JITTER_SECONDS:
+            self._settle(self._newest[0] - min(gaps))
+
+    def give_up(self) -> None:
+        """There will be no steady output, so the first two count. A single one may be the program's result."""
+        self._settle(2 * self._first[0] - self._first[1] if len(self._first) == 2 else None)
+
+    def _settle(self, at: float | None) -> None:
+        self.is_settled = True
+        self.at = None if at is None or at - self.started > LONGEST_SECONDS else max(at, self.started)

@@ -398,5 +398,5 @@ def _last_output(job: LocalJob) -> str:
 
 
 def _has_merged_output(job: LocalJob) -> bool:
-    """Whether this is a batch script whose stderr goes to its stdout (see `p2p.features.slurm.in_job.script`)."""
+    """Whether this is a batch script whose stderr goes to its stdout (see `p2p.features.slurm.in_job.batch`)."""
     return job.spec.slurm is not None and not read_end(job.folder / "stderr", 1)

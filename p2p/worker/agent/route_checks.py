@@ -7,16 +7,28 @@ from the ports of gangs. So the node listens on one of those ports until the lea
 from __future__ import annotations
 
 import asyncio
+import hmac
 import logging
+import os
 import secrets
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from ipaddress import ip_address
 
-from coordination.leader.route_checks import MOST_ADDRESSES, Listener, Probe
+from coordination.leader.route_checks import MOST_ADDRESSES, Listener, Probe, ProbeResult
 from p2p.system.tasks import cancel_all, spawn
-from p2p.worker import gang_interface, route_probe
+from p2p.worker import gang_interface
 from p2p.worker.agent import gang_ports
 from p2p.worker.agent.dispatcher_client import NO_ANSWER, DispatcherClient
 
 log = logging.getLogger(__name__)
+PROBE_SECONDS = 3.0
+OTHERS_SECONDS = 0.1  # for the less preferred addresses, once one has worked
+MOST_CONNECTIONS = 256
+NONCE_BYTES, PROOF_BYTES = 16, 32
+OTHER_MACHINE = "another machine has that address"
+TRANSLATED = "only through NAT, which Gloo and NCCL cannot use"
 
 
 class RouteChecks:
@@ -41,7 +53,7 @@ class RouteChecks:
         tasks: set[asyncio.Task[None]] = set()
         with gang_ports.one_port(self._host if self._only_host else "") as bound:
             listener = Listener(bound.getsockname()[1], secrets.token_bytes(32), addresses)
-            async with route_probe.answering(bound, listener.key):
+            async with answering(bound, listener.key):
                 try:
                     while (probes := await self._dispatcher.next_probes(self._node, listener)) is not None:
                         if probes:
@@ -51,7 +63,7 @@ class RouteChecks:
 
     async def _measure(self, probes: list[Probe]) -> None:
         """Reports results as they come, so that no gang waits for the timeout of a route that it does not need."""
-        left = {asyncio.ensure_future(route_probe.probe(probe)) for probe in probes}
+        left = {asyncio.ensure_future(probe(target)) for target in probes}
         try:
             while left:
                 done, left = await asyncio.wait(left, return_when=asyncio.FIRST_COMPLETED)
@@ -60,3 +72,85 @@ class RouteChecks:
             log.info("the results of a test of routes were not delivered: %s", error)
         finally:
             await cancel_all(left)
+
+
+async def probe(target: Probe) -> ProbeResult:
+    """Tests whether this node can connect to another as the members of a gang do.
+
+    Two sites may use the same private addresses, so a connection alone proves nothing. The prober sends random bytes,
+    and the listener signs them with a key that the leader has passed on. Nothing else is sent in either direction.
+
+    The listener also signs the address at which it was reached. Gloo and NCCL tell their peers the addresses of their
+    own interfaces, so they cannot use a route on which NAT changes the destination.
+
+    Tries all addresses of the target concurrently.
+    """
+    addresses = target.listener.addresses
+    tries = [asyncio.ensure_future(_why_not(address, target.listener)) for address in addresses]
+    try:
+        for one in tries:
+            if not await one:
+                await asyncio.wait(tries, timeout=OTHERS_SECONDS)
+                break
+        problems = {address: one.result() for address, one in zip(addresses, tries, strict=True) if one.done()}
+    finally:
+        await cancel_all(tries)
+    if working := tuple(address for address, problem in problems.items() if not problem):
+        return ProbeResult(target.node, working)
+    return ProbeResult(target.node, (), ", ".join(f"{address}: {why}" for address, why in list(problems.items())[:2]))
+
+
+async def _why_not(address: str, listener: Listener) -> str:
+    nonce = secrets.token_bytes(NONCE_BYTES)
+    try:
+        async with asyncio.timeout(PROBE_SECONDS):
+            reader, writer = await asyncio.open_connection(address, listener.port)
+            try:
+                writer.write(nonce)
+                answer = await reader.readexactly(2 * PROOF_BYTES)
+            finally:
+                writer.transport.abort()
+    except TimeoutError:
+        return "no response"
+    except asyncio.IncompleteReadError:
+        return OTHER_MACHINE
+    except (socket.gaierror, ValueError):
+        return "the name does not resolve"
+    except OSError as error:
+        return os.strerror(error.errno).lower() if error.errno else "no connection"
+    expected = _proof(listener.key, nonce, writer.get_extra_info("peername")[0])
+    if not hmac.compare_digest(answer[:PROOF_BYTES], expected[:PROOF_BYTES]):
+        return OTHER_MACHINE
+    return "" if answer == expected else TRANSLATED
+
+
+@asynccontextmanager
+async def answering(bound: socket.socket, key: bytes) -> AsyncIterator[None]:
+    """Answers probes on this socket, and closes it at the end."""
+    tasks: set[asyncio.Task[None]] = set()
+
+    def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if len(tasks) < MOST_CONNECTIONS:
+            spawn(tasks, _answer(reader, writer, key)).add_done_callback(lambda _: writer.close())
+        else:
+            writer.close()
+
+    server = await asyncio.start_server(accept, sock=bound, backlog=MOST_CONNECTIONS)
+    try:
+        yield
+    finally:
+        server.close()
+        await cancel_all(tasks)
+
+
+async def _answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, key: bytes) -> None:
+    with suppress(OSError, asyncio.IncompleteReadError):
+        async with asyncio.timeout(PROBE_SECONDS):
+            writer.write(_proof(key, await reader.readexactly(NONCE_BYTES), writer.get_extra_info("sockname")[0]))
+            await reader.read(1)  # the side that closes first would keep the port in TIME_WAIT
+
+
+def _proof(key: bytes, nonce: bytes, address: str) -> bytes:
+    parsed = ip_address(address)
+    packed = (getattr(parsed, "ipv4_mapped", None) or parsed).packed
+    return hmac.digest(key, nonce, "sha256") + hmac.digest(key, nonce + packed, "sha256")

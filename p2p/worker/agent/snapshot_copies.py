@@ -9,20 +9,22 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
+from hashlib import blake2b
 from typing import NamedTuple
 
+from coordination.errors import OutcomeUnknown, Refused
 from coordination.job_warnings import first_of
 from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
 from coordination.queue.tables.files import Saved
 from coordination.queue.tables.snapshots import Snapshot
-from p2p.filestore.copy_targets import Copies
+from p2p.filestore.copy_targets import Copies, transience
 from p2p.filestore.node_files import NodeFiles
 from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable
 from p2p.transfer.tree import Tree
-from p2p.worker.agent import copy_places
 from p2p.worker.agent.own_copies import OwnCopies
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.watcher import Taken, Watcher
@@ -30,6 +32,7 @@ from p2p.worker.snapshots.watcher import Taken, Watcher
 OFFERED = 4  # snapshots of a gang's member, among which the leader looks for one that all members share
 SMALL_BYTES = 16 << 20
 SHRINK_SECONDS = 0.5  # between two checks for saves that need not be sent any more
+SHARDS_PER_NODE = 2
 
 
 class Withdrawn(Unavailable):
@@ -172,7 +175,7 @@ class SnapshotCopies:
 
     async def _copy(self, root: str, copies: int) -> Copies:
         return await self._files.replicate(
-            root, copies, near=await copy_places.near(self._files, self._job, self.nodes), of=[self._job.key]
+            root, copies, near=await copy_places(self._files, self._job, self.nodes), of=[self._job.key]
         )
 
     def offer(self, now: float) -> SnapshotOffer:
@@ -211,3 +214,38 @@ class SnapshotCopies:
         old = self._made if is_over and self._job.nodes == 1 else self._made - self.in_use()
         self._made = self._made - old
         self._made |= await self._files.old.discard(old, self.nodes)
+
+
+async def copy_places(files: NodeFiles, job: LocalJob, previous: Collection[str]) -> list[str]:
+    """Chooses the node that gets the copy of an attempt's snapshots, so that few bytes are sent now and at a restore.
+
+    A node that has the previous snapshot has most of the next one. Otherwise a gang's member prefers a node outside the
+    gang: that node may replace a lost member, and its copy survives the loss of any member. It takes the copies of at
+    most `SHARDS_PER_NODE` members, because they share its link. The other members use the next member's node.
+
+    For `NodeFiles.replicate`. `previous` are the nodes that have the attempt's previous snapshot.
+    """
+    risks = files.peers.staying()
+    if warm := [node for node in previous if node != files.node and node in risks]:
+        return warm
+    members = (member for snapshot in job.spec.snapshots[:1] for member in snapshot["members"])
+    for root in (member["root"] for member in members if member["rank"] == job.rank):
+        with suppress(Refused, OutcomeUnknown):
+            holders = (await files.leader.holders([root])).get(root, ())
+            warm = [node for node in holders if node != files.node and node in risks]
+    if job.nodes == 1:
+        return warm
+    hosts = job.spec.gang["members"] if job.spec.gang else [member["worker"] for member in job.spec.members]
+    ranked = _ranked(job.id, job.rank, hosts, risks)
+    return [node for node in ranked if node in warm][:1] or ranked[:1]
+
+
+def _ranked(job: str, rank: int, hosts: Sequence[str], risks: Mapping[str, int]) -> list[str]:
+    """The nodes for a member's copy, the best first. All members order the nodes outside the gang alike."""
+
+    def order(node: str) -> tuple[int, bytes]:
+        return transience(risks[node]), blake2b(f"{job} {node}".encode(), digest_size=8).digest()
+
+    outside, mine = sorted(risks.keys() - set(hosts), key=order), rank // SHARDS_PER_NODE
+    fellows = [node for node in (*hosts[rank + 1 :], *hosts[:rank]) if node in risks]
+    return [*outside[mine:], *fellows, *outside[:mine]]

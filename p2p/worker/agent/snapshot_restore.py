@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import sys
+import time
 from collections.abc import Collection, Iterator, Mapping, Set
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -14,17 +16,20 @@ from typing import NamedTuple
 import msgpack
 
 from coordination import job_warnings
+from coordination.errors import OutcomeUnknown, Refused
 from coordination.job_warnings import JobWarning
+from p2p.filestore.fetches import AGAIN_SECONDS, PATIENCE_SECONDS
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing
 from p2p.system.job_user import acting
 from p2p.transfer.download import Unavailable
 from p2p.transfer.project_manifest import ABOVE
-from p2p.transfer.tree import BadTree
-from p2p.worker.agent import member_trees, own_restore
-from p2p.worker.folder_scan import read_manifest
+from p2p.transfer.tree import BadTree, Tree
+from p2p.worker.agent import member_trees
+from p2p.worker.folder_scan import Stamp, read_manifest
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.activity import Borrowed
+from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Place, Places, plain_path, user_path
 from p2p.worker.snapshots.restore import Contents, Restore, checkpoint_contents, contents_of
 
@@ -58,7 +63,7 @@ async def restore(files: NodeFiles, job: LocalJob, others: Collection[LocalJob])
         own = None
         try:
             if job.nodes > 1 and job.spec.restore == "own" and not source.is_checkpoint:
-                of_gang = await own_restore.paths_in(files, source.roots.values())
+                of_gang = await paths_in(files, source.roots.values())
                 own = _Source({rank: root for rank, root in source.roots.items() if rank == job.rank}, of_gang=of_gang)
             contents, warnings = await _bring(files, job, own or source, others)
         except (Unavailable, Missing, BadTree) as error:
@@ -113,7 +118,7 @@ def _lay_out(
     in_use = [place for other in others for place in Places(other).declared]
     writer = Restore(places, files.store, job.folder.name, files.room)
     if source.of_gang is not None:
-        writer = own_restore.OwnRestore(places, files.store, job.folder.name, files.room)
+        writer = OwnRestore(places, files.store, job.folder.name, files.room)
         writer.of_gang = source.of_gang
     with ExitStack() as stack:
         trees = {rank: stack.enter_context(files.store.using(root)) for rank, root in source.roots.items()}
@@ -173,3 +178,41 @@ def read_borrowed(job: LocalJob) -> Borrowed:
     with suppress(ValueError, TypeError), acting(job.user):
         return dict(read_manifest(job.folder / BORROWED_FILE, sys.maxsize))
     return {}
+
+
+async def paths_in(files: NodeFiles, roots: Collection[str]) -> set[bytes]:
+    """The paths in these trees, with their directories. Waits for nodes that are away as long as a download does.
+    Raises Unavailable."""
+    until = time.monotonic() + PATIENCE_SECONDS
+    while True:
+        try:
+            if not all(map((await files.leader.holders(list(roots))).get, roots)):
+                raise Unavailable("no node has the files of one of its ranks")
+            return _with_directories([await files.listed_anywhere(root) for root in roots])
+        except (Unavailable, Refused, OutcomeUnknown) as error:
+            if time.monotonic() >= until:
+                raise Unavailable(str(error)) from None
+        await asyncio.sleep(AGAIN_SECONDS)
+
+
+def _with_directories(trees: Collection[Tree]) -> set[bytes]:
+    paths = found = {entry.path for tree in trees for entry in tree.entries}
+    while found := set(map(parent_of, found)) - paths:
+        paths |= found
+    return paths
+
+
+class OwnRestore(Restore):
+    """Restores a gang's member from its own snapshot alone, for a job with ``restore: own``.
+
+    The member still reads the lists of the other members' trees. That shows whether the whole gang can use this
+    snapshot, and which files are not the member's to delete: the uploaded ones, for example, are only in the snapshot
+    of rank 0.
+
+    Leaves the files of other members as they are, whether they exist here or not.
+    """
+
+    of_gang: Set[bytes] = frozenset()
+
+    def _is_restored(self, path: bytes, stamp: Stamp, contents: Contents) -> bool:
+        return (path in self.of_gang and path not in contents.own) or super()._is_restored(path, stamp, contents)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2p.worker.reports.first_work import FirstWork
+from p2p.worker.agent.attempt_notes import FirstWork
 from p2p.worker.reports.pace import Pace
 
 

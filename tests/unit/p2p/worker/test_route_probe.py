@@ -8,22 +8,21 @@ import socket
 import pytest
 
 from coordination.leader.route_checks import Listener, Probe
-from p2p.worker import route_probe
-from p2p.worker.agent import gang_ports
+from p2p.worker.agent import gang_ports, route_checks
 from tests.support.patience import HUNG
 
 
 @pytest.fixture
 async def port(monkeypatch):
     """A node with the key b"key" answers at this port of 127.0.0.1."""
-    monkeypatch.setattr(route_probe, "PROBE_SECONDS", HUNG)
+    monkeypatch.setattr(route_checks, "PROBE_SECONDS", HUNG)
     with gang_ports.one_port("127.0.0.1") as bound:
-        async with route_probe.answering(bound, b"key"):
+        async with route_checks.answering(bound, b"key"):
             yield bound.getsockname()[1]
 
 
 async def probe(port, *addresses, key=b"key"):
-    return (await route_probe.probe(Probe("n", Listener(port, key, addresses))))[1:]
+    return (await route_checks.probe(Probe("n", Listener(port, key, addresses))))[1:]
 
 
 async def test_second_address_is_used_if_the_first_fails(port):
@@ -34,7 +33,7 @@ async def test_second_address_is_used_if_the_first_fails(port):
 
 
 async def test_other_node_at_the_same_address_and_port_is_not_a_route(port):
-    assert await probe(port, "127.0.0.1", key=b"other") == ((), f"127.0.0.1: {route_probe.OTHER_MACHINE}")
+    assert await probe(port, "127.0.0.1", key=b"other") == ((), f"127.0.0.1: {route_checks.OTHER_MACHINE}")
 
 
 async def test_translated_address_is_not_a_route_and_only_random_bytes_are_sent(port):
@@ -44,10 +43,10 @@ async def test_translated_address_is_not_a_route_and_only_random_bytes_are_sent(
         inner_reader, inner_writer = await asyncio.open_connection("127.0.0.1", port)
         sent.append(await reader.read(1_000))
         inner_writer.write(sent[0])
-        writer.write(await inner_reader.readexactly(2 * route_probe.PROOF_BYTES))
+        writer.write(await inner_reader.readexactly(2 * route_checks.PROOF_BYTES))
         writer.close()
         inner_writer.close()
 
     async with await asyncio.start_server(forward, "127.0.0.2", port):
-        assert await probe(port, "127.0.0.2") == ((), f"127.0.0.2: {route_probe.TRANSLATED}")
-    assert len(sent[0]) == route_probe.NONCE_BYTES
+        assert await probe(port, "127.0.0.2") == ((), f"127.0.0.2: {route_checks.TRANSLATED}")
+    assert len(sent[0]) == route_checks.NONCE_BYTES

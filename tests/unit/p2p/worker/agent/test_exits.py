@@ -10,7 +10,7 @@ import pytest
 from coordination.queue.tables.files import Outputs
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.attempt_results import ResultOutbox
-from p2p.worker.agent.exits import SLOW_SECONDS, Exits
+from p2p.worker.agent.capacity import SLOW_SECONDS, Exits
 from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import Hooks

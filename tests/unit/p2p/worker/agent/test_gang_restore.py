@@ -12,7 +12,7 @@ from p2p.filestore.copy_targets import ESTABLISHED, Copies
 from p2p.filestore.store import Store
 from p2p.transfer.download import Unavailable
 from p2p.transfer.sending.scan import scan
-from p2p.worker.agent import copy_places, own_restore, snapshot_restore
+from p2p.worker.agent import snapshot_copies, snapshot_restore
 from p2p.worker.agent.member_trees import LEAST_BYTES
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.agent.test_job_snapshots import Node
@@ -67,7 +67,7 @@ class Member(Node):
 
 @pytest.fixture
 def node(tmp_path, monkeypatch):
-    monkeypatch.setattr(own_restore, "PATIENCE_SECONDS", 0)
+    monkeypatch.setattr(snapshot_restore, "PATIENCE_SECONDS", 0)
     return Member(tmp_path)
 
 
@@ -135,14 +135,14 @@ async def test_copies_go_outside_the_gang_without_crowding_a_node(node, hosts, o
     node.stay, found = dict.fromkeys(hosts + outside, ESTABLISHED), []
     for rank, node.node in enumerate(hosts):
         job = node.add(node.node, gang={"rank": rank, "members": list(hosts)})
-        found += await copy_places.near(node, job, [])
+        found += await snapshot_copies.copy_places(node, job, [])
     assert "".join(found) == places
 
 
 async def test_copy_goes_to_a_node_that_has_the_previous_or_the_restored_snapshot(node):
     node.stay, node.holding = dict.fromkeys(["n1", "n2", "n3", "n4"], ESTABLISHED), ["n1", "n2"]
     job = node.job(0, node.snapshot({"0": b"0"}, {"1": b"1"}))
-    assert [await copy_places.near(node, job, previous) for previous in (["n1", "n4"], ["n1", "dead"])] == [
+    assert [await snapshot_copies.copy_places(node, job, previous) for previous in (["n1", "n4"], ["n1", "dead"])] == [
         ["n4"],
         ["n2"],
     ]

@@ -14,10 +14,9 @@ import pytest
 from p2p.loops.hang_watch import HangWatchLoop
 from p2p.runner.linux.processes import Stat
 from p2p.worker.gpu.devices import Reading
-from p2p.worker.hangs.inquiry import Inquiry
+from p2p.worker.hangs.inquiry import Inquiry, Rhythm
 from p2p.worker.hangs.output import Lines, point_of
 from p2p.worker.hangs.probes import Probe, ProbedProcess
-from p2p.worker.hangs.rhythm import Rhythm
 from p2p.worker.hangs.samples import Counters, GpuSample, Sample, Thread
 from p2p.worker.hangs.verdict import Finding
 from p2p.worker.inspection.python_stack import Frame, Stack
