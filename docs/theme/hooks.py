@@ -14,7 +14,7 @@ from mkdocs.structure.files import File, Files
 from mkdocs.structure.nav import Navigation, Section
 from mkdocs.structure.pages import Page
 
-AGENT_GUIDE = Path(__file__).parents[2] / "p2p/cli/agent-guide.md"
+AGENT_GUIDE = Path(__file__).parents[2] / "p2p/cli/skills/p2pctl/SKILL.md"
 NESTED_FENCE = re.compile(r"^ {4}```(\w*)\n(.*?)^ {4}```$", re.MULTILINE | re.DOTALL)
 REDIRECT = """<!DOCTYPE html>
 <html lang="en">

@@ -197,7 +197,7 @@ class Root(_Lazy):
         self.format_commands(ctx, formatter)
         formatter.write("\nFor a command's options and subcommands: p2pctl COMMAND --help\n")
         formatter.write("For all commands, global options and exit codes: p2pctl --help-all\n")
-        formatter.write(f"For coding agents: {Path(__file__).with_name('agent-guide.md')}\n")
+        formatter.write(f"For coding agents: {Path(__file__).parent / 'skills/p2pctl/SKILL.md'}\n")
 
     def _format_all(self, ctx: Any, formatter: Any) -> None:
         sections = {

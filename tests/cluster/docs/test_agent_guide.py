@@ -6,11 +6,13 @@ import io
 import zipfile
 from pathlib import Path
 
+import yaml
+
 from p2p.deploy import wheels
 from tests.support.nodes import ROOT, node_offering
 from tests.support.sources.documents import Page, run
 
-GUIDE = "p2p/cli/agent-guide.md"
+GUIDE = "p2p/cli/skills/p2pctl/SKILL.md"
 TRAIN = """
 import pathlib, sys
 rate = float(sys.argv[2]) if sys.argv[1:] else 0.5
@@ -26,7 +28,8 @@ def test_commands_of_the_guide_work(tmp_path: Path) -> None:
     home.mkdir()
     (project / "train.py").write_text(TRAIN)
     with Page(GUIDE) as page, node_offering(home, {"cpus": 4, "memory_mb": 4096, "gpus": []}) as node:
-        output = run("\n".join(page.take("bash")) + 'echo "$job"', project, P2P_URL=node.url)
+        *commands, _install = page.take("bash")
+        output = run("\n".join(commands) + 'echo "$job"', project, P2P_URL=node.url)
         node.wait_for(output.split()[-1], "cancelled")
     assert "trained at 0.5" in output
     assert (project / "model").read_text() == "0.5"
@@ -36,6 +39,17 @@ def test_commands_of_the_guide_work(tmp_path: Path) -> None:
 def test_help_ends_with_the_path_of_the_guide(tmp_path: Path) -> None:
     path = run("p2pctl --help", tmp_path).splitlines()[-1].removeprefix("For coding agents: ")
     assert Path(path).read_bytes() == (ROOT / GUIDE).read_bytes()
+
+
+def test_guide_is_installed_as_a_skill(tmp_path: Path) -> None:
+    """The rules are those of agentskills.io/specification."""
+    run(Page(GUIDE).take("bash")[-1], tmp_path, HOME=str(tmp_path))
+    (skill,) = tmp_path.glob(".agents/skills/*/SKILL.md")
+    before, header, _ = skill.read_text().split("---\n", 2)
+    fields = yaml.safe_load(header)
+    assert not before and fields.keys() == {"name", "description"}
+    assert fields["name"] == skill.parent.name == Path(GUIDE).parent.name
+    assert 0 < len(fields["description"]) <= 1024
 
 
 def test_wheel_has_the_guide() -> None:

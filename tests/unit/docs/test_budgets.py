@@ -13,7 +13,10 @@ PAGES = sorted(str(page.relative_to(ROOT)) for page in (ROOT / "docs").rglob("*.
 FOR_CONTRIBUTORS = ("docs/architecture.md", "docs/testing.md", "docs/lab.md", "docs/internals/", "docs/decisions/")
 GENERATED = {f"docs/reference/{name}.md" for name in ("alerts", "cli", "events", "http-api", "python", "settings")}
 GENERATED_PART = re.compile(r"<!-- ([\w-]+):begin -->.*?<!-- \1:end -->", re.DOTALL)
-GUIDES = [*(name for name in PAGES if name.startswith(("docs/guides/", "docs/operating/"))), "p2p/cli/agent-guide.md"]
+GUIDES = [
+    *(name for name in PAGES if name.startswith(("docs/guides/", "docs/operating/"))),
+    "p2p/cli/skills/p2pctl/SKILL.md",
+]
 
 
 def words(name: str) -> int:

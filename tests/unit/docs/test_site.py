@@ -26,7 +26,7 @@ from tests.support.platforms import builds
 from tests.support.sources.documents import Page
 
 SITE = sorted(str(page.relative_to(ROOT)) for page in (ROOT / "docs").rglob("*.md"))
-PAGES = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "p2p/cli/agent-guide.md", *SITE]
+PAGES = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "p2p/cli/skills/p2pctl/SKILL.md", *SITE]
 LINK = re.compile(r"\]\((?!https?://|mailto:)([^)#\s]*)(?:#([^)\s]*))?\)")
 
 
@@ -75,7 +75,9 @@ def test_every_released_page_still_exists_or_redirects_to_one_that_does(site: Pa
 
 @pytest.mark.system
 def test_llms_txt_leads_to_the_markdown_of_every_page(site: Path) -> None:
-    sources = {name.removeprefix("docs/"): name for name in SITE} | {"guides/agents.md": "p2p/cli/agent-guide.md"}
+    sources = {name.removeprefix("docs/"): name for name in SITE} | {
+        "guides/agents.md": "p2p/cli/skills/p2pctl/SKILL.md"
+    }
     listed = [target for target, _ in LINK.findall((site / "llms.txt").read_text(encoding="utf-8"))]
     assert sorted(listed) == sorted(sources)
     for served, source in sources.items():
