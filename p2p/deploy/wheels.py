@@ -63,7 +63,7 @@ def sources(root: Path) -> Iterator[str]:
     """The files that name the release of a checkout and that its backend needs, relative to `root`, in order."""
     table = _build_table(root)
     excluded = GitIgnoreSpec.from_lines(table["exclude"])
-    yield from (name for name in ("pyproject.toml", "README.md", "app.py") if (root / name).exists())
+    yield from (name for name in ("pyproject.toml", "README.md", "LICENSE", "app.py") if (root / name).exists())
     for folder in table["only-include"]:
         is_whole = folder in ("p2p", "scripts")  # what the wheel omits there is the project's, and not the user's
         yield from (name for name in _files(root, folder) if is_whole or not excluded.match_file(name))
@@ -75,6 +75,7 @@ def _of_checkout() -> tuple[str, dict[str, bytes]]:
     excluded, info = GitIgnoreSpec.from_lines(table["exclude"]), f"{DISTRIBUTION}-{installed.version}.dist-info"
     files = {f"{info}/{name}": (installed.read_text(name) or "").encode() for name in ("METADATA", "entry_points.txt")}
     files[f"{info}/WHEEL"] = _WHEEL
+    files |= {f"{info}/licenses/{name}": (ROOT / name).read_bytes() for name in _files(ROOT, "LICENSE")}
     for source, target in (table["sources"] | table["force-include"]).items():
         for name in _files(ROOT, source):
             if source in table["force-include"] or not excluded.match_file(name):

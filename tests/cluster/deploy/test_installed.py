@@ -120,7 +120,7 @@ def test_wheel_has_all_source_files_in_its_own_package(ours: Path) -> None:
     folder = "p2porchestrator/"
     found = {name.removeprefix(folder) for name in files if name.startswith(folder)}
     assert {name for name in files if not name.startswith(folder)} == {"p2p_orchestrator.pth", "hydra_plugins/p2p.py"}
-    wanted = set(wheels.sources(ROOT)) - {"pyproject.toml", "README.md"}
+    wanted = set(wheels.sources(ROOT)) - {"pyproject.toml", "README.md", "LICENSE"}
     for_a_checkout = {name for name in wanted if name.startswith("scripts/") and not name.endswith(".py")}
     assert found == wanted - for_a_checkout - {"p2p/installed.py", "p2p/installed.pth"} | {"__init__.py"}
 

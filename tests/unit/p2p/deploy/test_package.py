@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import zipfile
 from pathlib import Path
@@ -54,6 +55,15 @@ def test_shipped_files_are_those_that_the_checkout_lists(tree: Path) -> None:
     with (tree / "pyproject.toml").open("a") as project:
         project.write('[tool.hatch.build.targets.wheel]\nonly-include = ["config"]\nexclude = ["*.yaml"]\n')
     assert list(wheels.sources(tree)) == ["pyproject.toml", "config/__init__.py"]
+
+
+def test_licence_is_shipped(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tree / "pyproject.toml").write_bytes((wheels.ROOT / "pyproject.toml").read_bytes())
+    (tree / "LICENSE").write_text("terms\n")
+    assert "LICENSE" in wheels.sources(tree)
+    monkeypatch.setattr(wheels, "ROOT", tree)
+    names = zipfile.ZipFile(io.BytesIO(wheels.running().content)).namelist()
+    assert any(name.endswith(".dist-info/licenses/LICENSE") for name in names)
 
 
 def test_wheel_release_name_depends_on_content_not_timestamps(tmp_path: Path) -> None:
