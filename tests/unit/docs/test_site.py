@@ -26,7 +26,7 @@ from tests.support.platforms import builds
 from tests.support.sources.documents import Page
 
 SITE = sorted(str(page.relative_to(ROOT)) for page in (ROOT / "docs").rglob("*.md"))
-PAGES = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "p2p/cli/skills/p2pctl/SKILL.md", *SITE]
+PAGES = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "p2p/cli/skills/p2pctl/SKILL.md", *SITE]
 LINK = re.compile(r"\]\((?!https?://|mailto:)([^)#\s]*)(?:#([^)\s]*))?\)")
 
 
