@@ -37,11 +37,14 @@ jobs:
       image: python:3.11-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
+          persist-credentials: false
           fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: bash .ci/nightly ${{ matrix.part }}
+      - run: bash .ci/nightly "$PART"
+        env:
+          PART: ${{ matrix.part }}
