@@ -25,8 +25,8 @@ body:
     attributes:
       label: Output of p2pctl cluster doctor
       description: >-
-        Run `p2pctl cluster doctor | cat`, which also lists the checks that passed. It prints no tokens or stored secrets,
-        but it can show host names, addresses, paths and the text of alerts. Replace any that are private.
+        Run `p2pctl cluster doctor`. It prints no tokens or stored secrets,
+        but it can show host names, addresses, paths, alerts and error messages. Replace any that are private.
       render: text
     validations:
       required: true
