@@ -22,6 +22,7 @@ SYSTEM_FOLDERS = tuple(
     for name in (
         *("browser", "cluster", "kubernetes", "lab", "runbook", "slurm"),
         *("unit/p2p/deploy", "unit/p2p/runner", "unit/p2p/features/environments"),  # processes, fleets and installers
+        *("unit/p2p/api/routes", "unit/p2p/api/server", "unit/p2p/node", "unit/p2p/filestore"),  # whole nodes or stores
     )
 )
 QUICK, SYSTEM = "quick", "system"

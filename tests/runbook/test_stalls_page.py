@@ -10,7 +10,6 @@ from tests.runbook import pages, scenes
 from tests.runbook.deployment import Deployment
 from tests.support.nodes import ROOT
 
-pytestmark = pytest.mark.quick
 PAGE = pages.Page(ROOT / "docs/runbooks/WORK_QUEUE_STALLS.md")
 RELEASED = pages.Page(Path(__file__).with_name("released_commands.md")).sections
 SECTIONS = [*(RELEASED | PAGE.sections)]

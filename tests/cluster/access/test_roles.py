@@ -116,7 +116,6 @@ def test_every_route_with_every_role(team: Team) -> None:
         connection.close()
 
 
-@pytest.mark.quick
 def test_worker_behind_nat_follows_changes_of_tokens(team: Team) -> None:
     eve = with_token(team.worker, team.add("eve", "member"))
     job = eve.submit(command=["sh", "-c", "echo started; exec sleep 600"], requires={"node": "n2", "cpus": 0.1})

@@ -22,6 +22,8 @@ from coordination.scheduling.pending_reasons import NEVER_FITS
 from tests.unit.coordination.leader.components_cluster import Cluster, component
 from tests.unit.coordination.leader.test_new_leader import leading
 
+pytestmark = pytest.mark.system
+
 STEP_SECONDS, FAULTY_STEPS, MOST_CALM_STEPS = 4, 50, 600
 SEEDS = [
     pytest.param(seed, marks=pytest.mark.campaign("properties") if seed >= 8 else ())

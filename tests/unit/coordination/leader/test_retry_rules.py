@@ -34,6 +34,7 @@ def test_documented_rules_match_the_code() -> None:
         assert found == table, "regenerate it with P2P_REGENERATE=1"
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("level", [c.LEVEL, c.RULINGS - 1], ids=["current voters", "voters without rulings"])
 async def test_queue_carries_out_every_decision(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, level: int) -> None:
     decided: list[tuple[Failure, Decision]] = []

@@ -12,6 +12,8 @@ import pytest
 from coordination.scheduling.planner import PlanPolicy
 from tests.unit.coordination.scheduling.virtual_cluster import SECOND, Job, Simulation, box, mixed, need, utilisation
 
+pytestmark = pytest.mark.system
+
 DRAWN = "P2P_CAMPAIGN" in os.environ  # use random seeds
 OTHERS = [
     pytest.param(None if DRAWN else 1_000 + n, id=f"other{n}", marks=pytest.mark.campaign("properties"))

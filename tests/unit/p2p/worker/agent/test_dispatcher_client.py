@@ -36,6 +36,8 @@ from p2p.worker.agent.dispatcher_client import (
 from tests.support.patience import HUNG
 from tests.unit.p2p.api.boxes import Boxes, boxes
 
+pytestmark = pytest.mark.system
+
 WORKER = "w"
 FREE = Offer(node=WORKER, cpus=4.0, memory_mb=8_000)
 ROOM = WorkerCapacity(FREE, FREE, 4)

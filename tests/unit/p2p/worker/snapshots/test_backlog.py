@@ -16,6 +16,8 @@ from p2p.worker.agent.snapshot_copies import SnapshotCopies
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 from tests.unit.p2p.worker.snapshots.host import SAVE, Host, copy_tree, weights
 
+pytestmark = pytest.mark.system
+
 
 def behind(host, save):
     """Return a snapshot with the saves 1 and 2, of which no other node has any."""

@@ -17,6 +17,8 @@ from p2p.worker.snapshots.restore import Restore, contents_of
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 from tests.unit.p2p.worker.snapshots.host import SAVE, Host, copy_tree, roots_of, used_bytes, weights
 
+pytestmark = pytest.mark.system
+
 MODEL = "checkpoint-{}/model.safetensors.bin"
 
 
