@@ -1,8 +1,9 @@
-"""Compare this build's speed with the latest release, or with another commit. Exits with 1 if this build is too slow.
+"""Compare this build's speed with the best release, or with given commits. Exits with 1 if this build is too slow.
 
-Usage: python -m bench.guard [COMMIT]
+Usage: python -m bench.guard [COMMIT ...]
 
-Both builds run side by side and take turns at the same work, so that other load on the machine affects both alike.
+Each measure first finds the release that is fastest at it, so that small losses cannot add up over releases. That
+release and this build then take turns at the same work, so that other load on the machine affects both alike.
 The ratio of the medians must be at least `NOISE_MARGIN`. A measure that fails is repeated, up to `TRIES` times in all,
 because noise passes and a slow build stays slow. Run this before a release and after a change to a hot path.
 
@@ -18,8 +19,8 @@ import compileall
 import sys
 import tempfile
 import time
-from collections.abc import Callable
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, ExitStack
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -31,7 +32,7 @@ import psutil
 from bench.harness import ROOT, BenchNode, node, team_node
 from bench.latency import submit_to_start
 from bench.throughput import noop, real
-from tests.support.platforms.builds import LATEST_RELEASE, unpacked
+from tests.support.platforms.builds import RELEASES, unpacked
 
 NOISE_MARGIN = 0.9
 ROUNDS, TRIES = 3, 5
@@ -101,6 +102,20 @@ WITH_TOKENS = {
 Starter = Callable[..., AbstractContextManager[BenchNode]]
 
 
+def median_rates(measure: Measure, nodes: Sequence[BenchNode]) -> list[float]:
+    turns = [[measure.rate(one) for one in nodes] for _ in range(measure.rounds)]
+    return [median(rates) for rates in zip(*turns, strict=True)]
+
+
+def fastest(measure: Measure, builds: dict[str, Starter]) -> str:
+    """The commit with the highest rate. `compare` measures it afresh, because the winner has probably been lucky."""
+    if len(builds) == 1:
+        return next(iter(builds))
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(start(*measure.flags)) for start in builds.values()]
+        return max(zip(median_rates(measure, nodes), builds, strict=True))[1]
+
+
 def compare(measure: Measure, tested: Starter, reference: Starter) -> tuple[float, float]:
     """How many times as fast the tested node is, and the lowest ratio that passes: of the first try that passes, or
     of the last."""
@@ -108,8 +123,7 @@ def compare(measure: Measure, tested: Starter, reference: Starter) -> tuple[floa
         for one in (ours, theirs):
             measure.rate(one)  # warm up
         for _ in range(TRIES):
-            rates = [[measure.rate(one) for one in (ours, theirs)] for _ in range(measure.rounds)]
-            mine, its = (median(column) for column in zip(*rates, strict=True))
+            mine, its = median_rates(measure, (ours, theirs))
             if mine / its >= measure.least_ratio:
                 break
         return mine / its, measure.least_ratio
@@ -117,22 +131,25 @@ def compare(measure: Measure, tested: Starter, reference: Starter) -> tuple[floa
 
 def main() -> int:
     flags = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    flags.add_argument("commit", nargs="?", default=LATEST_RELEASE)
-    commit = flags.parse_args().commit
+    flags.add_argument("commits", nargs="*", metavar="COMMIT", default=RELEASES)
+    commits = flags.parse_args().commits
+    found = {}
     with tempfile.TemporaryDirectory() as folder:
-        if not unpacked(commit, Path(folder)):
-            print(f"this clone does not have {commit}, so there is nothing to compare with")
-            return 0
-        for tree, package in product((ROOT, Path(folder)), PACKAGES):
+        trees = {commit: Path(folder, str(number)) for number, commit in enumerate(commits)}
+        if missing := [commit for commit, tree in trees.items() if not unpacked(commit, tree)]:
+            flags.error(f"this clone does not have {', '.join(missing)}")
+        for tree, package in product((ROOT, *trees.values()), PACKAGES):
             compileall.compile_dir(tree / package, quiet=2)  # a node that compiles at startup uses 15 MB more
-        mine, its = resident_mb(ROOT), resident_mb(Path(folder))
-        release = partial(node, tree=Path(folder))
-        found = {(name, commit): compare(measure, node, release) for name, measure in MEASURES.items()}
+        memory = {name: resident_mb(tree) for name, tree in {"this build": ROOT, **trees}.items()}
+        builds: dict[str, Starter] = {commit: partial(node, tree=tree) for commit, tree in trees.items()}
+        for name, measure in MEASURES.items():
+            best = fastest(measure, builds)
+            found[name, best] = compare(measure, node, builds[best])
     for name, measure in WITH_TOKENS.items():
         found[f"{name}, with tokens", "without"] = compare(measure, partial(team_node, confines=False), node)
     for (name, other), (times, least) in found.items():
         print(f"{name}: {times:.2f} times as fast as {other} (minimum: {least:.2f})")
-    print(f"a node with its runner takes {mine:.1f} MB of memory, that of {commit} {its:.1f} MB")
+    print("a node with its runner takes", ", ".join(f"{size:.1f} MB in {name}" for name, size in memory.items()))
     return int(any(times < least for times, least in found.values()))
 
 

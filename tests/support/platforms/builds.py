@@ -14,7 +14,8 @@ from tests.support.platforms.programs import lack
 from tests.support.repository import GIT
 
 FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE = "0afae84", "cbc1c88c", "75a3d704"
-LATEST_RELEASE = "5a01ac4f"  # 0.3.0
+RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, "5a01ac4f")  # CHANGELOG.md has their versions
+LATEST_RELEASE = RELEASES[-1]
 
 
 def unpack(commit: str, into: Path) -> Path:

@@ -20,7 +20,7 @@ from coordination.queue.state_machine import SCHEMA_VERSION, QueueState
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.reader import QueueReader
-from tests.support.platforms.builds import FIRST_RELEASE, LATEST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, unpack
+from tests.support.platforms.builds import RELEASES, unpack
 from tests.unit.coordination.drive import T0, Queue, connection, dump, new_job
 
 DATA = ROOT / "tests/data"
@@ -87,7 +87,7 @@ def test_jobs_in_a_migrated_file_can_run(tmp_path: Path) -> None:
     assert (record["state"], record["requires"], record["no_retry_exit_codes"]) == ("completed", {"cpus": 1.0}, [])
 
 
-@pytest.mark.parametrize("release", [FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, LATEST_RELEASE])
+@pytest.mark.parametrize("release", RELEASES)
 @pytest.mark.system
 def test_file_of_a_release_stores_what_later_releases_added(tmp_path: Path, release: str) -> None:
     path, entry = str(tmp_path / "state.db"), c.encode(c.Submit(T0, (new_job("old", array="1-2"),), "", ""))
