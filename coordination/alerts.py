@@ -35,6 +35,7 @@ from coordination.events import Event, EventBus
 from coordination.events import EventType as E
 from coordination.responses import At, says
 from coordination.troubles import rank
+from coordination.wording import span
 
 log = logging.getLogger(__name__)
 
@@ -172,7 +173,7 @@ class AlertBook:
             return True
         if dropped is not None:
             log.warning("more than %d alerts are active: dropping %s", self.MAX_STANDING, dropped)
-            self.clear_alert(dropped, now_ms)
+            self.clear_alert(dropped, now_ms, is_dropped=True)
         alert = Alert(name, severity, message, source, now_ms / 1000)
         with self._lock:
             self._standing[name] = alert
@@ -183,22 +184,26 @@ class AlertBook:
         return True
 
     def _least_urgent_if_full(self) -> str | None:
-        """Returns the oldest of the least severe alerts if the book is full. Its message is changed to say that it was
-        dropped, so that the event is not mistaken for a recovery."""
+        """Returns the oldest of the least severe alerts if the book is full."""
         if len(self._standing) < self.MAX_STANDING:
             return None
-        least = min(self._standing.values(), key=lambda alert: SEVERITIES.index(alert.severity))
-        least.message = f"dropped, because more than {self.MAX_STANDING} alerts are active: {least.message}"
-        return least.alert
+        return min(self._standing.values(), key=lambda alert: SEVERITIES.index(alert.severity)).alert
 
-    def clear_alert(self, name: str, now_ms: int) -> bool:
-        """Clears an alert. Returns whether it was active."""
+    def clear_alert(self, name: str, now_ms: int, *, is_dropped: bool = False) -> bool:
+        """Clears an alert. Returns whether it was active. The event only quotes the first clause of its message, which
+        describes the problem in the present tense."""
         with self._lock:
             alert = self._standing.pop(name, None)
             self._over_since.pop(name, None)
             if alert is None:
                 return False
             self._changed()
+        if is_dropped:
+            alert.message = f"dropped, because more than {self.MAX_STANDING} alerts are active: {alert.message}"
+        else:
+            quoted = re.split(r"[:;.] ", alert.message, maxsplit=1)[0]
+            alert.message = f"no longer active, after {span(max(now_ms / 1000 - alert.since, 0))}"
+            alert.message += f" (it had said '{quoted}')" if quoted else ""
         log.info("alert %s is cleared", name)
         self._bus.publish([self._event(E.ALERT_CLEARED, alert, now_ms)])
         return True

@@ -169,7 +169,9 @@ EVENTS: dict[EventType, EventDoc] = {
         "an alert was raised, or its severity increased",
         {**_ALERT, "was": "previous severity, if the severity increased", **_BY_LEADER},
     ),
-    EventType.ALERT_CLEARED: EventDoc("an active alert was cleared", {**_ALERT, **_BY_LEADER}),
+    EventType.ALERT_CLEARED: EventDoc(
+        "an active alert was cleared", {**_ALERT, "message": "how long it was active, and about what", **_BY_LEADER}
+    ),
 }
 
 

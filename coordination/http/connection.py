@@ -82,8 +82,8 @@ class Policy:
 
 
 class Connection:
-    """A thread-safe connection to a cluster. See `Target.of` for `urls` and `token`. `on_failover` receives a
-    message whenever a different node takes over. Raises InvalidInput."""
+    """A thread-safe connection to a cluster. See `Target.of` for `urls` and `token`. `on_failover` receives one
+    message for each node that fails, whichever copy of the connection notices it. Raises InvalidInput."""
 
     def __init__(
         self,
@@ -98,7 +98,7 @@ class Connection:
         if token is not None and not (token.isascii() and token.isprintable()):
             raise InvalidInput("token", "must be one line of printable ASCII characters")
         self.nodes, self.token, self.policy = list(self.target.nodes), token, policy or Policy()
-        self.on_failover = on_failover
+        self.on_failover, self._reported = on_failover, set[Endpoint]()
         self._preferred = self._current = self.nodes[0]  # the node to try first, and the one that responded last
         self._has_responded = self._interrupted = False
         self._local = threading.local()
@@ -107,7 +107,7 @@ class Connection:
     def another(self) -> Connection:
         """A copy for a thread whose requests other threads may `interrupt`."""
         other = Connection(self.target, policy=self.policy, on_failover=self.on_failover)
-        other.nodes = list(self.nodes)
+        other.nodes, other._reported = list(self.nodes), self._reported
         other._preferred, other._current, other._has_responded = self._preferred, self._current, True
         return other
 
@@ -272,7 +272,8 @@ class Connection:
 
     def _use(self, node: Endpoint) -> None:
         previous, self._current, self._preferred = self._current, node, node
-        if node != previous:
+        if node != previous and previous not in self._reported:
+            self._reported.add(previous)
             self.on_failover(f"the node at {previous.url} is unavailable; using {node.url}")
 
     def _avoid(self, node: Endpoint) -> None:

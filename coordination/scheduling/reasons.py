@@ -210,7 +210,7 @@ def tally(
         has = f"; {nearest.has}" if nearest.has else ""
         if nearest.lacking:
             has = has.format(shortened_list(miss.lacking for miss in missed))
-        times = f" (fails on {len(missed)} of {total} nodes)" if total > 1 else ""
+        times = f" (fails on {len(missed)} of {total} nodes)" if len(missed) < total else ""
         sentences.append(f"{nearest.wants}{has}{times}")
     if models and model is not None and not any(map(model.search, models)):
         sentences.append(f"the available models are {shortened_list(models)}")

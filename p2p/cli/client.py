@@ -15,11 +15,12 @@ from typing import Any
 
 from config.access import JOB_TOKEN_PREFIX
 from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable, OutcomeUnknown, Refused
-from coordination.http.connection import Connection, NotANode, Policy, new_key
+from coordination.http.connection import Connection, NotANode, Policy, concerns_another_node, new_key
 from coordination.http.endpoint import UNTRUSTED
 from coordination.http.link import Address
 from coordination.http.target import ContextUnreachable, Target
 from coordination.wording import plain
+from p2p.cli import state_folder
 from p2p.startup.start_line import FLEET_HINT, is_fleet_node
 from p2p.system.errors import CliError, Failed, Unknown, Unreachable, Usage
 
@@ -51,6 +52,7 @@ _FORBIDDEN = {  # by the field that a 403 names
     "Authorization": "p2pctl cluster whoami shows your role; an admin can change it with p2pctl cluster users set",
 }
 OTHER_CONTEXT = (
+    "start a node again, or add others with `p2pctl login URL,URL --keep-token`; "
     "for a node on this machine, run `p2pctl cluster context use --none`; for another cluster, "
     "see `p2pctl cluster context list`"
 )
@@ -60,6 +62,10 @@ _NO_NODE = (
     "set --url or P2P_URL to another node; `p2pctl fleet tunnel` finds a live one. To start a node here, run "
     "`p2pctl node start`, or in a checkout: nohup python scripts/p2p_orchestrator.py &"
 )
+
+
+def _discard(text: str) -> None:
+    """For a client that prints no notices."""
 
 
 class Client:
@@ -76,7 +82,7 @@ class Client:
         seconds: float | None = None,
         *,
         busy: Callable[[str], AbstractContextManager[None]] = lambda what: nullcontext(),
-        say: Callable[[str], None] = lambda text: None,
+        say: Callable[[str], None] = _discard,
         quiet: bool = False,
         connect_seconds: float = CONNECT_SECONDS,
         slack_seconds: float = SLACK_SECONDS,
@@ -94,10 +100,11 @@ class Client:
             advice="",
         )
         try:
-            self.connection = Connection(url, token, policy, on_failover=lambda text: say(f"p2pctl: {text}"))
+            self.connection = Connection(url, token, policy, on_failover=self._report_failover)
         except InvalidInput as error:
             raise Usage(f"--{error}" if error.field == "url" else str(error)) from None
         self._busy, self._say, self.quiet = busy, say, quiet
+        self.streams_output = False  # a spinner would be drawn into the job's lines
         self._reads_copy = False  # there was no leader, so reads use the node's copy of the queue
         self.has_written = False  # a write was attempted
         self.under_way = False  # a write has no response yet
@@ -106,6 +113,10 @@ class Client:
     def url(self) -> str:
         """The URL of the node that responded last."""
         return self.connection.url
+
+    def _report_failover(self, text: str) -> None:
+        if self._say is not _discard and state_folder.is_news(text):
+            self._say(f"p2pctl: {text} (not repeated for an hour; p2pctl status shows the nodes)")
 
     def check_listens(self) -> None:
         """Fail early if no node is reachable."""
@@ -163,11 +174,11 @@ class Client:
         return self.connection.address()
 
     def _request(self, method: str, path: str, body: Any = None, key: str | None = None) -> dict[str, Any]:
-        in_foreground = threading.current_thread() is threading.main_thread()
+        spins = threading.current_thread() is threading.main_thread() and not (self.quiet or self.streams_output)
         self.under_way = method != "GET"
         self.has_written |= self.under_way
         try:
-            with self._busy(f"waiting for {self.url}") if in_foreground else nullcontext():
+            with self._busy(f"waiting for {self.url}") if spins else nullcontext():
                 response = self.connection.request(method, path, body, key=key)
         except CoordinationError as error:
             self.under_way = False
@@ -240,6 +251,8 @@ def cli_error(error: CoordinationError, path: str = "") -> CliError:
             return Failed(error.detail, f"list them with p2pctl {listing}", status=404, field=error.field)
         case Refused(status=403):
             return Failed(error.detail, _FORBIDDEN.get(error.field, ""), status=403, field=error.field)
+        case Refused(status=503) if concerns_another_node(error):
+            return Failed(error.detail, "check that node with p2pctl status", status=503, field=error.field)
         case Refused() | InvalidInput():
             return Failed(error.detail, _HINTS.get(error.status, ""), status=error.status, field=error.field)
     return CliError(str(error))

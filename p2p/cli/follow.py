@@ -335,6 +335,7 @@ class Output:
         """Write output until the job or the selected attempt finishes, or until `until` (monotonic seconds), and return
         the job's record. Unless `strict`, missing output is only reported. Pass `record` if it was just fetched.
         `notice` reports the job's state. Raises Failed, Unreachable or Closed."""
+        self._client.streams_output = True
         self._record = record or job_record(self._client, self._id, self._contact, until)
         if "counts" in self._record:
             raise Failed(f"{self._id} is an array", f"follow a run: p2pctl logs -f {self._id}.INDEX")

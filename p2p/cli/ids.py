@@ -125,7 +125,7 @@ def find_service(client: Client, text: str, *, ask: Ask | None = None) -> AnyRec
         if error.status != 404:
             raise
         if error.field == "name":
-            sentence = f"there is no job {text[:80]!r}, and {error.sentence.removeprefix('there is ')}"
+            sentence = f"there is no job {text[:80]!r}{''.join(error.sentence.partition('; ')[1:])}"
             raise Failed(sentence, LISTING, status=404, field="id") from None
         return None
 

@@ -12,13 +12,19 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
 
 from coordination.jobs.received import AnyRecord
+from p2p.system.errors import CliError
 
 CHARS = 10
+MOST_LOOKUPS = 50  # by one `numbering`
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"  # of `coordination.jobs.ids.new_ids`
 _MEMBER = re.compile(r"^([0-9a-z]+)_([0-9]+)$")
+_IN_TEXT = re.compile(rf"(?<![^ (])([{_ALPHABET}]{{21}})(?=(?:\.[0-9]+)?(?:$|[ ,:;)]|\.(?: |$)))")
+_NEEDS_NO_NOUN = re.compile(r"(?:job|array|p2pctl [^;,:]*) $")
 _LONG = re.compile(r"([1-9][0-9]{13})(?:([0-9]{5,7})|[._]([0-9]{1,20}))?")
 _NUMBER = re.compile(r"([0-9]+)(?:[._]([0-9]+))?")
 
@@ -41,6 +47,24 @@ def short_id(record: AnyRecord) -> str:
 def shown_id(record: AnyRecord) -> str:
     """`short_id` on a terminal. Scripts read ids from a pipe."""
     return short_id(record) if sys.stdout.isatty() else record["id"]
+
+
+def numbering(get: Callable[[str], Mapping[str, Any]], *known: AnyRecord) -> Callable[[str], str]:
+    """A function that replaces the ids in a message with ``job 123``, on a terminal. It looks up those that are not
+    `known`, which needs no leader, and keeps an id whose number is unavailable."""
+    numbers = {one["id"].partition(".")[0]: short_id(one).partition(".")[0] for one in known}
+    most = len(numbers) + MOST_LOOKUPS
+
+    def replaced(match: re.Match[str]) -> str:
+        if (id := match[1]) not in numbers and len(numbers) < most:
+            numbers[id] = id
+            with suppress(CliError, LookupError):
+                numbers[id] = str(get(f"/job_ids?prefix={id}&consistency=stale")["ids"][0]["number"])
+        if (number := numbers.get(id, id)) == id or _NEEDS_NO_NOUN.search(match.string, 0, match.start()):
+            return number
+        return f"job {number}"
+
+    return (lambda text: _IN_TEXT.sub(replaced, text)) if sys.stdout.isatty() else str
 
 
 def own_number_of(record: AnyRecord) -> int:

@@ -51,7 +51,8 @@ def errors() -> Iterator[None]:
     except BadTree as error:
         raise Usage(str(error)) from None
     except (LinkRefused, Denied) as error:
-        raise Failed(str(error), status=error.status) from None
+        hint = "get a new token from an admin, and run `p2pctl login`" if error.status == 401 else ""
+        raise Failed(str(error), hint, status=error.status) from None
     except (LinkBroken, Unavailable) as error:
         if reports_loss(str(error)):
             hint = "p2pctl files missing lists what is lost; p2pctl retry JOB runs a job again"

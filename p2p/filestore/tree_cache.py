@@ -33,7 +33,6 @@ POLL_SECONDS = 0.2  # while another node makes an entry
 RENEW_SECONDS = 1.0  # while this node does; much less than `cached_trees.TURN_MS`
 LEADERLESS_SECONDS = 30.0  # without a leader for this long, a node makes the entry although another may be making it
 STALLED_SECONDS = 3.0  # a copy without progress is given up after this long, if none of its sources is alive
-_ANOTHER_JOB = "waiting for another job on this node to prepare it"
 
 
 class Cached(NamedTuple):
@@ -50,8 +49,12 @@ class Wanted(NamedTuple):
     shared: bool  # whether the nodes take it from each other
     accept: Callable[[Cached], bool] = lambda cached: True  # may block
     tag: str = ""  # see `coordination.jobs.lane`
-    on_wait: Callable[[str], None] = lambda what: None  # such as "waiting for node n2 to prepare it"
+    on_wait: Callable[[str], None] = lambda what: None  # such as "waiting for node n2 to prepare its setup"
     replaces: bool = False  # whether the entry replaces the other entries of its key on this node
+
+    @property
+    def waits_here(self) -> str:
+        return f"waiting for another job on this node to prepare its {self.label}"
 
 
 class TreeCache:
@@ -102,7 +105,7 @@ class TreeCache:
             offer = await self._first_accepted(wanted, offers)
             if offer is None or (if_single and len(offer.nodes) > 1):
                 return None
-            self._announce(wanted, "copying it from another node")
+            self._announce(wanted, f"copying its {wanted.label} from another node")
             await bring(offer.root)
             return await self._record(wanted, Cached(offer.root, offer.note))
 
@@ -127,7 +130,7 @@ class TreeCache:
         waiting.append(wanted)
         try:
             if turn.locked():
-                wanted.on_wait(self._doing.get(key, _ANOTHER_JOB))
+                wanted.on_wait(self._doing.get(key, wanted.waits_here))
             await turn.acquire()
         finally:
             waiting.remove(wanted)
@@ -141,11 +144,11 @@ class TreeCache:
 
     def _announce(self, wanted: Wanted, what: str) -> None:
         """Tells all callers of this key what they wait for."""
-        if self._doing.get(wanted.key, _ANOTHER_JOB) != what:
+        if self._doing.get(wanted.key, wanted.waits_here) != what:
             self._doing[wanted.key] = what
             for one in self._waiting.get(wanted.key, ()):
                 one.on_wait(what)
-            if what != _ANOTHER_JOB:
+            if what != wanted.waits_here:
                 wanted.on_wait(what)
 
     async def _record(self, wanted: Wanted, cached: Cached) -> Cached:
@@ -199,7 +202,7 @@ class TreeCache:
             if not turn.offers:
                 if turn.maker in ("", self._files.node):
                     return None
-                self._announce(wanted, f"waiting for node {turn.maker} to prepare it")
+                self._announce(wanted, f"waiting for node {turn.maker} to prepare its {wanted.label}")
                 await asyncio.sleep(POLL_SECONDS)
             heard_at = time.monotonic()
 
@@ -208,7 +211,7 @@ class TreeCache:
             return True
         if not self._files.addresses(offer.nodes):
             return False
-        self._announce(wanted, f"copying it from node {offer.nodes[0]}")
+        self._announce(wanted, f"copying its {wanted.label} from node {offer.nodes[0]}, which has it ready")
         copying = asyncio.create_task(self._files.ensure(offer.root, hints=offer.nodes), name="cache-copy")
         try:
             await self._watch(wanted, offer, copying)
@@ -229,7 +232,7 @@ class TreeCache:
             if left != before:
                 moved_at = time.monotonic() if left else math.inf
                 progress = f"{size_text(left)} left" if left else "writing it to the disk"
-                self._announce(wanted, f"copying it from node {offer.nodes[0]}, {progress}")
+                self._announce(wanted, f"copying its {wanted.label} from node {offer.nodes[0]}, {progress}")
             elif time.monotonic() - moved_at >= STALLED_SECONDS and set(offer.nodes).isdisjoint(self._files.others()):
                 raise Unavailable(f"node {offer.nodes[0]} does not respond")
         copying.result()
@@ -240,7 +243,7 @@ class TreeCache:
                 await asyncio.sleep(RENEW_SECONDS)
                 await self._ask(wanted, MAKES)
 
-        self._announce(wanted, _ANOTHER_JOB)
+        self._announce(wanted, wanted.waits_here)
         renewing = asyncio.create_task(keep_turn(), name=f"cache-{wanted.key[:12]}")
         self._files.cache_reports.making.add(wanted.key)
         try:

@@ -24,7 +24,7 @@ def copying_job(lab, project, host):
     job, seen = project.run(SUBMIT.format(host.name)).strip(), set()
 
     def has_progressed():
-        seen.update(re.findall(r"copying it from node \S+, (.*) left", project.run(f"p2pctl why {job}")))
+        seen.update(re.findall(r"copying its .* from node \S+, (.*) left", project.run(f"p2pctl why {job}")))
         return len(seen) > 1
 
     eventually(has_progressed)

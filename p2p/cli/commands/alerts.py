@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from p2p.cli.call import Answer, Call, argument, command, listing, option
+from p2p.cli.job_numbers import numbering
 from p2p.cli.output import queue as show_queue
 
 app = typer.Typer(help="List, raise and clear alerts.")
@@ -16,8 +17,9 @@ Name = Annotated[str, argument("NAME", "Name of the alert.")]
 @listing(app)
 def alerts(call: Call) -> Answer:
     """List the active alerts of all nodes. Use `raise` and `clear` for manual alerts."""
-    response = call.client().get("/alerts")
-    return Answer(response, show_queue.alerts(response))
+    client = call.client()
+    response, numbered = client.get("/alerts"), numbering(client.get)
+    return Answer(response, [numbered(str(line)) for line in show_queue.alerts(response)])
 
 
 @command(app, "raise")

@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import sys
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from coordination.jobs.received import records_in
 from p2p.cli.call import Answer, Call, JsonObject, command, flag, option
 from p2p.cli.commands import cluster_requests
-from p2p.cli.output import archive_status
+from p2p.cli.job_numbers import numbering
+from p2p.cli.jobs import row_notes
+from p2p.cli.output import archive_status, terminal
 from p2p.cli.output import cluster as show
 from p2p.system.errors import CliError
 
 app = typer.Typer()
+JOBS_CHECKED = 100  # for warnings; the list starts with the running ones
 
 
 @command(app, "status")
@@ -26,13 +32,19 @@ def status(call: Call) -> Answer:
     """
     client = call.client()
     data = cluster_requests.status(client)
+    numbered = numbering(client.get)
+    shown = [numbered(one) if isinstance(one, str) else one for one in show.status(data)]
     archive: JsonObject = {}
     if data["leader"] is not None:
         with suppress(CliError):  # an earlier release has no archive
             archive = client.get("/admin/archive")
+        if terminal.is_terminal(sys.stdout) and not call.as_json:
+            with suppress(CliError):
+                jobs = records_in(client.get(f"/job_list?limit={JOBS_CHECKED}"))
+                shown += show.job_warnings(row_notes.with_array_warnings(client.get, jobs), time.time())
     if line := archive_status.describe(archive):
-        return Answer({**data, "archive": archive}, [*show.status(data), line])
-    return Answer(data, show.status(data))
+        return Answer({**data, "archive": archive}, [*shown, line])
+    return Answer(data, shown)
 
 
 @command(app, "leader")

@@ -6,7 +6,7 @@ import json
 import sys
 import time
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Annotated, Any
 
 import typer
@@ -20,7 +20,8 @@ from p2p.cli.client import READ_SECONDS, Client, cli_error, cli_errors
 from p2p.cli.complete import a_job
 from p2p.cli.follow import Contact
 from p2p.cli.ids import full_id
-from p2p.cli.output import queue as show_queue
+from p2p.cli.job_numbers import numbering
+from p2p.cli.output import events as show_events
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.system.errors import Unreachable, Usage
@@ -50,7 +51,7 @@ def events(
 
     On a terminal, job events are listed separately from node, leader, daemon and alert events. Each list has the last N
     events, and the events of one array share a line with a count. In a pipe, or with -f, --after, --job or --type, the
-    events are printed one per line in chronological order.
+    events are printed one per line in chronological order. A terminal shows sentences, and a pipe gets all fields.
 
     With --json, each event is a JSON document on its own line, with its number. If the connection is lost, -f resumes
     after the last event, through another node if --url lists several. Each node numbers its events itself, so --after
@@ -66,13 +67,14 @@ def events(
     stream = EventStream(client.connection, after=after or 0)
     first, broken = _history(client, stream)
     plain = call.as_json or follow or type or job or after is not None
+    numbered = numbering(client.get)
     if terminal.is_terminal(sys.stdout) and not plain:
-        terminal.show(by_category((one.body for one in first if wanted(one)), last))
+        terminal.show(map(numbered, by_category((one.body for one in first if wanted(one)), last)))
         if broken is not None:
             raise broken
         return
     for one in deque(filter(wanted, first), maxlen=last if after is None else None):
-        _print(one, as_json=call.as_json)
+        _print(one, numbered, as_json=call.as_json)
     if broken is not None and not follow:
         raise broken
     if follow:
@@ -80,7 +82,7 @@ def events(
             say(f"{broken.sentence}; retrying")
         try:
             for one in filter(wanted, _new_events(client, stream)):
-                _print(one, as_json=call.as_json)
+                _print(one, numbered, as_json=call.as_json)
         except KeyboardInterrupt:
             raise typer.Exit(130) from None
 
@@ -98,9 +100,14 @@ class EventFilter:
         return (not self._types or body.get("event") in self._types) and self._job in (None, body.get("job"))
 
 
-def _print(event: Event, *, as_json: bool) -> None:
+def _print(event: Event, numbered: Callable[[str], str], *, as_json: bool) -> None:
     number, body = event
-    terminal.out(json.dumps({"number": number, **body}) if as_json else show_queue.event(body))
+    if as_json:
+        terminal.out(json.dumps({"number": number, **body}))
+    elif terminal.is_terminal(sys.stdout):
+        terminal.out(numbered(show_events.sentence(body)))
+    else:
+        terminal.out(show_events.log_line(body))
 
 
 def _history(client: Client, stream: EventStream) -> tuple[list[Event], Unreachable | None]:
@@ -144,7 +151,7 @@ def is_of_jobs(body: JsonObject) -> bool:
 def by_category(events: Iterable[JsonObject], most: int) -> Iterator[str]:
     """At most `most` lines per category, newest last. Node events come last, where the many events of jobs do not
     push them off the screen."""
-    found = list(events)
+    found = sorted(events, key=lambda body: body.get("at") or 0)
     for title, of_jobs in (("jobs", True), ("nodes, leaders, alerts", False)):
         rows = _once(body for body in found if is_of_jobs(body) == of_jobs)
         if rows and most:
@@ -160,11 +167,11 @@ def _once(events: Iterable[JsonObject]) -> list[str]:
         key = (body.get("event"), array) if array and index.isdigit() else number
         times = rows.pop(key, (0, {}))[0] + 1
         rows[key] = (times, body)
-    return [show_queue.event(body) if times == 1 else _of_many(times, body) for times, body in rows.values()]
+    return [show_events.sentence(body) if times == 1 else _of_many(times, body) for times, body in rows.values()]
 
 
 def _of_many(times: int, body: JsonObject) -> str:
     """Format merged events, without the fields that differ between members."""
     array = str(body["job"]).rpartition(".")[0]
     shared = {name: value for name, value in body.items() if name not in OF_A_MEMBER}
-    return show_queue.event({"array": array, **shared, "event": f"{body['event']} x{times}"})
+    return show_events.sentence({**shared, "job": f"{array} ({times} runs)"})

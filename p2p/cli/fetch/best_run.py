@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
+from functools import cache
 
 from coordination.errors import InvalidInput
 from coordination.jobs.experiments import result_rows
 from coordination.jobs.experiments.objective import Notation, Objective
+from coordination.jobs.received import as_record
 from coordination.wording import count
 from p2p.cli.call import JsonObject, warn
 from p2p.cli.client import Client
 from p2p.cli.ids import LISTING
+from p2p.cli.job_numbers import numbering, short_id
 from p2p.cli.output import terminal
 from p2p.cli.output.results import winner
 from p2p.system.errors import Failed, Usage
@@ -40,9 +44,14 @@ def choose(client: Client, ids: Sequence[str], objective: Notation, *, as_json: 
     unfinished = f"{left:,} of {count(found['total'], 'run')} {'has' if left == 1 else 'have'} not finished"
     if found["best"] is None:
         hint = f"{unfinished}; add --watch to wait" if left else f"see the runs: p2pctl results {' '.join(ids)}"
-        raise Failed(f"no completed run has a finite value of {sort['name'][:80]!r}", hint)
+        why = f"no completed run has a finite value of {sort['name'][:80]!r}"
+        if not left and not found["counts"].get("completed"):
+            why, hint = "no run has completed", f"{hint}; any run's files can be fetched without --best"
+        raise Failed(why, numbering(client.get)(hint))
     if not as_json:
-        terminal.show([terminal.plain(line) for line in (winner(found), found.get("best_note")) if line])
+        terminal.show(
+            [terminal.plain(line) for line in (winner(with_short_ids(client, found)), found.get("best_note")) if line]
+        )
     for warning in found["warnings"]:
         warn(terminal.plain(warning))
     if left:
@@ -79,3 +88,19 @@ def read(
         if error.status == 404:
             raise Failed("the cluster's leader runs a release without results", "upgrade the cluster") from None
         raise
+
+
+def with_short_ids(client: Client, found: JsonObject) -> JsonObject:
+    """On a terminal, the results with ``12`` and ``12.3`` in place of ids."""
+    if not terminal.is_terminal(sys.stdout):
+        return found
+
+    @cache
+    def array(id: str) -> JsonObject | None:
+        return next(iter(client.read(f"/job_ids?prefix={id}")["ids"]), None)
+
+    def shortened(run: JsonObject) -> JsonObject:
+        id, is_member, _ = run["id"].partition(".")
+        return run | {"id": short_id(as_record(run | {"array": array(id) if is_member else None}))}
+
+    return found | {"runs": list(map(shortened, found["runs"])), "best": found["best"] and shortened(found["best"])}

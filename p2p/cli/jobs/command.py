@@ -17,14 +17,13 @@ from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, opti
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job, a_node, a_state
 from p2p.cli.ids import full_id, full_ids
-from p2p.cli.job_numbers import shown_id
-from p2p.cli.jobs import pages, processes, queue
+from p2p.cli.job_numbers import numbering, shown_id
+from p2p.cli.jobs import pages, processes, queue, row_notes
 from p2p.cli.jobs.log_lines import last_lines
 from p2p.cli.output import components as show_components
 from p2p.cli.output import failures as show_failures
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
-from p2p.cli.output.cluster import gone_for
 from p2p.cli.output.terminal import Table, plain, say
 from p2p.cli.owner_options import Mine, User
 from p2p.system.errors import CliError, Failed, Usage
@@ -90,7 +89,7 @@ def jobs(
             client,
             wanted,
             limit,
-            pages.AsTable(users=not mine and user is None),
+            pages.AsTable(client, users=not mine and user is None),
             path=pages.JOBS if single else pages.FOR_PEOPLE,
         )
         if node is not None:
@@ -123,7 +122,8 @@ def job(
     shown = record | {"reason": errors} if (errors := _member_errors(client, record)) else record
     if slow := _slow_nodes(client, record):
         shown = shown | {"warnings": [*record["warnings"], *slow]}
-    return Answer(record, show_jobs.job(shown, time.time(), _node_trouble(client, record)))
+    trouble, numbered = _node_trouble(client, record), numbering(client.get, record)
+    return Answer(record, show_jobs.job(shown, time.time(), trouble, numbered))
 
 
 def _slow_nodes(client: Client, record: AnyRecord) -> list[str]:
@@ -183,14 +183,18 @@ def why(call: Call, id: Id) -> Answer:
     lines += [plain(f"  warning: {warning}") for warning in data["warnings"]]
     if hint := show_jobs.stderr_hint(record):
         lines.append(plain(f"  details: {hint}"))
+    if step := show_jobs.next_step(record):
+        lines.append(plain(f"  next: {step}"))
+    numbered = numbering(client.get, record)
+    lines = [numbered(str(line)) for line in lines]
     if record["state"] in ("claimed", "running") and "counts" not in record:
         if record["state"] == "running" and not trouble:
             data["processes"] = doing = processes.ask(client, record)
-            lines += processes.show(record["id"], doing)
+            lines += processes.show(shown_id(record), doing)
         notes: list[str] = []
         data["last_lines"] = said = last_lines(client, record["id"], notes.append)
         lines += [plain(f"  last {stream}: {text}") for stream, text in said.items()]
-        lines += [plain(f"  warning: {note}") for note in notes]
+        lines += [plain(f"  warning: {numbered(note)}") for note in notes]
         data["warnings"] += notes
     if record.get("unconfined_on") == [] and (node := record.get("worker")):
         data["confinement_gaps"] = gaps = confinement.gaps_of(client, node)
@@ -223,17 +227,7 @@ def stack(
 
 
 def _node_trouble(client: Client, record: AnyRecord) -> str:
-    """A warning if the job's node is dead or suspect, otherwise empty. The queue shows such a job as in progress until
-    its lease expires."""
-    if record["state"] not in ("claimed", "running") or "counts" in record:
-        return ""
-    workers = {str(one["worker"]) for one in record.get("members", ())} or {str(record["worker"])}
-    try:
-        members = client.get("/nodes?consistency=stale")["nodes"]
-    except CliError:
-        return ""
-    gone = [f"{node} is {gone_for(members[node])}" for node in sorted(workers) if gone_for(members.get(node, {}))]
-    return f"{', '.join(gone)}: unless it returns soon, the job is requeued" if gone else ""
+    return show_jobs.node_trouble(record, row_notes.gone_nodes(client.get, [record]))
 
 
 IdsUnlessBulk = Annotated[list[str] | None, get_args(Ids)[1]]
@@ -342,11 +336,13 @@ def _for_each(call: Call, ids: list[str], verb: str, body: JsonObject) -> Answer
         try:
             done.append(as_record(client.post_once(f"{job_path(id)}/{verb}", body)))
         except CliError as error:
+            error.sentence = numbering(client.get)(error.sentence)
             if done:
                 error.sentence += f"; already done: {', '.join(one['id'] for one in done)}"
             raise
     data: Any = {"jobs": done}
-    return Answer(data, [plain(_state(record)) for record in done])
+    numbered = numbering(client.get, *done)
+    return Answer(data, [plain(numbered(_state(record))) for record in done])
 
 
 def _state(record: AnyRecord) -> str:

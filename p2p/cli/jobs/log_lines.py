@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord
-from coordination.wording import last_line
+from coordination.wording import count, few, last_line
 from p2p.cli.client import Client
 from p2p.cli.follow import Contact, Output, Part, Say, Sink, Source, get_with_retries, job_record
 from p2p.cli.jobs.pages import pages
@@ -21,10 +21,10 @@ SinksOf = Callable[[int, int], Mapping[Source, Sink]]  # (the index of a member,
 
 def show(client: Client, array: AnyRecord, part: Part, sinks_of: SinksOf, say: Say, *, follow: bool) -> None:
     """Write each member's output in index order, or with `follow`, as each member finishes. If a log is unavailable,
-    write the others before raising the first error."""
+    write the others, without retrying, before raising an error."""
     contact, shown = Contact(say), set[int]()
     width = max(map(len, re.findall(r"\d+", array["array"].partition("%")[0])))  # 0-9,20-100:10%4
-    missing: CliError | None = None
+    missing: dict[int, CliError] = {}
     while True:
         began = time.monotonic()
         for index, member in sorted(_begun(client, array["id"], contact, only_over=follow).items()):
@@ -32,16 +32,19 @@ def show(client: Client, array: AnyRecord, part: Part, sinks_of: SinksOf, say: S
                 continue
             shown.add(index)
             try:
-                Output(client, member, sinks_of(index, width), say, part).copy()
+                Output(client, member, sinks_of(index, width), say, part).copy(0.0 if missing else None)
             except CliError as error:
-                say(f"{member}: {error.sentence}")
-                missing = missing or error
+                if not any(error.sentence == earlier.sentence for earlier in missing.values()):
+                    say(f"{member}: {error.sentence}")
+                missing[index] = error
         if not follow or outcome.is_over(array):
             break
         time.sleep(min(max(LOOK_SECONDS, 3 * (time.monotonic() - began)), LONGEST_SECONDS))
         array = job_record(client, array["id"], contact)
-    if missing is not None:
-        raise missing
+    if missing:
+        first = next(iter(missing.values()))
+        first.sentence = f"the output of {count(len(missing), 'run')} is missing: {few(list(missing))}"
+        raise first
 
 
 def last_lines(client: Client, job: str, say: Say) -> dict[str, str]:

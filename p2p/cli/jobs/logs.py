@@ -31,7 +31,7 @@ from p2p.cli.follow import (
     wait,
 )
 from p2p.cli.ids import full_id
-from p2p.cli.job_numbers import shown_id
+from p2p.cli.job_numbers import numbering, shown_id
 from p2p.cli.jobs import log_lines, processes
 from p2p.cli.jobs.command import Id, Ids
 from p2p.cli.output import jobs as show_jobs
@@ -105,6 +105,11 @@ def logs(
     single_log = (part.rank, part.node, part.offset, part.limit) != (None,) * 4
     record = {} if single_log else _record(client, id, follow=follow)
 
+    numbered = numbering(client.get)
+
+    def note(text: str) -> None:
+        say(numbered(text))
+
     def wanted(found: dict[Source, Sink]) -> dict[Source, Sink]:
         found = {source: sink for source, sink in found.items() if stream in (source.stream, "both")}
         return found if pattern is None else matching(found, pattern)
@@ -114,17 +119,17 @@ def logs(
 
     try:
         if "counts" in record:
-            log_lines.show(client, record, part, of_member, say, follow=follow)
+            log_lines.show(client, record, part, of_member, note, follow=follow)
             return None
         ranks = _ranks(record, part, follow=follow)
         found = documents(ranks) if call.as_json else of_members(ranks, raw=raw) if ranks else both(raw=raw)
-        output = Output(client, id, wanted(found), say, part)
+        output = Output(client, id, wanted(found), note, part)
         if follow:
             output.follow(strict=True)
         else:
             output.copy()
             if record.get("attempt") == 0:
-                say(f"{id} has no output because it has not started: {show_jobs.why(record, time.time())}")
+                note(f"{id} has no output because it has not started: {show_jobs.why(record, time.time())}")
             elif attempt is None and record.get("attempt", 1) > 1 and terminal.is_terminal(sys.stderr):
                 say(f"this was attempt {record['attempt']}; for an earlier one, add --attempt N")
     except Closed:
@@ -219,8 +224,8 @@ def until_over(client: Client, ids: Sequence[str], within: float | None = None) 
     if failed:
         others = f" (also for {len(failed) - 1:,} more)" if failed[1:] else ""
         say(f"to see the errors of the failed runs: p2pctl why {failed[0]}{others}")
-    code = next((code for code in codes if code), 0)
-    return Answer({"jobs": records, "unfinished": late, "exit_code": code}, lines, code)
+    code, shown = next((code for code in codes if code), 0), list(map(numbering(client.get, *records), lines))
+    return Answer({"jobs": records, "unfinished": late, "exit_code": code}, shown, code)
 
 
 def _interrupted(ids: Sequence[str]) -> Interrupted:

@@ -16,6 +16,8 @@ from urllib.parse import urlencode
 from coordination.http.endpoint import JsonObject
 from coordination.jobs.received import AnyRecord, records_in
 from p2p.cli.client import Client
+from p2p.cli.job_numbers import numbering
+from p2p.cli.jobs import row_notes
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.owner_options import login_name, names_others
@@ -91,8 +93,8 @@ def of_user(
 class AsTable:
     """Prints the jobs as a table. With `users`, it gains a column for them once a page has another user's job."""
 
-    def __init__(self, *, users: bool = True) -> None:
-        self._table = terminal.StreamedTable()
+    def __init__(self, client: Client, *, users: bool = True) -> None:
+        self._client, self._table = client, terminal.StreamedTable()
         self._may_show_users, self._shows_users = users, False
         self._shown, self._has_arrays = 0, False
 
@@ -103,7 +105,12 @@ class AsTable:
         self._has_arrays = self._has_arrays or any("counts" in job for job in jobs)
         if self._may_show_users and not self._shows_users and names_others(job.get("user") for job in jobs):
             self._shows_users, self._table = True, terminal.StreamedTable()
-        return self._table.show(show_jobs.table(jobs, time.time(), users=self._shows_users))
+        if self._shown == len(jobs):
+            jobs = row_notes.with_array_warnings(self._client.read, jobs)
+        gone, numbered = row_notes.gone_nodes(self._client.get, jobs), numbering(self._client.get, *jobs)
+        return self._table.show(
+            show_jobs.table(jobs, time.time(), users=self._shows_users, gone=gone, numbered=numbered)
+        )
 
     def end(self, *, more: bool) -> None:
         if not self._shown:

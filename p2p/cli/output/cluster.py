@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+import sys
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from coordination.http.endpoint import JsonObject
+from coordination.jobs import outcome
+from coordination.jobs.received import AnyRecord
 from coordination.removal import departures, removed_lines
 from coordination.troubles import lasting
-from coordination.wording import clock, count, span
-from p2p.cli.output.terminal import Table, plain
+from coordination.wording import clock, count, few, span
+from p2p.cli.job_numbers import short_id
+from p2p.cli.output.terminal import Table, is_terminal, plain
 
 MOST_TROUBLES = 3
+_CLAUSE = re.compile(r"[.;] ")
 FRESH_SECONDS = 1.0  # maximum age of an up-to-date follower's copy
 
 
@@ -91,15 +97,43 @@ def status(data: JsonObject) -> list[str | Table]:
         *_troubles(data["alerts"]),
         Table(head, rows, spare=("VERSION", "LAG", "ALERTS", "ADDRESS")),
     ]
-    shown.append(plain(f"{leads}; cluster {data['cluster'] or '-'}; as {data['asked']} sees it"))
-    if data["cut_off"]:
-        shown.append(plain(f"{data['asked']} is cut off: {data['cut_off']}"))
-    elif data["not_ready"]:
-        shown.append(plain(f"{data['asked']} is not ready: {data['not_ready']}"))
+    if is_terminal(sys.stdout):
+        shown += map(plain, _in_plain_words(data))
+    else:
+        shown.append(plain(f"{leads}; cluster {data['cluster'] or '-'}; as {data['asked']} sees it"))
+        if data["cut_off"]:
+            shown.append(plain(f"{data['asked']} is cut off: {data['cut_off']}"))
+        elif data["not_ready"]:
+            shown.append(plain(f"{data['asked']} is not ready: {data['not_ready']}"))
     shown += removed_lines(data.get("removed", ()))
     shown += departures({n["node"]: n.get("departure") for n in data["nodes"]})
     shown += fault_tolerance(data)
     return [*shown, *(_queue(data["queue"]) if data["queue"] else ["queue: no data on this node"])]
+
+
+def _in_plain_words(data: JsonObject) -> Iterator[str]:
+    """Who leads, and what to do about nodes that are down."""
+    if data["leader"]:
+        yield f"{data['leader']} is the leader, which places the jobs; as {data['asked']} sees it"
+    else:
+        why = "most of the nodes that keep the queue are unreachable" if data["cut_off"] else "one is being elected"
+        yield f"there is no leader, because {why}: no job can be submitted or started, but running jobs continue"
+    if data["not_ready"] not in (None, "draining") and not data["cut_off"]:
+        yield f"{data['asked']} is not ready: {data['not_ready']}"
+    if down := [n["node"] for n in data["nodes"] if n["state"] == "dead" and not n.get("spot")]:
+        yield f"next: start {few(down)} again, or repair the network; p2pctl cluster doctor has details"
+
+
+def job_warnings(jobs: Iterable[AnyRecord], now: float) -> list[str]:
+    """A line for each of the first jobs that have a warning, and are unfinished or completed in the last hour."""
+    lines = [
+        plain(f"warning: job {short_id(job)}: {_CLAUSE.split(warnings[0])[0]}; see p2pctl why {short_id(job)}")
+        for job in jobs
+        if job["state"] not in ("failed", "cancelled") and now - (job.get("finished_at") or now) < 3_600
+        if (warnings := outcome.warnings(job))
+    ]
+    more = len(lines) - MOST_TROUBLES
+    return lines if more <= 0 else [*lines[:MOST_TROUBLES], f"and {count(more, 'more job')}: p2pctl jobs"]
 
 
 def _troubles(alerts: Sequence[JsonObject]) -> list[str]:
@@ -122,6 +156,9 @@ def _queue(queue: JsonObject) -> list[str]:
         f"{queue['waiting']} waiting; last hour: {queue['completed_hour']} completed, {queue['failed_hour']} failed"
     )
     health = queue.get("health") or {}
+    breaches = health.get("details", {}).get("breaches")
+    if is_terminal(sys.stdout) and breaches and all(name.startswith(("node_dead", "no_leader")) for name in breaches):
+        return [line]  # the lines about the nodes say so already
     return [line] if health.get("is_healthy", True) else [line, plain(f"the queue is unhealthy: {health['message']}")]
 
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
-from coordination.causes import not_counted
+from coordination.causes import broken_dependency_in, not_counted
 from coordination.jobs import outcome, provenance
 from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.names import shortened_list
@@ -19,12 +20,12 @@ from coordination.jobs.received import AnyRecord
 from coordination.jobs.values.sources import is_in_place
 from coordination.reads.progress import PREPARING, WAITS_FOR_UPGRADE
 from coordination.wording import clock, few, files_of, last_line, size_of, span
-from p2p.cli.job_numbers import shown_id
+from p2p.cli.job_numbers import short_id, shown_id
 from p2p.cli.output import components as show_components
 from p2p.cli.output import timeline as show_timeline
 from p2p.cli.output.arrays import grid_of, members, name_of, time_left
 from p2p.cli.output.cluster import age
-from p2p.cli.output.terminal import Table, plain
+from p2p.cli.output.terminal import WARNED, Table, is_terminal, plain
 from p2p.transfer.fetching.results import deletion
 
 if TYPE_CHECKING:
@@ -33,15 +34,34 @@ _HEAD = ("ID", "STATE", "KIND", "NODE", "USER", "AGE", "TIME", "TRY", "FILES", "
 SILENT_SECONDS = 60.0  # shorter pauses are usual
 _NOWHERE = re.compile(r"^fits on (?:no node|none of \d+ nodes?), even when idle: ")
 _DELIVERY = {"sent": "sent", "pending": "not delivered yet", "failed": "not delivered"}
+_DEFAULTS = (("kind", "command"), ("group", "default"), ("priority", 50))
 _SPARE = ("KIND", "TRY", "FILES", "AGE", "COMMAND", "TIME", "NODE", "USER")
 
 
-def table(jobs: list[AnyRecord], now: float, *, users: bool = False) -> Table:
-    """A row for each job or array. `users` adds the column USER."""
+def table(
+    jobs: list[AnyRecord],
+    now: float,
+    *,
+    users: bool = False,
+    gone: Mapping[str, str] = {},
+    numbered: Callable[[str], str] = str,
+) -> Table:
+    """A row for each job or array. `users` adds the column USER, and `gone` has the states of nodes that are not alive.
+    Scripts read the columns of a pipe by position, so there a job's number is part of DETAILS."""
+    on_terminal = is_terminal(sys.stdout)
+
+    def state(job: AnyRecord) -> str:
+        is_warned = node_trouble(job, gone) or (outcome.warnings(job) and job["state"] not in ("failed", "cancelled"))
+        return job["state"] + (WARNED if on_terminal and is_warned else "")
+
+    def notes(job: AnyRecord) -> str:
+        number = "" if short_id(job) == shown_id(job) else f"job {short_id(job)}"
+        return "; ".join(filter(None, [number, node_trouble(job, gone), numbered(details(job))]))
+
     rows = [
         [
             shown_id(job),
-            job["state"],
+            state(job),
             job["kind"],
             job.get("worker") or "-",
             *([job.get("user") or "-"] if users else []),
@@ -51,7 +71,7 @@ def table(jobs: list[AnyRecord], now: float, *, users: bool = False) -> Table:
             size_of(sum(one["size"] for one in result_of(job))) if result_of(job) else "-",
             name_of(job) or "-",
             command(job),
-            details(job) or "-",
+            notes(job) or "-",
         ]
         for job in jobs
     ]
@@ -86,17 +106,38 @@ def _attempt_details(job: AnyRecord) -> str:
 
 def details(record: AnyRecord) -> str:
     """The DETAILS column: progress, or why the job is queued or has failed."""
-    all_ = members(record)
+    all_, warnings = members(record), [f"warning: {one}" for one in outcome.warnings(record)]
     if all_ is None:
-        warnings = [f"warning: {one}" for one in outcome.warnings(record)]
         early = str(record["reason"]) if record.get("stopped_early") else ""
         own = [_held(record) or short_why(record)]
+        if own[0] and not outcome.is_over(record):
+            own += warnings
         own = own if own[0] else [early, _ready(record), _shared(record), *warnings, far(record)]
         return "; ".join(filter(None, [*own, show_components.brief(record)]))
     waits = short_why({**record, "state": "pending"}) if record.get("why_pending") else ""
     if waits and not any(all_.counts[state] for state in ("completed", "failed", "running")):
         return f"{waits}; array of {all_.size}"
-    return f"{all_.bar()} {all_.in_words()}{waits and f'; {waits}'}"
+    return "; ".join(filter(None, [f"{all_.bar()} {all_.in_words()}", waits, *warnings[:1]]))
+
+
+def node_trouble(record: AnyRecord, gone: Mapping[str, str]) -> str:
+    """A warning if the job's node is dead or suspect, otherwise empty. The queue shows such a job as in progress until
+    its lease expires."""
+    if record["state"] not in ("claimed", "running") or "counts" in record:
+        return ""
+    workers = {str(one["worker"]) for one in record.get("members", ())} or {str(record.get("worker"))}
+    states = ", ".join(f"{node} is {gone[node]}" for node in sorted(workers) if node in gone)
+    return states and f"{states}: unless it returns soon, the job is requeued"
+
+
+def next_step(record: AnyRecord) -> str:
+    """What the user can do about a job that does not proceed. May be empty."""
+    id = shown_id(record)
+    if fits_nowhere(record):
+        return f"add a node that fits, or request less: p2pctl cancel {id}, then p2pctl rerun {id} with other options"
+    if record["state"] == "cancelled" and (source := broken_dependency_in(record.get("reason") or "")):
+        return f"look at that step with p2pctl why {source}; once it is retried: p2pctl retry {id}"
+    return ""
 
 
 def _ready(record: AnyRecord) -> str:
@@ -170,8 +211,8 @@ def short_why(record: AnyRecord) -> str:
     return _NOWHERE.sub("fits nowhere: ", last_line(text))
 
 
-def job(record: AnyRecord, now: float, node_trouble: str = "") -> list[str | Table]:
-    """All details of a job. `node_trouble` is a warning about its node."""
+def job(record: AnyRecord, now: float, trouble: str = "", numbered: Callable[[str], str] = str) -> list[str | Table]:
+    """All details of a job. `trouble` is a warning about its node."""
     over = outcome.is_over(record)
     head = f"{record['id']} is {record['state']}"
     if record.get("reason") and not over:
@@ -181,6 +222,7 @@ def job(record: AnyRecord, now: float, node_trouble: str = "") -> list[str | Tab
     lines += (_fact("components" * (not at), text) for at, text in enumerate(show_components.lines(record)))
     if timeline := record.get("timeline"):
         lines += (_fact(name, text) for name, text in show_timeline.facts(timeline))
+    explained = len(lines)
     if outcome.is_over(record) and record["state"] != "completed":
         lines.append(_fact("why", outcome.why(record)))
     elif record.get("stopped_early"):
@@ -201,8 +243,11 @@ def job(record: AnyRecord, now: float, node_trouble: str = "") -> list[str | Tab
     if (limit := record.get("files_expire_after_jobs")) is not None:
         when = f"after a day's warning, once {limit:,} newer jobs have finished (queue.keep_finished)"
         lines.append(_fact("warning", f"{_unfetched(record)} and will be deleted {when}; see p2pctl jobs keep"))
-    if node_trouble:
-        lines.append(_fact("but", node_trouble))
+    if trouble:
+        lines.append(_fact("but", trouble))
+    if step := next_step(record):
+        lines.append(_fact("next", step))
+    lines[explained:] = map(numbered, lines[explained:])
     for name in ("progress", "checkpoint", "result"):
         if record.get(name) is not None:
             lines.append(_fact(name, json.dumps(record[name])))
@@ -223,7 +268,7 @@ def job(record: AnyRecord, now: float, node_trouble: str = "") -> list[str | Tab
                 row["state"],
                 str(row["attempt"] or "-"),
                 row["worker"] or "-",
-                row.get("says") or row["reason"] or "-",
+                numbered(row.get("says") or row["reason"] or "-"),
             ]
             for row in record["history"]
         ]
@@ -255,7 +300,7 @@ def _facts(record: AnyRecord, now: float) -> list[str]:
         ("group", record.get("group")),
         ("priority", record.get("priority")),
         ("requires", _named(record.get("requires"))),
-        ("avoids", _named(record.get("placement_hints"))),
+        ("avoids", _avoided(record.get("placement_hints") or {})),
         ("params", _named(record.get("params"))),
         ("grid", grid_of(record)),
         ("env", _named(record.get("env"))),
@@ -282,11 +327,11 @@ def _facts(record: AnyRecord, now: float) -> list[str]:
         ("stop early", record.get("stop_early")),
         ("rungs", ", ".join(map(_rung, record.get("rungs", ())))),
         ("runs", f"{record['count']}: {outcome.counts(record)}" if "counts" in record else None),
-        ("how far", details(record) if "counts" in record else far(record)),
+        ("how far", details(record | {"warning_details": []}) if "counts" in record else far(record)),
         ("node", record.get("worker")),
         ("now", _held(record) if record.get("storing") else None),
         ("gpus", " ".join(record.get("gpus") or ())),
-        ("attempt", _attempt_details(record) if "number" in record else None),
+        ("attempt", _attempt_details(record) if record.get("attempt") else None),
         ("time limit", span(limit) if (limit := record.get("timeout_seconds")) else None),
         ("cache key" if str(key).startswith("cache:") else "unique key", key),
         ("submitted", _when(record.get("created_at"), now)),
@@ -294,7 +339,15 @@ def _facts(record: AnyRecord, now: float) -> list[str]:
         ("ended", _when(record.get("finished_at"), now)),
         ("took" if outcome.is_over(record) else "runs for", span(taken(record, now)) if has_run(record) else None),
     ]  # fmt: skip
-    return [_fact(name, value) for name, value in facts if value not in (None, "", [])]
+    hidden = _DEFAULTS if is_terminal(sys.stdout) else ()
+    return [_fact(name, value) for name, value in facts if value not in (None, "", []) and (name, value) not in hidden]
+
+
+def _avoided(hints: dict[str, Any]) -> str:
+    """Lists of nodes, and any other requirement that a failure has added."""
+    nodes = sorted({str(node) for value in hints.values() if isinstance(value, list) for node in value})
+    others = _named({name: value for name, value in hints.items() if not isinstance(value, list)})
+    return "; ".join(filter(None, [nodes and f"{', '.join(nodes)}, after an earlier attempt there", others]))
 
 
 def _resumed(record: AnyRecord) -> str:

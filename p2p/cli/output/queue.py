@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
 import re
-import time
 from typing import Any
 
 from coordination.http.endpoint import JsonObject
@@ -239,14 +237,3 @@ def marked(data: JsonObject) -> str:
             else f"{name} is draining: {count(left or 0, 'job')} left"
         )
     return plain(f"{name} is cordoned: nothing new is placed there" if data.get("cordoned") else f"{name} takes work")
-
-
-def event(body: JsonObject) -> str:
-    """An event as a line of coordination.log."""
-    when = time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(body.get("at") or 0))
-    fields = " ".join(
-        f"{name}={value if isinstance(value, str) and value and ' ' not in value else json.dumps(value)}"
-        for name, value in body.items()
-        if name not in ("event", "at")
-    )
-    return plain(f"{when} {body.get('event', '?')} {fields}".rstrip())

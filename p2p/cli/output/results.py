@@ -164,9 +164,9 @@ def _summary(results: Json, hidden: Sequence[str], array: str | None) -> Iterato
         names = [name for name in hidden if name.removeprefix("last ") == name or name[5:] not in hidden]
         more = f" and {len(names) - MOST_NAMED:,} more" if len(names) > MOST_NAMED else ""
         yield f"not shown: {', '.join(both_ends(name, WIDEST_CELL) for name in names[:MOST_NAMED])}{more}"
-        yield "choose metrics with --metric NAME, or get all columns with --csv"
-    if not results["metrics"] and not unfinished(results):
-        yield "no run has reported metrics; to read one from stdout, submit with --metric 'NAME=PATTERN'"
+        yield "for other columns, run p2pctl results with --metric NAME or --csv"
+    if not results["metrics"] and results["counts"].get("completed") and not unfinished(results):
+        yield "no run has reported metrics; to read one from stdout, add or correct --metric 'NAME=PATTERN'"
 
 
 def _runs(number: int, noun: str) -> str:

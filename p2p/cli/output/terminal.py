@@ -34,6 +34,7 @@ STYLES = {
 GAP, MIN_WIDE = 2, 16
 MOST_PADDING = 60  # maximum padded width of a cell in a pipe
 NOTHING = "-"
+WARNED = ", warning"  # after a state that would otherwise look fine
 COLOURED = frozenset({"STATE", "ROLE", "SEVERITY"})  # columns whose words have `STYLES`
 NAMES = frozenset({"NAME", "NODE", "JOB", "LABELS"})  # columns whose values may differ in any part
 
@@ -249,7 +250,8 @@ def _widths(rows: Sequence[Sequence[str]], min_widths: Sequence[int]) -> list[in
 
 def _style(column: str, text: str) -> str:
     """The SGR code of a cell (ECMA-48 §8.3.117)."""
-    return STYLES.get(re.split(r"[ ,]", text, maxsplit=1)[0], "") if column in COLOURED else ""
+    word = "warning" if text.endswith(WARNED) else re.split(r"[ ,]", text, maxsplit=1)[0]
+    return STYLES.get(word, "") if column in COLOURED else ""
 
 
 def _room() -> int | None:

@@ -76,7 +76,7 @@ def table(client: Client, id: str, limit: int | None = None) -> Shown:
     """The table of ``p2pctl results``. Raises CliError."""
     room = shutil.get_terminal_size((results.PIPE_COLUMNS, 0)).columns
     found = best_run.read(client, [id], sort=None, limit=limit, most=results.most_metrics(room))
-    return results.table(found, room, all_metrics=False)
+    return results.table(best_run.with_short_ids(client, found), room, all_metrics=False)
 
 
 @contextmanager

@@ -21,9 +21,10 @@ from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, opti
 from p2p.cli.client import Client
 from p2p.cli.complete import a_file, a_group, a_job, a_kind, a_node
 from p2p.cli.ids import dependency
+from p2p.cli.job_numbers import numbering
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
-from p2p.cli.submit import grid_options, submission
+from p2p.cli.submit import file_or_flag, grid_options, submission
 from p2p.cli.submit.flag_fields import field_of
 from p2p.cli.submit.submission import Warn
 from p2p.cli.units import listed
@@ -542,7 +543,8 @@ def submit(
             body = with_folder(client, flags, started, working_dir, no_cwd=no_cwd, yes=yes)
         ids, response = submit_one(client, body, flags, idempotency_key or new_key())
         has_array = has_array or "grid" in body
-    named = [terminal.plain(f"{id}  {name}") for id, name in zip(ids, names, strict=False)]
+    numbered = numbering(client.get)
+    named = [terminal.plain(f"{numbered(id)}  {name}") for id, name in zip(ids, names, strict=False)]
     if named and (wait or not terminal.is_terminal(sys.stdout)):  # scripts read the ids from standard output
         terminal.err("\n".join(named))
         named = []
@@ -560,6 +562,8 @@ def flags_of(options: Mapping[str, Any]) -> dict[str, Any]:
     """The flags that set fields, from the arguments of `submit` or ``rerun``. None means not given. Raises Usage."""
     flags = {key.rstrip("_").replace("_", "-"): value for key, value in options.items() if key not in NOT_FIELDS}
     flags["stdin"], flags["no-folder"] = options["stdin"] or None, options["no_folder"] or None
+    if note := file_or_flag.about_array(options.get("array")):
+        say(note)
     if options["grid"] and options["grid_file"]:
         raise Usage("--grid: cannot be combined with --grid-file", "add a column to the file")
     return flags

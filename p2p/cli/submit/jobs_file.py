@@ -25,7 +25,8 @@ from config.documents import Document, Unreadable
 from coordination.jobs.received import as_batch
 from coordination.jobs.values.components import MAX_COMPONENTS
 from p2p.cli.client import Client
-from p2p.cli.submit import components, job_keys, steps
+from p2p.cli.output.terminal import say
+from p2p.cli.submit import components, file_or_flag, job_keys, steps
 from p2p.cli.submit.job_keys import FREE, BadKey, Settings, arguments_of
 from p2p.cli.submit.job_overrides import Overrides
 from p2p.cli.submit.submission import folder_of, is_other_component, post_jobs, report_reuse
@@ -65,11 +66,15 @@ def read(path: Path, overrides: Overrides | None = None) -> list[FileJob]:
         if not found:
             raise Unreadable("contains no jobs")
         beside = Path() if path.is_relative_to("/dev") or path.is_relative_to("/proc") else path.parent
-        return _in_order(_checked(_as_fields(found, beside, overrides), beside))
+        jobs = _in_order(_checked(_as_fields(found, beside, overrides), beside))
     except Unreadable as error:
         raise Usage(f"--file: {error.at(path)}") from None
     except OSError as error:
         raise Usage(f"--file: {path}: {error.strerror}") from None
+    array = next(filter(None, (file_or_flag.about_array(job.body.get("array")) for job in found)), "")
+    for note in filter(None, (array, file_or_flag.about_empty_folder((job.body for job in jobs), beside))):
+        say(note)
+    return jobs
 
 
 def as_written(path: Path) -> list[FileJob]:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from config.documents import Unreadable
 from p2p.cli import units
 from p2p.cli.output.terminal import say
-from p2p.cli.submit import grid_options
+from p2p.cli.submit import file_or_flag, grid_options
 from p2p.cli.submit.command import submit as submit_command
 from p2p.cli.submit.flag_fields import FIELDS, REPEATABLE, field_of
 from p2p.system.errors import Usage
@@ -116,6 +116,8 @@ def _read(path: Path, note: Callable[[str], None]) -> dict[str, Any]:
     if len(jobs) != 1:
         return {}
     found = jobs_file.settings_of(jobs[0], 0, 1, path.parent)
+    if isinstance(count := jobs[0].body.get("array"), int) and (text := file_or_flag.about_array(count)):
+        note(text)  # a text is explained with the flags
     if components.KEY not in jobs[0].body:
         return _of_job(jobs[0], found[0], path)
     first, *others = (_of_job(jobs_file.as_component(jobs[0], one), one, path) for one in found)

@@ -167,12 +167,16 @@ def job_columns(style: Style, jobs: Sequence[JobRow] = ()) -> list[Column]:
         Column("NAME", 22, 1, lambda r, w: Text(r.name), flex=48, names=True),
         *([user] if names_others(row.user for row in jobs) else []),
         Column("KIND", 10, 8, lambda r, w: Text(r.kind, QUIET)),
-        Column("STATE", 8, 2, lambda r, w: _state(r.state)),
+        Column("STATE", 8, 2, lambda r, w: _job_state(r)),
         Column("NODE", 10, 4, lambda r, w: Text(r.node or "-"), flex=24, names=True),
         Column("TRY", 4, 7, lambda r, w: Text(_attempt(r, w)), right=True),
         Column("FOR", 6, 3, lambda r, w: Text(_short(r.seconds)), right=True),
         Column("PROGRESS", 24, 5, lambda r, w: _progress(r, w, style), flex=60),
     ]
+
+
+def _job_state(row: JobRow) -> Text:
+    return Text(row.state, DOUBTFUL) if row.warning and row.state != "failed" else _state(row.state)
 
 
 def _attempt(row: JobRow, width: int) -> str:
@@ -182,17 +186,17 @@ def _attempt(row: JobRow, width: int) -> str:
 
 
 def _progress(row: JobRow, width: int, style: Style) -> Text:
+    why = row.why or (row.warning and f"warning: {row.warning}")
+    colour = DOUBTFUL if row.state in ("pending", "waiting") or not row.why else BAD
     if row.members is not None:
-        return _members(row.members, width, row.why)
+        return _members(row.members, width, why)
     if row.progress is not None:
         # Omit a number rather than truncate it.
         says = (row.progress_text, row.progress_text.partition(",")[0], f"{row.progress:.0%}")
         text = next((words for words in says if len(words) <= width - 6), "")
         shown = bar(row.progress, min(width, max(len(text), 4) + 11), style, text, harmless=True)
-        return Text.assemble(shown, "  ", (row.why, BAD)) if row.why else shown
-    if row.why:
-        return Text(row.why, DOUBTFUL if row.state in ("pending", "waiting") else BAD)
-    return Text(row.progress_text, QUIET)
+        return Text.assemble(shown, "  ", (why, colour)) if why else shown
+    return Text(why, colour) if why else Text(row.progress_text, QUIET)
 
 
 def _members(members: Members, width: int, why: str) -> Text:

@@ -21,6 +21,7 @@ from coordination.http.target import Target
 from coordination.jobs.received import AnyRecord, as_record, get_record
 from p2p.cli.call import JsonObject, usage_errors
 from p2p.cli.client import OTHER_CONTEXT, Client
+from p2p.cli.jobs import row_notes
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import status_rows, terminal
 from p2p.cli.output.shapes import plain, plain_lines, rows, table
@@ -33,6 +34,7 @@ from p2p.system.errors import CliError, Failed, Unknown, Unreachable
 CONNECT_SECONDS, ANSWER_SECONDS = 1.0, 3.0
 PACE = 10.0  # minimum pause after a refresh, as a multiple of its duration
 LONGEST_REST_SECONDS = 30.0
+MOST_CACHED = 100  # responses
 CACHE_SECONDS, ALERTS_SECONDS, SAMPLES_SECONDS = 15.0, 4.0, 5.0
 MAX_ADDRESSES, TRIED_AT_ONCE = 8, 3
 MAX_SAMPLED = 40
@@ -192,10 +194,13 @@ class Fetcher:
         marks = table(self._cached(client, "/nodes").get("nodes"))
         found = picture.of_status(status, time.monotonic(), marks, dict(self._samples))
         page, trouble = self._jobs(client, jobs_state, found.by_state)
+        shown = row_notes.with_array_warnings(
+            lambda path: self._cached(client, path, ALERTS_SECONDS), list(map(as_record, rows(page.get("jobs"))))
+        )
         found = replace(
             found,
             ends=picture.ends(self._cached(client, f"/work_queue/history?minutes={picture.MINUTES}")),
-            jobs=picture.jobs(page, time.time(), found.nodes),
+            jobs=picture.jobs({"jobs": shown}, time.time(), found.nodes),
             jobs_state=jobs_state,
             more_jobs=page.get("cursor") is not None,
             jobs_trouble=trouble,
@@ -215,7 +220,10 @@ class Fetcher:
                 page = {}
             except CliError:
                 pass  # keep the previous response
+            self._cache.pop(path, None)
             self._cache[path] = (time.monotonic(), page)
+            if len(self._cache) > MOST_CACHED:
+                del self._cache[next(iter(self._cache))]
         return page
 
     def _jobs(self, client: Client, which: str, counts: dict[str, int]) -> tuple[JsonObject, str]:

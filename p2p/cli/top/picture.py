@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from coordination.http.endpoint import JsonObject
+from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record
 from p2p.cli.job_numbers import short_id
 from p2p.cli.output import components as show_components
@@ -88,6 +89,7 @@ class JobRow:
     members: Members | None = None  # set for an array
     user: str = ""
     short_id: str = ""
+    warning: str = ""  # the first one
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -236,6 +238,7 @@ def _job(row: AnyRecord, now: float, gone: Set[str]) -> JobRow:
         progress=done,
         progress_text=text,
         members=all_,
+        warning=plain(next(iter(outcome.warnings(row)), ""), 200),
         user=plain(row.get("user"), 40),
         why=_array_why(row)
         if all_ is not None

@@ -48,7 +48,7 @@ REMEMBERED_JOBS = 64  # that have started without the tree
 @dataclass
 class _Getting:
     task: asyncio.Task[None] = field(init=False)
-    copying: str = ""  # such as "copying it from node n2"
+    copying: str = ""  # such as "copying its bytecode of setup from node n2"
     may_start: asyncio.Event = field(default_factory=asyncio.Event)  # whether jobs have nothing to wait for
     root: str = ""
     jobs: deque[LocalJob] = field(default_factory=lambda: deque(maxlen=REMEMBERED_JOBS))  # that did not wait
@@ -83,7 +83,7 @@ class LateBytecode:
             getting.task = asyncio.create_task(self._get(own, getting, job, prepared), name=f"bytecode-{key[:12]}")
         while not await wait_for_event(getting.may_start, SHOW_SECONDS):
             if getting.copying:
-                job.doing = f"{getting.copying} ({label})"
+                job.doing = getting.copying
             elif time.monotonic() - began >= ASK_SECONDS:
                 break
         return getting.root

@@ -134,7 +134,7 @@ class Runs:
 
     async def _get(self, order: Order, run: _Run) -> Cached:
         def on_wait(what: str) -> None:
-            run.doing = f"{what} ({order.recipe.label})"
+            run.doing = what
 
         try:
             cached = await self._cache.get(order.wanted._replace(on_wait=on_wait), partial(self._make, order, run))

@@ -126,7 +126,7 @@ def test_all_clients_survive_the_death_of_the_first_node(
 
     copied = asyncio.run(copy())
     assert (Client().fetch(copied, tmp_path / "sdk") / "input").read_text() == "payload"
-    said = p2pctl("fetch", copied, tmp_path / "cli", P2P_URL=urls)
+    said = p2pctl("fetch", copied, tmp_path / "cli", P2P_URL=urls, XDG_STATE_HOME=str(tmp_path / "state"))
     assert (tmp_path / "cli/input").read_text() == "payload"
     assert f"{cluster['n1'].url} is unavailable; using {cluster['n2'].url}" in said.err
     assert get_work_queue().list_jobs(limit=1)[0]["id"] == copied

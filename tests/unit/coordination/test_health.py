@@ -105,6 +105,12 @@ def test_lasting_breach_is_raised_once_and_cleared_once(book: AlertBook, told: l
     assert told[-1].type is E.ALERT_RAISED
 
 
+def test_cleared_event_does_not_repeat_the_problem_or_its_remedy(book: AlertBook, told: list[Event]) -> None:
+    book.raise_alert("node_dead:n1", "node n1 is dead: it does not respond. Start it again: p2pctl node start", 0)
+    book.clear_alert("node_dead:n1", 33_000)
+    assert told[-1].fields["message"] == "no longer active, after 33 s (it had said 'node n1 is dead')"
+
+
 def test_sources_do_not_clear_each_others_alerts(book: AlertBook) -> None:
     book.reconcile("queue", {"queue_depth": "…"}, 1)
     book.reconcile("disk", {}, 2)

@@ -83,7 +83,7 @@ def why_none(node_context: Context, node: str | None, *, cut_off: bool = False) 
         return f"no copy is stored, because logs are stored only after an upgrade of {', '.join(voters)}"
     if cut_off:
         return "no copy was stored before contact with that node was lost"
-    return "no copy is stored: it was not made in time or was deleted, or an older release skipped an empty log"
+    return "no copy is stored on another node"
 
 
 async def open_copy(node_context: Context, job: str, copy: StoredLog) -> StoredAttempt:

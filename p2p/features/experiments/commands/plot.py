@@ -50,7 +50,8 @@ def plot(
     the values. To share the charts, use the dashboard: /dashboard#/compare?jobs=ID,ID.
     """
     client = call.client()
-    query = {"jobs": ",".join(full_ids(client, ids)), **({"over": over} if over is not None else {})}
+    ids = full_ids(client, ids)
+    query = {"jobs": ",".join(ids), **({"over": over} if over is not None else {})}
     answer = client.read(f"/curves?{urlencode(query)}")
     warnings = [] if call.as_json else answer.get("warnings", [])
     for warning in warnings[:MOST_WARNINGS]:
@@ -64,6 +65,8 @@ def plot(
     for missing in answer["missing"]:
         say(f"attempt {missing['attempt']} of {missing['job']} on {missing['node']}: {missing['why']}")
     if not answer["charts"]:
+        if (state := client.read(f"/jobs/{ids[0]}")["state"]) not in ("completed", "running"):
+            raise Failed(f"nothing to draw: no numbers were reported, and the job is {state}", "p2pctl why explains it")
         raise Failed(
             "nothing to draw: no numbers were reported",
             "submit with --metric 'loss=loss ([0-9.]+)' to read the job's output, or with --working-dir . to read its "

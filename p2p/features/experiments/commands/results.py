@@ -5,20 +5,16 @@ from __future__ import annotations
 import json
 import shutil
 import sys
-from functools import cache
 from typing import Annotated
 
 import typer
 
 from config import json_text
 from coordination.jobs.experiments import result_rows
-from coordination.jobs.received import as_record
 from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option, warn
-from p2p.cli.client import Client
 from p2p.cli.complete import a_job
-from p2p.cli.fetch.best_run import parse, read
+from p2p.cli.fetch.best_run import parse, read, with_short_ids
 from p2p.cli.ids import full_ids
-from p2p.cli.job_numbers import short_id
 from p2p.cli.output import terminal
 from p2p.cli.output.results import PIPE_COLUMNS, most_metrics, table
 from p2p.system.errors import Usage
@@ -74,29 +70,13 @@ def results(
     for warning in found["warnings"]:
         warn(terminal.plain(warning))
     if not as_csv:
-        return Answer(found, table(_with_short_ids(client, found), room, all_metrics=bool(metric)))
+        return Answer(found, table(with_short_ids(client, found), room, all_metrics=bool(metric)))
     lines = _csv(found)
     if terminal.is_terminal(sys.stdout):
         terminal.show(lines)
     else:
         terminal.out("\n".join(lines))
     return None
-
-
-def _with_short_ids(client: Client, found: JsonObject) -> JsonObject:
-    """On a terminal, the results with ``12`` and ``12.3`` in place of ids."""
-    if not terminal.is_terminal(sys.stdout):
-        return found
-
-    @cache
-    def array(id: str) -> JsonObject | None:
-        return next(iter(client.read(f"/job_ids?prefix={id}")["ids"]), None)
-
-    def shortened(run: JsonObject) -> JsonObject:
-        id, is_member, _ = run["id"].partition(".")
-        return run | {"id": short_id(as_record(run | {"array": array(id) if is_member else None}))}
-
-    return found | {"runs": list(map(shortened, found["runs"])), "best": found["best"] and shortened(found["best"])}
 
 
 def _csv(found: JsonObject) -> list[str]:

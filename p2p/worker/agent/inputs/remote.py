@@ -78,6 +78,7 @@ class _Remote:
         return copy.is_fresh()
 
     def tell(self, detail: str = "") -> None:
+        detail = detail.replace(f"its input {shown(self.url)}", "it")
         self.doing = f"downloading {shown(self.url)}" + (f" ({detail})" if detail else "")
         for job in self.jobs:
             job.doing = self.doing

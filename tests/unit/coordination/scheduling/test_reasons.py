@@ -141,7 +141,7 @@ def test_reason_names_the_closest_node_and_counts_the_failing_ones() -> None:
 )
 def test_reason_names_the_closest_of_many_nodes(requires: dict[str, object], boxes: list[Node], near: str) -> None:
     text, failed, total = tally(need(**requires), boxes, idle=True)
-    assert f"; {near} (fails on 3 of 3 nodes)" in text
+    assert f"; {near}" in text and "3 of 3" not in text
     assert (failed, total) == (3, 3)
 
 
@@ -150,7 +150,7 @@ def test_reason_names_the_node_with_the_most_free_capacity() -> None:
     assert "the most free of one is 0.4 on b" in words(need(gpus=1), *boxes, idle=False)
     held = [node(name, gpu("G", memory_free_mb=free)) for name, free in (("a", 10), ("b", 24_210), ("c", 300))]
     assert words(need(gpus=1, gpu_memory_mb=40_000), *held, idle=False) == (
-        "needs 40000 MB on one GPU; the largest free is 24210 MB on b (fails on 3 of 3 nodes)"
+        "needs 40000 MB on one GPU; the largest free is 24210 MB on b"
     )
     pairs = [node(name, gpu("1", share_free=a), gpu("2", share_free=b)) for name, a, b in (("a", 1, 0), ("b", 0, 0))]
     assert "the most free on one node is 1" in words(need(gpus=2), *pairs, idle=False)

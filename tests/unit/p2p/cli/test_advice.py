@@ -82,7 +82,7 @@ def test_failed_array_shows_the_errors_of_its_members(
 ) -> None:
     array = {"id": "a", "state": "failed", "kind": "command", "count": 6, "counts": {"failed": 6}}
     members = [{"id": f"a.{n}", "state": "failed", "error": "no data" if n else "no disk"} for n in range(6)]
-    fake = SimpleNamespace(read=lambda path: {"jobs": members} if "state=failed" in path else array)
+    fake = SimpleNamespace(read=lambda path: {"jobs": members} if "state=failed" in path else array, get=None)
     monkeypatch.setattr("p2p.cli.call.Call.client", lambda _: fake)
     monkeypatch.setattr("p2p.cli.jobs.command.full_id", lambda *_, **__: "a")
     assert main([command, "a"]) == 0

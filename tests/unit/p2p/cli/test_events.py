@@ -134,11 +134,11 @@ def test_jobs_that_fail_push_no_dead_node_off_the_screen() -> None:
     lines = list(events.by_category([*dead, *members, alone], 20))
     assert [line.split(" ", 3)[-1] if line[0] == " " else line for line in lines] == [
         "jobs:",
-        "WORK_FAILED x900 array=a kind=k error=boom",
-        'WORK_FAILED job=b error="exit code 1"',
+        "WORK_FAILED    a (900 runs) failed: boom",
+        "WORK_FAILED    b failed: exit code 1",
         "nodes, leaders, alerts:",
-        "NODE_DEAD node=n2",
-        "NODE_DEAD node=n3",
+        "NODE_DEAD      n2 counts as dead",
+        "NODE_DEAD      n3 counts as dead",
     ]
     assert len(list(events.by_category(dead, 1))) == 2
     assert list(events.by_category([], 5)) == []

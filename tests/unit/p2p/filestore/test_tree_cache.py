@@ -104,7 +104,7 @@ async def test_next_waiter_makes_the_entry_if_the_maker_does_not(nodes, other_no
 async def test_one_node_makes_a_shared_entry_and_the_others_wait_and_copy_it(nodes):
     first, gate = await nodes[0].making()
     waiters = [await node.waiting() for node in (nodes[1], nodes[1], nodes[2])]
-    assert {what for _, what in waiters} == {"waiting for node n1 to prepare it"}
+    assert {what for _, what in waiters} == {"waiting for node n1 to prepare its label"}
     gate.set_result(None)
     (cached,) = set(await asyncio.gather(first, *(task for task, _ in waiters)))
     assert [(node.made, node.files.store.has(cached.root)) for node in nodes] == [(1, True), (0, True), (0, True)]
@@ -196,7 +196,7 @@ async def test_copy_shows_its_progress(nodes):
     cached, files, told = await nodes[0].get(), nodes[1].files, asyncio.Queue()
     files.ensure, files.fetches.left[cached.root] = lambda root, hints: asyncio.Event().wait(), 830_000_000
     copying = asyncio.create_task(nodes[1].get(on_wait=told.put_nowait))
-    assert [await told.get(), await told.get()][1] == "copying it from node n1, 830.0 MB left"
+    assert [await told.get(), await told.get()][1] == "copying its label from node n1, 830.0 MB left"
     copying.cancel()
     await asyncio.gather(copying, return_exceptions=True)
 

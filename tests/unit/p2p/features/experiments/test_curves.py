@@ -66,7 +66,7 @@ async def test_unavailable_attempts_are_listed_as_missing(led: Boxes) -> None:
     await led.b.stop()
     led.a.cluster.ways = {"b": (led.b.address, ())}
     told = (await led.a.ask("GET", f"/curves?jobs={job}")).body
-    assert all(", and no copy is stored: " in one["why"] for one in told["missing"])
+    assert all(", and no copy is stored on another node" in one["why"] for one in told["missing"])
     assert [(one["attempt"], one["node"], one["why"].partition(", and")[0]) for one in told["missing"]] == [
         (1, "b", "the node is unreachable"),
         (2, "c", "the node has gone"),

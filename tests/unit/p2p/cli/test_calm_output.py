@@ -1,0 +1,131 @@
+"""Messages appear once, name jobs by number on a terminal, and hide no warning. Pipes keep their released columns."""
+
+from __future__ import annotations
+
+import socket
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from coordination.http.connection import Connection
+from p2p.cli import job_numbers
+from p2p.cli.client import Client
+from p2p.cli.jobs import row_notes
+from p2p.cli.output import cluster as show_cluster
+from p2p.cli.output import events as show_events
+from p2p.cli.output import jobs as show_jobs
+from p2p.cli.output import results, terminal
+from p2p.cli.submit import command as submitting
+from p2p.cli.submit import jobs_file, project_file
+from p2p.cli.top import picture
+from p2p.system.errors import Unreachable
+from tests.support.ports import free_port
+
+ID, OTHER = "1mb7dwenn7zc385fgn8b5", "1mb7e405c18s4gt87cgnq"
+WARNING = {"code": "not_resumed", "fields": {}, "message": "attempt 2 did not resume"}
+JOB = {"id": ID, "number": 9, "state": "running", "kind": "command", "worker": "n1", "attempt": 2}
+WARNED = JOB | {"warning_details": [WARNING]}
+ARRAY = {"id": ID, "number": 9, "state": "completed", "kind": "command", "count": 2, "counts": {"completed": 2}}
+
+
+@pytest.fixture
+def on_terminal(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    monkeypatch.setattr(type(sys.stdout), "isatty", lambda self: True)
+
+
+def test_unavailable_node_is_reported_once_by_a_connection_and_its_copies() -> None:
+    said: list[str] = []
+    with socket.create_server(("127.0.0.1", 0)) as alive:
+        urls = f"127.0.0.1:{free_port()},127.0.0.1:{alive.getsockname()[1]}"
+        connection = Connection(urls, on_failover=said.append)
+        for one in (connection.another(), connection.another(), connection):
+            one.connect().close()
+    assert len(said) == 1
+
+
+def test_unavailable_node_is_not_reported_by_later_commands(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    said: list[str] = []
+    with socket.create_server(("127.0.0.1", 0)) as alive:
+        urls = f"127.0.0.1:{free_port()},127.0.0.1:{alive.getsockname()[1]}"
+        for _ in range(3):
+            Client(urls, say=said.append).check_listens()
+    assert len(said) == 1 and "p2pctl status" in said[0]
+
+
+def test_pipe_has_the_number_without_a_new_column() -> None:
+    table = show_jobs.table([WARNED], 0)
+    assert len(table.head) == 11
+    assert [*table.rows[0][:2], table.rows[0][-1]] == [ID, "running", "job 9; warning: attempt 2 did not resume"]
+
+
+@pytest.mark.usefixtures("on_terminal")
+@pytest.mark.parametrize("row", [WARNED, WARNED | {"state": "completed"}, ARRAY], ids=["running", "done", "array"])
+def test_lists_mark_a_job_with_a_warning(row: Any) -> None:
+    rows = row_notes.with_array_warnings(lambda path: ARRAY | {"warning_details": [WARNING]}, [row])
+    line = terminal.aligned(show_jobs.table(rows, 0), coloured=True)[1]
+    assert f"\x1b[33m{row['state']}, warning\x1b[0m" in line and "did not resume" in line
+    assert picture.jobs({"jobs": rows}, 0)[0].warning == WARNING["message"]
+    assert show_cluster.job_warnings(rows, 0) == ["warning: job 9: attempt 2 did not resume; see p2pctl why 9"]
+
+
+@pytest.mark.usefixtures("on_terminal")
+def test_list_shows_that_the_node_of_a_running_job_is_dead() -> None:
+    gone = row_notes.gone_nodes(lambda path: {"nodes": {"n1": {"state": "dead", "last_seen_age": 12}}}, [JOB])
+    row = show_jobs.table([JOB], 0, gone=gone).rows[0]
+    assert row[1] == "running, warning" and row[-1].startswith("n1 is dead for 12 s")
+
+
+@pytest.mark.usefixtures("on_terminal")
+def test_terminal_shows_numbers_for_ids_except_in_paths() -> None:
+    numbered = job_numbers.numbering(lambda path: {"ids": [{"id": OTHER, "number": 20}]}, JOB)
+    text = f"{ID} waits: dependency {OTHER}.3 failed; see p2pctl why {OTHER} or jobs/{ID}.1"
+    assert numbered(text) == f"job 9 waits: dependency job 20.3 failed; see p2pctl why 20 or jobs/{ID}.1"
+
+
+@pytest.mark.usefixtures("on_terminal")
+def test_id_stays_if_its_number_is_unavailable() -> None:
+    def unreachable(path: str) -> Any:
+        raise Unreachable("no node responds")
+
+    assert job_numbers.numbering(unreachable)(f"{ID} failed") == f"{ID} failed"
+
+
+def test_event_is_a_sentence_and_an_unknown_one_keeps_its_fields() -> None:
+    lost = {"event": "WORK_RETRIED", "job": "j", "attempt": 1, "worker": "n1", "cause": "lease_lapsed", "renewed": True}
+    assert show_events.sentence(lost).endswith("j stopped on n1, and will be retried: its node was silent for too long")
+    assert show_events.sentence({"event": "OF_A_LATER_RELEASE", "a": 1}).endswith("OF_A_LATER_RELEASE a=1")
+
+
+@pytest.mark.parametrize(
+    ("counts", "advises"), [({"cancelled": 2}, False), ({"failed": 2}, False), ({"completed": 1, "failed": 1}, True)]
+)
+def test_metric_is_advised_only_after_a_run_has_completed_without_any(counts: dict[str, int], advises: bool) -> None:
+    found = dict.fromkeys(("stopped_early", "gpu_hours", "common_params", "best", "sort"))
+    found |= {"total": 2, "runs": [], "params": [], "metrics": [], "counts": counts}
+    assert ("--metric" in str(results.table(found, 200, all_metrics=False))) == advises
+
+
+@pytest.mark.parametrize(("value", "note"), [("10", "is 10 runs"), ('"10"', "is one run"), ("1", ""), ("1-10", "")])
+def test_number_as_array_of_a_file_is_explained(
+    value: str, note: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (path := tmp_path / "p2p.yaml").write_text(f"command: [date]\narray: {value}\n")
+    jobs_file.read(path)
+    said = [capsys.readouterr().err]
+    options = dict.fromkeys(("stdin", "no_folder", "grid", "grid_file")) | project_file.flags_in(tmp_path)
+    submitting.flags_of(options)
+    for text in (*said, capsys.readouterr().err):
+        assert note in text and text.count("\n") == bool(note)
+
+
+def test_file_job_that_starts_without_its_script_is_explained(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "train.py").touch()
+    for more, is_noted in (("", True), ("cwd: .", False), ("working_dir: .", False)):
+        (path := tmp_path / "job.yaml").write_text(f"command: [python, train.py]\n{more}")
+        jobs_file.read(path)
+        assert ("empty folder, without train.py" in capsys.readouterr().err) == is_noted
