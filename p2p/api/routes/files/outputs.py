@@ -6,8 +6,12 @@ else the newest attempt. Unlike logs, files need the token even on the node's ow
 
 from __future__ import annotations
 
+import asyncio
 import os
-from collections.abc import Iterable
+import posixpath
+import re
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Annotated, Any, Literal
 from urllib.parse import quote, urlencode
 
@@ -41,10 +45,12 @@ SNAPSHOT = flag(
     "snapshot", "1: the latest snapshot, or the last of `attempt`, even if its attempt has published outputs"
 )
 RANK = integer("rank", "rank in a gang", least=0, most=1 << 20)
+WRITTEN = flag("written", "1: omit empty folders and unchanged uploads, and list likely models first")
 AFTER = integer("after", "number of entries to skip", least=0, most=1 << 30, default=0)
 LIMIT = integer("limit", "maximum number of entries", least=0, most=10_000, default=1_000)
 PATH = {"path": ("the path of a file in the output folder", {"type": "string", "minLength": 1})}
-
+_MODEL = re.compile(rb"\.(pt|pth|ckpt|safetensors|onnx|keras|h5|gguf|npz|pkl|joblib|msgpack|tar)$|model[^/]*\.bin$")
+_TRAINING_STATE = re.compile(rb"(optim|sched|rng|random|scaler)[^/]*$")
 
 RANGE = Header("Range", "byte range to return (RFC 9110 §14)")
 IF_RANGE = Header("If-Range", "ETag of the partial download; if the file has changed, all of it is returned")
@@ -94,12 +100,13 @@ class JobFiles(TypedDict):
     attempt: Annotated[int | None, says("the attempt whose files are listed; null if there are no outputs")]
     rank: int | None
     snapshot: Annotated[ListedSnapshot | None, says("null unless the listed files come from a snapshot")]
-    files: Annotated[list[FileOfJob], says("sorted by path")]
+    files: Annotated[list[FileOfJob], says("sorted by path, except with `written`")]
+    total: Annotated[int, says("number of entries on all pages")]
     more: Annotated[bool, says("whether more files follow; see the parameter `after`")]
 
 
 @routes.get("/jobs/{id}/files", Policy(MEMBER, LOCAL))
-@operation("listJobFiles", query=(ATTEMPT, RANK, SNAPSHOT, AFTER, LIMIT), path=JOB, problems=(404, 409))
+@operation("listJobFiles", query=(ATTEMPT, RANK, SNAPSHOT, WRITTEN, AFTER, LIMIT), path=JOB, problems=(404, 409))
 async def listing(request: web.Request) -> Json[JobFiles]:
     """Lists the attempts that have outputs, and the files of one of them.
 
@@ -114,9 +121,11 @@ async def listing(request: web.Request) -> Json[JobFiles]:
     chosen = _chosen(request, job)
     snapshot: ListedSnapshot | None = chosen.get("snapshot") if chosen else None
     nodes = await holders(node_context, [one["root"] for one in (*left, snapshot) if one])
-    entries: tuple[Entry, ...] = ()
+    entries: Sequence[Entry] = ()
     if chosen is not None:
         entries = (await _tree(node_context, chosen["root"])).entries
+    if entries and WRITTEN.of(request):
+        entries = await _written(node_context, job, entries)
     after, limit = AFTER.of(request), LIMIT.of(request)
     body: JobFiles = {
         "job": job["id"],
@@ -125,6 +134,7 @@ async def listing(request: web.Request) -> Json[JobFiles]:
         "rank": chosen["rank"] if chosen else None,
         "snapshot": {**snapshot, "nodes": nodes.get(snapshot["root"], [])} if snapshot else None,
         "files": [_shown(job["id"], chosen, entry) for entry in entries[after : after + limit]] if chosen else [],
+        "total": len(entries),
         "more": after + limit < len(entries),
     }
     return answer(request, body)
@@ -232,6 +242,31 @@ async def _tree(node_context: Context, root: str) -> Tree:
         return await node_context.files.listed_anywhere(root)
     except Unavailable as error:
         raise Refused(404, f"no node that can be reached has these files: {error}", field="id") from None
+
+
+async def _written(node_context: Context, job: AnyRecord, entries: Sequence[Entry]) -> list[Entry]:
+    """The entries that differ from the job's working directory, or all of them if no node has that any more."""
+    uploaded: Sequence[Entry] = ()
+    if root := job.get("working_dir"):
+        with suppress(Unavailable):
+            uploaded = (await node_context.files.listed_anywhere(root)).entries
+    return await asyncio.to_thread(changed_entries, entries, uploaded, job.get("cwd") or ".")
+
+
+def changed_entries(entries: Sequence[Entry], uploaded: Sequence[Entry], cwd: str) -> list[Entry]:
+    """The paths of `entries` are relative to `cwd`, which is a folder of `uploaded`."""
+    before, start = {entry.path: entry.content for entry in uploaded}, os.fsencode(cwd)
+    files = (entry for entry in entries if entry.is_file or entry.is_link)
+    changed = (one for one in files if before.get(posixpath.normpath(posixpath.join(start, one.path))) != one.content)
+    return sorted(changed, key=_importance, reverse=True)
+
+
+def _importance(entry: Entry) -> tuple[bool, bool, list[int], int]:
+    """Models by their names, with the best and the latest first, and then other files by size."""
+    if not _MODEL.search(entry.path) or _TRAINING_STATE.search(entry.path):
+        return False, False, [], entry.size
+    numbers = [int(digits) for digits in re.findall(rb"\d{1,18}", entry.path)]
+    return True, bool(re.search(rb"best|final", entry.path)), numbers or [1 << 63], entry.size
 
 
 def _shown(job: str, chosen: dict[str, Any], entry: Entry) -> FileOfJob:
