@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
-from typing import Annotated, Any, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple, NotRequired
 
 from typing_extensions import TypedDict
 
@@ -57,6 +57,7 @@ class Run(TypedDict):
         Literal["stored", "partial", "deleted", "none"],
         says("the files of its newest attempt; `partial` if the job has a warning about them"),
     ]
+    warning_codes: NotRequired[Annotated[list[str], says("only if its attempts left warnings: their codes")]]
     attempts: int
     params: dict[str, Any]
     metrics: dict[str, RunMetric]
@@ -192,6 +193,7 @@ def _run(id: str, number: int, state: JobState, name: str | None, params: dict[s
 def _add_warnings(run: Run, warnings: Sequence[JobWarning]) -> None:
     """Adds what the warnings of a job say about its metrics and its outputs."""
     for warning in warnings:
+        run.setdefault("warning_codes", []).append(warning["code"])
         run["restarted"] |= job_warnings.CHECKPOINT_LOST.matches(warning) or job_warnings.NOT_RESUMED.matches(warning)
         if run["outputs"] == "stored" and job_warnings.has(warning, Trait.PARTIAL_OUTPUTS):
             run["outputs"] = "partial"
