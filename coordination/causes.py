@@ -25,6 +25,8 @@ PORT_TAKEN = "port_taken"  # the cause of a component's attempt whose node could
 NEED_DOWN = "need_down"  # the cause of an attempt that failed while a component that it needs was not ready
 COMPONENT_FAILED = "component_failed"  # the cause of a job whose other component has failed
 IDLE = "idle"  # the cause with which an unused interactive job is stopped
+# The causes of an attempt that was lost with its machine. The state machine decides by them.
+HOST_LOST = frozenset({"lease_lapsed", "lease_lost", "machine_restarted", "runner_lost", "runner_stopped"})
 _HANG = re.compile(rf"(?:{RETRY}|{RELEASED})?{HUNG}: no progress for (\d+) s at point (\w+)")
 _BROKEN_DEPENDENCY = re.compile(r"dependency (\S+) (failed|cancelled)$")
 
@@ -126,14 +128,22 @@ def was_lost(job: Mapping[str, Any], attempt: int) -> bool:
 
 def not_counted(job: Mapping[str, Any], attempt: int) -> str:
     """A remark for the description of an attempt's end, or "" if the job's record shows no renewal by that attempt."""
-    is_uncounted = attempt in job.get("uncounted_attempts", ())
-    because = "" if job.get("component") else ", because it saved new work"  # a component has other reasons too
-    return f" (attempt {attempt} does not count{because})" if is_uncounted else ""
+    kept = "" if job.get("component") else "its saved work is kept, and "  # a component has other reasons too
+    return f" ({kept}no attempt is used up)" if attempt in job.get("uncounted_attempts", ()) else ""
+
+
+def key_of(reason: str | None) -> str:
+    """The key of the cause in a reason, without its markers and details."""
+    return (reason or "").removeprefix(RETRY).removeprefix(RELEASED).partition(":")[0]
 
 
 def in_words(reason: str) -> str:
-    """Describes a reason from a job's history. A reason that a user gave is returned unchanged."""
-    cause, colon, more = reason.removeprefix(RETRY).partition(": ")
+    """Describes a reason from a job's history. The words that a user gave stay unchanged."""
+    if reason.startswith(RELEASED) and key_of(reason) not in CAUSES:
+        return f"it was put back in the queue: {reason.removeprefix(RELEASED)}"
+    cause, colon, more = reason.removeprefix(RETRY).removeprefix(RELEASED).partition(": ")
+    if cause == "setup_failed":
+        colon = more = ""  # a marker for the retry rules, which is the same for every failure
     if hang := hang_in(reason):
         more = more.replace(f" at point {hang.point}", "")
     if is_marked_final(more):

@@ -68,6 +68,7 @@ class AnyRecord(_Sources, total=False):
     error: str | None
     failure: str | None
     not_retried: list[WarningDetails]
+    next_step: str | None
     warning_details: list[WarningDetails]
     warnings: list[str]
     exit_code: int | None

@@ -7,6 +7,7 @@ import re
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from coordination.jobs import error_text
+from coordination.jobs.advice import reworded
 from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.received import AnyRecord
 from coordination.jobs.states import FINISHED
@@ -15,7 +16,11 @@ from coordination.wording import last_line, plain, span
 NO_CODE, CANCELLED, TOO_LATE = 120, 121, 124
 MOST_SHOWN = 500  # characters of the line that explains a failure
 # The start of an error that continues with the end of the job's stderr (`p2p.runner.attempts.failure_sentence`).
-_HOW_IT_ENDED = re.compile(r"(?:rank \d+ on \S+: )?(?:exit code \d+|killed by [^\n]{1,200}?): ")
+_HOW_IT_ENDED = re.compile(r"(?:^|(?<=: ))(?:exit code \d+|killed by [^:(\n]{1,60}(?:\([^\n]{1,200}?\))?): ")
+_RANK_LABEL = re.compile(r"^(?:\[[a-z]+\d+\]: ?)+")
+# Ends the first line of a failed setup's error (`p2p.features.environments.failure`).
+_FULL_OUTPUT = re.compile(r" \(the full output is in stderr\)$|; the full output is in stderr(?=\)$)")
+_SEARCH_PATH = re.compile(r"(?<= in PATH)='[^']*'")
 # Linux's signals from 1 on. A client on another system has other numbers in its `signal` module.
 _SIGNALS = """HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP TTIN TTOU
 URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS""".split()  # noqa: SIM905
@@ -51,7 +56,9 @@ def sentence(record: AnyRecord) -> str:
         early = f": {record['reason']}" if record.get("stopped_early") else ""
         return plain(f"{text}{where} after {span(taken)}{_with_earlier_attempts(record)}{early}")
     log = f"; its log: {command}" if (command := failed_copy_log(record)) else ""
-    return plain(f"{text}: {why(record)}{log}")
+    reason = _SEARCH_PATH.sub("", why(record))
+    separator = " " if record["state"] == "cancelled" and reason.startswith("by ") else ": "
+    return plain(f"{text}{separator}{reason}{log}")
 
 
 def failed_copy_log(record: AnyRecord) -> str:
@@ -75,40 +82,64 @@ def _with_earlier_attempts(record: AnyRecord) -> str:
 
 
 def why(record: AnyRecord) -> str:
-    """Why a job has not completed. Of a traceback, only the exception line is shown."""
-    code, error, reason = record.get("exit_code"), cause(record), record.get("reason")
+    """Why a job has not completed, on one line. Of a traceback, only the exception is shown."""
+    reason = record.get("reason")
     if record["state"] == "cancelled":
         return str(reason or "by hand")
-    detail = _in_one_line(str(error or reason or "no reason was given").strip())
+    failure, code = _in_one_line(_failure(record)), record.get("exit_code")
+    detail = failure + _not_retried(record) or str(reason or "no reason was given").strip()
     name = code_name(code)
-    return detail if name is None or name in detail else f"{name}: {detail}"
+    is_explained = failure and (code or 0) < 0  # the error says who sent the signal
+    return detail if name is None or name in detail or is_explained else f"{name}: {detail}"
 
 
 def _in_one_line(error: str) -> str:
-    """How the process ended, and the last line of its stderr. Other errors stay whole, because no log has them."""
-    if (how := _HOW_IT_ENDED.match(error)) is None:
+    """How the process ended, and the line with the cause. Other errors stay whole, because no log has them."""
+    first = error.partition("\n")[0]
+    if (head := _FULL_OUTPUT.sub("", first)) != first:
+        line = last_line(error[len(first) :])
+        return head if line in head else f"{head}: {line[:MOST_SHOWN]}"
+    if (how := _HOW_IT_ENDED.search(first)) is None:
         return error
-    line = last_line(error[how.end() :])
-    return how.group() + (line if len(line) <= MOST_SHOWN else f"{line[:MOST_SHOWN]}…")
+    line = _RANK_LABEL.sub("", last_line(error[how.end() :]))
+    start = error[: how.start() if line.startswith(how[0].removesuffix(": ")) else how.end()]
+    return start + (line if len(line) <= MOST_SHOWN else f"{line[:MOST_SHOWN]}…")
 
 
 def brief_cause(record: AnyRecord) -> str:
-    """The `cause` on one line, also where a fault, such as that of a GPU, precedes how the process ended."""
-    error = cause(record).strip()
-    at = how.start() if (how := _HOW_IT_ENDED.search(error)) else 0
-    return plain(error[:at] + _in_one_line(error[at:]))[: 2 * MOST_SHOWN]
+    """The error of the newest failed attempt, for a line that has other things to say too."""
+    return plain(_SEARCH_PATH.sub("", _in_one_line(_failure(record))))[: 2 * MOST_SHOWN]
+
+
+def cause_line(record: AnyRecord) -> str:
+    """The cause alone, for a table: without the exit code before it, and without the reason for not retrying."""
+    failure = _failure(record)
+    if _FULL_OUTPUT.search(failure.partition("\n")[0]):
+        return _in_one_line(failure)
+    return _SEARCH_PATH.sub("", _RANK_LABEL.sub("", last_line(failure)))
 
 
 def is_shortened(record: AnyRecord) -> bool:
     """Whether `why` shows only a part of the job's error."""
-    error = cause(record).strip()
-    return _in_one_line(error) != error
+    return _in_one_line(_failure(record)) != _failure(record)
 
 
 def cause(record: AnyRecord) -> str:
     """The error of the job's newest failed attempt, without warnings; empty if there is none."""
-    failure, not_retried, _ = _parts(record)
-    return (failure or "") + "".join(f" ({message})" for message in job_warnings.messages(not_retried))
+    return (_parts(record).failure or "") + _not_retried(record)
+
+
+def _failure(record: AnyRecord) -> str:
+    return (_parts(record).failure or "").strip()
+
+
+def _not_retried(record: AnyRecord) -> str:
+    """The last reason is the most specific one."""
+    return "".join(f" ({reworded(ending, record)['message']})" for ending in _parts(record).not_retried[-1:])
+
+
+def next_step_lines(record: AnyRecord) -> list[str]:
+    return [plain(f"next: {step}")] if (step := record.get("next_step")) else []
 
 
 def without_listed_exit_code(record: AnyRecord) -> AnyRecord:
@@ -175,7 +206,10 @@ def code_name(code: int | None) -> str | None:
 def array_result(record: AnyRecord) -> str:
     """The `counts` of a finished array. If it was cancelled before it had members, only its own reason says why."""
     has_reason = (record.get("made") == 0 or is_part(record)) and record.get("reason")
-    return f"{counts(record)} ({record['reason']})" if has_reason else counts(record)
+    text, state = counts(record), record["state"]
+    if state != "completed" and text == f"{record.get('count')} {state}" and record["count"] > 1:
+        text = f"all {record['count']} runs {'failed' if state == 'failed' else 'were cancelled'}"
+    return f"{text} ({record['reason']})" if has_reason else text
 
 
 def counts(record: AnyRecord) -> str:

@@ -362,6 +362,7 @@ class _QueuedJob(TypedDict):
     error: Annotated[str | None, says("error of the newest failed attempt, including the text of the warnings")]
     failure: Annotated[str | None, says("`error` without the warnings and without `not_retried`")]
     not_retried: Annotated[list[WarningDetails], says("why the job failed although it had attempts left, if it did")]
+    next_step: Annotated[str | None, says("what to do about the failure, if its cause suggests something")]
     warning_details: Annotated[list[WarningDetails], says("each item of `warnings`, with its code and fields")]
     warnings: Annotated[
         list[str],

@@ -11,11 +11,10 @@ from collections.abc import Callable
 from enum import Enum
 from typing import NamedTuple
 
-from coordination.causes import GPU_FAILED, GPU_UUIDS, HUNG, MEMBER_LOST, NEED_DOWN, PORT_TAKEN
+from coordination.causes import GPU_FAILED, GPU_UUIDS, HOST_LOST, HUNG, MEMBER_LOST, NEED_DOWN, PORT_TAKEN
 from coordination.job_warnings import first_of
 from coordination.leader.failure_signs import FailureSigns
 from coordination.queue import commands as c
-from coordination.queue.retry import HOST_LOST
 from coordination.reads.saved_work import OWN_CODES, Policy, Standing
 
 MAX_CRASHES, CRASH_WINDOW_MS = 20, 3_600_000  # the history of a job holds about 30 attempts
@@ -67,7 +66,7 @@ RULES = (
          lambda f: f.need_down and f.job.attempt < MAX_RENEWED_ATTEMPTS, cause=NEED_DOWN),
     Rule("listed_signal", Outcome.FAILS, "`--no-retry-on` lists its signal N as 128 + N, or its time limit as 143.",
          lambda f: f.signal_code in f.policy.listed_signals,
-         ending=lambda f: f"{f.signal_code} is one of no_retry_exit_codes"),
+         ending=lambda f: _why_signal_is_final(f.done.cause, f.signal_code)),
     Rule("needs_indexes", Outcome.COUNTS, "It cannot parse the UUIDs of its GPUs. Later attempts get indexes.",
          lambda f: f.needs_indexes, cause=GPU_UUIDS),
     Rule("listed_code", Outcome.FAILS, "`--no-retry-on` lists its exit code.",
@@ -83,7 +82,7 @@ RULES = (
          lambda f: f.is_replaced),
     Rule("memory_limit", Outcome.FAILS, "It exceeded `--memory` within ten minutes, saved nothing, and is no service.",
          lambda f: f.done.cause == "memory_limit" and not (f.may_have_advanced or f.policy.is_service),
-         ending=lambda f: "the same limit would apply on any node: request more memory"),
+         ending=lambda f: "the same limit would apply on any node"),
     Rule("setup_failed", Outcome.FAILS, "Its setup has failed on two nodes.",
          lambda f: f.done.cause == c.SETUP_FAILED and f.missing and len(f.tried_nodes) > 1,
          ending=lambda f: f"it failed in the same way on two nodes: {first_of(f.tried_nodes)}"),
@@ -91,7 +90,7 @@ RULES = (
          lambda f: f.missing and not f.has_untried_node, ending=lambda f: _no_other_node(f.tried_nodes)),
     Rule("crash_loop", Outcome.FAILS, f"Under `run`, it saved new work and crashed {MAX_CRASHES} times in an hour.",
          lambda f: f.has_crashed_after_work and f.recent_crashes + 1 >= MAX_CRASHES,
-         ending=lambda f: f"it crashed {MAX_CRASHES} times within an hour, although it saved new work each time"),
+         ending=lambda f: f"it crashed {MAX_CRASHES} times within an hour, although it saved a checkpoint each time"),
     Rule("crashed", Outcome.RENEWS, "Under `run`, it saved new work, and then crashed or hung.",
          lambda f: f.has_crashed_after_work),
     Rule("not_resumed", Outcome.COUNTS, "Under `run`, it seems to have started over, then saved and crashed.",
@@ -267,13 +266,19 @@ def _why_not_renewed(failure: Failure) -> str:
     if not failure.job.uncounted:
         return ""
     if failure.job.attempt >= MAX_RENEWED_ATTEMPTS:
-        return f"new work renews only the first {MAX_RENEWED_ATTEMPTS:,} attempts"
+        return f"after {MAX_RENEWED_ATTEMPTS:,} attempts, a new checkpoint earns no further ones"
+    if failure.is_own_error and failure.job.started_over:
+        return "it started over instead of loading its checkpoint"
     if failure.is_own_error:
-        return "this attempt did not resume" if failure.job.started_over else "this attempt saved no new work"
-    return f"{failure.policy.max_attempts} attempts have failed since new work last renewed them"
+        return "it failed again before it saved a new checkpoint"
+    return f"it has used up its {failure.policy.max_attempts} attempts, not counting those that saved their work"
+
+
+def _why_signal_is_final(cause: str, code: int | None) -> str:
+    return "the same time limit would apply" if cause == "timeout" else f"--no-retry-on lists its signal as {code}"
 
 
 def _no_other_node(tried: list[str]) -> str:
     if len(tried) == 1:
-        return f"it fits no other node than {tried[0]} now"
+        return f"it would fail again on {tried[0]}, and no other node can run it now"
     return f"it failed in the same way on every node that it fits: {first_of(tried)}"

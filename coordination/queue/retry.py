@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from zlib import crc32
 
 from coordination.backoff import doubled
-from coordination.causes import SERVICE_EXITED
+from coordination.causes import HOST_LOST, SERVICE_EXITED
 from coordination.queue import commands as c
 from coordination.queue import specs
 from coordination.queue.arrays import ArrayTable
@@ -22,8 +22,6 @@ from coordination.queue.arrays import ArrayTable
 MAX_BACKOFF_MS = 600_000
 HEALTHY_MS = 60_000  # an attempt that ran this long resets the backoff
 KEPT_ATTEMPTS = 20  # of a service: the attempts whose outputs, stored logs and metrics are kept
-# The causes for which a service is not to blame.
-HOST_LOST = frozenset({"lease_lapsed", "lease_lost", "machine_restarted", "runner_lost", "runner_stopped"})
 MAX_AVOIDED = 3  # workers that a failed job avoids
 MAX_UNCOUNTED = 40  # attempts that are noted in a spec
 ORDINARY = c.Ruling("", 0, "")

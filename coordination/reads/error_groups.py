@@ -22,6 +22,7 @@ MOST_NAMED = 5  # kinds and workers of one group
 
 # See `p2p.runner.attempts.failure_sentence`.
 _EXIT = re.compile(r"^(?:(?:exit code \d+|killed by [^:\n]{0,59}[A-Z0-9)]): *)+")
+_LISTED = re.compile(r" \(exit code -?\d+ is one of no_retry_exit_codes\)$")  # the queue adds it, and it is no cause
 _COLOURS = re.compile(r"\x1b\[[0-9;?]*[ -/]*[@-~]")
 _NUMBERS = re.compile(r"0x[0-9a-fA-F]+|\b(?=[0-9a-f-]{0,40}\d)[0-9a-f-]{8,}\b|\d+(?:[.,:]\d+)*")
 
@@ -67,6 +68,7 @@ def last_line(error: str) -> str:
     lines = (_COLOURS.sub("", line) for line in reversed(error.splitlines()))
     plain = ("".join(char if char.isprintable() else " " for char in line).strip() for line in lines)
     line = next((line for line in plain if line), "")
+    line = _LISTED.sub("", line)
     return _beginning(_EXIT.sub("", line, count=1) or line)
 
 

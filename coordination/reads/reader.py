@@ -25,9 +25,10 @@ import apsw
 from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY_REASON
 from coordination.job_warnings import JobWarning, Trait
-from coordination.jobs import error_text, grids
+from coordination.jobs import advice, error_text, grids
 from coordination.jobs.fields import IN_ARRAY, with_defaults
 from coordination.jobs.lane import shown_hints, shown_requires
+from coordination.jobs.received import as_record
 from coordination.jobs.records import (
     ArrayRecord,
     ArrayRow,
@@ -349,6 +350,7 @@ class QueueReader:
             "error": error,
             "failure": None,
             "not_retried": [],
+            "next_step": None,
             "warning_details": [],
             "warnings": [],
             "exit_code": exit_code,
@@ -379,7 +381,10 @@ class QueueReader:
     def _explain_error(self, record: JobRecord, error: str) -> None:
         """Sets the fields that `error` consists of."""
         stored = warning_table.of_job(self._execute, record["number"], error, completed=record["state"] == "completed")
-        record["failure"], record["not_retried"], warnings = error_text.split(error, stored)
+        record["failure"], endings, warnings = error_text.split(error, stored)
+        record["not_retried"] = [advice.reworded(ending, as_record(record)) for ending in endings]
+        warnings = [advice.reworded(warning, as_record(record)) for warning in warnings]
+        record["next_step"] = advice.next_step(as_record(record))
         attempt, snapshot = record["attempt"], record["snapshot"]
         if record["state"] == "running" and snapshot and snapshot["attempt"] == attempt:
             warnings = [warning for warning in warnings if not _is_about_earlier_save(warning, attempt)]

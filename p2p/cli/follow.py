@@ -18,7 +18,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
-from coordination.causes import GPU_FAILED, RETRY, in_words, not_counted
 from coordination.errors import CoordinationError, NodeUnreachable, Refused
 from coordination.http.connection import TRANSIENT, concerns_another_node
 from coordination.http.endpoint import JsonObject
@@ -27,6 +26,7 @@ from coordination.job_warnings import MAY_HANG, Trait, has
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record, get_record, job_path, records_in
 from coordination.wording import plain
+from p2p.cli.attempt_notice import AttemptNotice, is_backing_off
 from p2p.cli.client import Client, cli_error
 from p2p.cli.output import components as show_components
 from p2p.cli.output import jobs as show_jobs
@@ -64,26 +64,28 @@ class Unwanted(Exception):
 class WaitNotice:
     """Prints why a job has not started after a delay, so that the user notices a job that fits on no node. Each reason
     is shown once, because on a busy cluster the reason often alternates. Then it prints each phase of the job's
-    preparation, and repeats one whose progress has changed."""
+    preparation, and repeats one whose progress has changed. `attempts` reports the end of each attempt."""
 
     def __init__(self, say: Say) -> None:
         self._phase, self._phase_at, self._claimed_at = "", 0.0, time.monotonic()
         self._say, self._since = say, time.monotonic()
         self._shown: set[str] = set()
+        self.attempts = AttemptNotice(say)
         self._of_components: dict[tuple[str, str], float] = {}  # (name, reason) -> when it is due; infinite once shown
 
     def update(self, record: AnyRecord) -> None:
+        self.attempts.update(record)
         for row in record.get("components", ())[1:]:
             self._component(row)
         if record.get("state") != "claimed":
             self._phase, self._claimed_at = "", time.monotonic()
         elif record.get("progress"):
             self._prepares(record, time.monotonic() - self._claimed_at)
-        if record.get("state") not in ("waiting", "pending") or "counts" in record:
+        if record.get("state") not in ("waiting", "pending") or "counts" in record or is_backing_off(record):
             self._since = time.monotonic()
             self._shown.clear()
             return
-        why = show_jobs.why(record, time.time())
+        why = _why_now(record)
         words = _NUMBER.sub("", why)  # `due in 8 s` and `due in 7 s` are the same reason
         if words not in self._shown and time.monotonic() - self._since > WAIT_NOTICE_SECONDS:
             self._shown.add(words)
@@ -105,12 +107,17 @@ class WaitNotice:
             self._say(f"{record['id']}: {phase}")
 
     def _new_phase(self, record: AnyRecord) -> str:
-        phase, now = show_jobs.why(record, time.time()).partition("; before: ")[0], time.monotonic()
+        phase, now = _why_now(record), time.monotonic()
         is_same = _AMOUNT.sub("", phase) == _AMOUNT.sub("", self._phase)
         if phase == self._phase or (is_same and now - self._phase_at < PROGRESS_SECONDS):
             return ""
         self._phase, self._phase_at = phase, now
         return phase
+
+
+def _why_now(record: AnyRecord) -> str:
+    """Without the error of the previous attempt, which has a line of its own."""
+    return show_jobs.why(record, time.time()).partition("; before: ")[0]
 
 
 def preparing_member(ask: Callable[[str], JsonObject], array: AnyRecord) -> AnyRecord | None:
@@ -305,6 +312,7 @@ class Output:
         self._last_output = 0.0  # when output last came, in monotonic seconds
         self._writing: set[Source] = set()  # sources whose output is being written, which a slow reader may delay
         self._notices: set[str] = set()  # about missing output, each shown once
+        self._silent_attempt: int | None = None  # whose node does not respond
         self._first = 1  # the first attempt to copy, which is the latest one at the start
 
     def copy(self, patience: float | None = None) -> None:
@@ -374,7 +382,8 @@ class Output:
         risks = RiskNotice(self._say)
         while not outcome.is_over(self._record):
             notice.update(self._record)
-            risks.update(self._record)
+            if self._record["attempt"] != self._silent_attempt:
+                risks.update(self._record)
             resumed.update(self._record)
             with self._changed:
                 number = self._record["attempt"]
@@ -391,8 +400,7 @@ class Output:
             if self._part.attempt is not None and not any(thread.is_alive() for thread in threads):
                 return
             record = job_record(self._client, self._id, self._contact, until)
-            if number and record["attempt"] > number:
-                self._say(f"attempt {record['attempt']} follows attempt {number}: {_reason(record, number)}")
+            notice.attempts.update(record)
             with self._changed:
                 self._record = record
                 self._changed.notify_all()
@@ -445,7 +453,8 @@ class Output:
             if isinstance(error, NodeUnreachable) and not log.started and not follow:
                 raise error
             if follow and concerns_another_node(error):
-                self._warn_once(f"the node of attempt {attempt} is unreachable; retrying")
+                self._silent_attempt = attempt
+                self._warn_once(_silent_node(self._record, attempt, source.rank))
                 time.sleep(AGAIN_SECONDS)
             else:
                 self._contact.failed(cli_error(error, "/jobs"))
@@ -453,6 +462,7 @@ class Output:
         try:
             for chunk in filter(None, log.read(on_failure)):
                 self._contact.answered()
+                self._silent_attempt = None
                 self._write(source, chunk)
                 self._contact.answered()  # the time that a slow reader took is not the node's
         except CoordinationError as error:
@@ -477,11 +487,8 @@ class Output:
             self._writing.discard(source)
 
 
-def _reason(record: AnyRecord, attempt: int) -> str:
-    """Why this attempt was followed by another."""
-    rows = [row for row in record.get("history", ()) if row["attempt"] == attempt and row["reason"]]
-    reason = rows[-1]["reason"] if rows else record.get("error") or "no reason is known"
-    has_its_error = record["attempt"] == attempt + 1 and record["state"] in ("claimed", "running")
-    is_vague = reason in (f"{RETRY}exit", f"{RETRY}{GPU_FAILED}")
-    error = outcome.brief_cause(record) if has_its_error and is_vague else ""
-    return in_words(str(reason).removeprefix(RETRY)) + (error and f": {error}") + not_counted(record, attempt)
+def _silent_node(record: AnyRecord, attempt: int | None, rank: int | None) -> str:
+    """The same text for all streams of a node, so that it is printed once."""
+    rows = (row for row in record.get("history", ()) if row["attempt"] == attempt and row["worker"])
+    node = f"the node of rank {rank}" if rank is not None else next((row["worker"] for row in rows), "its node")
+    return f"{node} does not respond; waiting for it before attempt {attempt} is given up"

@@ -125,7 +125,8 @@ def logs(
         found = documents(ranks) if call.as_json else of_members(ranks, raw=raw) if ranks else both(raw=raw)
         output = Output(client, id, wanted(found), note, part)
         if follow:
-            output.follow(strict=True)
+            if (ended := output.follow(strict=True))["state"] == "failed" and attempt is None:
+                say(outcome.sentence(ended))
         else:
             output.copy()
             if record.get("attempt") == 0:
@@ -219,7 +220,7 @@ def until_over(client: Client, ids: Sequence[str], within: float | None = None) 
         ended = outcome.is_over(record)
         lines.append(outcome.sentence(record) if ended else f"{record['id']} is still {record['state']}")
         lines += [f"{record['id']}: {choice}" for choice in outcome.choices(record)]
-        lines += outcome.warning_lines(record)
+        lines += [*outcome.warning_lines(record), *outcome.next_step_lines(record)]
     failed = [shown_id(record) for record in records if record.get("counts", {}).get("failed")]
     if failed:
         others = f" (also for {len(failed) - 1:,} more)" if failed[1:] else ""
@@ -259,8 +260,8 @@ def show_to_the_end(client: Client, id: str, within: float | None = None) -> Ans
         say(outcome.sentence(record))
     for choice in outcome.choices(record):
         say(choice)
-    for warning in outcome.warning_lines(record):
-        say(warning)
+    for line in (*outcome.warning_lines(record), *outcome.next_step_lines(record)):
+        say(line)
     for files in show_jobs.files_left(record):
         say(f"{id} has left {files}")
     return Answer({"jobs": [record], "exit_code": outcome.exit_code(record)}, (), outcome.exit_code(record))

@@ -208,7 +208,8 @@ def short_why(record: AnyRecord) -> str:
     text = str(next(filter(None, texts), ""))
     if record.get("service") and text == outcome.cause(record):
         return plain(text.partition("\n")[0])  # how it ended; a server's last line is usually about a request
-    return _NOWHERE.sub("fits nowhere: ", last_line(text))
+    line = outcome.cause_line(record) if text == outcome.cause(record) else last_line(text)
+    return _NOWHERE.sub("fits nowhere: ", line)
 
 
 def job(record: AnyRecord, now: float, trouble: str = "", numbered: Callable[[str], str] = str) -> list[str | Table]:

@@ -8,9 +8,10 @@ from typing import Any
 from coordination.http.endpoint import JsonObject
 from coordination.job_warnings import MAY_HANG
 from coordination.jobs import outcome
+from coordination.jobs.received import as_record
 from coordination.removal import departures, is_released, is_removed, removed_lines
 from coordination.troubles import worst_first
-from coordination.wording import clock, count, few, last_line, span
+from coordination.wording import clock, count, few, span
 from p2p.cli.output.cluster import age, copy_age, gone_for
 from p2p.cli.output.terminal import Table, plain
 
@@ -66,7 +67,7 @@ def failures(data: JsonObject, now: float) -> Shown:
     alike: dict[tuple[str, str], list[JsonObject]] = {}
     for row in data["jobs"]:
         array, _, member = row["id"].partition(".")
-        alike.setdefault((array if member else row["id"], last_line(row["error"] or "-")), []).append(row)
+        alike.setdefault((array if member else row["id"], outcome.cause_line(as_record(row)) or "-"), []).append(row)
     rows = [
         [
             row["id"] + (f" and {len(same) - 1} more" if len(same) > 1 else ""),
@@ -74,7 +75,7 @@ def failures(data: JsonObject, now: float) -> Shown:
             row["worker"] or "-",
             age(now - row["failed_at"]) if row["failed_at"] else "-",
             "-" if row["exit_code"] is None else str(row["exit_code"]),
-            last_line(row["error"] or "-"),
+            outcome.cause_line(as_record(row)) or "-",
         ]
         for same in alike.values()
         for row in same[:1]

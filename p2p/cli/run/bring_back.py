@@ -130,7 +130,7 @@ class Destination:
             yield f"beside the job's files, and not given to it: {self._named(merged.unseen)}"
         if left.skips_end:
             rest = f"for those at its end: p2pctl fetch --failed {self._number} DIR"
-            yield f"the job ended during a save, so these are the files of its last snapshot ({rest})"
+            yield f"its last files may be half written, so only those of its last snapshot come back ({rest})"
         elif record.get("stopping_on"):
             yield f"the program is still stopping; for its last files, repeat: p2pctl run --attach {self._number}"
         elif left.is_snapshot and not ((snapshot := record.get("snapshot")) and snapshot["final"]):

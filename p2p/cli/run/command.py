@@ -160,7 +160,7 @@ def _attach(
                     say(
                         f"the other components' files stay on the cluster: {_p2pctl(call)} fetch {' '.join(others)} DIR"
                     )
-                for line in show_timeline.losses(record.get("timeline")):
+                for line in show_timeline.losses(record.get("timeline")) if record["state"] == "completed" else ():
                     say(line)
     except KeyboardInterrupt:
         raise Interrupted(f"detached from job {short}", _how_to_attach(call, short)) from None

@@ -34,7 +34,8 @@ def follow_grid(client: Client, id: str, into: Destination, say: follow.Say, unt
         return follow.get_with_retries(client, path, contact)
 
     changes, seen = JobChanges(ask, id), dict[str, tuple[str, int]]()
-    is_live = terminal.can_redraw()
+    is_live, first_with = terminal.can_redraw(), dict[str, str]()
+    steps: list[str] = []
     say(f"each run's files go to {shown(into.own_folder)}INDEX; to see a run's output: p2pctl logs {id}.INDEX")
     with _live_table(client, id, enabled=is_live) as redraw:
         while True:
@@ -43,8 +44,10 @@ def follow_grid(client: Client, id: str, into: Destination, say: follow.Say, unt
                 step = member["state"], member["attempt"]
                 if seen.get(member["id"]) != step:
                     seen[member["id"]] = step
-                    if (line := _line(member)) and (not is_live or step[0] == "failed" or step[1] > 1):
+                    if (line := _line(member, first_with)) and (not is_live or step[0] == "failed" or step[1] > 1):
                         say(line)
+                    if member["state"] == "failed":
+                        steps = steps or outcome.next_step_lines(member)
                     if outcome.is_over(member):
                         into.bring(get_record(ask, member["id"]))
             record = changes.record
@@ -62,10 +65,17 @@ def follow_grid(client: Client, id: str, into: Destination, say: follow.Say, unt
         say(line)
     if changes.is_over and not into.has_brought:
         say("no files came back")
+    for line in steps:
+        say(line)
     return record
 
 
-def _line(member: AnyRecord) -> str:
+def _line(member: AnyRecord, first_with: dict[str, str]) -> str:
+    """`first_with` has the first member that has failed with each error."""
+    if member["state"] == "failed":
+        first = first_with.setdefault(outcome.brief_cause(member), member["id"])
+        if first != member["id"]:
+            return f"{member['id']} failed with the same error as {first}"
     if outcome.is_over(member):
         return outcome.sentence(outcome.without_listed_exit_code(member))
     again = f" (attempt {member['attempt']})" if member["attempt"] > 1 else ""

@@ -57,7 +57,7 @@ def follow_job(
     sentence = outcome.sentence(outcome.without_listed_exit_code(record))
     for line in (sentence, *outcome.choices(record), *outcome.warning_lines(record)):
         say(line)
-    lines, code = _input_hint(record, p2pctl), outcome.exit_code(record)
+    lines, code = _input_hint(record, p2pctl) + outcome.next_step_lines(record), outcome.exit_code(record)
     if redirected:
         warnings, errors = redirected.review(record, output.logs)
         lines += warnings + errors

@@ -82,7 +82,7 @@ class Sender:
         fields = directory.job_fields(sent.tree.root, sent.kept)
         if directory.project is not None and "project" in sent.kept.get("job_fields", ()):
             fields["project"] = self._send_manifest(_completed(directory.project, directory.top, sent))
-        if sent.uploaded < sent.tree.size:
+        if 0 < sent.uploaded < sent.tree.size:
             summarize(f"{size_of(sent.uploaded)} sent; the cluster had the rest")
         return fields
 

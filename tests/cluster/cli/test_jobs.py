@@ -81,7 +81,7 @@ def test_all_attempts_are_shown_in_order(running_node: NodeProcess, tmp_path: Pa
     flags = (*LIGHT, "--retry-backoff", "0.1s")
     said = p2pctl("submit", "--wait", *flags, "--", "sh", "-c", script, via=running_node)
     assert (said.code, said.out) == (DONE, "try 1\ntry 2\ntry 3\n")
-    assert [line for line in said.err.splitlines() if "attempt 2 follows attempt 1" in line]
+    assert [line for line in said.err.splitlines() if line.startswith("p2pctl: attempt 1 failed on n1")]
 
 
 @pytest.mark.quick

@@ -60,7 +60,7 @@ def test_crashes_after_new_checkpoints_do_not_count(node: NodeProcess, project: 
     script = "echo x >> train.log; n=$(cat step.ckpt); echo $((n + 1)) > step.ckpt; test 0$n -ge 4"
     said = run(node, project, "sh", "-c", script)
     assert (said.code, (project / "step.ckpt").read_text()) == (0, "5\n"), said.err
-    assert "does not count, because it saved new work" in said.err
+    assert "its saved work is kept, and no attempt is used up" in said.err
 
 
 @pytest.mark.parametrize("path", ["out/resnet-new/last.pt", "$P2P_CHECKPOINT_DIR/vocab_head.ckpt"])

@@ -44,10 +44,12 @@ def test_each_job_gets_a_copy_and_starts_in_the_current_subdirectory(running_nod
     assert told == f"p2pctl: {project}: 4 files, 20 kB; the largest: large.csv 20 kB, sub/here 10 B, train.py 9 B"
     assert [line.partition(" has left ")[2][:6] for line in more] == ["1 file"]  # the file that the job changed
     (project / "train.py").write_text("print(2)\n")
+    sent = []
     for flags, place in (((), "work"), (("--cwd", "sub"), "sub"), (("--cwd", project / "sub"), "sub")):
         said = run(running_node, project, "--working-dir", ".", *flags, script='cat sub/here here; basename "$PWD"')
         assert said.out == f"as it was\n{place}\n", said.err
-    assert "p2pctl: 0 B sent; the cluster had the rest" in said.err.splitlines()
+        sent += [line for line in said.err.splitlines() if " sent" in line]
+    assert sent == ["p2pctl: 9 B sent; the cluster had the rest"]
     said = run(running_node, project / "sub", "--working-dir", "..", "--no-cwd", script="cat train.py")
     assert said.out == "print(2)\n"
 

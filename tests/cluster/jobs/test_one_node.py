@@ -174,7 +174,7 @@ def test_job_is_not_retried_when_every_node_lacks_its_program_or_module(running_
     ]
     for job in told:
         assert job["failed_attempts"] < 100
-        assert "(not tried again: it fits no other node than " in job["error"]
+        assert "(not tried again: it would fail again on " in job["error"]
 
 
 @pytest.mark.quick

@@ -28,7 +28,7 @@ NOT_RETRIED = " (exit code 2 is one of no_retry_exit_codes)"
         ("exit code 1; result.json is not a file", "exit code 1", ["result.json is not a file"]),
         (f"exit code 1: x; {LINK}\nKeyError", f"exit code 1: x; {LINK}\nKeyError", []),
         ("exit code 1: x\nresult.json is missing", "exit code 1: x\nresult.json is missing", []),
-        (f"exit code 2; {LINK}{NOT_RETRIED}", f"exit code 2{NOT_RETRIED}", [LINK]),
+        (f"exit code 2; {LINK}{NOT_RETRIED}", "exit code 2 (not tried again: this exit code is final)", [LINK]),
     ],
 )
 def test_warnings_are_separated_from_the_cause(error: str | None, cause: str, warnings: list[str]) -> None:

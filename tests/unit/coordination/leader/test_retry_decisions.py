@@ -90,7 +90,7 @@ async def test_job_fails_if_no_other_node_fits(leader: LeaderWithWorkers) -> Non
     leader.submit("a", requires='{"cpus":1.0,"node":"n2"}')
     record = await fail(leader, "a", "n2", error=MODULE)
     assert record["state"] == "failed"
-    assert record["error"].endswith("(not tried again: it fits no other node than n2 now)")
+    assert record["error"].endswith("(not tried again: it would fail again on n2, and no other node can run it now)")
 
 
 async def test_job_is_retried_if_the_missing_module_changes(leader: LeaderWithWorkers) -> None:
@@ -118,7 +118,7 @@ async def test_job_is_retried_until_a_new_leader_knows_all_workers(tmp_path: Pat
 async def test_job_killed_for_its_memory_limit_is_not_retried(leader: LeaderWithWorkers) -> None:
     record = await fail(leader, "a", "n1", error=LIMIT, exit_code=-9, cause="memory_limit")
     assert (record["state"], record["reason"]) == ("failed", "memory_limit")
-    assert record["error"] == f"{LIMIT} (not tried again: the same limit would apply on any node: request more memory)"
+    assert record["error"] == f"{LIMIT} (not tried again: the same limit would apply on any node)"
 
 
 async def test_memory_limit_kill_is_retried_if_the_checkpoint_advanced(leader: LeaderWithWorkers) -> None:
@@ -180,10 +180,8 @@ async def test_no_retry_exit_codes_match_signals_by_their_shell_codes(
 ) -> None:
     leader.submit("a", no_retry=f"2,{code}")
     record = await fail(leader, "a", "n1", **how)
-    assert (record["state"], record["error"]) == (
-        "failed",
-        f"boom (not tried again: {code} is one of no_retry_exit_codes)",
-    )
+    why = "the same time limit would apply" if code == 143 else f"--no-retry-on lists its signal as {code}"
+    assert (record["state"], record["error"]) == ("failed", f"boom (not tried again: {why})")
 
 
 async def test_no_retry_range_starting_below_the_signal_codes_matches_no_signal(leader: LeaderWithWorkers) -> None:

@@ -121,9 +121,9 @@ async def test_loss_after_new_work_renews_the_attempts(leader: Leader) -> None:
         record = await leader.lapse()
         counts.append((record["failed_attempts"], record["state"]))
         assert record["placement_hints"] == {"last_resort": ["n1"]}
-        assert ("attempt 3 does not count" in why(record, 0)) == saves
+        assert ("no attempt is used up" in why(record, 0)) == saves
     assert counts == [(n, "pending") for n in (1, 2, 0, 1, 2)] + [(3, "failed")]
-    assert record["error"].endswith("3 attempts have failed since new work last renewed them)")
+    assert record["error"].endswith("its 3 attempts, not counting those that saved their work)")
     assert _attempts(record) == "6"
 
 
@@ -179,7 +179,7 @@ async def test_failed_resume_check_only_withholds_the_renewal(leader: Leader) ->
         leader.apply(c.KeepResumeChecks(leader.clock.now, (check,)))
         record = await leader.fail()
         assert (record["failed_attempts"], record["state"]) == expected
-    assert record["error"].endswith("(not tried again: this attempt did not resume)")
+    assert record["error"].endswith("(not tried again: it started over instead of loading its checkpoint)")
 
 
 async def test_job_that_seems_to_start_over_survives_a_limited_number_of_lost_machines(leader: Leader) -> None:

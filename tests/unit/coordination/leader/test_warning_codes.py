@@ -110,7 +110,7 @@ async def test_released_client_finds_the_same_parts_in_the_error(leader: LeaderW
     leader.give("a", "n1")
     record = await report(leader, result("a", "n1", "exit code 1: x", *warnings))
     assert (record["warning_details"], record["failure"]) == (warnings, "exit code 1: x")
-    older: Any = {"state": "failed", "error": record["error"]}
+    older: Any = {"state": "failed", "error": record["error"], "restart_crashes": False}
     assert (outcome.cause(older), outcome.warnings(older)) == (outcome.cause(record), record["warnings"])
     for either in (record, older):
         assert outcome.cause(outcome.without_listed_exit_code(either)) == "exit code 1: x" != outcome.cause(either)

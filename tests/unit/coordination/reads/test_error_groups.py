@@ -28,6 +28,8 @@ def out_of_memory(asked: str, free: str, process: int) -> str:
         ("exit code 3", "exit code 3"),
         ("exit code 1: no such file", "no such file"),
         (TRACEBACK, "ValueError: the board is full"),
+        ("exit code 1: boom (exit code 1 is one of no_retry_exit_codes)", "boom"),
+        ("killed by SIGKILL (the OOM killer killed it: full)", "killed by SIGKILL (the OOM killer killed it: full)"),
         ("killed by SIGKILL (out of memory): last line", "last line"),
         ("timeout after 60 s", "timeout after 60 s"),
         ("exit code 1: \x1b[31mred\x1b[0m\tand a tab", "red and a tab"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from types import SimpleNamespace
 from typing import Any
 
@@ -10,24 +11,119 @@ import pytest
 from coordination.jobs import outcome
 from p2p.cli import follow
 from p2p.cli.jobs import queue
+from p2p.cli.output import jobs as show_jobs
 
 TRACEBACK = "exit code 1: Traceback (most recent call last):\n  File x\nRuntimeError: boom"
 XID = "GPU a failed: Xid 79"
 
 
+def record_after(*reasons: str, state: str, error: str = "", **more: Any) -> Any:
+    """The record of a job whose attempts have ended for these reasons, each on a node of its own."""
+    history = []
+    for attempt, reason in enumerate(reasons, 1):
+        history.append({"attempt": attempt, "state": "running", "worker": f"n{attempt}", "reason": None})
+        history.append({"attempt": attempt, "state": "waiting", "worker": None, "reason": reason})
+    is_queued = state in ("waiting", "pending")
+    record = {"id": "a", "state": state, "attempt": len(reasons) + (not is_queued), "error": error, "history": history}
+    return record | {"reason": reasons[-1] if is_queued else None} | more
+
+
+def notices(*records: Any) -> list[str]:
+    said: list[str] = []
+    notice = follow.WaitNotice(said.append)
+    for record in (record_after(state="running"), *records):
+        notice.update(record)
+    return said
+
+
 @pytest.mark.parametrize(
-    ("cause", "error", "state", "said"),
+    ("reason", "error", "state", "said"),
     [
-        ("exit", "killed by signal 9 (SIGKILL)", "running", "its process failed: killed by signal 9 (SIGKILL)"),
-        ("exit", TRACEBACK, "claimed", "its process failed: exit code 1: RuntimeError: boom"),
-        ("gpu_failed", f"{XID}: {TRACEBACK}", "running", f"its GPU failed: {XID}: exit code 1: RuntimeError: boom"),
-        ("exit", "the error of attempt 2", "failed", "its process failed"),
+        ("retry: exit", TRACEBACK, "claimed", "failed on n1: exit code 1: RuntimeError: boom"),
+        ("retry: exit", "the error of attempt 2", "failed", "failed on n1"),
+        (
+            "retry: gpu_failed",
+            f"{XID}: {TRACEBACK}",
+            "running",
+            f"failed on n1: {XID}: exit code 1: RuntimeError: boom",
+        ),
+        (
+            "retry: cuda_oom",
+            TRACEBACK,
+            "running",
+            "ended on n1: it ran out of GPU memory: exit code 1: RuntimeError: boom",
+        ),
+        ("retry: setup_failed: something that it needs is not there", "x", "running", "ended on n1: its setup failed"),
+        ("retry: lease_lapsed", "its lease lapsed", "running", "ended on n1: its node was silent for too long"),
+        ("released: preempted", "", "running", "ended on n1: it was preempted by more urgent work"),
+        ("released: by ann", "", "running", "ended on n1: it was put back in the queue: by ann"),
     ],
 )
-def test_follower_names_the_error_of_the_previous_attempt(cause: str, error: str, state: str, said: str) -> None:
-    history = [{"attempt": 1, "reason": f"retry: {cause}"}]
-    record: Any = {"state": state, "attempt": 2, "error": error, "history": history}
-    assert follow._reason(record, 1) == said
+def test_follower_names_the_error_of_the_previous_attempt(reason: str, error: str, state: str, said: str) -> None:
+    assert notices(record_after(reason, state=state, error=error)) == [f"attempt 1 {said}; trying again"]
+
+
+def test_follower_names_a_repeated_cause_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(follow, "WAIT_NOTICE_SECONDS", -1.0)
+    monkeypatch.setattr(time, "time", lambda: 100.0)
+    records = [
+        record_after(*["retry: exit"] * n, state=state, error=f"rank {n} on n{n}: {TRACEBACK}", not_before=100 + 10 * n)
+        for n in (1, 2)
+        for state in ("waiting", "waiting", "claimed", "running")
+    ]
+    assert notices(*records) == [
+        "attempt 1 failed: rank 1 on n1: exit code 1: RuntimeError: boom; trying again in 10 s",
+        "attempt 2 failed in the same way; trying again in 20 s",
+    ]
+
+
+def test_follower_says_that_saved_work_is_kept() -> None:
+    (said,) = notices(record_after("retry: lease_lapsed", state="running", uncounted_attempts=[1]))
+    assert said.endswith("trying again (its saved work is kept, and no attempt is used up)")
+
+
+def test_follower_is_silent_about_attempts_before_it_started() -> None:
+    said: list[str] = []
+    follow.WaitNotice(said.append).update(record_after("retry: exit", state="running", error=TRACEBACK))
+    assert said == []
+
+
+KILLED = "killed by SIGKILL (the OOM killer killed it: no memory)"
+SETUP = "its setup failed with exit code 1: cp a b"
+
+
+@pytest.mark.parametrize(
+    ("error", "code", "why"),
+    [
+        (f"{KILLED}: step 41\n{KILLED}", -9, KILLED),
+        ("timeout after 2 s", -15, "timeout after 2 s"),
+        ("exit code 1: x\n[rank0]: ValueError: y", 1, "exit code 1: ValueError: y"),
+        (f"its gang lost n2, and then: {TRACEBACK}", 1, "its gang lost n2, and then: exit code 1: RuntimeError: boom"),
+        (f"{SETUP} (the full output is in stderr)\none\ncp: no a", None, f"{SETUP}: cp: no a"),
+        (f"cp: no a ({SETUP}; the full output is in stderr)\none\ncp: no a", None, f"cp: no a ({SETUP})"),
+    ],
+)
+def test_cause_is_named_once(error: str, code: int | None, why: str) -> None:
+    record: Any = {"state": "failed", "error": error, "exit_code": code}
+    assert outcome.why(record) == why
+
+
+@pytest.mark.parametrize(
+    ("error", "line"),
+    [
+        (f"{TRACEBACK} (exit code 1 is one of no_retry_exit_codes)", "RuntimeError: boom"),
+        (f"no numpy ({SETUP}; the full output is in stderr)\nhint: x", f"no numpy ({SETUP}): hint: x"),
+        ("cannot run 'pyton': no such program in PATH='/a:/b'", "cannot run 'pyton': no such program in PATH"),
+    ],
+)
+def test_tables_show_the_cause_alone(error: str, line: str) -> None:
+    record: Any = {"state": "failed", "error": error}
+    assert show_jobs.short_why(record) == line
+
+
+def test_array_whose_members_all_failed_says_so() -> None:
+    record: Any = {"id": "a", "state": "failed", "count": 4, "counts": {"failed": 4}}
+    assert outcome.sentence(record) == "a failed: all 4 runs failed"
 
 
 def test_result_of_a_retried_job_has_its_whole_duration() -> None:

@@ -1,0 +1,56 @@
+"""What to do about a failed job, and plain words for stored messages whose text cannot change. Pure."""
+
+from __future__ import annotations
+
+from coordination import causes, job_warnings
+from coordination.job_warnings import JobWarning
+from coordination.jobs.received import AnyRecord
+from coordination.wording import last_line
+
+_RETRY = "to run it again, with the files of its last snapshot if it has one: p2pctl retry {job}"
+_KILLED = "check dmesg on {node}: the usual sender is the kernel, when memory runs out (--memory reserves more)"
+_CRASHED = "to see where a Python program crashes, run it again with --env PYTHONFAULTHANDLER=1"
+_NO_PROGRAM = "check the program's name, or install it with the job's packages or --setup"
+_NO_MODULE = "check the module's name, or add its package to the job's requirements (--environment FILE)"
+_BY_CAUSE = {
+    "timeout": "run it again with a longer --time-limit",
+    "memory_limit": "run it again with a larger --memory",
+    "out_of_memory": "request what it needs with --memory, so that it gets a node with enough",
+    "cuda_oom": "use a smaller batch, or request a larger GPU with --gpu-memory",
+    "setup_failed": "correct the job's requirements or --setup, and run it again; the full output: p2pctl logs {job}",
+    "image_missing": "check the image's name, and that its registry lets the nodes pull it",
+    "secret_missing": "check the secret's name with p2pctl jobs secrets list",
+    causes.HUNG: "to see where it hung: p2pctl logs {job} --stack",
+    **dict.fromkeys((*causes.HOST_LOST, causes.MEMBER_LOST, causes.GPU_FAILED), _RETRY),
+}
+_BY_EXIT_CODE = {-9: _KILLED, 137: _KILLED, -11: _CRASHED, 139: _CRASHED, 127: _NO_PROGRAM}  # Linux's signals
+
+
+def next_step(record: AnyRecord) -> str | None:
+    """None unless the job has failed, and there is more to say than its error does."""
+    if record["state"] != "failed":
+        return None
+    step = _BY_CAUSE.get(causes.key_of(record.get("reason"))) or _BY_EXIT_CODE.get(record.get("exit_code") or 0)
+    if step is None and "ModuleNotFoundError: " in last_line(record.get("failure") or ""):
+        step = _NO_MODULE
+    job = record["id"] if "." in record["id"] else record["number"]
+    return step and step.format(job=job, node=record.get("worker") or "its node")
+
+
+def reworded(warning: JobWarning, record: AnyRecord) -> JobWarning:
+    """The stored text of these warnings is fixed, because old journals replay to it and older releases parse it."""
+    message = warning["message"]
+    if job_warnings.FILES_OUTSIDE.matches(warning):
+        message = message.replace(job_warnings.FILES_OUTSIDE.prefix, "some files were not stored: ", 1)
+    elif job_warnings.LISTED_EXIT_CODE.matches(warning):
+        message = job_warnings.NOT_RETRIED.prefix + _why_code_is_final(warning, record)
+    return {**warning, "message": message}
+
+
+def _why_code_is_final(warning: JobWarning, record: AnyRecord) -> str:
+    """``run`` lists exit codes itself, and sets `restart_crashes` with them."""
+    if warning["fields"].get("rule") == "own_error":
+        return "the program itself failed; --max-attempts N retries any failure"
+    if record.get("restart_crashes", True):
+        return "this exit code is final"
+    return "--no-retry-on lists its exit code"
