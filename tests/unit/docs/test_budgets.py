@@ -27,8 +27,8 @@ def test_pages_for_users_have_at_most_45_000_words() -> None:
     assert sum(words(name) for name in PAGES if not name.startswith(FOR_CONTRIBUTORS)) <= 45_000
 
 
-def test_all_pages_have_at_most_65_000_words() -> None:
-    assert sum(map(words, PAGES)) <= 65_000
+def test_pages_for_contributors_have_at_most_21_500_words() -> None:
+    assert sum(words(name) for name in PAGES if name.startswith(FOR_CONTRIBUTORS)) <= 21_500
 
 
 @pytest.mark.parametrize("name", ["README.md", *GUIDES])
