@@ -20,6 +20,7 @@ nav:
       - Run a command: guides/run.md
       - Resume a training: guides/resume.md
       - Common trainers: guides/trainers.md
+      - Batch inference: guides/batch-inference.md
       - Upload code and data: guides/data.md
       - Hugging Face models: guides/hugging-face.md
       - Fetch results: guides/fetch.md

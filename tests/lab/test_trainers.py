@@ -48,8 +48,10 @@ def runs(shared_lab):
 
 
 def test_every_block_of_the_page_belongs_to_a_tested_trainer():
+    """PyPI lacks timm's train.py, so tests/cluster/docs/test_docs_pages.py runs that command with a substitute."""
     with Page("docs/guides/trainers.md") as page:
-        assert [block.strip() for block in page.take("bash")] == [program.submit for program in programs.PUBLIC]
+        commands = [block.strip() for block in page.take("bash") if "last.pth.tar" not in block]
+        assert commands == [program.submit for program in programs.PUBLIC]
         files = [text for program in programs.PUBLIC for text in program.files.values()]
         assert all(any(block in text for text in files) for block in page.take("yaml") + page.take("python"))
 

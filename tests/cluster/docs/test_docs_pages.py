@@ -117,6 +117,50 @@ def test_best_run_is_fetched_by_the_values_in_its_reports_file(node: NodeProcess
     assert (tmp_path / "best/model").read_text() == "0.9\n"
 
 
+def test_batch_inference_has_each_item_once_and_repeats_only_a_missing_part(node: NodeProcess, tmp_path: Path) -> None:
+    with Page("docs/guides/batch-inference.md") as page:
+        run("\n".join(page.take("bash")), tmp_path, P2P_URL=node.url, PATH=forked_shell.search_path())
+    rows = map(json.loads, (tmp_path / "predictions.jsonl").read_text().splitlines())
+    assert sorted(rows) == [[item, len(f"sentence {item + 1}")] for item in range(1050)]
+
+    out = (tmp_path / "results/0/out").rename(tmp_path / "inference/out")
+    first, second, last = sorted(out.iterdir())
+    first.write_text("kept")
+    whole = last.read_text()
+    last.rename(f"{last}.tmp").write_text(whole[:10])
+    run("python predict.py 0 4", out.parent)
+    assert sorted(out.iterdir()) == [first, second, last]
+    assert (first.read_text(), last.read_text()) == ("kept", whole)
+
+
+# No package on PyPI has timm's train.py. This has its options, its checkpoint's path and the format of its log.
+LIKE_TIMM = """
+import argparse, pathlib
+parser = argparse.ArgumentParser()
+for option in ("--config", "--output", "--experiment", "--resume"):
+    parser.add_argument(option)
+options = parser.parse_args()
+epoch = int(pathlib.Path(options.resume).read_text()) + 1 if options.resume else 0
+print(f"Train: {epoch} [   7/8 (100%)]  Loss: 0.422 (0.397)")
+for batch, average in ((0, 99), (14, 50 - epoch)):
+    print(f"Test: [{batch:4}/14]  Loss:   1.577 ( 1.603)  Acc@1:  12.500 ({average:7.3f})  Acc@5: 100.000 (100.000)")
+folder = pathlib.Path(options.output, options.experiment)
+folder.mkdir(parents=True, exist_ok=True)
+(folder / "last.pth.tar").write_text(str(epoch))
+raise SystemExit(0 if options.resume else 1)
+"""
+
+
+def test_command_for_timm_resumes_and_reads_only_whole_validations(node: NodeProcess, tmp_path: Path) -> None:
+    (command,) = (block for block in Page("docs/guides/trainers.md").take("bash") if "last.pth.tar" in block)
+    (tmp_path / "train.py").write_text(LIKE_TIMM)
+    command = command.replace("-- python", f"--retry-backoff 0 -- {sys.executable}")
+    job = run(command, tmp_path, P2P_URL=node.url, PATH=forked_shell.search_path()).strip()
+    assert node.wait_for(job, "completed", "failed")["state"] == "completed"
+    (row,) = node.request("GET", f"/results?jobs={job}")[1]["runs"]
+    assert (row["metrics"]["top1"]["max"], row["metrics"]["top1"]["last"]) == (50, 49)
+
+
 @pytest.mark.campaign("libraries")
 def test_experiment_tracker_examples_run_as_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Runs docs/guides/trackers.md. The jobs and the reader share a package cache, which is filled first."""
