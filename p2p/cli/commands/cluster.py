@@ -28,7 +28,7 @@ def status(call: Call) -> Answer:
     """Show each node's role, state and replication lag.
 
     Works without a leader. LAG is the number of journal entries that a node's replica of the queue is behind, and JOBS
-    is the number of jobs running on the node.
+    is the number of jobs running on the node. On a terminal, recent jobs with warnings are listed too.
     """
     client = call.client()
     data = cluster_requests.status(client)

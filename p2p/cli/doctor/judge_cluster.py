@@ -72,7 +72,7 @@ def alive(c: ClusterFacts) -> list[Finding]:
             says = f"the node is down: no other node has heard from it{since}"
             if m.visit is not None and m.visit.report is not None:
                 says += ", although it responds to this machine"
-            found.append(problem("alive", says, see(DAEMONS, "The node is down"), m.node))
+            found.append(problem("alive", says, f"start it again: {see(DAEMONS, 'The node is down')}", m.node))
         elif m.state == "suspect":
             fix = f"wait a few seconds; if it persists: {see(OPERATIONS, 'Reading the log')}"
             found.append(
@@ -328,7 +328,7 @@ def leader(c: ClusterFacts) -> list[Finding] | None:
     if c.asked.not_ready is not None and c.asked.not_ready.startswith("waiting:"):
         return None  # it is in no cluster: the check `ready` reports it
     if not has_leader(c):
-        says = f"no leader is known (term {c.asked.term}): nothing can be submitted, but running jobs continue"
+        says = "no leader is known: nothing can be submitted, but running jobs continue"
         return [problem("leader", says, see(FAILOVER, "No leader"))]
     views: dict[tuple[int, str | None], list[str]] = {(c.asked.term, c.asked.leader): [c.asked.node]}
     for m, report in reports_by_member(c):

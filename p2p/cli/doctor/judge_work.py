@@ -6,7 +6,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 
-from coordination.alert_catalogue import CONFINEMENT_OPEN, DISK_LOW, GPU_ERROR
+from coordination.alert_catalogue import CONFINEMENT_OPEN, DISK_LOW, GPU_ERROR, NODE_DEAD
 from coordination.wording import few, span
 from p2p.cli.doctor.facts import ClusterFacts, LoopFacts, Member, SelfReport
 from p2p.cli.doctor.findings import (
@@ -169,7 +169,7 @@ def pending(c: ClusterFacts) -> list[Finding] | None:
     for why, count in Counter(job.why for job in never).most_common(MAX_LISTED):
         example = next(job.id for job in never if job.why == why)
         jobs = f"job {example} fits" if count == 1 else f"{count} jobs (such as {example}) fit"
-        says = f"{jobs} on no node: {why}"
+        says = f"{jobs} on no node: {why.rpartition('even when idle: ')[2]}"
         fix = f"add such a node, or cancel it and ask for less: p2pctl cancel {example}; docs/concepts/scheduling.md"
         if "waits for an upgrade of" in why:
             fix = "finish the upgrade: p2pctl fleet upgrade; docs/operating/upgrade.md"
@@ -185,7 +185,8 @@ def queue(c: ClusterFacts) -> list[Finding]:
         return [problem("queue", says, see(FAILOVER, "No leader"))]
     found = []
     old = c.queue.consistency == "stale" and c.queue.age is not None and c.queue.age > STARTING_SECONDS
-    if not c.queue.healthy and not old:
+    dead = {NODE_DEAD.about(m.node) for m in c.members if m.state == "dead"}  # `alive` reports those
+    if not (c.queue.healthy or old or (c.queue.breaches and dead.issuperset(c.queue.breaches))):
         found.append(problem("queue", f"the queue is unhealthy: {c.queue.message}", see(STALLS, "Health check")))
     if c.queue.stalled:
         jobs = f"{c.queue.stalled} jobs show" if c.queue.stalled > 1 else "one job shows"

@@ -69,7 +69,8 @@ def jobs(
 
     An array is one row with a bar of its runs: = completed, > in progress, . queued, - cancelled, x failed.
 
-    The column USER appears if some job's user differs from your login name.
+    On a terminal, ID is the job's number, and STATE marks a job with a warning. In a pipe, ID is the full id, and
+    DETAILS starts with the number. The column USER appears if some job's user differs from your login name.
 
     Runs are listed individually, as ARRAY.INDEX, with --array, --node, --search, --members or --json. With --node,
     the attempts that failed on that node in the last day are listed too. Long lists are printed page by page as they

@@ -11,7 +11,7 @@ from coordination.http.endpoint import JsonObject
 from coordination.wording import last_line, plain, span
 
 _SENTENCES = {
-    "WORK_QUEUED": "{job} is {state}{why}",
+    "WORK_QUEUED": "{job} was queued{why}",
     "WORK_CLAIMED": "{job} was placed{on}",
     "WORK_STARTED": "{job} started{on}{again}",
     "WORK_COMPLETED": "{job} completed{on}{after}",

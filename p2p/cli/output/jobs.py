@@ -219,7 +219,7 @@ def job(record: AnyRecord, now: float, trouble: str = "", numbered: Callable[[st
     if record.get("reason") and not over:
         says = history[-1].get("says") if (history := record.get("history")) else None
         head += f" ({says or record['reason']})"
-    lines = [plain(head), *_facts(record, now)]
+    lines = [plain(head), *_facts(record, now, numbered)]
     lines += (_fact("components" * (not at), text) for at, text in enumerate(show_components.lines(record)))
     if timeline := record.get("timeline"):
         lines += (_fact(name, text) for name, text in show_timeline.facts(timeline))
@@ -283,7 +283,7 @@ def _unfetched(record: AnyRecord) -> str:
     return "its outputs were never fetched"
 
 
-def _facts(record: AnyRecord, now: float) -> list[str]:
+def _facts(record: AnyRecord, now: float, numbered: Callable[[str], str]) -> list[str]:
     key = None if record.get("service") else record.get("unique_key")
     facts: list[tuple[str, Any]] = [
         ("number", shown_id(record) if shown_id(record) != record["id"] else None),
@@ -311,19 +311,19 @@ def _facts(record: AnyRecord, now: float) -> list[str]:
         ("cwd", record.get("cwd")),
         ("working dir", (record.get("working_dir") or "")[:12]),
         ("git", provenance.in_words(git) if (git := record.get("git")) else None),
-        ("rerun of", record.get("rerun_of")),
+        ("rerun of", numbered(record.get("rerun_of") or "")),
         ("links", ", ".join(f"{path} -> {target}" for path, target in (record.get("links") or {}).items())),
         ("image", record.get("image")),
         ("digest", record["image_digest"]) if "image_digest" in record else ("image id", record.get("image_id")),
         ("environment", record.get("environment")),
         ("setup", record.get("setup")),
         ("inputs", _inputs(record.get("inputs") or {})),
-        *(("from", _source(path, one)) for path, one in record.get("from", {}).items()),
+        *(("from", numbered(_source(path, one))) for path, one in record.get("from", {}).items()),
         ("outputs", shlex.join(record.get("output_paths") or ())),
         ("published", f"{record['publish']}@{record['published']}") if "published" in record
         else ("publishes", record.get("publish")),
         ("notify", ",".join(record.get("notify") or ())),
-        ("depends on", " ".join(record.get("depends_on") or ())),
+        ("depends on", numbered(" ".join(record.get("depends_on") or ()))),
         ("metrics", _named(record.get("metrics"))),
         ("stop early", record.get("stop_early")),
         ("rungs", ", ".join(map(_rung, record.get("rungs", ())))),
@@ -348,7 +348,8 @@ def _avoided(hints: dict[str, Any]) -> str:
     """Lists of nodes, and any other requirement that a failure has added."""
     nodes = sorted({str(node) for value in hints.values() if isinstance(value, list) for node in value})
     others = _named({name: value for name, value in hints.items() if not isinstance(value, list)})
-    return "; ".join(filter(None, [nodes and f"{', '.join(nodes)}, after an earlier attempt there", others]))
+    avoided = f"{', '.join(nodes)}, after an earlier attempt there" if nodes else ""
+    return "; ".join(filter(None, [avoided, others]))
 
 
 def _resumed(record: AnyRecord) -> str:

@@ -164,7 +164,7 @@ def _summary(results: Json, hidden: Sequence[str], array: str | None) -> Iterato
         names = [name for name in hidden if name.removeprefix("last ") == name or name[5:] not in hidden]
         more = f" and {len(names) - MOST_NAMED:,} more" if len(names) > MOST_NAMED else ""
         yield f"not shown: {', '.join(both_ends(name, WIDEST_CELL) for name in names[:MOST_NAMED])}{more}"
-        yield "for other columns, run p2pctl results with --metric NAME or --csv"
+        yield "p2pctl results shows a hidden metric with -m NAME, and all columns with --csv"
     if not results["metrics"] and results["counts"].get("completed") and not unfinished(results):
         yield "no run has reported metrics; to read one from stdout, add or correct --metric 'NAME=PATTERN'"
 

@@ -16,7 +16,7 @@ def about_array(value: object) -> str:
         return ""
     if isinstance(value, int):
         return f"`array: {value}` is {value} runs, with the indexes 1-{value} (--array {value} would be one run)"
-    return f"the array {value} is one run, with the index {value}; for {value} runs, write 1-{value}"
+    return f'--array {value} (or `array: "{value}"`) is one run, with the index {value}; {value} runs are 1-{value}'
 
 
 def about_empty_folder(jobs: Iterable[Mapping[str, Any]], beside: Path) -> str:

@@ -452,7 +452,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "pending",
         PROBLEM,
         None,
-        "2 jobs (such as j1) fit on no node: fits on none of 3 nodes, even when idle: needs 64",
+        "2 jobs (such as j1) fit on no node: needs 64",
     ),
     "unhealthy queue": (
         cluster(
@@ -518,6 +518,12 @@ def test_without_a_majority_the_voters_that_are_missing_are_named() -> None:
     quorum = next(finding for finding in findings if finding.check == "quorum")
     assert quorum.level is PROBLEM
     assert quorum.says == "no quorum: 1 of 3 voters are up, and 2 are needed; down: n2 (dead), n3 (dead)"
+
+
+def test_dead_node_is_not_reported_again_as_a_problem_of_the_queue() -> None:
+    sick = QueueFacts(active_workers=2, healthy=False, message="node n2 is dead", breaches=("node_dead:n2",))
+    findings = judged(machine(), cluster(member("n2", state="dead"), queue=sick))
+    assert [finding.check for finding in findings if finding.level is PROBLEM] == ["alive"]
 
 
 def test_unreachable_voter_does_not_count_even_if_gossip_lists_it_alive() -> None:
