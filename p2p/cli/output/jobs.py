@@ -137,7 +137,7 @@ def next_step(record: AnyRecord) -> str:
         return f"add a node that fits, or request less: p2pctl cancel {id}, then p2pctl rerun {id} with other options"
     if record["state"] == "cancelled" and (source := broken_dependency_in(record.get("reason") or "")):
         return f"look at that step with p2pctl why {source}; once it is retried: p2pctl retry {id}"
-    return ""
+    return record.get("next_step") or ""
 
 
 def _ready(record: AnyRecord) -> str:

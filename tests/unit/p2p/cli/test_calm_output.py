@@ -93,6 +93,19 @@ def test_id_stays_if_its_number_is_unavailable() -> None:
     assert job_numbers.numbering(unreachable)(f"{ID} failed") == f"{ID} failed"
 
 
+@pytest.mark.parametrize(
+    ("fields", "step"),
+    [
+        ({"state": "pending", "why_pending": "fits on no node, even when idle: needs 2 GPUs"}, "add a node that fits"),
+        ({"state": "cancelled", "reason": f"dependency {OTHER} failed"}, f"p2pctl why {OTHER}"),
+        ({"state": "failed", "error": "exit code 1", "next_step": "ask for more memory"}, "ask for more memory"),
+    ],
+)
+def test_job_that_does_not_proceed_has_a_next_step(fields: dict[str, str], step: str) -> None:
+    (line,) = [line for line in show_jobs.job(JOB | fields, 0) if str(line).startswith("  next:")]
+    assert step in str(line)
+
+
 def test_event_is_a_sentence_and_an_unknown_one_keeps_its_fields() -> None:
     lost = {"event": "WORK_RETRIED", "job": "j", "attempt": 1, "worker": "n1", "cause": "lease_lapsed", "renewed": True}
     assert show_events.sentence(lost).endswith("j stopped on n1, and will be retried: its node was silent for too long")
