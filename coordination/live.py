@@ -109,10 +109,6 @@ class HttpBackend:
         target = url if isinstance(url, Target) else Target((url,), token, tls, warn=None)
         self._connection = Connection(target, policy=policy)
 
-    @property
-    def url(self) -> str:
-        return self._connection.url
-
     def call(self, operation: str, **arguments: Any) -> Answer:
         """Raises NodeUnreachable, InvalidInput, Refused or OutcomeUnknown."""
         method, path = ROUTES[operation]

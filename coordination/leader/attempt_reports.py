@@ -51,7 +51,7 @@ class AttemptReports:
                 lease.metrics, lease.metric_warnings = item.summary, error_text.received(item.warnings, item.details)
 
     def live_metrics(self) -> dict[int, bytes]:
-        """The `live` argument of `MetricReads`, by job number."""
+        """The `live` argument of `summaries_between`, by job number."""
         return {lease.seq: lease.metrics for lease in self._leader.leases.by_job.values() if lease.metrics is not None}
 
     async def keep_logs(self, worker: str, root: str, items: Sequence[c.AttemptLog]) -> None:

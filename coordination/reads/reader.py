@@ -63,7 +63,6 @@ from coordination.reads.cached import CachedReads
 from coordination.reads.components import component_job, followed
 from coordination.reads.ended_jobs import EndedJobs, Mark
 from coordination.reads.error_groups import FailedJob, Failure, error_key
-from coordination.reads.experiments.metrics import MetricReads
 from coordination.reads.experiments.runs import RunReads
 from coordination.reads.failed_attempts import failed_attempts
 from coordination.reads.files.names import FileReads
@@ -182,7 +181,6 @@ class QueueReader:
         self.confinement = partial(attempt_notes.confinement, self._execute)
         self.access = AccessReads(self._execute)
         self.notifications = NotificationReads(self._execute)
-        self.metrics = MetricReads(self._execute)
         self.cached = CachedReads(self._execute)
         self.images = ImageReads(self._execute)
         self.granted = GrantedReads(self._execute)

@@ -113,12 +113,6 @@ class FairShares:
         total = sum(uses.values())
         return {kind for kind in kinds | uses.keys() if uses.get(kind, 0.0) < self.floors.get(kind, FLOOR) * total}
 
-    def groups(self, now: int) -> dict[str, float]:
-        """Each group's fraction of all usage, for display."""
-        uses = {group: use.upto(now, self._half_life_ms) for group, use in self._groups.items()}
-        total = sum(uses.values())
-        return {group: use / total for group, use in uses.items()} if total > 0 else {}
-
     def part_of(self, group: str, now: int) -> float | None:
         """A group's fraction of all usage, for display. None if no other group has any usage."""
         total, use = self._all.upto(now, self._half_life_ms), self._groups.get(group)

@@ -21,37 +21,28 @@ _ATTEMPTS = (
     "AND NOT EXISTS (SELECT 1 FROM metrics WHERE seq = s.seq AND attempt >= s.attempt)"
 )
 _RESULTS = "SELECT seq, result FROM jobs WHERE seq BETWEEN ? AND ? AND length(result) <= ?"
-_NUMBERS = "SELECT seq + 1, seq + size FROM arrays WHERE id = ?1 UNION ALL SELECT seq, seq FROM jobs WHERE id = ?1"
 
 
-class MetricReads:
-    def __init__(self, run: Callable[[str, Any], Any]) -> None:
-        self._run = run
-
-    def of(self, id: str, live: Mapping[int, bytes] | None = None) -> dict[int, Summary]:
-        """The summary of a job, or those of an array's members. See `between`."""
-        rows = list(self._run(_NUMBERS, (id,)))
-        first, last = rows[0] if rows else (0, -1)
-        return self.between(first, last, live)
-
-    def between(self, first: int, last: int, live: Mapping[int, bytes] | None = None) -> dict[int, Summary]:
-        """The summaries of the jobs with these numbers that have metrics, by number. `live` has the summaries of
-        running attempts, from `AttemptReports.live_metrics`."""
-        attempts, firsts = defaultdict(list), dict[int, int]()
-        for seq, attempt, body in sorted(self._run(_ATTEMPTS, (first, last)), key=itemgetter(0, 1)):
-            if body:
-                attempts[seq].append(body)
-                firsts.setdefault(seq, attempt)
-        rows = self._run(_RESULTS, (first, last, READ_RESULT_BYTES))
-        results = {seq: numbers for seq, result in rows if (numbers := result_numbers(result))}
-        for seq, body in (live or {}).items():
-            if first <= seq <= last:
-                attempts[seq].append(body)
-                results.pop(seq, None)  # of an earlier attempt
-        return {
-            seq: metric_summary.of_job(attempts[seq], results.get(seq, {}), firsts.get(seq, 1))
-            for seq in sorted({*attempts, *results})
-        }
+def summaries_between(
+    run: Callable[[str, Any], Any], first: int, last: int, live: Mapping[int, bytes] | None = None
+) -> dict[int, Summary]:
+    """The summaries of the jobs with these numbers that have metrics, by number. `live` has the summaries of running
+    attempts, from `AttemptReports.live_metrics`."""
+    attempts, firsts = defaultdict(list), dict[int, int]()
+    for seq, attempt, body in sorted(run(_ATTEMPTS, (first, last)), key=itemgetter(0, 1)):
+        if body:
+            attempts[seq].append(body)
+            firsts.setdefault(seq, attempt)
+    rows = run(_RESULTS, (first, last, READ_RESULT_BYTES))
+    results = {seq: numbers for seq, result in rows if (numbers := result_numbers(result))}
+    for seq, body in (live or {}).items():
+        if first <= seq <= last:
+            attempts[seq].append(body)
+            results.pop(seq, None)  # of an earlier attempt
+    return {
+        seq: metric_summary.of_job(attempts[seq], results.get(seq, {}), firsts.get(seq, 1))
+        for seq in sorted({*attempts, *results})
+    }
 
 
 def result_numbers(result: bytes | str) -> dict[str, float]:

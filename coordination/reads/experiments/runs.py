@@ -23,7 +23,7 @@ from coordination.jobs.states import JobState
 from coordination.jobs.values.indexes import PLACEHOLDER, parse
 from coordination.queue.tables import resume_checks as resume_check_table
 from coordination.queue.tables import warnings as warning_table
-from coordination.reads.experiments.metrics import MetricReads
+from coordination.reads.experiments.metrics import summaries_between
 from coordination.reads.masking import masked
 from coordination.reads.numbers import JobNumbers
 from coordination.responses import says
@@ -129,7 +129,7 @@ class RunReads:
             histories[seq].append(step)
         runs, rows = [], self._execute(_JOBS, bounds).fetchall()
         running = {seq: live[seq] for seq, _, state, *_ in rows if state in _HELD and seq in live}
-        summaries = MetricReads(self._execute).between(*bounds, running)
+        summaries = summaries_between(self._execute, *bounds, running)
         restarted = set(resume_check_table.failed_members(self._execute, span.first - 1, span.last + 1))
         for row in rows:
             seq, id, state, attempt, claimed, started, finished, requires, described, is_stopped, error, outputs = row

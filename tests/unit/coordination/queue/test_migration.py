@@ -19,6 +19,7 @@ from coordination.queue.database import migrations
 from coordination.queue.state_machine import SCHEMA_VERSION, QueueState
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
+from coordination.reads.experiments.metrics import summaries_between
 from coordination.reads.reader import QueueReader
 from tests.support.platforms.builds import RELEASES, unpack
 from tests.unit.coordination.drive import T0, Queue, connection, dump, new_job
@@ -101,7 +102,9 @@ def test_file_of_a_release_stores_what_later_releases_added(tmp_path: Path, rele
     for id, value, stops in (("old.1", 1.0, False), ("old.2", 2.0, True)):
         assert bool(queue.apply(c.ReachRungs(T0, (c.Rung(2, value),), id, 1, "val", False, 3))) == stops
     queue.finish("old.1", metrics=packed({"val": Extent(1.0, 1.0, 1.0, 2, 2)}))
-    assert [summary["val"]["min"] for summary in reader.metrics.of("old.1").values()] == [1.0]
+    number = reader.job("old.1")["number"]
+    summaries = summaries_between(connection(queue.state).execute, number, number)
+    assert [summary["val"]["min"] for summary in summaries.values()] == [1.0]
 
     watched = new_job("new", unique_key="cache:job", spec=b'{"command":["true"],"notify":["end"]}')
     queue.submit(watched, new_job("many", array="1-2", unique_key="cache:array"))

@@ -63,11 +63,11 @@ def test_no_kind_is_below_its_floor_without_any_usage(shares: FairShares) -> Non
     assert shares.kinds_below_floor({"cheap", "dear"}, 0) == set()
 
 
-def test_groups_reports_fractions_of_the_total_usage(shares: FairShares) -> None:
-    assert shares.groups(0) == {}
+def test_part_of_a_group_is_its_fraction_of_the_total_usage(shares: FairShares) -> None:
+    assert shares.part_of("a", 0) is None
     shares.add("a", "k", 0.6, 0)
     shares.add("b", "k", 0.2, 0)
-    assert shares.groups(0) == pytest.approx({"a": 0.75, "b": 0.25})
+    assert [shares.part_of(group, 0) for group in "ab"] == pytest.approx([0.75, 0.25])
 
 
 def test_long_idle_groups_are_forgotten(shares: FairShares) -> None:
@@ -77,7 +77,7 @@ def test_long_idle_groups_are_forgotten(shares: FairShares) -> None:
     shares.forget_idle(2 * HOUR)
     assert shares.of_group("gone", 2 * HOUR) > 0
     shares.forget_idle(40 * HOUR)
-    assert list(shares.groups(40 * HOUR)) == ["here"]
+    assert shares.of_group("gone", 40 * HOUR) == 0 < shares.of_group("here", 40 * HOUR)
 
 
 def test_usage_is_never_negative(shares: FairShares) -> None:

@@ -10,7 +10,7 @@ from coordination.jobs.experiments.objective import Candidate, Objective
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
-from coordination.reads.experiments.metrics import MetricReads
+from coordination.reads.experiments.metrics import summaries_between
 from coordination.reads.reader import QueueReader
 from p2p.features.experiments.metrics.series import Point, extent_of
 from tests.unit.coordination.drive import Queue, connection, new_job
@@ -21,12 +21,15 @@ def packed(first_step=1, **metrics):
     return metric_summary.packed({name: extent_of(some) for name, some in points.items()})
 
 
-def reads(queue):
-    return MetricReads(connection(queue.state).execute)
+def summaries(queue, id, live=None):
+    """Those of a job, or of an array's members."""
+    run = connection(queue.state).execute
+    numbers = "SELECT seq + 1, seq + size FROM arrays WHERE id = ?1 UNION ALL SELECT seq, seq FROM jobs WHERE id = ?1"
+    return summaries_between(run, *next(run(numbers, (id,)), (0, -1)), live)
 
 
 def summary(queue, id="a", live=None):
-    return next(iter(reads(queue).of(id, live).values()), None)
+    return next(iter(summaries(queue, id, live).values()), None)
 
 
 @pytest.fixture
