@@ -76,8 +76,6 @@ class _Survey:
 
 
 class FileCopiesLoop(Loop):
-    """`short` and `lost` are the trees that had too few copies and no copies in the last survey."""
-
     name = "FileCopiesLoop"
 
     def __init__(
@@ -107,8 +105,6 @@ class FileCopiesLoop(Loop):
         self._unclaimed_since: dict[str, float] = {}  # of needed trees that no node has reported
         self._live: Mapping[str, LiveTree] = {}
         self._turns_to_skip = 0
-        self.short: Set[str] = frozenset()
-        self.lost: Set[str] = frozenset()
 
     async def clean_up(self) -> None:
         self._backlog.clear()
@@ -190,8 +186,6 @@ class FileCopiesLoop(Loop):
         self._backlog = deque(entry for entry in survey.backlog if entry[1] not in self._bundled)
         self._unclaimed_since = survey.unclaimed_since
         self._holders.note_survey(survey.missing, survey.short, survey.surplus)
-        self.short = survey.short
-        self.lost = {root for root, absence in survey.missing.items() if absence.state == LOST}
         self._turns_to_skip = survey.trees // TREES_PER_TURN
 
     def _cancel_all_but(self, wanted: Set[str]) -> None:

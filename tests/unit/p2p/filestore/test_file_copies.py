@@ -184,13 +184,13 @@ async def test_files_that_only_dead_nodes_had_are_lost_until_one_is_back(replica
     assert replicator.absence(A) == "unavailable: only on node n2, which is away"
     replicator.cluster.gone_for = LOST_AFTER * PATIENCE
     assert await replicator.turn() == []
-    assert replicator.loop.lost == {A}
+    assert replicator.leader.dispatcher.files.missing.keys() == {A}
     assert replicator.absence(A) == "lost with node n2"
     replicator.cluster.put("n2")
     assert await replicator.turn() == [(A, "n1")]
     await replicator.turn()
-    assert not replicator.loop.lost
-    assert not replicator.loop.short
+    assert not replicator.leader.dispatcher.files.missing
+    assert not replicator.leader.dispatcher.files.short
 
 
 async def test_backlog_is_copied_without_further_surveys_and_fewest_copies_first(

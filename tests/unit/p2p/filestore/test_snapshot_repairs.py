@@ -47,7 +47,7 @@ async def test_older_snapshot_is_repaired_only_if_something_else_needs_it(job):
     job.save(snapshot(A))
     job.save(snapshot(B))
     job.hold(n1=[B], n2=[A, B])
-    assert (await job.turn(), job.replicator.loop.short) == ([], set())
+    assert (await job.turn(), job.replicator.leader.dispatcher.files.short) == ([], set())
     job.replicator.name(A)
     assert [root for root, _ in await job.turn()] == [A]
 
@@ -57,7 +57,7 @@ async def test_host_counts_as_a_copy_while_its_attempt_runs(job, event):
     job.place("n1")
     job.save(snapshot(A))
     job.hold(n2=[A])
-    assert (await job.turn(), job.replicator.loop.short) == ([], set())
+    assert (await job.turn(), job.replicator.leader.dispatcher.files.short) == ([], set())
     job.release() if event == "released" else job.replicator.cluster.put("n1", State.DEAD)
     assert [root for root, _ in await job.turn()] == [A]
 
