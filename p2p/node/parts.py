@@ -16,6 +16,7 @@ from coordination.daemon_manager import Supervisor
 from coordination.daemon_types import DaemonType
 from coordination.event_log import EventLog
 from coordination.events import EventBus
+from coordination.leader.core import ReadQueue
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.monitoring.leader_events import LeaderEvents
 from coordination.leader.monitoring.queue_stats import QueueStats
@@ -33,7 +34,7 @@ from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.base import Loop
 from p2p.loops.departure import DepartureLoop
 from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
-from p2p.monitoring.prometheus.parts import AskReader, Parts
+from p2p.monitoring.prometheus.parts import Parts
 from p2p.monitoring.status.node_info import NodeInfo
 from p2p.monitoring.status.node_status import NodeStatus
 from p2p.node.leadership_change import LeadershipChange
@@ -75,7 +76,7 @@ class NodeParts:
     cluster: Cluster
     driver: Driver
     state: QueueState
-    read: AskReader
+    read: ReadQueue
     dispatcher: Dispatcher
     access: AccessRecords
     secrets: Secrets

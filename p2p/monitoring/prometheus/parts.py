@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from concurrent.futures import Future
 from dataclasses import dataclass, field
-from typing import Protocol, TypeVar
 
 from coordination.daemon_manager import Supervisor
 from coordination.event_log import EventLog
 from coordination.events import Event
 from coordination.events import EventType as E
+from coordination.leader.core import ReadQueue
 from coordination.leader.monitoring.queue_stats import QueueStats
-from coordination.reads.reader import QueueReader
 from p2p.filestore.node_files import NodeFiles
 from p2p.monitoring.prometheus.catalogue import MAX_KINDS, OTHER, REASONS
 from p2p.monitoring.prometheus.lag import LoopLag
@@ -20,8 +18,6 @@ from p2p.monitoring.prometheus.renderer import KnownLabels
 from p2p.monitoring.status.node_status import NodeStatus
 from p2p.raft.storage.disk import DiskLog
 from p2p.system.histograms import Traffic
-
-T = TypeVar("T")
 
 _STEPS = {E.WORK_CLAIMED: "claimed", E.WORK_STARTED: "started", E.WORK_RELEASED: "released"}
 
@@ -53,18 +49,12 @@ class EventCounts:
                 self.failed[key] = self.failed.get(key, 0) + event.many
 
 
-class AskReader(Protocol):
-    """Runs a function on the thread that reads the queue."""
-
-    def __call__(self, question: Callable[[QueueReader], T]) -> Future[T]: ...
-
-
 @dataclass(slots=True, kw_only=True)
 class Parts:
     """The parts of the node, for reading only. `node` provides those that ``/status`` also reads."""
 
     node: NodeStatus
-    read: AskReader
+    read: ReadQueue
     store: DiskLog
     files: NodeFiles
     supervisor: Supervisor

@@ -7,6 +7,7 @@ import os
 import platform
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
 from typing import Annotated, Any, Literal, cast, get_args
 
 import psutil
@@ -132,30 +133,26 @@ def alerts_of(meta: Mapping[str, Any]) -> int:
     return n if isinstance(n, int) and not isinstance(n, bool) and n > 0 else 0
 
 
+@dataclass(eq=False, repr=False)
 class NodeStatus:
     """`queue_status`, which reads this node's copy of the queue, is set after construction."""
 
-    def __init__(
-        self,
-        settings: Settings,
-        version: str,
-        node_info: NodeInfo,
-        *,
-        cluster: Cluster,
-        driver: Driver,
-        leadership: LeaderTracker,
-        peers: PeerClient,
-        dispatcher: Dispatcher,
-        alerts: AlertBook,
-        history: UsageHistory,
-        loops: Mapping[str, Loop],
-        stopping: Callable[[], bool],
-        is_untrusted: Callable[[str], bool] = lambda node: False,
-    ) -> None:
-        self.settings, self.version, self.node_info = settings, version, node_info
-        self.cluster, self.driver, self.leadership, self.peers = cluster, driver, leadership, peers
-        self.dispatcher, self.alerts, self.history, self.loops = dispatcher, alerts, history, loops
-        self._stopping, self._is_untrusted = stopping, is_untrusted
+    settings: Settings
+    version: str
+    node_info: NodeInfo
+    _: KW_ONLY
+    cluster: Cluster
+    driver: Driver
+    leadership: LeaderTracker
+    peers: PeerClient
+    dispatcher: Dispatcher
+    alerts: AlertBook
+    history: UsageHistory
+    loops: Mapping[str, Loop]
+    stopping: Callable[[], bool]
+    is_untrusted: Callable[[str], bool] = lambda node: False
+
+    def __post_init__(self) -> None:
         self.traces: dict[str, int] | None = None  # the number of traces by outcome; None if tracing is off
         self.queue_status: Callable[[], Awaitable[QueueFigures]]
         self._host = _host_facts()
@@ -206,7 +203,7 @@ class NodeStatus:
             "leaving": self.node_info.leaving if is_self else meta.get("leaving") is True,
             "spot": meta.get("spot") is True,
             "pool": meta.get("pool"),
-            "untrusted": self._is_untrusted(node),
+            "untrusted": self.is_untrusted(node),
             "version": meta.get("version"),
             "code": meta.get("code"),
         }
@@ -248,7 +245,7 @@ class NodeStatus:
 
     def not_ready(self) -> str | None:
         """Why ``/ready`` fails; None if the node is ready."""
-        if self._stopping():
+        if self.stopping():
             return "stopping"
         if self.cluster.gossip.rejection:
             return self.cluster.gossip.rejection
@@ -265,7 +262,7 @@ class NodeStatus:
 
     def leaderless(self) -> bool:
         """Whether this node is in a cluster and knows no current leader."""
-        if self._stopping() or self.cluster.waiting_for is not None:
+        if self.stopping() or self.cluster.waiting_for is not None:
             return False
         leader = self.leadership.leader.node
         if leader is None or self.cluster.is_cut_off():
