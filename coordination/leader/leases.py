@@ -276,7 +276,6 @@ class LeaseTable:
                 self.by_job[job] = members[0]
 
     def of(self, worker: str, job: str) -> Lease | None:
-        """The lease that this worker has of a job."""
         leases = self.by_worker.get(worker)
         return leases.get(job) if leases else None
 

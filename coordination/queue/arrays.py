@@ -128,7 +128,6 @@ class ArrayTable:
         return self.at(self._seqs[at])
 
     def at(self, seq: int) -> Array:
-        """The array of this number."""
         array = self._known.get(seq)
         if array is None:
             row = self._run(self._q["array_row"], (seq,)).fetchone()

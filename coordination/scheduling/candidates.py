@@ -70,7 +70,6 @@ class Candidates:
         self.free_bytes: Callable[[str], int | None] = lambda node: None  # a node's free space for files
 
     def use(self, scoring: Scoring) -> None:
-        """Replaces the scoring."""
         self._scoring = scoring
         self._ranks.clear()
 

@@ -239,7 +239,6 @@ class Shelves:
         return shelf
 
     def drop(self, number: int) -> None:
-        """Removes a lane."""
         known = self._where.pop(number, None)
         if known is None:
             return

@@ -42,7 +42,6 @@ class ClusterToken:
         self.saving = asyncio.Lock()  # held while a new token is stored
 
     def accepts(self, given: str) -> bool:
-        """Whether `given` is a valid cluster token."""
         if self.digests is None:
             return self.current is not None and hmac.compare_digest(
                 given.encode("utf-8", "surrogateescape"), self.current.encode()

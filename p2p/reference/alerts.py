@@ -45,7 +45,6 @@ DELIVERY = """## Delivery
 
 
 def page() -> str:
-    """Returns the page as Markdown."""
     alerts = table(("alert", "severity", "raised by", "meaning", "remedy"), map(_row, CATALOGUE))
     fields = ([f"`P2P_ALERT_{name.upper()}`", f"`{name}`", meaning] for name, meaning in FIELDS.items())
     return "\n".join([HEAD, *alerts, NOTIFICATIONS, *table(("variable", "JSON", "value"), fields), DELIVERY])

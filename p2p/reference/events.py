@@ -17,7 +17,6 @@ others at the info level.
 
 
 def page() -> str:
-    """Returns the page as Markdown."""
     lines = [
         HEAD,
         *table(("event", "emitted when"), ([_name(type), event_doc.when] for type, event_doc in EVENTS.items())),

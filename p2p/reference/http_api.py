@@ -29,7 +29,6 @@ Path = tuple[str, str, dict[str, Any]]  # method, path, operation (as OpenAPI ha
 
 
 def page() -> str:
-    """Returns the page as Markdown."""
     description = describe(routes(ROUTES), version="", secured=True)
     paths = [
         (method.upper(), path, operation)

@@ -81,7 +81,6 @@ OF_OPERATORS = (
 
 
 def page() -> str:
-    """Returns the page as Markdown."""
     fields = ", ".join(f"`{name}`" for name in sorted(keywords()))
     sections = {
         "The client": _entries(THE_CLIENT),

@@ -108,7 +108,6 @@ An `up` script can append these flags to `$P2P_JOIN_COMMAND`.
 
 
 def page() -> str:
-    """Returns the page as Markdown."""
     lines = [HEAD, FILES, "## The node\n", *_table(Settings), ENVIRONMENT, "### Flags\n", *_flags(parser())]
     for name, field in Settings.model_fields.items():
         if _is_section(field):

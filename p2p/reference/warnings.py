@@ -20,6 +20,5 @@ of earlier releases.
 
 
 def page() -> str:
-    """Returns the page as Markdown."""
     rows = ([f"`{kind.code}`", kind.meaning] for kind in CATALOGUE.values())
     return "\n".join([HEAD, *table(("code", "meaning"), rows)])

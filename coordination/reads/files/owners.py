@@ -77,7 +77,6 @@ class FileOwners:
         self._run = run
 
     def of_trees(self, roots: Collection[str]) -> list[Owner]:
-        """The owners of these trees."""
         return [Owner(*row) for row in self._run(_BY_ROOT, (json.dumps(list(roots)),))]
 
     def of_job(self, id: str) -> list[Owner]:
