@@ -52,6 +52,10 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+      - name: Check that the image has a name
+        env:
+          IMAGE: ${{ vars.IMAGE }}
+        run: ': "${IMAGE:?set the repository variable IMAGE, as CONTRIBUTING.md describes}"'
       - name: Build the image
         run: |
           docker build --tag p2p-orchestrator \
@@ -120,14 +124,14 @@ jobs:
           name: image
       - name: Push the image
         env:
+          IMAGE: ${{ vars.IMAGE }}
           TOKEN: ${{ github.token }}
         run: |
-          image=ghcr.io/${GITHUB_REPOSITORY,,} # an image's name must be in lower case
           docker load --input image.tar
-          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          docker login "${IMAGE%%/*}" --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
           for tag in "${GITHUB_REF_NAME#v}" latest; do
-            docker tag p2p-orchestrator "$image:$tag"
-            docker push "$image:$tag"
+            docker tag p2p-orchestrator "$IMAGE:$tag"
+            docker push "$IMAGE:$tag"
           done
 
   publish-site:
