@@ -267,7 +267,7 @@ def measure(running: BenchNode, asked: argparse.Namespace) -> dict[str, Any]:
         churning.start()
         try:
             jobs = middle([load(browser, running.url, "#/jobs", "filled") for _ in range(asked.loads)])
-            nodes = middle([load(browser, running.url, "#/", "mapped") for _ in range(asked.loads)])
+            nodes = middle([load(browser, running.url, "#/cluster", "mapped") for _ in range(asked.loads)])
             opened = stay(browser, running, asked.minutes)
         finally:
             stop.set()

@@ -87,8 +87,8 @@ class Screens:
         self._page, self._folder, self._told = page, folder, told
 
     def open(self, node: NodeProcess) -> None:
-        """Opens the node's dashboard."""
-        self._page.goto(f"{node.url}/dashboard")
+        """Opens the Cluster page of the node's dashboard."""
+        self._page.goto(f"{node.url}/dashboard#/cluster")
 
     def read(self, node: NodeProcess) -> dict[str, list[str]]:
         """The texts of each screen, all of which must be sufficient."""

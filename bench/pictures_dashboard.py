@@ -53,6 +53,9 @@ for step in range(1, steps + 1):
     with (here / "reports.jsonl").open("a") as reports:
         print(json.dumps(dict(step=step, loss=loss, accuracy=1 / (1 + loss), at=time.time())), file=reports)
     print("step %5d/%d  loss %.4f" % (step, steps, loss), flush=True)
+    if step % 100 == 0:
+        for folder in ("P2P_OUTPUT_DIR", "P2P_CHECKPOINT_DIR"):
+            pathlib.Path(os.environ[folder], "model.pt").write_bytes(os.urandom(1_500_000))
     time.sleep(pause)
 (here / "result.json").write_text(json.dumps(dict(loss=loss, steps=steps)))
 """
@@ -188,10 +191,13 @@ class Work:
         return None
 
 
-def shoot(page: Page, out: Path, name: str, *, full: bool = False) -> Path:
+def shoot(page: Page, out: Path, name: str, *, height: int = HEIGHT, full: bool = False) -> Path:
+    page.set_viewport_size({"width": WIDTH, "height": height})
     path = out / f"dashboard-{name}.png"
     page.mouse.move(0, 0)
+    expect(page.locator("#banners > *")).to_have_count(0, timeout=60_000)
     page.screenshot(path=path, full_page=full)
+    page.close()
     return path
 
 
@@ -201,21 +207,20 @@ def open_page(browser: Browser, node: NodeProcess, where: str) -> Page:
     page.goto(f"{node.url}/dashboard{where}")
     expect(page.locator("#status")).to_have_text("live", timeout=60_000)
     expect(page.locator("#banners > *")).to_have_count(0, timeout=60_000)  # a busy machine's leader may be late
-    if where == "#/":
+    if where == "#/cluster":
         expect(page.locator(".reasons li").first).to_be_visible(timeout=60_000)
-    page.wait_for_timeout(2_500)  # some pages make further requests
+    page.wait_for_timeout(8_000)  # some pages make further requests
     return page
 
 
 def compared(page: Page, out: Path) -> Path:
     """Captures the comparison of all listed jobs."""
     page.get_by_label("Select all listed jobs").check()
-    page.set_viewport_size({"width": WIDTH, "height": 480})
     page.get_by_role("link", name="Compare").click()
     page.get_by_label("Log scale").check()
     page.get_by_label("Smoothing").fill("0.9")
     expect(page.locator(".line.raw").first).to_be_attached()
-    return shoot(page, out, "compare", full=True)
+    return shoot(page, out, "compare", height=480, full=True)
 
 
 def dashboard(out: Path) -> list[Path]:
@@ -237,7 +242,10 @@ def dashboard(out: Path) -> list[Path]:
             wait_until(lambda: leader.job(first)["state"] == "running")
             with sync_playwright() as playwright:
                 browser = playwright.chromium.launch(executable_path=needs("chromium"), args=ARGUMENTS)
-                made.append(shoot(open_page(browser, here, "#/"), out, "light"))
+                made.append(shoot(open_page(browser, here, "#/cluster"), out, "cluster"))
                 made.append(compared(open_page(browser, here, "#/jobs?group=vision"), out))
+                made.append(shoot(open_page(browser, here, f"#/jobs/{first}"), out, "job", height=520))
+                wait_until(lambda: not leader.request("GET", "/jobs?kind=selfplay&state=running")[1]["jobs"])
+                made.append(shoot(open_page(browser, here, "#/"), out, "light", height=660))
                 browser.close()
     return made

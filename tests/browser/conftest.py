@@ -142,6 +142,12 @@ def hide(page: Page, hidden: bool) -> None:
     )
 
 
+def turn_to(page: Page, name: str) -> Page:
+    """Opens a tab of a job's page."""
+    page.get_by_role("tab", name=name).click()
+    return page
+
+
 def serious(page: Page) -> list[str]:
     """Returns the serious and critical accessibility violations that axe-core finds."""
     return [
@@ -174,7 +180,7 @@ def watch(browser: Browser) -> Iterator[Callable[..., Watched]]:
     pages: list[Watched] = []
 
     def open_page(
-        node: NodeProcess, where: str | None = "#/", *, allowed: re.Pattern[str] | None = None, **context: Any
+        node: NodeProcess, where: str | None = "#/cluster", *, allowed: re.Pattern[str] | None = None, **context: Any
     ) -> Watched:
         watched = opened(browser, node, **context)
         pages.append(watched)

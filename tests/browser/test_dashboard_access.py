@@ -34,11 +34,14 @@ def pages(node: NodeProcess) -> Iterator[dict[str, str]]:
     for job, state in ((done, "completed"), (failed, "failed"), (running, "running")):
         node.wait_for(job, state)
     yield {
-        "cluster": "#/",
+        "home": "#/",
+        "cluster": "#/cluster",
         "node": "#/nodes/n1",
         "queue": "#/queue",
         "jobs": "#/jobs",
         "job": f"#/jobs/{running}",
+        "details": f"#/jobs/{running}?tab=details",
+        "attempts": f"#/jobs/{failed}?tab=attempts",
         "failed": f"#/jobs/{failed}",
         "done": f"#/jobs/{done}",
         "compare": f"#/compare?jobs={done},{running}",
@@ -103,7 +106,7 @@ def tab_to(page: Page, name: str) -> list[str]:
 
 
 def test_everything_is_reached_by_keyboard_alone(tab: Watched, node: NodeProcess, pages: dict[str, str]) -> None:
-    page = tab.go("#/")
+    page = tab.go("#/cluster")
     tab.load()
     settled(page)
     keys = page.keyboard

@@ -9,7 +9,7 @@ from typing import Any
 
 from playwright.sync_api import Page, expect
 
-from tests.browser.conftest import REFUSED, SCRIPT, Watched
+from tests.browser.conftest import REFUSED, SCRIPT, Watched, later
 from tests.browser.test_dashboard_actions import answer
 from tests.support.nodes import NodeProcess, wait_until
 
@@ -28,7 +28,7 @@ def row(page: Page, name: str) -> Any:
 def test_a_schedule_is_paused_resumed_and_dropped(tab: Watched, node: NodeProcess) -> None:
     put(node, "nightly", timezone="Europe/Berlin")
     put(node, "weekly")
-    page = tab.go("#/")
+    page = tab.go("#/cluster")
     page.get_by_role("link", name="Automation").click()
     expect(page.locator("h1")).to_have_text("Automation")
     nightly = row(page, "nightly")
@@ -80,9 +80,9 @@ def test_last_run_shows_its_state_and_links_to_its_job(tab: Watched) -> None:
     expect(row(page, "of-the-file")).to_contain_text("from jobs.yaml")
     expect(row(page, "of-the-file").get_by_role("button")).to_have_count(0)
     page.route("**/schedules*", lambda route: route.fulfill(status=503, json={"detail": "not now"}))
-    tab.ask_again()
+    later(tab, 15)
     status = page.get_by_role("region", name="Schedules", exact=True).get_by_role("status")
-    expect(status).to_contain_text(re.compile(r"schedules is .* old: not now\."))
+    expect(status).to_contain_text(re.compile(r"schedules could not be updated for .*: not now\."))
     expect(row(page, "failing")).to_have_count(1)
 
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
-from tests.browser.conftest import Watched, serious
+from tests.browser.conftest import Watched, serious, turn_to
 from tests.browser.test_dashboard_actions import answer
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
@@ -86,11 +86,12 @@ def test_page_shows_daemons_and_logs_of_other_nodes(watch: Watch, three: Cluster
     watched.go(f"#/jobs/{job}")
     log, gang = page.get_by_label("stdout", exact=True), page.get_by_role("region", name="Gang", exact=True)
     expect(log).to_have_text(f"I am 0 of 2 on {members[0]}\n")
-    page.get_by_label("Member", exact=True).select_option("1")
+    page.get_by_label("Rank", exact=True).select_option("1")
     expect(log).to_have_text(f"I am 1 of 2 on {members[1]}\n")
-    page.get_by_role("button", name="Show the log of rank 0").click()
-    expect(page.get_by_label("Member", exact=True)).to_have_value("0")
+    turn_to(page, "Attempts").get_by_role("button", name="Show the log of rank 0").click()
+    expect(page.get_by_label("Rank", exact=True)).to_have_value("0")
     expect(log).to_have_text(f"I am 0 of 2 on {members[0]}\n")
+    turn_to(page, "Attempts")
     expect(gang).to_contain_text("failed, or was stopped with the others")
     expect(gang).not_to_contain_text("running")
 
@@ -135,7 +136,7 @@ def test_page_keeps_working_while_nodes_die_one_after_another(watch: Watch, thre
     expect(page.locator("h1")).to_have_text("known before")
     watched.go("#/jobs")
     expect(page.locator("main")).to_contain_text("No leader is responding, so this is a copy ")
-    watched.go("#/")
+    watched.go("#/cluster")
 
     # One comes back.
     other.start()
@@ -151,7 +152,7 @@ def test_page_keeps_working_while_nodes_die_one_after_another(watch: Watch, thre
     expect(page.locator("body.old")).to_have_count(1)
     expect(page.locator("a.tile")).to_have_count(3)
     link = lost.get_by_role("link", name=other.node_id)
-    assert link.get_attribute("href") == f"{other.url}/dashboard#/"
+    assert link.get_attribute("href") == f"{other.url}/dashboard#/cluster"
     link.click()
     expect(page.locator("#facts")).to_contain_text(f"through {other.node_id}")
 

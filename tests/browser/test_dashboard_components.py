@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from playwright.sync_api import expect
 
-from tests.browser.conftest import Watched, serious
+from tests.browser.conftest import Watched, serious, turn_to
 from tests.support.nodes import NodeProcess
 
 
@@ -19,9 +19,14 @@ def test_job_is_one_row_and_its_page_leads_to_each_component(node: NodeProcess, 
     expect(rows).to_contain_text(["players: 3 waiting"])
     expect(rows).to_have_count(1)
 
+    entries = tab.go("#/").get_by_role("region", name="Waiting").get_by_role("listitem").filter(has_text="game")
+    expect(entries).to_contain_text(["players: 3 waiting"])
+    expect(entries).to_have_count(1)
+
     card = tab.go(f"#/jobs/{game}").get_by_role("region", name="Components", exact=True)
     expect(card.locator(".pill")).to_have_text(["1 waiting", "3 waiting"])
     assert serious(tab.page) == []
     card.get_by_role("link", name="players", exact=True).click()
-    expect(tab.page.get_by_role("region", name="Details")).to_contain_text(f"Part of{game}")
+    expect(tab.page.locator("h1")).to_have_text("game/players")
+    expect(turn_to(tab.page, "Details").get_by_role("region", name="Details")).to_contain_text(f"Part of{game}")
     node.request("POST", f"/jobs/{game}/cancel", {})

@@ -14,12 +14,12 @@ def test_job_page_shows_commands_and_no_link_to_a_port(tab: Watched, node: NodeP
     command = [sys.executable, "-m", "http.server", "0", "--bind", "127.0.0.1"]
     job = node.submit(command=command, service=True, name="web", requires={"cpus": 0})
     port = wait_until(lambda: node.job(job)["ready_port"])
-    page = tab.go(f"#/jobs/{job}")
+    page = tab.go(f"#/jobs/{job}?tab=processes")
     card = page.get_by_role("region", name="Connect", exact=True)
     commands = [f"p2pctl jobs shell {job}", "p2pctl jobs port-forward web", f"p2pctl jobs port-forward {job} {port}"]
     expect(card.locator("code")).to_have_text(commands)
     expect(card.get_by_role("link")).to_have_count(0)
-    expect(page.get_by_role("region", name="Details")).to_contain_text(f"ready on port {port}")
+    expect(page.locator(".job-head")).to_contain_text(f"ready on port {port}")
     assert serious(page) == []
     node.request("POST", f"/jobs/{job}/cancel")
     expect(card).to_be_hidden()

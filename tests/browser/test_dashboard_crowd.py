@@ -44,7 +44,7 @@ def test_removed_node_is_not_shown_as_a_failure(tab: Watched, node: NodeProcess)
     leaving = {"state": "dead", "draining": True, "departure": {"safe_to_stop": False, "remaining": ["it is down"]}}
     made_up(tab.page, node, 0, gone=leaving | {"mark_reason": "leaves the cluster: old; removed"}, failed=leaving)
     tab.ask_again()
-    page = tab.go("#/")
+    page = tab.go("#/cluster")
     expect(page.locator(".totals")).to_have_text("1 alive, 1 removed, 1 dead")
     tab.go("#/nodes/gone", allowed=REFUSED)  # the real node does not know it
     expect(page.locator(".badges")).to_contain_text("removed")
@@ -55,7 +55,7 @@ def test_many_nodes_are_compact_tiles_with_full_details_and_one_tab_stop(tab: Wa
     page = tab.page
     made_up(page, node, 64)
     tab.ask_again()
-    tab.go("#/")
+    tab.go("#/cluster")
     tiles = page.locator("a.tile.compact")
     expect(tiles).to_have_count(65)
     page.set_viewport_size({"width": 400, "height": 800})
@@ -96,7 +96,7 @@ def test_truncated_map_keeps_unhealthy_nodes_and_filter_finds_the_rest(tab: Watc
     page = tab.page
     made_up(page, node, 2_398, far_2398={"alerts": 1}, far_2399={"state": "dead"})
     tab.ask_again()
-    tab.go("#/")
+    tab.go("#/cluster")
     expect(page.locator("a.tile")).to_have_count(2_000)
     expect(page.locator("main")).to_contain_text(
         "Showing 2,000 of 2,401 nodes, unhealthy ones first. Use the filter to find the other 401."

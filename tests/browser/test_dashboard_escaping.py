@@ -9,11 +9,12 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.browser.conftest import IMAGE, MARKUP, SCRIPT, Watched
+from tests.browser.conftest import IMAGE, MARKUP, SCRIPT, Watched, turn_to
 from tests.support.nodes import NodeProcess
 
 SHOWN = {
-    "#/": ".alert",
+    "#/": ".trainings",
+    "#/cluster": ".alert",
     "#/queue": ".alert",
     "#/jobs": "tbody",
     "#/events": ".event-list",
@@ -82,14 +83,14 @@ def test_markup_in_a_job_stays_text_in_every_state(tab: Watched, jobs: dict[str,
 
     look("completed")
     expect(page.get_by_label("stdout", exact=True)).to_contain_text(f"{SCRIPT}{IMAGE}")
-    expect(page.get_by_role("region", name="Result", exact=True)).to_contain_text(SCRIPT)
+    expect(turn_to(page, "Details").get_by_role("region", name="Result", exact=True)).to_contain_text(SCRIPT)
     only_ours(page)
     look("failed")
     expect(page.get_by_role("region", name="Error")).to_contain_text(SCRIPT)
     expect(page.get_by_label("stderr", exact=True)).to_contain_text(IMAGE)
     only_ours(page)
     look("running")
-    expect(page.get_by_role("region", name="Progress", exact=True)).to_contain_text(IMAGE)
+    expect(turn_to(page, "Details").get_by_role("region", name="Progress", exact=True)).to_contain_text(IMAGE)
     only_ours(page)
     look("cancelled")
     expect(page.locator(".story")).to_contain_text(SCRIPT)

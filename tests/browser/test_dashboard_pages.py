@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Route, expect
 
-from tests.browser.conftest import IMAGE, REFUSED, SCRIPT, Watched, hide, quiet
+from tests.browser.conftest import IMAGE, REFUSED, SCRIPT, Watched, hide, quiet, turn_to
 from tests.support.nodes import NodeProcess
 
 MEMBERS = 120
@@ -36,10 +36,10 @@ def ids(node: NodeProcess) -> Iterator[dict[str, str]]:
         node.request("POST", f"/jobs/{jobs[name]}/cancel")
 
 
-def test_the_first_page_shows_the_queue_the_nodes_and_the_events(
+def test_cluster_page_shows_the_queue_the_nodes_and_the_events(
     tab: Watched, node: NodeProcess, ids: dict[str, str]
 ) -> None:
-    page = tab.go("#/")
+    page = tab.go("#/cluster")
     expect(page).to_have_title("Cluster · P2P orchestrator")
     expect(page.locator("#facts")).to_contain_text("through n1 (leader) · leader n1 · term ")
     expect(page.locator("#facts")).to_contain_text("linearizable, now")
@@ -53,7 +53,7 @@ def test_the_first_page_shows_the_queue_the_nodes_and_the_events(
     assert queue["failed_hour"] > 0
     for name, figure in (("Failed, 1 h", queue["failed_hour"]), ("Pending", queue["pending"])):
         expect(page.get_by_role("link", name=re.compile(f"^{name}")).locator(".value")).to_have_text(str(figure))
-    expect(page.get_by_text("WORK_FAILED").first).to_be_visible()
+    expect(page.locator("[data-type=WORK_FAILED]").first).to_contain_text("failed on n1: exit code 3")
     page.get_by_label("Filter the nodes").fill("nothing is called so")
     expect(tile).to_have_count(0)
     page.get_by_label("Filter the nodes").fill("zone=<b>eu")
@@ -126,11 +126,11 @@ def test_retried_job_has_a_timeline_and_a_short_one_has_none(
 ) -> None:
     id = node.submit(command=["sh", "-c", 'sleep 0.1; [ "$P2P_ATTEMPT" = 2 ]'], retry_backoff_seconds=0)
     node.wait_for(id, "completed")
-    card = tab.go(f"#/jobs/{id}").get_by_label("Timeline")
+    card = tab.go(f"#/jobs/{id}?tab=attempts").get_by_label("Timeline")
     expect(card).to_contain_text(re.compile(r"Goodput: \d+ % of .* repeated work.*attempt 2: got no checkpoint"))
     expect(card.locator("tbody td:last-child")).to_have_text([re.compile("its process failed"), "completed"])
     expect(card.locator(".times:not(.key) .repeated")).to_have_count(1)
-    page = tab.go(f"#/jobs/{ids['completed']}")
+    page = tab.go(f"#/jobs/{ids['completed']}?tab=attempts")
     expect(page.locator("h1")).to_have_text("a named job")
     expect(page.get_by_label("Timeline")).to_be_hidden()
 
@@ -257,6 +257,7 @@ def test_output_files_are_listed_and_downloaded(tab: Watched, node: NodeProcess)
     )
     page = tab.go(f"#/jobs/{job}")
     files = page.get_by_role("region", name="Files", exact=True)
+    turn_to(page, "All files")
     expect(files).to_contain_text("1 file, 7 B, on 1 node: n1")
     expect(files.get_by_role("rowheader", name=f"d/{IMAGE}")).to_be_visible()
     with page.expect_download() as saved:
@@ -284,22 +285,24 @@ def test_a_running_job_shows_its_outputs_snapshot_and_warnings(
         "error": "exit code 3; it began anew, empty", "warnings": ["it began anew, empty", "the disk is full"],
         "failure": "exit code 3", "not_retried": [],
     }  # fmt: skip
+    job["warning_details"] = [{"code": "other", "message": text} for text in job["warnings"]]
 
     def listing(route: Route) -> None:
         snapshot = {**tree, **taken, "nodes": ["n1"]} if "snapshot=1" in route.request.url else None
         file = {"path": "out/saved" if snapshot else "out/torn", "kind": "file", "size": 7, "target": None}
         left = [{**failed, "nodes": ["n1"]}]
-        route.fulfill(json={"left": left, "attempt": 1, "rank": 0, "snapshot": snapshot, "files": [file]})
+        route.fulfill(json={"left": left, "attempt": 1, "rank": 0, "snapshot": snapshot, "files": [file], "total": 1})
 
     page = tab.page
     page.route("**/jobs/fit", lambda route: route.fulfill(json=job))
     page.route("**/jobs/fit/files?*", listing)
-    tab.go("#/jobs/fit", allowed=REFUSED)
+    tab.go("#/jobs/fit?tab=details", allowed=REFUSED)
     facts, files = (page.get_by_role("region", name=name, exact=True) for name in ("Details", "Files"))
     expect(facts).to_contain_text(f"Outputsout, {IMAGE}")
     expect(facts).to_contain_text(re.compile(r"Last snapshot.+ ago, 1 file, 7 B, during attempt 1"))
     expect(page.get_by_role("region", name="Warnings")).to_contain_text("Warning: the disk is full")
     expect(page.get_by_role("region", name="Error")).to_have_text("exit code 3")
+    turn_to(page, "All files")
     expect(files).to_contain_text(re.compile(r"snapshot of .+: 1 file, 7 B, on 1 node"))
     expect(files.get_by_role("rowheader")).to_have_text(["out/saved"])
     files.get_by_label("Source of the files").select_option(label="attempt 1, failed")
@@ -349,12 +352,12 @@ def test_gang_members_have_own_logs_and_none_runs_after_a_failure(
     page.route("**/curves?jobs=gang*", lambda route: route.fulfill(json={"charts": [], "jobs": []}))
     tab.go("#/jobs/gang")
     expect(page.get_by_label("stdout", exact=True)).to_have_text("I am 0 on n1\n")
-    page.get_by_label("Member", exact=True).select_option("1")
+    page.get_by_label("Rank", exact=True).select_option("1")
     expect(page.get_by_label("stdout", exact=True)).to_have_text("I am 1 on n2\n")
-    page.get_by_role("button", name="Show the log of rank 0").click()
-    expect(page.get_by_label("Member", exact=True)).to_have_value("0")
+    turn_to(page, "Attempts").get_by_role("button", name="Show the log of rank 0").click()
+    expect(page.get_by_label("Rank", exact=True)).to_have_value("0")
     expect(page.get_by_label("stdout", exact=True)).to_have_text("I am 0 on n1\n")
-    table = page.get_by_role("region", name="Gang", exact=True)
+    table = turn_to(page, "Attempts").get_by_role("region", name="Gang", exact=True)
     expect(table).to_contain_text("failed, or was stopped with the others")
     expect(table).not_to_contain_text("running")
 
@@ -405,10 +408,10 @@ def test_events_come_live_and_are_filtered_by_type(tab: Watched, node: NodeProce
     expect(page.locator("#status")).to_have_text("live")
     job = node.submit(command=["true"], requires={"cpus": 1})
     rows = page.locator(".event-list li")
-    expect(rows.filter(has_text=job).filter(has_text="WORK_COMPLETED")).to_have_count(1)
+    expect(rows.filter(has_text=f"Job {job} completed on n1.")).to_have_count(1)
     page.get_by_label("Types of events").select_option("WORK_QUEUED")
     expect(page).to_have_url(re.compile("type=WORK_QUEUED$"))
-    expect(rows.filter(has_text="WORK_COMPLETED")).to_have_count(0)
+    expect(rows.filter(has_text=" completed")).to_have_count(0)
     page.get_by_label("Filter the events").fill(job)
     expect(rows).to_have_count(1)
 
@@ -416,7 +419,7 @@ def test_events_come_live_and_are_filtered_by_type(tab: Watched, node: NodeProce
 def test_hidden_page_sends_no_requests_and_misses_no_event(
     tab: Watched, node: NodeProcess, ids: dict[str, str]
 ) -> None:
-    page = tab.go("#/")  # it also polls the reasons, because jobs are pending
+    page = tab.go("#/cluster")  # it also polls the reasons, because jobs are pending
     expect(page.locator("#status")).to_have_text("live")
     quiet(tab)
     asked: list[str] = []

@@ -146,8 +146,12 @@ def test_member_starts_at_their_jobs_and_can_change_only_those(watch: Watch, gua
     page.get_by_role("button", name="Sign in").click()
     answer(page, "Sign in", Token=token)
     expect(page.locator("#token")).to_have_text("ann · member")
-    expect(page.locator("h1")).to_have_text("My jobs")
-    expect(page.get_by_role("row").filter(has_text="held").locator(".what")).to_contain_text("waits for quota")
+    expect(page.locator("h1")).to_have_text("My trainings")
+    expect(page.get_by_role("listitem").filter(has_text="held")).to_contain_text("waits for quota")
+    expect(main).not_to_contain_text("not-hers")
+    page.get_by_role("link", name="Everyone's").click()
+    expect(main).to_contain_text("not-hers")
+    expect(watched.go("#/mine").get_by_role("row").filter(has_text="held")).to_contain_text("waits for quota")
     expect(main).not_to_contain_text("not-hers")
 
     watched.go("#/jobs").get_by_role("link", name=MARKUP).click()
@@ -185,7 +189,7 @@ def test_link_from_p2pctl_signs_in_without_giving_the_browser_the_token(watch: W
             page = watched.page
             expect(page.locator("#token")).to_have_text("bob · admin")
             expect(page.locator("#status")).to_have_text("live")
-            expect(page.locator("h1")).to_have_text("Cluster")
+            expect(page.locator("h1")).to_have_text("My trainings")
             assert page.url.endswith("/dashboard")
             page.goto(f"{page.url}#/jobs/{job}")
             page.get_by_role("button", name="Cancel").click()

@@ -56,7 +56,7 @@ def test_dialog_closes_when_its_page_is_left(tab: Watched, node: NodeProcess, sl
 
 
 def test_node_list_that_fails_to_refresh_is_marked_stale(tab: Watched) -> None:
-    page = tab.go("#/")
+    page = tab.go("#/cluster")
     expect(page.locator("a.tile")).to_have_count(1)
     page.route("**/nodes", lambda route: told(route, 503, {"detail": "not now"}))
     with page.expect_response("**/nodes"):
@@ -77,7 +77,7 @@ def test_healthy_verdict_is_hidden_during_a_critical_alert(tab: Watched, node: N
 
     page = tab.page
     page.route("**/work_queue_status", well)
-    tab.go("#/")
+    tab.go("#/cluster")
     tab.ask_again()
     health = page.locator(".summary .health")
     expect(health).to_have_class("health good")
@@ -105,7 +105,7 @@ def test_copy_of_unknown_age_is_marked_stale(tab: Watched) -> None:
     expect(page.locator("[data-banner=leaderless]")).to_contain_text("The data's age is unknown.")
     expect(page.locator("#status")).to_contain_text("no leader · stale")
     expect(page.locator("main")).to_contain_text("so this is a copy of unknown age")
-    expect(tab.go("#/").locator("#facts")).to_contain_text("stale, of unknown age")
+    expect(tab.go("#/cluster").locator("#facts")).to_contain_text("stale, of unknown age")
 
 
 def test_polling_is_throttled_in_an_event_storm_and_survives_a_bad_response(
@@ -128,7 +128,7 @@ def test_polling_is_throttled_in_an_event_storm_and_survives_a_bad_response(
           return Promise.resolve(new Response(body));
         };"""
     )
-    watched.go("#/")
+    watched.go("#/cluster")
     wait_until(lambda: page.evaluate("asked.length") > 4)
     assert any("TypeError" in line for line in watched.complaints), "the answer was not odd enough"
     first, *more = page.evaluate("asked")[1:5]
@@ -138,7 +138,7 @@ def test_polling_is_throttled_in_an_event_storm_and_survives_a_bad_response(
 def test_page_whose_scripts_did_not_arrive_asks_for_a_reload(watch: Callable[..., Watched], node: NodeProcess) -> None:
     watched = watch(node, None)
     watched.page.route("**/dashboard/app.js", lambda route: route.abort())
-    status = watched.go("#/").locator("#status")
+    status = watched.go("#/cluster").locator("#status")
     expect(status).to_contain_text("reload the page")
     watched.page.unroute_all()
     watched.load()
@@ -150,7 +150,7 @@ def test_failures_are_grouped_by_reason_and_can_be_retried(tab: Watched, node: N
     jobs = [node.submit(command=["sh", "-c", script], max_attempts=1, requires={"cpus": 0.1}) for _ in range(3)]
     for job in jobs:
         node.wait_for(job, "failed")
-    page = tab.go("#/")
+    page = tab.go("#/cluster")
     card = page.get_by_role("region", name="Reasons for failed and pending jobs")
     failed = card.get_by_role("listitem").filter(has_text="ValueError: <b>no</b> board")
     expect(failed).to_have_count(1)
@@ -170,7 +170,7 @@ def test_failures_are_grouped_by_reason_and_can_be_retried(tab: Watched, node: N
 
 def test_manual_alert_can_be_cleared(tab: Watched, node: NodeProcess) -> None:
     node.request("POST", "/alerts", {"name": "backup", "message": "the backup failed"})
-    page = tab.go("#/")
+    page = tab.go("#/cluster")
     tab.ask_again()
     alert = page.get_by_role("list", name="Active alerts").get_by_role("listitem").filter(has_text="backup")
     expect(alert).to_contain_text("the backup failed")
@@ -197,7 +197,7 @@ def test_page_reconnects_and_misses_no_event(watch: Callable[..., Watched], node
 
 
 def test_polling_rounds_do_not_overlap_when_responses_are_slow(tab: Watched) -> None:
-    page = tab.go("#/")
+    page = tab.go("#/cluster")
     held: list[Route] = []
     at_once: list[int] = []
     page.on("request", lambda _: at_once.append(sum("/status" in one.url for one in tab.asking)))
@@ -252,7 +252,7 @@ def test_overview_of_an_unhealthy_queue_shows_the_worst_and_links_to_the_rest(ta
     page.route("**/work_queue/reasons", reasons)
     page.route("**/work_queue/history*", history)
     tab.ask_again()
-    tab.go("#/")
+    tab.go("#/cluster")
 
     expect(page.locator(".alerts li").first).to_contain_text("critical: newest")
     expect(page.locator(".summary")).to_contain_text("11 less serious alerts not shown.")

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from playwright.sync_api import expect
 
 from tests.browser.conftest import Watched
 
@@ -220,3 +221,40 @@ def test_stream_event_parsing(says: Says) -> None:
         'id: 1e9\nevent: X\ndata: {"at": 1}': {"id": None, "type": "X", "data": {"at": 1}},
     }
     assert says("stream.js", "parse", *blocks) == [*blocks.values()]
+
+
+@pytest.mark.parametrize(
+    ("kind", "data", "sentence"),
+    [
+        (
+            "WORK_RETRIED",
+            {"job": "j", "worker": "n1", "error": "exit code 1", "renewed": True, "backoff_seconds": 0},
+            "Job j had a failed attempt on n1: exit code 1. Another attempt follows.",
+        ),
+        (
+            "ALERT_CLEARED",
+            {"alert": "node_dead:n2", "message": "node n2 is dead", "since": 10, "at": 70},
+            "Resolved: the alert node_dead:n2 has ended, after 1 min.",
+        ),
+        ("NODE_OF_A_LATER_RELEASE", {"node": "n2", "field": 1}, "n2 node of a later release."),
+    ],
+)
+def test_events_are_sentences(tab: Watched, kind: str, data: dict[str, Any], sentence: str) -> None:
+    shown = """async (event) => {
+      const { eventRow, once } = await import("/dashboard/events.js");
+      return eventRow(once([event])[0]).node.lastChild.textContent;
+    }"""
+    assert tab.page.evaluate(shown, {"type": kind, "data": data, "name": "e"}) == sentence
+
+
+def test_section_mentions_the_age_of_its_data_only_when_it_is_stale(tab: Watched) -> None:
+    shown = """async (age) => {
+      const { source } = await import("/dashboard/source.js");
+      const trouble = document.createElement("p");
+      const load = async () => ({ body: { as_of: { consistency: "stale", age_seconds: age } } });
+      await source({ name: "The reasons", load, draw() {}, trouble, signal: new AbortController().signal }).look();
+      return trouble.textContent;
+    }"""
+    expect(tab.page.locator("#status")).to_have_text("live")
+    assert tab.page.evaluate(shown, 0) == ""
+    assert tab.page.evaluate(shown, 120) == "The reasons could not be updated for 2 min: no leader has confirmed it."

@@ -5,7 +5,7 @@ import { post } from "./api.js";
 import { parts, withCommands } from "./commands.js";
 import { attempt } from "./dialog.js";
 import { changed, h, list, place, say } from "./dom.js";
-import { clock, duration, plural } from "./format.js";
+import { clock, duration, middle, plural } from "./format.js";
 import { icon } from "./icons.js";
 import { now, refresh, state } from "./store.js";
 
@@ -30,6 +30,24 @@ export function alerts() {
       say(untold, left.filter(Boolean).join(" "));
       untold.hidden = !untold.textContent;
       return standing[0];
+    },
+  };
+}
+
+/** One line for the first page: the most serious problem of the cluster, and how many others there are. */
+export function headline() {
+  const text = h("span");
+  const link = h("a", { href: "#/cluster" });
+  const node = h("p", { class: "headline", role: "status", hidden: true }, icon("suspect"), h("span", {}, text, " ", link));
+  return {
+    node,
+    update() {
+      const standing = worstFirst(state.alerts?.alerts ?? state.queue?.alerts ?? []);
+      const dead = Object.entries(state.nodes?.nodes ?? {}).filter(([, one]) => one.state === "dead" && !one.departure); // spot nodes raise no alert
+      const message = standing.length ? standing[0].message || standing[0].alert : dead.length ? `${dead[0][0]} is down. Its jobs are retried on other nodes.` : "";
+      node.hidden = !message;
+      say(text, middle(parts(message)[0], 240));
+      say(link, standing.length > 1 ? `What to do, and ${plural(standing.length - 1, "more alert")}` : standing.length ? "What to do" : "See the cluster");
     },
   };
 }

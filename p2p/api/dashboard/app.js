@@ -11,6 +11,7 @@ import * as events from "./events.js";
 import { keepBanners, status } from "./freshness.js";
 import * as files from "./files.js";
 import * as gpus from "./gpus.js";
+import * as home from "./home.js";
 import * as job from "./job.js";
 import * as jobs from "./jobs.js";
 import * as node from "./node.js";
@@ -19,9 +20,9 @@ import * as queue from "./queue.js";
 import { start, state, subscribe } from "./store.js";
 
 const main = document.getElementById("main");
-const PAGES = { "": cluster, mine: jobs, queue, jobs, gpus, pools, compare, files, events, automation };
-const TITLES = { "": "Cluster", mine: "My jobs", queue: "Queue", jobs: "Jobs", gpus: "GPUs", pools: "Pools", compare: "Compare", files: "Files", events: "Events", automation: "Automation" };
-const GO = { c: "#/", m: "#/mine", q: "#/queue", j: "#/jobs", g: "#/gpus", p: "#/pools", f: "#/files", e: "#/events", a: "#/automation" };
+const PAGES = { "": home, cluster, mine: jobs, queue, jobs, gpus, pools, compare, files, events, automation };
+const TITLES = { "": "Trainings", cluster: "Cluster", mine: "My jobs", queue: "Queue", jobs: "Jobs", gpus: "GPUs", pools: "Pools", compare: "Compare", files: "Files", events: "Events", automation: "Automation" };
+const GO = { t: "#/", c: "#/cluster", m: "#/mine", q: "#/queue", j: "#/jobs", g: "#/gpus", p: "#/pools", f: "#/files", e: "#/events", a: "#/automation" };
 
 let shown = { name: null, view: null };
 
@@ -54,7 +55,7 @@ function turn() {
   shown = { name, view };
   document.title = `${id ?? TITLES[page] ?? "Page not found"} · P2P orchestrator`;
   for (const link of document.querySelectorAll("nav [data-page]")) {
-    const current = link.dataset.page === ({ "": "cluster", nodes: "cluster", compare: "jobs" }[page] ?? page);
+    const current = link.dataset.page === ({ "": "home", mine: "jobs", nodes: "cluster", compare: "jobs" }[page] ?? page);
     attr(link, "aria-current", current ? "page" : null);
   }
   if (first) return;
@@ -63,7 +64,7 @@ function turn() {
 }
 
 function lost() {
-  place(main, [h("h1", { tabindex: "-1" }, "Page not found"), h("p", {}, "There is no such page. ", h("a", { href: "#/" }, "Go to the overview"))]);
+  place(main, [h("h1", { tabindex: "-1" }, "Page not found"), h("p", {}, "There is no such page. ", h("a", { href: "#/" }, "Go to the trainings"))]);
   return {};
 }
 
@@ -129,7 +130,6 @@ const header = keepHeader();
 keepTheme();
 keepKeys();
 subscribe(() => {
-  if (!location.hash && state.me?.role === "member") location.replace(GO.m);
   header();
   shown.view?.update?.();
 });

@@ -9,8 +9,10 @@ import { changed, h, list, place, say, table } from "./dom.js";
 import { NONE, ago, clock, count, duration, exact, plural, shell } from "./format.js";
 import { icon, pill } from "./icons.js";
 import { POPULATE, order } from "./queue.js";
+import { withWarnings } from "./records.js";
 import { source } from "./source.js";
 import { now, refresh, state } from "./store.js";
+import { statePill } from "./warnings.js";
 
 const MOST_ROWS = 200;
 const MOST_NODES = 200;
@@ -134,12 +136,15 @@ function schedulesPart(signal) {
   let known = null;
   const asked = source({ name: "The schedules", path: () => ["/schedules", "/schedules?consistency=stale"], draw, trouble: made.trouble, signal });
   const again = () => asked.again();
+  const warned = withWarnings(() => draw(), signal);
 
   function draw(body) {
     known = body?.schedules.map((one) => ({ ...one, again })) ?? known;
     const words = filter.value.toLowerCase().split(/\s+/).filter(Boolean);
     const wanted = known.filter((one) => words.every((word) => `${one.name} ${jobOf(one)} ${one.note ?? ""} ${one.last_state ?? ""}`.toLowerCase().includes(word)));
-    show(wanted.slice(0, MOST_ROWS));
+    const listed = wanted.slice(0, MOST_ROWS).map((one) => ({ ...one, run: warned.whole({ id: one.last_job, state: one.last_state }) }));
+    show(listed);
+    warned.look(listed.map(({ run }) => ({ id: run.id, state: run.state })));
     const paused = known.filter((one) => one.schedule.enabled === false).length;
     const parts = [count(known.length), paused ? `${count(paused)} paused` : null, wanted.length < known.length ? `${count(wanted.length)} match` : null, wanted.length > MOST_ROWS ? `the first ${MOST_ROWS} are shown; use the filter to find the others` : null];
     say(told, known.length ? parts.filter(Boolean).join(" · ") : "None. Create one with p2pctl jobs schedules put, POST /schedules, or schedules: in config/jobs.yaml.");
@@ -180,8 +185,8 @@ function scheduleRow(first) {
       say(next, paused ? "paused" : one.next_due_at === null ? "never" : late ? `${duration(now() - one.next_due_at)} late` : `in ${duration(one.next_due_at - now())}`);
       next.classList.toggle("trouble", late && !paused);
       next.title = paused || one.next_due_at === null ? "" : exact(one.next_due_at);
-      if (changed(last, one.last_job, one.last_state, one.last_due_at)) {
-        const ended = one.last_job ? h("a", { href: `#/jobs/${encodeURIComponent(one.last_job)}` }, pill(one.last_state ?? "left", one.last_state ?? "forgotten")) : null;
+      if (changed(last, one.run, one.last_due_at)) {
+        const ended = one.last_job ? h("a", { href: `#/jobs/${encodeURIComponent(one.last_job)}` }, one.last_state ? statePill(one.run) : pill("left", "forgotten")) : null;
         place(last, one.last_due_at ? [ended, h("time", { class: "dim at", title: exact(one.last_due_at) }, ` ${clock(one.last_due_at)}`)] : [document.createTextNode(NONE)]);
       }
       say(runs, `${count(one.runs)}${one.skipped ? `, ${count(one.skipped)} skipped` : ""}`);

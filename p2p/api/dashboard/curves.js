@@ -4,6 +4,7 @@ import { changed, h, list, oncePerFrame, say } from "./dom.js";
 import { plot } from "./plot.js";
 import { answered } from "./source.js";
 
+const FIRST_CHARTS = window.innerWidth > 900 ? 4 : 2; // on the page of a job, until the user asks for all
 const REFRESH_MS = 5000; // a node reads a running job's metrics this often
 
 /** The API paths of these jobs' charts, for `source` and `answered`. */
@@ -79,7 +80,15 @@ export function plots() {
 export function curvesOf(job, signal) {
   const drawn = plots();
   const told = h("span", { class: "dim" });
-  const node = h("section", { class: "card", "aria-labelledby": "curves-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "curves-title" }, "Curves"), told, h("span", { class: "push" }), h("a", { href: `#/compare?jobs=${encodeURIComponent(job)}` }, "Compare with other jobs")), drawn.node);
+  const all = h("button", { type: "button", class: "link", hidden: true, onclick: () => ((isWhole = !isWhole), draw()) });
+  const node = h("section", { class: "card curves", "aria-labelledby": "curves-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "curves-title" }, "Curves"), told, h("span", { class: "push" }), all, h("a", { href: `#/compare?jobs=${encodeURIComponent(job)}` }, "Compare with other jobs")), drawn.node);
+  let [some, isWhole] = [[], false];
+
+  function draw() {
+    say(all, isWhole ? "Show fewer" : `Show all ${some.length}`).hidden = some.length <= FIRST_CHARTS;
+    drawn.update(isWhole ? some : some.slice(0, FIRST_CHARTS), () => "", () => 0);
+  }
+
   return {
     node,
     /** Fetches the charts again if the job's record has changed, and periodically while the job runs. */
@@ -88,11 +97,11 @@ export function curvesOf(job, signal) {
       if (!attempt || !changed(node, progress, result, state, period)) return;
       try {
         const { charts, missing, warnings = [] } = (await answered(curvePaths([job]), signal)).body;
-        const some = telling(charts);
+        some = telling(charts);
         node.hidden = !some.length;
         const without = missing.length ? [`without ${missing.map((one) => `attempt ${one.attempt} on ${one.node}: ${one.why}`).join("; ")}`] : [];
-        say(told, [...without, ...warnings].join("; "));
-        drawn.update(some, () => "", () => 0);
+        say(told, [...without, ...warnings.map((text) => text.replace(`${job}, `, ""))].join("; "));
+        draw();
       } catch {
         // A banner already reports an unreachable node, so keep the old charts.
       }

@@ -70,6 +70,7 @@ function field({ name, label, type = "text", value = "", hint = null, required =
 export function showKeys() {
   const keys = [
     ["/", "search"],
+    ["g t", "the trainings"],
     ["g c", "the cluster"],
     ["g q", "the queue"],
     ["g j", "the jobs"],

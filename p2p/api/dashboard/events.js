@@ -1,7 +1,8 @@
 // The live event feed. Job events are listed separately from those of nodes, leaders, daemons and alerts.
 
+import { parts } from "./commands.js";
 import { h, list, oncePerFrame, place, say } from "./dom.js";
-import { clock, count, duration, exact, inBrief } from "./format.js";
+import { clock, count, duration, exact, inBrief, plural } from "./format.js";
 import { state } from "./store.js";
 
 const BAD = new Set(["WORK_FAILED", "WORK_TIMEOUT", "NODE_DEAD", "LEADER_LOST", "DAEMON_FAILED"]);
@@ -10,6 +11,36 @@ const GOOD = new Set(["WORK_COMPLETED", "LEADER_ELECTED", "ALERT_CLEARED", "NODE
 const SHOWN = { cluster: /^(?!WORK_)/, work: /^WORK_/, alerts: /^ALERT_/ };
 const SORTS = [["cluster", "Nodes, leaders, alerts"], ["work", "Jobs"]];
 const MOST_OF_EACH = 100;
+
+const inWords = (name) => name.toLowerCase().replaceAll("_", " ");
+
+// What follows the job or node of each event, and optionally a second sentence.
+const SENTENCES = {
+  WORK_QUEUED: ["was queued"],
+  WORK_CLAIMED: ["was placed"],
+  WORK_STARTED: ["started"],
+  WORK_COMPLETED: ["completed"],
+  WORK_FAILED: ["failed"],
+  WORK_RETRIED: ["had a failed attempt", ({ backoff_seconds: wait }) => ` Another attempt follows${wait >= 1 ? ` in ${duration(wait)}` : ""}.`],
+  WORK_TIMEOUT: ["ran out of time"],
+  WORK_RELEASED: ["was stopped", () => " Another attempt follows."],
+  WORK_CANCELLED: ["was cancelled"],
+  WORK_STALLED: ["became inactive"],
+  NODE_JOINED: ["joined the cluster"],
+  NODE_SUSPECT: ["stopped responding"],
+  NODE_DEAD: ["was declared dead"],
+  NODE_LEFT: ["left the cluster"],
+  LEADER_ELECTED: ["became the leader"],
+  LEADER_LOST: ["This node lost its leader"],
+  VOTER_ADDED: ["became a voter"],
+  VOTER_REMOVED: ["is no longer a voter"],
+  DAEMON_RESTARTED: [({ daemon }) => `The background task ${daemon} was restarted`],
+  DAEMON_FAILED: [({ daemon }) => `The background task ${daemon} keeps crashing, and was stopped`],
+  ALERT_RAISED: [({ message, alert }) => `Alert: ${parts(message || alert)[0]}`],
+  // Its message describes the problem, which is over.
+  ALERT_CLEARED: [({ alert, at, since }) => `Resolved: the alert ${alert} has ended${since ? `, after ${duration(at - since)}` : ""}`],
+  LOST: [({ events }) => `${events} events were dropped because this connection was too slow`],
+};
 
 /** Sorts newest first, and merges the events of an array into one with a count. `alike` also merges jobs whose messages differ only in numbers.
  * Different exit codes are never merged. */
@@ -20,8 +51,9 @@ export function once(events, alike = false) {
     const array = /^(.+)\.\d+$/.exec(job)?.[1];
     const says = (error ?? reason ?? cause ?? "").replaceAll(/(?<!exit code \d*)\d+/g, "#");
     const same = !event.type.startsWith("WORK_") ? event.name : array ? `${event.type} ${array}.` : alike ? `${event.type} ${says}` : event.name;
-    if (found.has(same)) found.get(same).times += 1;
-    else found.set(same, { ...event, array, times: 1 });
+    if (!found.has(same)) found.set(same, { ...event, array, times: 0, jobs: new Set() });
+    found.get(same).times += 1;
+    found.get(same).jobs.add(job);
   }
   return [...found.values()];
 }
@@ -48,40 +80,18 @@ export function eventLists(most, alike) {
 }
 
 /** An event's row, for `list`. */
-export function eventRow(event) {
-  const kind = BAD.has(event.type) ? "bad" : WARN.has(event.type) ? "warn" : GOOD.has(event.type) ? "good" : "calm";
-  const { event: _name, at, job, node, worker, error, reason, ...rest } = event.data;
-  if (error) delete rest.exit_code; // the error starts with it
-  if (error && rest.cause === "exit") delete rest.cause;
-  const all = event.times > 1 && event.array; // omit the details that differ between members
-  const of = all || job;
-  const alert = event.type.startsWith("ALERT_") && rest.message;
-  const said = error ? inBrief(String(error)) : alert || reason;
-  const text = event.type === "LOST" ? `${event.data.events} events were dropped because this connection was too slow` : Object.entries(alert ? { severity: rest.severity, alert: rest.alert } : all ? { kind: rest.kind } : rest).map(([key, value]) => told(key, value)).join(" · ");
-  return {
-    node: h(
-      "li",
-      { class: kind },
-      h("time", { title: exact(at) }, clock(at)),
-      h("span", { class: "type" }, event.type, event.times > 1 ? h("span", { class: "times-told", title: "number of recent occurrences" }, ` × ${count(event.times)}`) : null),
-      h(
-        "span",
-        { class: "what" },
-        of ? h("a", { href: `#/jobs/${encodeURIComponent(of)}` }, all ? `array ${of}` : of) : null,
-        node ? h("a", { href: `#/nodes/${encodeURIComponent(node)}` }, node) : null,
-        worker && !all ? h("a", { href: `#/nodes/${encodeURIComponent(worker)}` }, worker) : null,
-        said ? h("span", { class: "said" }, said) : null,
-        h("span", { class: "dim" }, text),
-      ),
-    ),
-  };
-}
-
-/** Formats a field, with readable times and durations. */
-function told(key, value) {
-  if (Number.isFinite(value) && /^since$|_at$/.test(key)) return `${key} ${clock(value)}`;
-  if (Number.isFinite(value) && key.endsWith("_ms")) return `${key.slice(0, -3)} ${value > 1e11 ? clock(value / 1000) : duration(value / 1000)}`;
-  return `${key} ${typeof value === "string" ? value : JSON.stringify(value)}`;
+export function eventRow({ type, data, times, array, jobs }) {
+  const kind = BAD.has(type) ? "bad" : WARN.has(type) ? "warn" : GOOD.has(type) ? "good" : "calm";
+  const link = (page, id, text = id) => h("a", { href: `#/${page}/${encodeURIComponent(id)}` }, text);
+  const isMany = jobs.size > 1 && array; // omit the details that differ between members
+  const subject = isMany ? [`${count(jobs.size)} runs of array `, link("jobs", array)] : data.job ? ["Job ", link("jobs", data.job)] : data.node && !type.startsWith("ALERT_") ? link("nodes", data.node) : null;
+  const [does, more] = SENTENCES[type] ?? [inWords(type)];
+  const why = data.error ? inBrief(String(data.error), data.cause) : data.reason?.replace(/^released: /, "").replace(/^[a-z_]+$/, inWords);
+  const text = typeof does === "function" ? does(data) : does.replace(/^was/, isMany ? "were" : "was");
+  const rest = why ? `: ${why}` : "";
+  const alike = times > 1 && !isMany && h("span", { class: "dim" }, ` The same happened ${plural(times - 1, "more time")}.`);
+  const sentence = [subject, subject && " ", text, data.worker && !isMany && [" on ", link("nodes", data.worker)], rest, /[.!?]$/.test(text + rest) ? "" : ".", more?.(data), alike];
+  return { node: h("li", { class: kind, "data-type": type }, h("time", { title: exact(data.at) }, clock(data.at)), h("p", { title: type }, sentence)) };
 }
 
 export function mount(root, { query }) {
@@ -117,7 +127,7 @@ export function mount(root, { query }) {
   function draw() {
     const all = held ?? state.events;
     const names = [...new Set([...all.map((event) => event.type), ...(type && !SHOWN[type] ? [type] : [])])].sort();
-    options([["", "all types"], ...SORTS.map(([sort, title]) => [sort, title.toLowerCase()]), ["alerts", "alerts"], ...names.map((name) => [name, name])]);
+    options([["", "all types"], ...SORTS.map(([sort, title]) => [sort, title.toLowerCase()]), ["alerts", "alerts"], ...names.map((name) => [name, inWords(name).replace("work", "job")])]);
     types.value = type;
     const words = box.value.toLowerCase().split(/\s+/).filter(Boolean);
     const wanted = all.filter((event) => (!type || (SHOWN[type]?.test(event.type) ?? event.type === type)) && (!words.length || matches(event, words)));

@@ -99,16 +99,26 @@ export function ending(error) {
   return error.includes("\n") ? { how: "", rest: error } : { how: error, rest: "" };
 }
 
-/** An error as one line, which for a traceback is the last. */
-export function inBrief(error) {
+/** An error as one line. Its cause is the last line, except after a failed setup, which `reason` tells. */
+export function inBrief(error, reason) {
+  if (isSetup(reason)) return error.split("\n")[0];
   const { how, rest } = ending(error);
   return [how, rest.trimEnd().split("\n").at(-1).trim()].filter(Boolean).join(": … ");
+}
+
+export function isSetup(reason) {
+  return /^(retry: )?setup_failed/.test(reason);
 }
 
 /** A job's error without its warnings. A leader of an earlier release sends no `failure`. */
 export function failureOf(job) {
   if ("failure" in job) return [job.failure ?? "", ...job.not_retried.map(({ message }) => ` (${message})`)].join("");
   return (job.warnings ?? []).reduceRight((text, warning) => text.replace(`; ${warning}`, "").replace(warning, ""), job.error ?? "");
+}
+
+/** A job's `failureOf` on one line. */
+export function causeOf(job) {
+  return inBrief(failureOf(job), job.reason);
 }
 
 /** The readable form of a machine-readable reason. */

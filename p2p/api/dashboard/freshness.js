@@ -131,7 +131,7 @@ function banner(one) {
     update(next) {
       node.className = `banner ${next.kind}`;
       say(text, next.text);
-      say(old, next.age === Infinity ? " The data's age is unknown." : next.age ? ` The data is ${duration(Math.floor(next.age))} old.` : "");
+      say(old, next.age === Infinity ? " The data's age is unknown." : next.age >= 5 ? ` The data is ${duration(Math.floor(next.age))} old.` : "");
       links.parentNode.hidden = !next.links?.length;
       say(way, next.way);
       ways(next.links ?? []);

@@ -1,12 +1,14 @@
 // A table of jobs and arrays. It hides the columns in which they do not differ. A table of runs also has their latest metrics, and checkboxes that
 // select them for the Compare page.
 
+import { parts } from "./commands.js";
 import { attr, changed, h, list, place, say, table } from "./dom.js";
-import { NONE, ago, count, duration, exact, failureOf, inBrief, middle, plural, ranFor, shell } from "./format.js";
-import { pill } from "./icons.js";
+import { NONE, ago, count, duration, exact, middle, plural, ranFor, shell } from "./format.js";
 import { latestMetrics } from "./latest.js";
-import { activityOf, attemptOf, copiesOf, farBar, farOf, nameOf, readiness, waitsFor } from "./progress.js";
+import { attemptOf, farBar, farOf, nameOf, newsOf } from "./progress.js";
+import { withWarnings } from "./records.js";
 import { now } from "./store.js";
+import { allWarningsOf, lookOf, statePill } from "./warnings.js";
 
 // Each column is [heading, class, value]. One with a `value(job)` is shown only if the values differ. Undefined means that it does not apply.
 const COLUMNS = [
@@ -26,8 +28,8 @@ const COLUMNS = [
 
 const selected = new Set(); // ids; it outlives a page, so that runs from several lists can be compared
 
-/** Creates the table. `show(jobs)` also accepts {id, part} for a heading. With `runs`, `signal` ends the requests for the metrics. */
-export function jobTable(caption, { runs = false, signal } = {}) {
+/** Creates the table. `show(jobs)` also accepts {id, part} for a heading. `signal` ends its requests. */
+export function jobTable(caption, { runs = false, signal }) {
   const rows = table(caption, COLUMNS, { wide: true });
   const headings = rows.node.querySelector("thead tr").children;
   const all = h("input", { type: "checkbox", "aria-label": "Select all listed jobs", onchange: () => select(jobs, all.checked) });
@@ -35,6 +37,7 @@ export function jobTable(caption, { runs = false, signal } = {}) {
   const compare = h("a", { class: "button" });
   const bar = h("div", { class: "row selection", hidden: true }, compare, h("button", { type: "button", class: "quiet", onclick: clear }, "Clear selection"));
   const latest = runs ? latestMetrics(draw, signal) : null;
+  const warned = withWarnings(draw, signal);
   const showRows = list(rows.body, (job) => job.id, ({ part }) => (part ? { node: h("tr", { class: "part" }, h("th", { colspan: COLUMNS.length, scope: "rowgroup" }, part)) } : jobRow(runs && select, latest)));
   let listed = [];
   let jobs = [];
@@ -52,7 +55,7 @@ export function jobTable(caption, { runs = false, signal } = {}) {
   }
 
   function draw() {
-    showRows(listed);
+    showRows(listed.map(warned.whole));
     const values = COLUMNS.map(([, , value]) => value && [...new Set(jobs.map(value))].filter((one) => one !== undefined));
     const hidden = COLUMNS.map(([, kind], i) => (kind === "metric" ? !jobs.some((job) => latest?.of(job)) : values[i]?.length < 2));
     for (const cells of [headings, ...[...rows.body.querySelectorAll("tr:not(.part)")].map((row) => row.children)]) hidden.forEach((is, i) => attr(cells[i], "hidden", is));
@@ -73,6 +76,7 @@ export function jobTable(caption, { runs = false, signal } = {}) {
       listed = given;
       jobs = given.filter((job) => !job.part);
       latest?.look(jobs);
+      warned.look(jobs);
       draw();
     },
   };
@@ -105,7 +109,7 @@ function jobRow(select, latest) {
         attr(box, "aria-label", `Select ${job.number}, ${middle(called, 60)}`).checked = selected.has(job.id);
         box.onchange = () => select([job], box.checked);
       }
-      if (changed(at, activityOf(job))) place(at, [pill(job.state, activityOf(job))]);
+      if (changed(at, lookOf(job))) place(at, [statePill(job)]);
       const value = latest?.of(job);
       attr(say(metricName, value && middle(value.name, 24)), "title", value?.name);
       say(metricValue, value?.text);
@@ -119,11 +123,8 @@ function jobRow(select, latest) {
       say(when, ago(since, now())).title = exact(since);
       const far = farOf(job);
       bar.node.classList.toggle("gone", !far);
-      if (far) bar.update(far.parts);
-      const error = job.error && job.state !== "completed" ? inBrief(failureOf(job) || job.error) : "";
-      const others = (job.components ?? []).slice(1).map((one) => `${one.name}: ${copiesOf(one).map(([, words]) => words).join(", ")}`);
-      const news = [waitsFor(job), job.state === "running" && readiness(job), far?.words, job.why_pending, job.why_pending && error ? `before: ${error}` : error, ...others].filter(Boolean).join("; ");
-      const words = news || ((job.state === "cancelled" || job.stopped_early) && job.reason) || (called.includes(command) ? "" : command);
+      if (far) bar.update(far.parts, job.counts);
+      const words = [newsOf(job), job.state !== "failed" && parts(allWarningsOf(job)[0]?.message ?? "")[0]].filter(Boolean).join("; ") || (called.includes(command) ? "" : command);
       say(text, words.length > 160 ? `${words.slice(0, 160)}…` : words);
     },
   };

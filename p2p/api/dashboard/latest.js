@@ -5,7 +5,7 @@ import { figure } from "./plot.js";
 import { source } from "./source.js";
 
 const MOST_RUNS = 300; // per request; a larger array shows no metric
-const COUNTER = /^(step|global_step|iteration|epoch|turn|done|of|steps|total|total_steps|max_steps|iterations|epochs|fraction|percent|progress)$/;
+export const COUNTER = /^(step|global_step|iteration|epoch|turn|done|of|steps|total|total_steps|max_steps|iterations|epochs|fraction|percent|progress)$/;
 
 /** `look(jobs)` requests what may have changed, and `onchange` is called with the response. `of(job)` returns {name, text} if it has a metric. */
 export function latestMetrics(onchange, signal) {

@@ -1,7 +1,7 @@
 // A live view of the newest 256 kB of a job's stdout and stderr. It resumes by byte offset after a disconnect.
 
 import { open } from "./api.js";
-import { h, say } from "./dom.js";
+import { h, list, say } from "./dom.js";
 import { count } from "./format.js";
 
 const MOST_CHARS = 256 * 1024;
@@ -13,27 +13,57 @@ export function plain(text) {
   return bare.includes("\r") ? bare.split("\n").map((line) => line.slice(line.lastIndexOf("\r", line.length - 2) + 1)).join("\n") : bare;
 }
 
-/** Both streams, one above the other. They are stored separately, so the order of their lines is unknown. */
-export function logView(job) {
-  let attempt = null; // null: the newest
-  let rank = 0; // of the selected gang member
+/** The card with both streams, one above the other. They are stored separately, so the order of their lines is unknown. `ranks` selects a gang
+ * member, and calls `onmember(rank)`. */
+export function logCard(job, onmember) {
+  const option = ([value]) => {
+    const node = h("option", { value });
+    return { node, update: ([, text]) => say(node, text) };
+  };
+  const attempts = h("select", { class: "push", "aria-label": "Attempt", onchange: start });
+  const ranks = h("select", { class: "push", "aria-label": "Rank", hidden: true, onchange: () => showMember(Number(ranks.value)) });
+  const [showAttempts, showRanks] = [attempts, ranks].map((select) => list(select, ([value]) => value, option));
   const panes = ["stdout", "stderr"].map((stream) => pane(stream, (more) => path({ stream, ...more })));
-  const start = () => panes.forEach((one) => one.start());
+  const node = h("section", { class: "card log-card", "aria-labelledby": "log-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "log-title" }, "Log"), attempts), h("div", { class: "logs" }, panes.map((one) => one.node)));
+  let newest = 0;
 
   function path(query) {
     const asked = new URLSearchParams(query);
-    if (attempt !== null) asked.set("attempt", attempt);
-    if (rank > 0) asked.set("rank", rank);
+    if (attempts.value) asked.set("attempt", attempts.value);
+    else if (Number(ranks.value)) asked.set("rank", ranks.value); // the members of older attempts are not recorded
     return `/jobs/${encodeURIComponent(job)}/logs?${asked}`;
   }
 
-  function ofAttempt(n, member = 0) {
-    if (attempt === n && rank === member) return;
-    [attempt, rank] = [n, member];
-    start();
+  function offerRanks() {
+    ranks.hidden = attempts.value !== "" || ranks.options.length < 2;
   }
 
-  return { node: h("div", { class: "logs" }, panes.map((one) => one.node)), start, stop: () => panes.forEach((one) => one.stop()), ofAttempt, ofMember: (n) => ofAttempt(attempt, n) };
+  function start() {
+    offerRanks();
+    for (const one of panes) one.start();
+  }
+
+  function showMember(rank) {
+    [attempts.value, ranks.value] = ["", rank];
+    start();
+    onmember(rank);
+  }
+
+  return {
+    node,
+    ranks,
+    showMember,
+    stop: () => panes.forEach((one) => one.stop()),
+    update({ attempt: n = 0, members = [] }) {
+      node.hidden = n === 0;
+      showRanks(members.map((one) => [String(one.rank), `rank ${one.rank}, ${one.worker ?? "nowhere"}`]));
+      showAttempts([["", "newest attempt"], ...Array.from({ length: Math.min(n, 50) }, (_, i) => [String(n - i), `attempt ${n - i}`])]);
+      attempts.hidden = n < 2;
+      offerRanks();
+      if (n > newest && !attempts.value) start(); // a new attempt has started, so show its log from the start
+      newest = Math.max(newest, n);
+    },
+  };
 }
 
 /** Waits until the tab is visible, and returns a signal that is aborted when it is hidden again. A browser allows six connections per host, so the
@@ -60,8 +90,10 @@ function pane(stream, path) {
 
   box.addEventListener("scroll", () => {
     const end = box.scrollHeight - box.scrollTop - box.clientHeight < 30;
-    if (end !== sticking) stick(end, { move: false });
+    if (box.clientHeight && end !== sticking) stick(end, { move: false });
   });
+
+  new ResizeObserver(() => stick(sticking)).observe(box); // a hidden element cannot scroll, and each tab gives it another height
 
   function stick(on, { move = true } = {}) {
     sticking = on;

@@ -45,7 +45,7 @@ export function mount(root, { id }) {
   const showCards = list(cards, (gpu) => gpu.uuid, gpuCard);
   const span = h("h2", { id: "past-title" }, "The last hour");
   const silent = h("p", { class: "dim" });
-  const jobs = jobTable(`Jobs on ${id}`);
+  const jobs = jobTable(`Jobs on ${id}`, { signal: ending.signal });
   const none = h("p", { class: "dim" });
   let past = null;
   let kept = null;
@@ -58,7 +58,7 @@ export function mount(root, { id }) {
   const running = chart({ title: "Running jobs", series: [{ name: "jobs", kind: "c" }], format: count });
 
   place(root, [
-    h("p", { class: "crumbs" }, h("a", { href: "#/" }, "Cluster"), " / ", id),
+    h("p", { class: "crumbs" }, h("a", { href: "#/cluster" }, "Cluster"), " / ", id),
     h("div", { class: "row" }, title, badges, h("span", { class: "push" }), actions),
     marked,
     alerts,

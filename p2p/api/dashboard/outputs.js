@@ -1,14 +1,15 @@
-// A job's files by attempt, published or in its latest snapshot: where they are, and each as a download. The node may require the token
-// even for their names. The page prompts for it only when the user clicks a button.
+// A job's files by attempt, published or in its latest snapshot, each as a download: the first few that it wrote, or all of them. The node may
+// require the token even for their names. The page prompts for it only when the user clicks a button.
 
 import { needs } from "./account.js";
 import { Problem, get, open } from "./api.js";
 import { attempt } from "./dialog.js";
 import { changed, h, list, place, say, table } from "./dom.js";
-import { bytes, clock, percent, plural } from "./format.js";
+import { bytes, clock, count, percent, plural } from "./format.js";
 import { where } from "./files.js";
 
-const MOST = 200;
+const MOST = 200; // on a page of all files
+const FIRST = 5; // of the files that the job wrote
 
 const keyOf = (one) => `${one.attempt}.${one.rank}.${one.isSnapshot ? 1 : 0}`;
 
@@ -24,25 +25,33 @@ function treesOf({ outputs: left = [], snapshot, earlier_snapshots: earlier = []
 
 export function outputs(job, signal) {
   const told = h("span", { class: "dim" });
-  const whose = h("select", { "aria-label": "Source of the files", onchange: () => look() });
+  const whose = h("select", { "aria-label": "Source of the files", onchange: () => turn(0) });
   const options = list(whose, ([value]) => value, ([value]) => {
     const option = h("option", { value });
     return { node: option, update: ([, text]) => say(option, text) };
   });
-  const rows = table("Output files", [["File", null], ["Size", "n"], ["Permissions", "n extra"], ["Download", "acts"]]);
+  const rows = table("Output files", [["File", null], ["Size", "n"], ["Permissions", "n extra mode"], ["Download", "acts"]]);
   const more = h("p", { class: "dim" });
+  const [back, on] = [["Previous", -MOST], ["Next", MOST]].map(([text, step]) => h("button", { type: "button", hidden: true, onclick: () => turn(after + step) }, text));
   const give = needs(h("button", { type: "button", onclick: () => look(true) }, "Show files"), "member");
-  const node = h("section", { class: "card", "aria-labelledby": "left-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "left-title" }, "Files"), told, h("span", { class: "push" }), whose, give), rows.node, more);
+  const node = h("section", { class: "card files-card", "aria-labelledby": "left-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "left-title" }, "Files"), told, h("span", { class: "push" }), whose, give), rows.node, h("div", { class: "row" }, more, back, on));
 
   let earlier = new Set(); // the choices that are snapshots of earlier attempts
 
+  let [isAll, after, asked] = [false, 0, 0];
+
+  function turn(to) {
+    after = to;
+    if (whose.value) look();
+  }
+
   async function look(asks = false) {
-    const wanted = whose.value;
-    const [number, rank, isSnapshot] = wanted.split(".");
+    const mine = ++asked;
+    const [number, rank, isSnapshot] = whose.value.split(".");
     const which = { attempt: number, rank, ...(isSnapshot === "1" ? { snapshot: 1 } : {}) };
     try {
-      const { body } = await get(`/jobs/${encodeURIComponent(job)}/files?${new URLSearchParams({ ...which, limit: MOST })}`, { signal, asks });
-      if (whose.value === wanted) draw(body);
+      const { body } = await get(`/jobs/${encodeURIComponent(job)}/files?${new URLSearchParams({ ...which, ...(isAll ? { limit: MOST, after } : { limit: FIRST, written: 1 }) })}`, { signal, asks });
+      if (mine === asked) draw(body);
     } catch (problem) {
       if (signal.aborted) return;
       rows.node.hidden = true;
@@ -51,19 +60,22 @@ export function outputs(job, signal) {
     }
   }
 
-  function draw({ left, attempt: number, rank, snapshot, files, more: others }) {
+  function draw({ left, attempt: number, rank, snapshot, files, more: others, total }) {
     const one = snapshot ?? left.find((each) => each.attempt === number && each.rank === rank);
-    say(told, `${snapshot ? `snapshot of ${clock(snapshot.at)}: ` : ""}${plural(one.files, "file")}, ${bytes(one.size)}, on ${where(one.nodes)}`);
-    place(rows.body, files.map(row));
+    const which = isAll ? `${plural(one.files, "file")}, ${bytes(one.size)}, on ${where(one.nodes)}` : `${count(total)} written`;
+    say(told, `${snapshot ? `snapshot of ${clock(snapshot.at)}: ` : ""}${which}`);
+    if (changed(rows.body, files)) place(rows.body, files.map(row));
+    [back.hidden, on.hidden] = [!after, !isAll || !others];
     rows.node.hidden = !files.length;
     give.hidden = true;
     const option = earlier.has(whose.value) ? `--attempt ${number} ` : "";
-    say(more, `${others ? `The first ${MOST} are shown. ` : ""}p2pctl fetch ${option}${job} FOLDER downloads all of them.`);
+    const part = others || after ? `${isAll ? `${count(after + 1)} to ` : "The first "}${count(after + files.length)} of ${count(total)} are shown. ` : "";
+    say(more, total ? `${part}p2pctl fetch ${option}${job} FOLDER downloads all of them.` : "It has written no files.");
   }
 
   function row(file) {
     const button = file.href ? h("button", { type: "button", "aria-label": `Download ${file.path}`, onclick: () => attempt(button, () => save(file, button), null) }, "Download") : null;
-    return h("tr", {}, h("th", { scope: "row" }, file.path, file.target === null ? null : h("span", { class: "dim" }, ` → ${file.target}`)), h("td", { class: "n" }, file.kind === "file" ? bytes(file.size) : file.kind), h("td", { class: "n extra" }, file.permissions), h("td", { class: "acts" }, button));
+    return h("tr", {}, h("th", { scope: "row" }, file.path, file.target === null ? null : h("span", { class: "dim" }, ` → ${file.target}`)), h("td", { class: "n" }, file.kind === "file" ? bytes(file.size) : file.kind), h("td", { class: "n extra mode" }, file.permissions), h("td", { class: "acts" }, button));
   }
 
   /** Fetches the file and then saves it, because a plain link cannot send the Authorization header. */
@@ -90,6 +102,12 @@ export function outputs(job, signal) {
 
   return {
     node,
+    /** Chooses between all files, which include the uploaded ones, and those that the job wrote. */
+    showAll(wanted) {
+      if (wanted === isAll) return;
+      isAll = wanted;
+      turn(0);
+    },
     update(record) {
       const left = treesOf(record);
       node.hidden = !left.length;
@@ -101,6 +119,7 @@ export function outputs(job, signal) {
       const hasOtherChoices = changed(whose, newestFirst.map(keyOf));
       options(newestFirst.map((one) => [keyOf(one), `attempt ${one.attempt}${gang ? `, rank ${one.rank}` : ""}${one.isSnapshot ? ", snapshot" : one.ok ? "" : ", failed"}`]));
       const [newest] = newestFirst;
+      if (hasOtherChoices) after = 0;
       if (hasOtherChoices) whose.value = keyOf(newest.isSnapshot ? newest : (left.find((one) => one.ok) ?? newest));
       whose.hidden = left.length < 2;
       look();

@@ -3,10 +3,11 @@
 
 import { attr, changed, h, list, place, say, svg } from "./dom.js";
 import { plural } from "./format.js";
-import { pill } from "./icons.js";
 import { farOf, nameOf } from "./progress.js";
 import { layOut } from "./layers.js";
+import { withWarnings } from "./records.js";
 import { source } from "./source.js";
+import { lookOf, statePill } from "./warnings.js";
 
 const BOX = { width: 208, height: 96 };
 const NARROW_BOX = { width: 146, height: 96 };
@@ -29,6 +30,7 @@ export function pipelineOf(id, signal) {
   let corners = null;
   let isCentred = false;
   const poll = source({ name: "The pipeline", path: () => [path, `${path}?consistency=stale`], draw, trouble, signal });
+  const warned = withWarnings(() => draw(known), signal);
   window.addEventListener("resize", () => known && draw(known), { signal });
 
   function draw(graph) {
@@ -40,11 +42,12 @@ export function pipelineOf(id, signal) {
     const isUpright = window.innerWidth < NARROW;
     const size = isUpright ? NARROW_BOX : BOX;
     if (changed(canvas, [...names.keys()], edges, isUpright)) corners = arrange([...names.keys()], edges, size, isUpright);
-    showBoxes(graph.steps.map((step) => ({ step, name: names.get(step.id), corner: corners.get(step.id), size, isCurrent: step.id === graph.id, needs: needsOf(step, edges, names) })));
+    showBoxes(graph.steps.map((step) => ({ step: warned.whole(step), name: names.get(step.id), corner: corners.get(step.id), size, isCurrent: step.id === graph.id, needs: needsOf(step, edges, names) })));
     say(omitted, [graph.omitted ? `The graph is limited to ${graph.steps.length} steps. At least ${plural(graph.omitted, "more step is", "more steps are")} connected to those marked +.` : "", graph.searched_all ? "" : "The newest jobs have not been searched for later steps."].join(" ").trim());
     omitted.hidden = !omitted.textContent;
     if (!isCentred) frame.scrollTo(corners.get(graph.id).x + (size.width - frame.clientWidth) / 2, corners.get(graph.id).y + (size.height - frame.clientHeight) / 2);
-    isCentred = true;
+    isCentred = frame.checkVisibility();
+    warned.look(graph.steps);
   }
 
   /** Draws the lines and the legend, and returns the corner of each box. */
@@ -103,7 +106,7 @@ function stepBox() {
       say(spoken, needs);
       members.hidden = !words;
       const more = step.omitted ? h("span", { class: "dim push" }, "+", h("span", { class: "unseen" }, " has connections that are not shown")) : null;
-      if (changed(badge, step.state, step.omitted)) place(badge, [pill(step.state), more]);
+      if (changed(badge, lookOf(step), step.omitted)) place(badge, [statePill(step), more]);
     },
   };
 }

@@ -1,7 +1,7 @@
 // How a job is described in lists and on its page: its name, what it is doing, and how far it is.
 
 import { changed, place, svg } from "./dom.js";
-import { NONE, count, duration } from "./format.js";
+import { NONE, causeOf, count, duration } from "./format.js";
 
 // The steps of a job's preparation, by the words that its worker reports.
 const STEPS = [
@@ -39,19 +39,28 @@ export function copiesOf({ counts }) {
   return Object.entries(counts).map(([state, n]) => [state, `${count(n)} ${state === "cancelled" ? "stopped" : activityOf({ state })}`]);
 }
 
-/** A progress bar. Its parts also differ in height, and the text beside it has the numbers. */
+/** One line on what a job is doing, or why it waits or has ended. Empty if there is nothing to say. */
+export function newsOf(job) {
+  const failure = job.state === "failed" || job.why_pending ? causeOf(job) : "";
+  const reason = (job.state === "cancelled" || job.stopped_early || (job.state === "failed" && !failure)) && job.reason;
+  const others = (job.components ?? []).slice(1).map((one) => `${one.name}: ${copiesOf(one).map(([, words]) => words).join(", ")}`);
+  return [waitsFor(job), job.state === "running" && readiness(job), farOf(job)?.words, job.why_pending, job.why_pending && failure ? `before: ${failure}` : failure, reason, ...others].filter(Boolean).join("; ");
+}
+
+/** A progress bar. An array's parts also differ in height, and the text beside it has the numbers. */
 export function farBar() {
   const node = svg("svg", { class: "far", viewBox: "0 0 100 10", preserveAspectRatio: "none", "aria-hidden": "true" });
   const tops = { completed: 0, running: 4, cancelled: 7, failed: 0 };
   return {
     node,
-    update(parts) {
+    update(parts, isArray) {
       if (!changed(node, parts)) return;
       let x = 0;
       place(node, parts.map(([kind, part]) => {
         const width = Math.max(part * 100, 2); // keep a tiny share visible
         x = Math.min(x + width, 100);
-        return svg("rect", { class: kind, x: x - width, y: tops[kind], width, height: 10 - tops[kind] });
+        const y = isArray ? tops[kind] : 0;
+        return svg("rect", { class: kind, x: x - width, y, width, height: 10 - y });
       }));
     },
   };

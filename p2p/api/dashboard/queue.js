@@ -172,7 +172,7 @@ export function mount(root) {
     now.look();
     const { queue, history } = state;
     if (queue) {
-      say(facts, queue.array_members_to_come ? `${plural(queue.array_members_to_come, "array member")} not created yet` : "");
+      say(facts, queue.array_members_to_come ? `${plural(queue.array_members_to_come, "run")} of arrays not created yet` : "");
       kinds.update(queue.by_kind);
       groups.update(queue.by_group);
     }

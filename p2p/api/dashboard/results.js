@@ -4,7 +4,7 @@ import { h, svg } from "./dom.js";
 import { NONE, count, duration, middle, plural } from "./format.js";
 import { pill } from "./icons.js";
 import { figure, lineKind } from "./plot.js";
-import { activityOf } from "./progress.js";
+import { statePill } from "./warnings.js";
 
 const WORDS = { min: "lowest", max: "highest", last: "last" };
 const WIDEST = 40;
@@ -61,12 +61,17 @@ function columnsOf({ params, common_params, metrics, gpu_hours }, seen) {
   const own = (from, name) => (Object.hasOwn(from, name) ? from[name] : undefined);
   const number = (summary, part) => (!summary ? NONE : `${summary[part] === null ? "NaN" : figure(summary[part])}${summary.incomplete ? " (incomplete)" : ""}`);
   return [
-    { head: "State", key: "run.state", cell: (run) => (run.stopped_early ? pill("stopped", "stopped early") : pill(run.state, activityOf(run))) },
+    { head: "State", key: "run.state", cell: (run) => (run.stopped_early && !warningsIn(run).length ? pill("stopped", "stopped early") : statePill(run, warningsIn(run))) },
     ...params.filter((name) => !Object.hasOwn(common_params, name)).map((name) => ({ head: name, key: `params.${name}`, cell: (run) => String(own(run.params, name) ?? NONE) })),
     ...[...seen].flatMap((name) => included.get(name) ?? []).flatMap(({ name, best, changes }) => (changes ? [best, "last"] : [best]).map((part) => ({ head: changes ? `${WORDS[part]} ${name}` : name, key: `${name}:${part}`, kind: "n", cell: (run) => number(own(run.metrics, name), part) }))),
     { head: "Duration", key: "run.duration", kind: "n", cell: (run) => duration(run.duration_seconds) },
     ...(gpu_hours ? [{ head: "GPU hours", key: "run.gpu_hours", kind: "n", cell: (run) => figure(run.gpu_hours) }] : []),
   ];
+}
+
+/** The warnings that /results reports of a run. */
+function warningsIn({ restarted, warning_codes: codes = [] }) {
+  return [...(restarted ? ["not_resumed"] : []), ...codes].map((code) => ({ code }));
 }
 
 function keyOf({ kind, name, value }) {

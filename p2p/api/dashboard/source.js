@@ -8,10 +8,11 @@ import { isDue, state } from "./store.js";
 
 const EVERY_MS = 3_000;
 const LONGEST_MS = 30_000;
+const STALE_MS = 10_000; // younger data needs no remark
 
-/** Polls while the page is shown. `path()` returns [path, optional path of a stale read], `draw(body)` renders the response, and `trouble` is the
- * element for errors. */
-export function source({ name, path, every = EVERY_MS, draw, trouble, signal }) {
+/** Polls while the page is shown. `path()` returns [path, optional path of a stale read], or else `load(signal)` makes the requests. `draw(body)`
+ * renders the response, and `trouble` is the element for errors. */
+export function source({ name, path, load = (stop) => answered(path(), stop), every = EVERY_MS, draw, trouble, signal }) {
   let due = 0;
   let asked = 0;
   let busy = null;
@@ -23,7 +24,7 @@ export function source({ name, path, every = EVERY_MS, draw, trouble, signal }) 
     const stop = () => mine.abort();
     signal.addEventListener("abort", stop);
     try {
-      const { body } = await answered(path(), mine.signal);
+      const { body } = await load(mine.signal);
       came = body.as_of?.age_seconds === null ? -Infinity : performance.now() - (body.as_of?.age_seconds ?? 0) * 1000;
       due = performance.now() + Math.min(Math.max(every, (performance.now() - asked) * 10), LONGEST_MS);
       draw(body);
@@ -45,9 +46,10 @@ export function source({ name, path, every = EVERY_MS, draw, trouble, signal }) 
   function tell(told) {
     why = told ?? why;
     const cause = state.lost ? "this page's node is not responding" : why;
-    const old = came === -Infinity ? "of unknown age" : `${duration(Math.floor((performance.now() - (came ?? 0)) / 1000))} old`;
-    say(trouble, !cause ? "" : came === null ? `${name} cannot be shown now: ${cause}.` : `The data for ${name.toLowerCase()} is ${old}: ${cause}.`);
-    trouble.hidden = !cause;
+    const age = performance.now() - (came ?? -Infinity);
+    const old = came === -Infinity ? "may be out of date" : `could not be updated for ${duration(Math.floor(age / 1000))}`;
+    say(trouble, !cause || age < STALE_MS ? "" : `${name} ${came === null ? "cannot be shown now" : old}: ${cause}.`);
+    trouble.hidden = !trouble.textContent;
   }
 
   return {

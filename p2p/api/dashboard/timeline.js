@@ -1,8 +1,9 @@
-// The timeline of a job: its goodput, a bar of where its time went, and its attempts.
+// The Attempts tab of a job: its goodput, a bar of where its time went, its attempts, and its changes of state.
 
 import { get } from "./api.js";
 import { changed, h, place, say, svg, table } from "./dom.js";
 import { NONE, clock, duration, exact } from "./format.js";
+import { icon } from "./icons.js";
 
 // Each part's name, and the top and height of its bar, so that colour is not the only signal.
 const PARTS = {
@@ -91,4 +92,22 @@ function row({ attempt, nodes, claimed_at: claimed, seconds, steps_per_second: p
     h("td", { class: "n" }, sum(["startup", "repeated", "hung", "waiting"])),
     h("td", {}, ending ?? "in progress"),
   );
+}
+
+export function historyOf() {
+  const story = h("ol", { class: "story" });
+  const step = (row, before) =>
+    h(
+      "li",
+      { class: row.state },
+      h("span", { class: "dot" }, icon(row.state)),
+      h("span", { class: "step" }, h("strong", {}, row.state), row.attempt ? ` attempt ${row.attempt}` : "", row.worker ? [" on ", h("a", { href: `#/nodes/${encodeURIComponent(row.worker)}` }, row.worker)] : null, row.reason ? h("span", { class: "reason" }, row.says ?? row.reason) : null),
+      h("span", { class: "at" }, h("time", { title: exact(row.at) }, clock(row.at)), before ? h("span", { class: "dim" }, ` +${duration(row.at - before.at)}`) : null),
+    );
+  return {
+    node: h("section", { class: "card", "aria-labelledby": "story-title" }, h("h2", { id: "story-title" }, "History"), story),
+    update({ history: rows = [] }) {
+      if (rows.length && changed(story, rows)) place(story, rows.map((row, i) => step(row, rows[i - 1])));
+    },
+  };
 }
