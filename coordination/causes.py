@@ -28,6 +28,7 @@ IDLE = "idle"  # the cause with which an unused interactive job is stopped
 # The causes of an attempt that was lost with its machine. The state machine decides by them.
 HOST_LOST = frozenset({"lease_lapsed", "lease_lost", "machine_restarted", "runner_lost", "runner_stopped"})
 _HANG = re.compile(rf"(?:{RETRY}|{RELEASED})?{HUNG}: no progress for (\d+) s at point (\w+)")
+_LAPSE = re.compile(r"^worker (\S+) stopped renewing its lease")
 _BROKEN_DEPENDENCY = re.compile(r"dependency (\S+) (failed|cancelled)$")
 
 NOT_RETRIED = "is not retried"  # the description of `FINAL`
@@ -137,10 +138,15 @@ def key_of(reason: str | None) -> str:
     return (reason or "").removeprefix(RETRY).removeprefix(RELEASED).partition(":")[0]
 
 
+def lapse_in_words(text: str) -> str:
+    """Rewords the error that the state machine stores for a silent node."""
+    return _LAPSE.sub(r"its node \1 stopped responding", text)
+
+
 def in_words(reason: str) -> str:
     """Describes a reason from a job's history. The words that a user gave stay unchanged."""
     if reason.startswith(RELEASED) and key_of(reason) not in CAUSES:
-        return f"it was put back in the queue: {reason.removeprefix(RELEASED)}"
+        return f"it was put back in the queue: {lapse_in_words(reason.removeprefix(RELEASED))}"
     cause, colon, more = reason.removeprefix(RETRY).removeprefix(RELEASED).partition(": ")
     if cause == "setup_failed":
         colon = more = ""  # a marker for the retry rules, which is the same for every failure

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from coordination import job_warnings
+from coordination.causes import lapse_in_words
 from coordination.job_warnings import JobWarning
 from coordination.jobs import error_text
 from coordination.jobs.advice import reworded
@@ -85,7 +86,7 @@ def why(record: AnyRecord) -> str:
     """Why a job has not completed, on one line. Of a traceback, only the exception is shown."""
     reason = record.get("reason")
     if record["state"] == "cancelled":
-        return str(reason or "by hand")
+        return "by hand" if reason in (None, "", "operator") else str(reason)
     failure, code = _in_one_line(_failure(record)), record.get("exit_code")
     detail = failure + _not_retried(record) or str(reason or "no reason was given").strip()
     name = code_name(code)
@@ -126,11 +127,11 @@ def is_shortened(record: AnyRecord) -> bool:
 
 def cause(record: AnyRecord) -> str:
     """The error of the job's newest failed attempt, without warnings; empty if there is none."""
-    return (_parts(record).failure or "") + _not_retried(record)
+    return _failure(record) + _not_retried(record)
 
 
 def _failure(record: AnyRecord) -> str:
-    return (_parts(record).failure or "").strip()
+    return lapse_in_words((_parts(record).failure or "").strip())
 
 
 def _not_retried(record: AnyRecord) -> str:

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 import apsw
 
 from coordination import job_warnings
-from coordination.causes import STOPPED_EARLY_REASON
+from coordination.causes import STOPPED_EARLY_REASON, lapse_in_words
 from coordination.job_warnings import JobWarning, Trait
 from coordination.jobs import advice, error_text, grids
 from coordination.jobs.fields import IN_ARRAY, with_defaults
@@ -379,7 +379,8 @@ class QueueReader:
     def _explain_error(self, record: JobRecord, error: str) -> None:
         """Sets the fields that `error` consists of."""
         stored = warning_table.of_job(self._execute, record["number"], error, completed=record["state"] == "completed")
-        record["failure"], endings, warnings = error_text.split(error, stored)
+        failure, endings, warnings = error_text.split(error, stored)
+        record["failure"] = failure and lapse_in_words(failure)
         record["not_retried"] = [advice.reworded(ending, as_record(record)) for ending in endings]
         warnings = [advice.reworded(warning, as_record(record)) for warning in warnings]
         record["next_step"] = advice.next_step(as_record(record))

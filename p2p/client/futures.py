@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from coordination.job_warnings import Trait, has
-from coordination.jobs.outcome import warning_details
+from coordination.jobs.outcome import cause, warning_details, warnings
 from coordination.jobs.received import AnyRecord, get_record
 from coordination.reads.ended_jobs import STATES
 from p2p.client.calls import CallBroken, Failed, outcomes_of, value_of
@@ -35,7 +35,8 @@ class JobFailed(Failed):
 
     def __init__(self, record: AnyRecord) -> None:
         what = f"job {record.get('id')} {record['state']}" if record["state"] != "gone" else f"job {record.get('id')}"
-        super().__init__(f"{what}: {record.get('error') or record.get('reason') or 'no reason is known'}")
+        why = cause(record) or record.get("reason") or "no reason is known"
+        super().__init__("; ".join([f"{what}: {why}", *warnings(record)]))
         self.record = record
 
 

@@ -331,7 +331,10 @@ def _summary(ending: str, job: LocalJob, report: AttemptReport) -> str:
     stderr, stdout = (read_end(job.folder / name, failure_summary.READ_BYTES) for name in ("stderr", "stdout"))
     if _has_merged_output(job):
         stderr = stdout
-    elif len(ending) < runner_logs.TAIL_BYTES // 2 and ending.count("\n") < runner_logs.TAIL_LINES - 1:
+    elif (
+        len(ending.encode(errors="replace")) < runner_logs.TAIL_BYTES // 2
+        and ending.count("\n") < runner_logs.TAIL_LINES - 1
+    ):
         stderr = ending.partition(": ")[2]  # that is all of it, and the log may begin with the output of a setup
     found = failure_summary.summary(ending, job.reportable(stderr), job.reportable(stdout))
     is_shown = found == ending or (found in last_line(ending) and not ending.startswith(found))

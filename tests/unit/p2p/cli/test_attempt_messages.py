@@ -12,6 +12,7 @@ from coordination.jobs import outcome
 from p2p.cli import follow
 from p2p.cli.jobs import queue
 from p2p.cli.output import jobs as show_jobs
+from p2p.client.futures import JobFailed
 
 TRACEBACK = "exit code 1: Traceback (most recent call last):\n  File x\nRuntimeError: boom"
 XID = "GPU a failed: Xid 79"
@@ -96,6 +97,7 @@ SETUP = "its setup failed with exit code 1: cp a b"
     ("error", "code", "why"),
     [
         (f"{KILLED}: step 41\n{KILLED}", -9, KILLED),
+        ("worker n3 stopped renewing its lease", None, "its node n3 stopped responding"),
         ("timeout after 2 s", -15, "timeout after 2 s"),
         ("exit code 1: x\n[rank0]: ValueError: y", 1, "exit code 1: ValueError: y"),
         (f"its gang lost n2, and then: {TRACEBACK}", 1, "its gang lost n2, and then: exit code 1: RuntimeError: boom"),
@@ -119,6 +121,18 @@ def test_cause_is_named_once(error: str, code: int | None, why: str) -> None:
 def test_tables_show_the_cause_alone(error: str, line: str) -> None:
     record: Any = {"state": "failed", "error": error}
     assert show_jobs.short_why(record) == line
+
+
+def test_python_client_uses_the_same_words() -> None:
+    error = f"{TRACEBACK}; its metrics: none (exit code 1 is one of no_retry_exit_codes)"
+    record: Any = {"id": "a", "state": "failed", "error": error}
+    ending = "(not tried again: this exit code is final); its metrics: none"
+    assert str(JobFailed(record)) == f"job a failed: {TRACEBACK} {ending}"
+
+
+def test_job_cancelled_without_a_reason_says_by_hand() -> None:
+    record: Any = {"id": "a", "state": "cancelled", "reason": "operator"}
+    assert outcome.sentence(record) == "a cancelled by hand"
 
 
 def test_array_whose_members_all_failed_says_so() -> None:
