@@ -33,16 +33,10 @@ from p2p.system.errors import Usage
 MACHINE_SECONDS = 5.0
 
 
-def examine(
-    call: Call,
-    env: Mapping[str, str],
-    *,
-    folder: Path | None = None,
-    say: Progress = lambda words: None,
-) -> JsonObject:
+def examine(call: Call, env: Mapping[str, str], *, say: Progress) -> JsonObject:
     """``{"asked", "well", "seconds", "findings": [{check, level, node, says, fix}]}``. Raises Usage for a bad URL."""
     begun = time.monotonic()
-    folder = folder or Path.cwd()
+    folder = Path.cwd()
     target = _target(call, env, folder)
     node, skipped = _first_live(target)
     address, port = node.address, node.port

@@ -69,8 +69,6 @@ class _Report:
 
 
 class Copies:
-    """The copies of one metric."""
-
     def __init__(self, metric: str, ranks: Ranks) -> None:
         self._metric, self._ranks = metric, ranks
         self._by_rank: Counter[int] = Counter()  # values that were read before the first one of rank 0

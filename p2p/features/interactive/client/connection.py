@@ -27,9 +27,9 @@ CLOSE_SECONDS = 2.0
 class Connection:
     """One task may read while another writes. A broken connection reads as its end."""
 
-    def __init__(self, socket: aiohttp.ClientWebSocketResponse, job: str, attempt: int, node: str) -> None:
+    def __init__(self, socket: aiohttp.ClientWebSocketResponse, job: str) -> None:
         self._socket, self._unread = socket, b""
-        self.job, self.attempt, self.node = job, attempt, node
+        self.job = job
 
     async def read(self) -> bytes:
         """Returns no bytes at the end."""
@@ -91,7 +91,7 @@ async def _connect(stack: AsyncExitStack, client: Client, job: str, program: str
         async with asyncio.timeout(HANDSHAKE_SECONDS):
             closing = aiohttp.ClientWSTimeout(ws_close=CLOSE_SECONDS)
             socket = await session.ws_connect(url, headers=headers, ssl=node.tls or True, timeout=closing)
-        connection = Connection(await stack.enter_async_context(socket), found["job"], found["attempt"], found["node"])
+        connection = Connection(await stack.enter_async_context(socket), found["job"])
         async with asyncio.timeout(ENTER_SECONDS):
             await connection.confirm()
     except aiohttp.WSServerHandshakeError as error:
