@@ -491,4 +491,4 @@ def _silent_node(record: AnyRecord, attempt: int | None, rank: int | None) -> st
     """The same text for all streams of a node, so that it is printed once."""
     rows = (row for row in record.get("history", ()) if row["attempt"] == attempt and row["worker"])
     node = f"the node of rank {rank}" if rank is not None else next((row["worker"] for row in rows), "its node")
-    return f"{node} does not respond; waiting for it before attempt {attempt} is given up"
+    return f"{node} does not respond; attempt {attempt} may be lost"

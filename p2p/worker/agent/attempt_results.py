@@ -329,13 +329,11 @@ def _summary(ending: str, job: LocalJob, report: AttemptReport) -> str:
     if not has_output or job.outcome.known_failure is not None or ending.endswith(WINDOWS_LINES):
         return ""
     stderr, stdout = (read_end(job.folder / name, failure_summary.READ_BYTES) for name in ("stderr", "stdout"))
+    is_whole = len(ending) < runner_logs.TAIL_BYTES // 4 and ending.count("\n") < runner_logs.TAIL_LINES - 1
     if _has_merged_output(job):
         stderr = stdout
-    elif (
-        len(ending.encode(errors="replace")) < runner_logs.TAIL_BYTES // 2
-        and ending.count("\n") < runner_logs.TAIL_LINES - 1
-    ):
-        stderr = ending.partition(": ")[2]  # that is all of it, and the log may begin with the output of a setup
+    elif is_whole:  # the log may begin with the output of a setup, which the runner leaves out
+        stderr = ending.partition(": ")[2]
     found = failure_summary.summary(ending, job.reportable(stderr), job.reportable(stdout))
     is_shown = found == ending or (found in last_line(ending) and not ending.startswith(found))
     return "" if is_shown else found
