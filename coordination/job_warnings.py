@@ -124,8 +124,18 @@ FILES_MISSING = _kind("files_missing", "", "No live node has some of the job's f
 MAY_HANG = _kind("may_hang", "it may be hung: ", "The running attempt makes no progress.", Trait.URGENT)
 WORK_AT_RISK = _kind("work_at_risk", "a retry may lose recent work: ", "The newest files are in no snapshot.")
 LINK_BEHIND = _kind("link_behind", "", "A copy takes longer than the time between two saves.", Trait.URGENT)
-DISKS_BEHIND = _kind("disks_behind", "", "A lack of disk space keeps saves from being protected.", Trait.URGENT)
-NOTICE_TOO_SHORT = _kind("notice_too_short", "", "A copy takes longer than the node's spot notice.", Trait.URGENT)
+DISKS_BEHIND = _kind(
+    "disks_behind",
+    "",
+    "A lack of disk space, on the job's node or on all others, keeps saves from being protected.",
+    Trait.URGENT,
+)
+NOTICE_TOO_SHORT = _kind(
+    "notice_too_short",
+    "",
+    "A copy takes longer than the node's spot notice, so a save on SIGTERM would be lost.",
+    Trait.URGENT,
+)
 WRITES_OUTSIDE = _kind(
     "writes_outside", "", "The running attempt writes large files outside its project.", Trait.URGENT
 )
