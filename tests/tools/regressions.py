@@ -19,6 +19,21 @@ class Fault(NamedTuple):
 
 
 FAULTS: dict[str, Fault] = {
+    # Messages and publishing
+    "a launcher's last line hides the program's exception": Fault(
+        "5b46aeb1",
+        "coordination/leader/attempt_ends.py",
+        "with_summary(failure.done)",
+        "failure.done",
+        "tests/unit/coordination/leader/test_retry_decisions.py::test_summary_of_a_failure_is_shown_and_decides_nothing",
+    ),
+    "the sdist has a user's private files": Fault(
+        "fd312414",
+        "pyproject.toml",
+        "[tool.hatch.build.targets.sdist]",
+        "[tool.unused]",
+        "tests/unit/test_release.py::test_sdist_has_no_private_files",
+    ),
     # Components
     "two jobs with components wait for each other's GPUs": Fault(
         "127baea1",
@@ -119,7 +134,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "the admin is not told about a way out of confinement": Fault(
         "4d8b1071",
-        "p2p/monitoring/alerting/detectors/open_hosts.py",
+        "p2p/monitoring/alerting/detectors/odd_nodes.py",
         "if not found:",
         "if True:",
         "tests/cluster/access/test_confinement_switch.py::test_way_out_raises_an_alert_and_why_names_it",
@@ -346,7 +361,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "results pile up behind a slow link": Fault(
         "976ff4e9",
-        "p2p/worker/agent/exits.py",
+        "p2p/worker/agent/capacity.py",
         "holds = has_released and min(left) < -ROUNDING",
         "holds = False",
         "tests/unit/p2p/worker/agent/test_exits.py::test_attempts_beyond_one_full_node_keep_their_resources_until_an_earlier_one_is_safe",
@@ -500,7 +515,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a crashed job loses its GPU to a less urgent one": Fault(
         "1159b1c5",
-        "p2p/worker/agent/exits.py",
+        "p2p/worker/agent/capacity.py",
         "if job.outcome.yields_place:",
         "if True:",
         "tests/unit/p2p/worker/agent/test_exits.py::test_attempt_that_may_be_retried_keeps_its_resources_from_less_urgent_jobs",
@@ -952,7 +967,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "every port of a shared service is open": Fault(
         "b55ad5cf",
-        "p2p/api/routes/jobs/port_access.py",
+        "p2p/api/routes/jobs/ports.py",
         "if port != str(shared):",
         "if False:",
         "tests/unit/p2p/api/routes/test_shared_services.py::test_only_the_named_members_reach_only_the_declared_port",
@@ -1125,7 +1140,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a machine with the same private address passes for a member": Fault(
         "81f8589b",
-        "p2p/worker/route_probe.py",
+        "p2p/worker/agent/route_checks.py",
         '_proof(listener.key, nonce, writer.get_extra_info("peername")[0])',
         "answer",
         "tests/unit/p2p/worker/test_route_probe.py::test_other_node_at_the_same_address_and_port_is_not_a_route",
