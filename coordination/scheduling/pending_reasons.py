@@ -96,6 +96,8 @@ class PendingReasons(NamedTuple):
             room = f"waits for resources: {many}{words}{excluded}{self._what_stays(record)}"
         elif need.nodes > 1 and need.routes != "ignore" and not wait.is_waived:
             room = self._routes_now(need, wait) or room
+        elif need.nodes == 1:
+            room = self._held_back(record, need, total - failed, cache) or room
         return "; ".join(filter(None, [room, self._whose_turn(record, ahead), self._what_is_kept(record)]))
 
     def _no_route(self, need: Need, wait: Wait, excluded: str) -> str:
@@ -120,6 +122,24 @@ class PendingReasons(NamedTuple):
         if routes.is_measuring(wait.proposed):
             return f"waits for a test of the routes between {shortened_list(wait.proposed)}"
         return ""
+
+    def _held_back(self, record: JobRecord, need: Need, fitting: int, cache: dict[str, Any]) -> str:
+        """Names the reservation of another job, if it would be delayed on each of the `fitting` nodes."""
+        reserved, now = self.planner.reserved, self.now_ms
+        if len(reserved.by_node) < fitting:
+            return ""
+        bound_ms = bound_ms_of(record.get("timeout_seconds"), record.get("grace_seconds") or 0)
+        if (key := f"held {id(need)} {bound_ms}") not in cache:
+            _, found = self.planner.candidates.scan(need, reserved.by_node)
+            cache[key] = [
+                one.name for one in found if not reserved.usable(one, need, -1, now, bound_ms, lambda _: False)
+            ]
+        if len(held := cache[key]) < fitting or (first := reserved.by_node[held[0]][0]).seq == record.get("number"):
+            return ""
+        text = f"the free capacity on {held[0]} is reserved for job {first.seq}"
+        if now < first.until_ms < NEVER:
+            text += f", but a job with a --time-limit well below {span((first.until_ms - now) / 1000)} may use it"
+        return text
 
     def _what_stays(self, record: JobRecord) -> str:
         """Names the lower-priority work that cannot be preempted: gangs, because stopping one member stops all, and

@@ -15,7 +15,7 @@ from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.leader.rounds import WorkerCapacity
 from coordination.operations import Operations
 from coordination.queue import commands as c
-from coordination.scheduling.fit import Offer
+from coordination.scheduling.fit import Offer, need_of
 from coordination.scheduling.pending_reasons import ABSENT_MS
 from coordination.scheduling.planner import SPARED_AFTER
 from tests.support.patience import HUNG
@@ -130,6 +130,25 @@ async def test_reason_mentions_a_job_that_is_spared_from_preemption(leader: Lead
     words = "1 job of lower priority has been preempted 3 times or more, and is exempt for another 10 min"
     assert words in why(leader, "urgent")
     assert "been preempted" not in why(leader, "calm"), "the priority gap is too small"
+
+
+@pytest.mark.parametrize("limit_ms", [7_200_000, 0])
+async def test_reason_names_the_job_for_which_free_capacity_is_reserved(
+    leader: LeaderWithWorkers, limit_ms: int
+) -> None:
+    leader.apply(c.Cancel(T0, ("a",), "operator"))
+    leader.submit("long", timeout_ms=limit_ms)
+    leader.give("long", "w")
+    await leader.turn()
+    await leader.dispatcher.begin_term()
+    leader.dispatcher.placement.update_capacity(WorkerCapacity(Offer(node="w", cpus=1), Offer(node="w", cpus=2), 8))
+    await wait_for_planner(leader)
+    reserved = leader.dispatcher.rounds.planner.reserved
+    reserved.keep(reserved.look(99, 42, need_of('{"cpus":2.0}'), 0, leader.clock.mono_ms(), connected=False))
+    leader.submit("endless")
+    leader.submit("short", timeout_ms=60_000)
+    assert why(leader, "endless").startswith("the free capacity on w is reserved for job 42")
+    assert ("--time-limit" in why(leader, "endless")) == why(leader, "short").startswith("fits now") == bool(limit_ms)
 
 
 async def frozen_beside_a_small_node(leader: LeaderWithWorkers) -> None:
