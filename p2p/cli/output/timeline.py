@@ -61,4 +61,6 @@ def losses(timeline: Timeline | None) -> list[str]:
     """One line about a finished job that has lost time, or none."""
     if timeline is None or timeline["lost_seconds"] + timeline["seconds"]["unknown"] < LEAST_SECONDS:
         return []
-    return [f"goodput {timeline['says']}" + " (p2pctl job has notes on these figures)" * bool(timeline["notes"])]
+    return [
+        f"useful work took {timeline['says']}" + " (p2pctl job has notes on these figures)" * bool(timeline["notes"])
+    ]

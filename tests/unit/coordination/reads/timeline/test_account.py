@@ -110,7 +110,7 @@ async def test_crash_and_lost_node_add_up_whatever_the_clocks_of_the_nodes(job: 
     timeline = job.timeline()
     assert (timeline["goodput"], timeline["notes"]) == (0.7179, [])
     assert shown.losses(timeline) == [
-        "goodput 71 % of 6 min; lost 110 s: 65 s waiting, 15 s start-up, 30 s repeated work"
+        "useful work took 71 % of 6 min; lost 110 s: 65 s waiting, 15 s start-up, 30 s repeated work"
     ]
     assert [(row[1], row[-1]) for row in shown.table(timeline)[-1].rows] == [
         ("b", "its process failed"), ("c", "its node was silent for too long"), ("a", "completed"),
