@@ -17,10 +17,12 @@ from contextlib import suppress
 from typing import Any
 
 from coordination.jobs.received import AnyRecord
+from coordination.wording import last_line
 from p2p.system.errors import CliError
 
 CHARS = 10
 MOST_LOOKUPS = 50  # by one `numbering`
+CONTEXT_CHARS = 4  # before an id, by which a quotation is recognized even if it is shortened
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"  # of `coordination.jobs.ids.new_ids`
 _MEMBER = re.compile(r"^([0-9a-z]+)_([0-9]+)$")
 _IN_TEXT = re.compile(rf"(?<![^ (])([{_ALPHABET}]{{21}})(?=(?:\.[0-9]+)?(?:$|[ ,:;)]|\.(?: |$)))")
@@ -51,11 +53,18 @@ def shown_id(record: AnyRecord) -> str:
 
 def numbering(get: Callable[[str], Mapping[str, Any]], *known: AnyRecord) -> Callable[[str], str]:
     """A function that replaces the ids in a message with ``job 123``, on a terminal. It looks up those that are not
-    `known`, which needs no leader, and keeps an id whose number is unavailable."""
+    `known`, which needs no leader, and keeps an id whose number is unavailable, or that their programs printed."""
+    if not sys.stdout.isatty():
+        return str
+    last_lines = (last_line(one.get("failure") or "") for one in known if one.get("exit_code"))
+    printed = [line for line in last_lines if _IN_TEXT.search(line)]
     numbers = {one["id"].partition(".")[0]: short_id(one).partition(".")[0] for one in known}
     most = len(numbers) + MOST_LOOKUPS
 
     def replaced(match: re.Match[str]) -> str:
+        with_context = match.string[max(match.start() - CONTEXT_CHARS, 0) : match.end()]
+        if match.start() and any(with_context in line for line in printed):
+            return match[1]
         if (id := match[1]) not in numbers and len(numbers) < most:
             numbers[id] = id
             with suppress(CliError, LookupError):
@@ -64,7 +73,7 @@ def numbering(get: Callable[[str], Mapping[str, Any]], *known: AnyRecord) -> Cal
             return number
         return f"job {number}"
 
-    return (lambda text: _IN_TEXT.sub(replaced, text)) if sys.stdout.isatty() else str
+    return lambda text: _IN_TEXT.sub(replaced, text)
 
 
 def own_number_of(record: AnyRecord) -> int:

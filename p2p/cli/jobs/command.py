@@ -337,6 +337,9 @@ def _for_each(call: Call, ids: list[str], verb: str, body: JsonObject) -> Answer
         try:
             done.append(as_record(client.post_once(f"{job_path(id)}/{verb}", body)))
         except CliError as error:
+            if verb == "retry" and error.sentence.startswith(f"{id} is an array"):
+                error.sentence = f"{id} is an array, and only its runs can be retried"
+                error.hint = f"for those that failed: p2pctl retry --failed --array {id}; for one: ARRAY.INDEX"
             error.sentence = numbering(client.get)(error.sentence)
             if done:
                 error.sentence += f"; already done: {', '.join(one['id'] for one in done)}"

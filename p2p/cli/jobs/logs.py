@@ -220,7 +220,13 @@ def until_over(client: Client, ids: Sequence[str], within: float | None = None) 
         ended = outcome.is_over(record)
         lines.append(outcome.sentence(record) if ended else f"{record['id']} is still {record['state']}")
         lines += [f"{record['id']}: {choice}" for choice in outcome.choices(record)]
-        lines += [*outcome.warning_lines(record), *outcome.next_step_lines(record)]
+        lines += outcome.warning_lines(record)
+    steps = next(filter(None, map(outcome.next_step_lines, records)), [])  # of the first job that has one
+    if terminal.is_terminal(sys.stdout):
+        lines += steps
+    else:  # scripts read the lines
+        for step in steps:
+            say(step)
     failed = [shown_id(record) for record in records if record.get("counts", {}).get("failed")]
     if failed:
         others = f" (also for {len(failed) - 1:,} more)" if failed[1:] else ""

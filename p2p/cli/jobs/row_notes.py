@@ -29,9 +29,15 @@ def with_array_warnings(ask: Ask, jobs: list[AnyRecord]) -> list[AnyRecord]:
 
 
 def gone_nodes(ask: Ask, jobs: Iterable[AnyRecord]) -> dict[str, str]:
-    """``{"n1": "dead for 12 s"}``, if some of the jobs are in progress."""
+    """``{"n1": "has been dead for 12 s"}``, if some of the jobs are in progress."""
     if any(job["state"] in ("claimed", "running") and "counts" not in job for job in jobs):
         with suppress(CliError):
             nodes = ask("/nodes?consistency=stale")["nodes"]
-            return {name: state for name, node in nodes.items() if (state := gone_for(node))}
+            return {name: _absence(node) for name, node in nodes.items() if gone_for(node)}
     return {}
+
+
+def _absence(node: JsonObject) -> str:
+    if node["state"] == "dead":
+        return f"has been {gone_for(node)}" if node.get("last_seen_age") is not None else "is dead"
+    return "has left the cluster" if node["state"] == "left" else "is not responding"

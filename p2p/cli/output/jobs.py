@@ -46,7 +46,7 @@ def table(
     gone: Mapping[str, str] = {},
     numbered: Callable[[str], str] = str,
 ) -> Table:
-    """A row for each job or array. `users` adds the column USER, and `gone` has the states of nodes that are not alive.
+    """A row for each job or array. `users` adds the column USER, and `gone` is from `row_notes.gone_nodes`.
     Scripts read the columns of a pipe by position, so there a job's number is part of DETAILS."""
     on_terminal = is_terminal(sys.stdout)
 
@@ -126,7 +126,7 @@ def node_trouble(record: AnyRecord, gone: Mapping[str, str]) -> str:
     if record["state"] not in ("claimed", "running") or "counts" in record:
         return ""
     workers = {str(one["worker"]) for one in record.get("members", ())} or {str(record.get("worker"))}
-    states = ", ".join(f"{node} is {gone[node]}" for node in sorted(workers) if node in gone)
+    states = ", ".join(f"{node} {gone[node]}" for node in sorted(workers) if node in gone)
     return states and f"{states}: unless it returns soon, the job is requeued"
 
 

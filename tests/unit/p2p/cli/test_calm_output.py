@@ -11,8 +11,10 @@ import pytest
 
 from coordination.http.connection import Connection
 from p2p.cli import job_numbers
+from p2p.cli.call import Call
 from p2p.cli.client import Client
-from p2p.cli.jobs import row_notes
+from p2p.cli.jobs import command as job_commands
+from p2p.cli.jobs import logs, row_notes
 from p2p.cli.output import cluster as show_cluster
 from p2p.cli.output import events as show_events
 from p2p.cli.output import jobs as show_jobs
@@ -20,7 +22,7 @@ from p2p.cli.output import results, terminal
 from p2p.cli.submit import command as submitting
 from p2p.cli.submit import jobs_file, project_file
 from p2p.cli.top import picture
-from p2p.system.errors import Unreachable
+from p2p.system.errors import Failed, Unreachable
 from tests.support.ports import free_port
 
 ID, OTHER = "1mb7dwenn7zc385fgn8b5", "1mb7e405c18s4gt87cgnq"
@@ -75,7 +77,7 @@ def test_lists_mark_a_job_with_a_warning(row: Any) -> None:
 def test_list_shows_that_the_node_of_a_running_job_is_dead() -> None:
     gone = row_notes.gone_nodes(lambda path: {"nodes": {"n1": {"state": "dead", "last_seen_age": 12}}}, [JOB])
     row = show_jobs.table([JOB], 0, gone=gone).rows[0]
-    assert row[1] == "running, warning" and row[-1].startswith("n1 is dead for 12 s")
+    assert row[1] == "running, warning" and row[-1].startswith("n1 has been dead for 12 s")
 
 
 @pytest.mark.usefixtures("on_terminal")
@@ -83,6 +85,31 @@ def test_terminal_shows_numbers_for_ids_except_in_paths() -> None:
     numbered = job_numbers.numbering(lambda path: {"ids": [{"id": OTHER, "number": 20}]}, JOB)
     text = f"{ID} waits: dependency {OTHER}.3 failed; see p2pctl why {OTHER} or jobs/{ID}.1"
     assert numbered(text) == f"job 9 waits: dependency job 20.3 failed; see p2pctl why 20 or jobs/{ID}.1"
+
+
+@pytest.mark.usefixtures("on_terminal")
+def test_id_stays_in_the_words_of_a_program() -> None:
+    line = f"ValueError: there is no run {ID} in the tracker"
+    failed = JOB | {"state": "failed", "exit_code": 1, "failure": f"exit code 1: Traceback\n{line}"}
+    assert job_numbers.numbering(dict, failed)(f"{ID} failed: {line}") == f"job 9 failed: {line}"
+
+
+def test_wait_adds_no_advice_to_a_pipe(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    failed = JOB | {"state": "failed", "exit_code": 1, "error": "exit code 1", "next_step": "ask for more memory"}
+    monkeypatch.setattr(logs, "wait", lambda client, id, *_, **__: failed | {"id": id})
+    assert len(logs.until_over(Client("127.0.0.1:1"), [ID, OTHER]).shown) == 2
+    assert capsys.readouterr().err.count("ask for more memory") == 1
+
+
+def test_retry_of_an_array_names_the_option_for_its_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise Failed(f"{ID} is an array; it is its members that are retried", status=409, field="id")
+
+    monkeypatch.setattr(job_commands, "full_ids", lambda client, ids, **_: ids)
+    monkeypatch.setattr(Client, "post_once", refuse)
+    with pytest.raises(Failed) as refused:
+        job_commands._for_each(Call(url="127.0.0.1:1"), [ID], "retry", {})
+    assert f"p2pctl retry --failed --array {ID}" in refused.value.hint and "member" not in refused.value.sentence
 
 
 @pytest.mark.usefixtures("on_terminal")

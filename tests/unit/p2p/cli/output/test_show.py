@@ -97,7 +97,7 @@ def test_running_job_shows_that_its_node_is_dead() -> None:
         def get(self, path: str) -> dict[str, Any]:
             return {"nodes": {"n1": {"state": "dead", "last_seen_age": 300.0}, "n2": {"state": "alive"}}}
 
-    assert job_commands._node_trouble(Here(), job()).startswith("n1 is dead for 5 min: ")  # type: ignore[arg-type]
+    assert job_commands._node_trouble(Here(), job()).startswith("n1 has been dead for 5 min: ")  # type: ignore[arg-type]
     assert job_commands._node_trouble(Here(), job(worker="n2")) == ""  # type: ignore[arg-type]
 
 
