@@ -23,6 +23,7 @@ _BY_CAUSE = {
     causes.HUNG: "to see where it hung: p2pctl logs {job} --stack",
     **dict.fromkeys((*causes.HOST_LOST, causes.MEMBER_LOST, causes.GPU_FAILED), _RETRY),
 }
+_OWN_ENDS = ("exit", "not_resumed", "spawn_failed")  # with other causes, the node may have sent the signal
 _BY_EXIT_CODE = {-9: _KILLED, 137: _KILLED, -11: _CRASHED, 139: _CRASHED, 127: _NO_PROGRAM}  # Linux's signals
 
 
@@ -30,7 +31,8 @@ def next_step(record: AnyRecord) -> str | None:
     """None unless the job has failed, and there is more to say than its error does."""
     if record["state"] != "failed":
         return None
-    step = _BY_CAUSE.get(causes.key_of(record.get("reason"))) or _BY_EXIT_CODE.get(record.get("exit_code") or 0)
+    cause = causes.key_of(record.get("reason"))
+    step = _BY_EXIT_CODE.get(record.get("exit_code") or 0) if cause in _OWN_ENDS else _BY_CAUSE.get(cause)
     if step is None and "ModuleNotFoundError: " in last_line(record.get("failure") or ""):
         step = _NO_MODULE
     job = record["id"] if "." in record["id"] else record["number"]

@@ -65,7 +65,8 @@ def with_summary(done: c.AttemptDone) -> c.AttemptDone:
         return done
     details, error = done.details.copy(), done.error or ""
     summary, failure = details.pop("summary"), error_text.split(error, details["warnings"]).failure or ""
-    if done.cause == HUNG:  # the leader has replaced the error
+    # The leader has replaced the error of a hung attempt. Older voters and clients find warnings in the last line.
+    if done.cause == HUNG or error_text.parse(f"\n{summary}"):
         return done._replace(details=details)
     separator = "\n" if ": " in failure else ": "
     shown = summary if summary.startswith(failure) else f"{failure}{separator}{summary}"

@@ -49,7 +49,7 @@ def summary(error: str, stderr: str, stdout: str) -> str:
     if (status := _STATUS.match(error)) is None:
         return ""
     if status["signal"] not in (None, "SIGABRT"):  # only a program that aborts can say why
-        return status[0] if status["why"] else f"{status[0]}, which the cluster did not send"
+        return status[0] if status["why"] else f"{status[0]}, whose sender is unknown"
     if name := _SHELL_CODES.get(status["code"]):
         return _killed("a program that it ran", name)
     return cause_in(stderr) or _exception(list(_lines(stdout)), has_launcher=False)

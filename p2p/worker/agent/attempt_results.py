@@ -20,6 +20,7 @@ from coordination.job_warnings import JobWarning, Trait, has
 from coordination.jobs import error_text
 from coordination.leader import failure_signs
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone, AttemptLog
+from coordination.reads.masking import masked_text
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
 from coordination.wording import last_line, span
 from p2p.runner import logs as runner_logs
@@ -334,7 +335,7 @@ def _summary(ending: str, job: LocalJob, report: AttemptReport) -> str:
         stderr = stdout
     elif is_whole:  # the log may begin with the output of a setup, which the runner leaves out
         stderr = ending.partition(": ")[2]
-    found = failure_summary.summary(ending, job.reportable(stderr), job.reportable(stdout))
+    found = failure_summary.summary(ending, *(masked_text(job.reportable(log)) for log in (stderr, stdout)))
     is_shown = found == ending or (found in last_line(ending) and not ending.startswith(found))
     return "" if is_shown else found
 

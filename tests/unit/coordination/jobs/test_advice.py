@@ -35,7 +35,9 @@ def test_next_step_follows_from_the_cause(record: Any, part: str) -> None:
     assert part in (advice.next_step(record) or "")
 
 
-@pytest.mark.parametrize("record", [failed("exit", 1), failed("timeout", state="waiting"), failed("new")])
+@pytest.mark.parametrize(
+    "record", [failed("exit", 1), failed("timeout", state="waiting"), failed("new"), failed("gpu_memory", -9)]
+)
 def test_no_next_step_is_invented(record: Any) -> None:
     assert advice.next_step(record) is None
 

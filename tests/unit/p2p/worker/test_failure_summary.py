@@ -88,7 +88,7 @@ def test_own_network_error_is_not_taken_for_a_lost_rank() -> None:
 @pytest.mark.parametrize(
     ("error", "expected"),
     [
-        ("killed by SIGKILL: step 41", "killed by SIGKILL, which the cluster did not send"),
+        ("killed by SIGKILL: step 41", "killed by SIGKILL, whose sender is unknown"),
         ("killed by SIGKILL (the OOM killer: no memory): step 41", "killed by SIGKILL (the OOM killer: no memory)"),
         ("killed by SIGSEGV (invalid memory access): step 41", "killed by SIGSEGV (invalid memory access)"),
         ("killed by SIGABRT (it aborted itself): step 41", "step 41"),
