@@ -47,6 +47,7 @@ LAST_WORDS_SECONDS = 15.0
 SHORT_JOB_SECONDS, MUCH_AT_RISK_SECONDS = 30.0, 900.0
 NOT_FOUND = 404
 
+_CLAUSE = re.compile(r"(?:\S+: |rank \d+ of attempt \d+: )*.+?(?=[:;.] )")  # after the name of a run or rank
 _NUMBER = re.compile(r"[0-9.]+")
 _AMOUNT = re.compile(r"(?<= )[0-9][0-9.,]*(?: (?:bytes|MB|GB))?")
 Sink = Callable[[bytes], None]
@@ -136,6 +137,17 @@ class WarningNotice:
         self._say = say
         self._shown: set[tuple[str, str, str]] = set()  # (job, code, attempt)
         self._attempts: dict[str, int | None] = {}  # by job, at the previous update
+        self._printed: set[str] = set()
+
+    def final_lines(self, record: AnyRecord) -> list[str]:
+        """All warnings of a finished job. Of those that were printed, only the first clause is repeated."""
+        lines = []
+        for warning in outcome.warning_details(record):
+            line, clause = outcome.warning_line(record, warning), _CLAUSE.match(warning["message"])
+            if clause and line in self._printed:
+                line = outcome.warning_line(record, {**warning, "message": f"{clause[0]} (see above)"})
+            lines.append(line)
+        return lines
 
     def update(self, record: AnyRecord) -> None:
         urgent: dict[tuple[str, str, str], str] = {}
@@ -146,6 +158,7 @@ class WarningNotice:
                 urgent.setdefault(key, outcome.warning_line(record, warning))
         for key, line in urgent.items():
             if key not in self._shown:
+                self._printed.add(line)
                 self._say(line)
         # A warning of a hang is withdrawn when the job continues, and the next one is shown again.
         withdrawn = self._shown & {(record["id"], MAY_HANG.code, "")}
@@ -312,6 +325,7 @@ class Output:
         self._last_output = 0.0  # when output last came, in monotonic seconds
         self._writing: set[Source] = set()  # sources whose output is being written, which a slow reader may delay
         self._notices: set[str] = set()  # about missing output, each shown once
+        self.warnings = WarningNotice(say)
         self._silent_attempt: int | None = None  # whose node does not respond
         self._first = 1  # the first attempt to copy, which is the latest one at the start
 
@@ -378,13 +392,13 @@ class Output:
 
     def _watch(self, threads: list[threading.Thread], notice: WaitNotice, *, strict: bool, until: float | None) -> None:
         """Poll the record until the job finishes, or until `until`."""
-        began, resumed, soon = time.monotonic(), WarningNotice(self._say), FIRST_LOOK_SECONDS
+        began, soon = time.monotonic(), FIRST_LOOK_SECONDS
         risks = RiskNotice(self._say)
         while not outcome.is_over(self._record):
             notice.update(self._record)
             if self._record["attempt"] != self._silent_attempt:
                 risks.update(self._record)
-            resumed.update(self._record)
+            self.warnings.update(self._record)
             with self._changed:
                 number = self._record["attempt"]
                 all_ended = all(self._ended.get(source, -1) >= number for source in self._sinks)

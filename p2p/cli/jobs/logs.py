@@ -266,7 +266,7 @@ def show_to_the_end(client: Client, id: str, within: float | None = None) -> Ans
         say(outcome.sentence(record))
     for choice in outcome.choices(record):
         say(choice)
-    for line in (*outcome.warning_lines(record), *outcome.next_step_lines(record)):
+    for line in (*output.warnings.final_lines(record), *outcome.next_step_lines(record)):
         say(line)
     for files in show_jobs.files_left(record):
         say(f"{id} has left {files}")

@@ -61,7 +61,7 @@ def follow_grid(client: Client, id: str, into: Destination, say: follow.Say, unt
             resumed.update(record)
             redraw(record)
             time.sleep(min(max(LOOK_SECONDS, IDLE_FACTOR * (time.monotonic() - began)), follow.BRIEF_SECONDS))
-    for line in (outcome.sentence(record), *outcome.warning_lines(record)) if changes.is_over else ():
+    for line in (outcome.sentence(record), *resumed.final_lines(record)) if changes.is_over else ():
         say(line)
     if changes.is_over and not into.has_brought:
         say("no files came back")

@@ -55,7 +55,7 @@ def follow_job(
     if not outcome.is_over(record):
         return Followed(record, [], outcome.TOO_LATE)
     sentence = outcome.sentence(outcome.without_listed_exit_code(record))
-    for line in (sentence, *outcome.choices(record), *outcome.warning_lines(record)):
+    for line in (sentence, *outcome.choices(record), *output.warnings.final_lines(record)):
         say(line)
     lines, code = _input_hint(record, p2pctl) + outcome.next_step_lines(record), outcome.exit_code(record)
     if redirected:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from coordination import job_warnings
 from coordination.jobs import outcome
 from p2p.cli import follow
 from p2p.cli.jobs import queue
@@ -154,3 +155,17 @@ def test_stuck_points_to_jobs_that_may_be_hung() -> None:
     data, shown, *_ = queue.stuck(call)
     assert data == {"jobs": []}
     assert shown == ["no job is stuck", "1 job may be hung (a); for the evidence: p2pctl why a"]
+
+
+def test_warning_that_was_printed_is_only_recalled_at_the_end() -> None:
+    said: list[str] = []
+    early = job_warnings.NOT_RESUMED("attempt 2 did not resume: it wrote 'a'. Long advice", attempt=2)
+    late = job_warnings.METRICS("none. Advice")
+    notice = follow.WarningNotice(said.append)
+    notice.update(record_after(state="running", warning_details=[early]))
+    ended = record_after(state="completed", warning_details=[early, late])
+    assert said == outcome.warning_lines(ended)[:1]
+    assert notice.final_lines(ended) == [
+        "warning: a: attempt 2 did not resume (see above)",
+        f"warning: a: {late['message']}",
+    ]
