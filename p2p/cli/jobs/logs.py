@@ -221,7 +221,8 @@ def until_over(client: Client, ids: Sequence[str], within: float | None = None) 
         lines.append(outcome.sentence(record) if ended else f"{record['id']} is still {record['state']}")
         lines += [f"{record['id']}: {choice}" for choice in outcome.choices(record)]
         lines += outcome.warning_lines(record)
-    steps = next(filter(None, map(outcome.next_step_lines, records)), [])  # of the first job that has one
+    advised = [record for record in records if record.get("next_step")][:1]
+    steps = [f"{one['id']}: {line}" for one in advised for line in outcome.next_step_lines(one)]
     if terminal.is_terminal(sys.stdout):
         lines += steps
     else:  # scripts read the lines
