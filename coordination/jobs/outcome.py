@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from coordination import job_warnings
-from coordination.causes import lapse_in_words
+from coordination.causes import key_of, lapse_in_words
 from coordination.job_warnings import JobWarning
 from coordination.jobs import error_text
 from coordination.jobs.advice import reworded
@@ -58,6 +58,8 @@ def sentence(record: AnyRecord) -> str:
         return plain(f"{text}{where} after {span(taken)}{_with_earlier_attempts(record)}{early}")
     log = f"; its log: {command}" if (command := failed_copy_log(record)) else ""
     reason = _SEARCH_PATH.sub("", why(record))
+    if key_of(record.get("reason")) == "setup_failed":  # the rest quotes the installer, whose output is in the log
+        reason = _in_one_line(_failure(record)).partition(". ")[0] + _not_retried(record)
     separator = " " if record["state"] == "cancelled" and reason.startswith("by ") else ": "
     return plain(f"{text}{separator}{reason}{log}")
 

@@ -124,6 +124,14 @@ def test_tables_show_the_cause_alone(error: str, line: str) -> None:
     assert show_jobs.short_why(record) == line
 
 
+def test_last_line_does_not_repeat_what_the_installer_has_printed() -> None:
+    cause = "requirements.txt, line 1 (numpy==99.1): no version fits. No solution found: Because there is no 99.1"
+    error = f"{cause} ({SETUP}; the full output is in stderr)"
+    record: Any = {"id": "a", "state": "failed", "reason": "setup_failed", "error": error}
+    assert outcome.sentence(record) == "a failed: requirements.txt, line 1 (numpy==99.1): no version fits"
+    assert cause in outcome.why(record)
+
+
 def test_python_client_uses_the_same_words() -> None:
     error = f"{TRACEBACK}; its metrics: none (exit code 1 is one of no_retry_exit_codes)"
     record: Any = {"id": "a", "state": "failed", "error": error}
