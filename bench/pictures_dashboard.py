@@ -244,8 +244,8 @@ def dashboard(out: Path) -> list[Path]:
                 browser = playwright.chromium.launch(executable_path=needs("chromium"), args=ARGUMENTS)
                 made.append(shoot(open_page(browser, here, "#/cluster"), out, "cluster"))
                 made.append(compared(open_page(browser, here, "#/jobs?group=vision"), out))
-                made.append(shoot(open_page(browser, here, f"#/jobs/{first}"), out, "job", height=520))
+                made.append(shoot(open_page(browser, here, f"#/jobs/{first}"), out, "job", height=560))
                 wait_until(lambda: not leader.request("GET", "/jobs?kind=selfplay&state=running")[1]["jobs"])
-                made.append(shoot(open_page(browser, here, "#/"), out, "light", height=660))
+                made.append(shoot(open_page(browser, here, "#/"), out, "light", height=612))
                 browser.close()
     return made

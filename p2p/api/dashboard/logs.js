@@ -87,13 +87,14 @@ function pane(stream, path) {
   let sticking = true;
   let kept = 0;
   let dropped = false;
+  let height = 0; // a scroll event that follows a change of height is not the user's
 
   box.addEventListener("scroll", () => {
     const end = box.scrollHeight - box.scrollTop - box.clientHeight < 30;
-    if (box.clientHeight && end !== sticking) stick(end, { move: false });
+    if (height && box.clientHeight === height && end !== sticking) stick(end, { move: false });
   });
 
-  new ResizeObserver(() => stick(sticking)).observe(box); // a hidden element cannot scroll, and each tab gives it another height
+  new ResizeObserver(() => ((height = box.clientHeight), stick(sticking))).observe(box); // a hidden element cannot scroll, and each tab gives it another height
 
   function stick(on, { move = true } = {}) {
     sticking = on;
