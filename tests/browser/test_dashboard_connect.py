@@ -16,7 +16,8 @@ def test_job_page_shows_commands_and_no_link_to_a_port(tab: Watched, node: NodeP
     port = wait_until(lambda: node.job(job)["ready_port"])
     page = tab.go(f"#/jobs/{job}?tab=processes")
     card = page.get_by_role("region", name="Connect", exact=True)
-    commands = [f"p2pctl jobs shell {job}", "p2pctl jobs port-forward web", f"p2pctl jobs port-forward {job} {port}"]
+    n = node.job(job)["number"]
+    commands = [f"p2pctl jobs shell {n}", "p2pctl jobs port-forward web", f"p2pctl jobs port-forward {n} {port}"]
     expect(card.locator("code")).to_have_text(commands)
     expect(card.get_by_role("link")).to_have_count(0)
     expect(page.locator(".job-head")).to_contain_text(f"ready on port {port}")

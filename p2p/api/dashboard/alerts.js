@@ -46,7 +46,7 @@ export function headline() {
       const dead = Object.entries(state.nodes?.nodes ?? {}).filter(([, one]) => one.state === "dead" && !one.departure); // spot nodes raise no alert
       const message = standing.length ? standing[0].message || standing[0].alert : dead.length ? `${dead[0][0]} is down. Its jobs are retried on other nodes.` : "";
       node.hidden = !message;
-      say(text, middle(parts(message)[0], 240));
+      say(text, middle(parts(message)[0].replace(/^((?:[^\s:]+ ){2,}[^\s:]+): .*/s, "$1."), 240)); // the details follow a colon
       say(link, standing.length > 1 ? `What to do, and ${plural(standing.length - 1, "more alert")}` : standing.length ? "What to do" : "See the cluster");
     },
   };

@@ -20,9 +20,9 @@ export function connect(id, signal) {
     const member = rank ? ` --rank ${rank}` : "";
     const ports = new Map(found?.attempt === job.attempt ? found.ports.map((one) => [one.port, one.command]) : []);
     const lines = [
-      ["Shell", `p2pctl jobs shell ${id}${member}`],
+      ["Shell", `p2pctl jobs shell ${job.number}${member}`],
       ...(job.service ? [["The service, wherever it runs", `p2pctl jobs port-forward ${job.name}`]] : []),
-      ...[...ports].map(([port, program]) => [`Port ${port} (${program})`, `p2pctl jobs port-forward ${id} ${port}${member}`]),
+      ...[...ports].map(([port, program]) => [`Port ${port} (${program})`, `p2pctl jobs port-forward ${job.number} ${port}${member}`]),
     ];
     if (changed(rows.body, lines)) place(rows.body, lines.map(([to, command]) => h("tr", {}, h("th", { scope: "row" }, to), h("td", {}, h("code", {}, command)))));
   }

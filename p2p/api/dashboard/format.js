@@ -112,7 +112,7 @@ export function isSetup(reason) {
 
 /** A job's error without its warnings. A leader of an earlier release sends no `failure`. */
 export function failureOf(job) {
-  if ("failure" in job) return [job.failure ?? "", ...job.not_retried.map(({ message }) => ` (${message})`)].join("");
+  if ("failure" in job) return [job.failure ?? "", ...job.not_retried.slice(-1).map(({ message }) => ` (${message})`)].join("");
   return (job.warnings ?? []).reduceRight((text, warning) => text.replace(`; ${warning}`, "").replace(warning, ""), job.error ?? "");
 }
 

@@ -11,7 +11,7 @@ import { warningLine } from "./warnings.js";
 export function arrayOf(id, signal) {
   const node = h("section", { class: "card", "aria-label": "Array", hidden: true });
   let which = "";
-  const some = jobsPart("The array's runs", () => `/jobs?${new URLSearchParams({ array: id, state: which, limit: 50 })}`, signal, { runs: true });
+  const some = jobsPart("Runs", () => `/jobs?${new URLSearchParams({ array: id, state: which, limit: 50 })}`, signal, { runs: true });
   return {
     node,
     update(job) {

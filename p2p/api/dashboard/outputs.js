@@ -38,6 +38,7 @@ export function outputs(job, signal) {
 
   let earlier = new Set(); // the choices that are snapshots of earlier attempts
 
+  let called = job; // in commands
   let [isAll, after, asked] = [false, 0, 0];
 
   function turn(to) {
@@ -70,7 +71,7 @@ export function outputs(job, signal) {
     give.hidden = true;
     const option = earlier.has(whose.value) ? `--attempt ${number} ` : "";
     const part = others || after ? `${isAll ? `${count(after + 1)} to ` : "The first "}${count(after + files.length)} of ${count(total)} are shown. ` : "";
-    say(more, total ? `${part}p2pctl fetch ${option}${job} FOLDER downloads all of them.` : "It has written no files.");
+    say(more, total ? `${part}p2pctl fetch ${option}${called} FOLDER downloads all of them.` : "It has written no files.");
   }
 
   function row(file) {
@@ -109,6 +110,7 @@ export function outputs(job, signal) {
       turn(0);
     },
     update(record) {
+      called = record.number;
       const left = treesOf(record);
       node.hidden = !left.length;
       if (!left.length || !changed(node, left)) return;

@@ -49,12 +49,12 @@ export function trainingRow() {
       const far = farOf(job);
       bar.node.classList.toggle("gone", !far);
       if (far) bar.update(far.parts, job.counts);
-      const failure = job.counts && member?.state === "failed" && `job ${member.number}: ${causeOf(member)}`;
+      const failure = job.counts && member?.state === "failed" && `run ${member.array.index}: ${causeOf(member)}`;
       say(words, middle([newsOf(job), failure].filter(Boolean).join("; "), 400)).classList.toggle("trouble", job.state === "failed");
       say(next, job.next_step);
       if (changed(curve, chart)) drawCurve(chart);
       const atRisk = job.state === "running" && (member ?? job).at_risk;
-      if (changed(risk, atRisk)) place(risk, atRisk ? [h("span", { class: "dim", title: "What losing its machine would cost now" }, member ? `At risk in job ${member.number}` : "At risk"), h("span", {}, atRisk.says)] : []);
+      if (changed(risk, atRisk)) place(risk, atRisk ? [h("span", { class: "dim", title: "What losing its machine would cost now" }, member ? `At risk in run ${member.array.index}` : "At risk"), h("span", {}, atRisk.says)] : []);
       notes.hidden = !warnings.length;
       const others = warnings.length - MOST_WARNINGS;
       if (changed(notes, warnings)) place(notes, [...warnings.slice(0, MOST_WARNINGS).map(warningLine), others > 0 && h("p", {}, `Its page has ${plural(others, "more warning")}.`)]);
