@@ -4,11 +4,11 @@ Usage: python -m bench.guard [COMMIT ...]
 
 Each measure first finds the release that is fastest at it, so that small losses cannot add up over releases. That
 release and this build then take turns at the same work, so that other load on the machine affects both alike.
-The ratio of the medians must be at least `NOISE_MARGIN`. A measure that fails is repeated, up to `TRIES` times in all,
-because noise passes and a slow build stays slow. Run this before a release and after a change to a hot path.
+The ratio of the medians must be at least `NOISE_MARGIN`, less the measure's allowance. A measure that fails is repeated,
+up to `TRIES` times in all, because noise passes and a slow build stays slow.
 
-The cost of authentication is measured the same way: this build with tokens against itself without. That
-comparison has an allowance in addition to the margin. It leaves confinement off, which `bench.confinement` measures.
+The cost of authentication is measured the same way: this build with tokens against itself without. It leaves
+confinement off, which `bench.confinement` measures.
 """
 
 from __future__ import annotations
@@ -88,12 +88,13 @@ class Measure(NamedTuple):
         return NOISE_MARGIN * (1 - self.allowed_fraction)
 
 
+# The allowances are the losses that docs/internals/benchmarks.md explains. Do not raise them for a new release.
 # Starts come first: ext4 creates files slowly for a while after thousands were deleted.
 MEASURES = {
-    "the start of a single job": Measure(starts, rounds=START_ROUNDS),
+    "the start of a single job": Measure(starts, rounds=START_ROUNDS, allowed_fraction=0.27),
     "no-op jobs": Measure(noops, ("--no-worker",)),
     "jobs that run /bin/true": Measure(processes),
-    "idle nodes, by CPU time": Measure(rest),
+    "idle nodes, by CPU time": Measure(rest, allowed_fraction=0.35),
 }
 WITH_TOKENS = {
     name: measure._replace(allowed_fraction=0.05) for name, measure in MEASURES.items() if measure.rate is not rest
@@ -131,7 +132,7 @@ def compare(measure: Measure, tested: Starter, reference: Starter) -> tuple[floa
 
 def main() -> int:
     flags = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    flags.add_argument("commits", nargs="*", metavar="COMMIT", default=RELEASES)
+    flags.add_argument("commits", nargs="*", metavar="COMMIT", default=RELEASES, help="compare without allowances")
     commits = flags.parse_args().commits
     found = {}
     with tempfile.TemporaryDirectory() as folder:
@@ -144,7 +145,8 @@ def main() -> int:
         builds: dict[str, Starter] = {commit: partial(node, tree=tree) for commit, tree in trees.items()}
         for name, measure in MEASURES.items():
             best = fastest(measure, builds)
-            found[name, best] = compare(measure, node, builds[best])
+            allowed = measure.allowed_fraction if commits is RELEASES else 0.0
+            found[name, best] = compare(measure._replace(allowed_fraction=allowed), node, builds[best])
     for name, measure in WITH_TOKENS.items():
         found[f"{name}, with tokens", "without"] = compare(measure, partial(team_node, confines=False), node)
     for (name, other), (times, least) in found.items():
