@@ -224,7 +224,7 @@ def stay(browser: Browser, running: BenchNode, minutes: float) -> dict[str, Any]
     without = cpu_percent(process, None, CPU_SECONDS)
     page = browser.new_context(viewport={"width": 1440, "height": 900}).new_page()
     page.add_init_script(WATCH % (ROWS, 500))
-    page.goto(f"{running.url}/dashboard#/")
+    page.goto(f"{running.url}/dashboard#/cluster")
     _wait(page, "mapped")
     page.wait_for_timeout(5_000)
     first = heap_mb(page)
