@@ -4,7 +4,8 @@ import { changed, h, list, oncePerFrame, say } from "./dom.js";
 import { plot } from "./plot.js";
 import { answered } from "./source.js";
 
-const FIRST_CHARTS = window.innerWidth > 900 ? 4 : 2; // on the page of a job, until the user asks for all
+// On the page of a job, until the user asks for all.
+const FIRST_CHARTS = window.innerWidth > 900 ? 4 : 2;
 const REFRESH_MS = 5000; // a node reads a running job's metrics this often
 
 /** The API paths of these jobs' charts, for `source` and `answered`. */

@@ -59,13 +59,15 @@ export function mount(root, { query }) {
     found = body;
     const [running, waiting, ended] = body.parts;
     const warned = running.jobs.filter((job) => allWarningsOf(job).length);
-    const reporting = running.jobs.filter((job) => job.how_far || job.counts); // many short jobs must not hide a training
+    // Many short jobs must not hide a training.
+    const reporting = running.jobs.filter((job) => job.how_far || job.counts);
     const shown = [[...new Set([...warned, ...reporting, ...running.jobs])], waiting.jobs, ended.jobs].map((jobs, i) => jobs.slice(0, PARTS[i].most));
     sections.forEach((one, i) => one.update(shown[i], body.parts[i], owner));
     const many = ({ jobs, isCut }, words) => jobs.length && `${count(jobs.length)}${isCut ? " or more" : ""} ${words}`;
     const failed = shown[2].filter((job) => job.state === "failed" && now() - job.finished_at < RECENT_SECONDS);
     say(sums, [many(running, "running"), many(waiting, "waiting")].filter(Boolean).join(" · "));
-    failure.hidden = !failed.length; // the finished jobs may be far down the page
+    // The finished jobs may be far down the page.
+    failure.hidden = !failed.length;
     if (failed.length) say(failure, `${middle(nameOf(failed[0]) || `Job ${failed[0].number}`, 40)}${failed.length > 1 ? ` and ${failed.length - 1} more` : ""} failed ${ago(failed[0].finished_at, now())}`).href = `#/jobs/${encodeURIComponent(failed[0].id)}`;
     say(nothing, ended.jobs.length ? "Nothing is running" : owner ? "You have no jobs yet" : "No jobs yet");
     empty.hidden = running.jobs.length + waiting.jobs.length > 0;

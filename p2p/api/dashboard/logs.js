@@ -60,7 +60,8 @@ export function logCard(job, onmember) {
       showAttempts([["", "newest attempt"], ...Array.from({ length: Math.min(n, 50) }, (_, i) => [String(n - i), `attempt ${n - i}`])]);
       attempts.hidden = n < 2;
       offerRanks();
-      if (n > newest && !attempts.value) start(); // a new attempt has started, so show its log from the start
+      // A new attempt has started, so show its log from the start.
+      if (n > newest && !attempts.value) start();
       newest = Math.max(newest, n);
     },
   };
@@ -87,14 +88,16 @@ function pane(stream, path) {
   let sticking = true;
   let kept = 0;
   let dropped = false;
-  let height = 0; // a scroll event that follows a change of height is not the user's
+  // A scroll event that follows a change of height is not the user's.
+  let height = 0;
 
   box.addEventListener("scroll", () => {
     const end = box.scrollHeight - box.scrollTop - box.clientHeight < 30;
     if (height && box.clientHeight === height && end !== sticking) stick(end, { move: false });
   });
 
-  new ResizeObserver(() => ((height = box.clientHeight), stick(sticking))).observe(box); // a hidden element cannot scroll, and each tab gives it another height
+  // A hidden element cannot scroll, and each tab gives it another height.
+  new ResizeObserver(() => ((height = box.clientHeight), stick(sticking))).observe(box);
 
   function stick(on, { move = true } = {}) {
     sticking = on;

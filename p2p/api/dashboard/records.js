@@ -30,7 +30,8 @@ export function details({ load, every, onchange, signal }) {
 
   async function fetchOne(job) {
     const asked = performance.now();
-    const value = await load(job, signal).catch(() => null); // the list reports an unreachable node
+    // The list reports an unreachable node.
+    const value = await load(job, signal).catch(() => null);
     const due = value && isOver(job) ? null : performance.now() + Math.max(every, (performance.now() - asked) * 20);
     known.set(job.id, { stamp: stampOf(job), due, asked, value: value ?? known.get(job.id)?.value });
   }
