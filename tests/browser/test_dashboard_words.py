@@ -247,6 +247,23 @@ def test_events_are_sentences(tab: Watched, kind: str, data: dict[str, Any], sen
     assert tab.page.evaluate(shown, {"type": kind, "data": data, "name": "e"}) == sentence
 
 
+@pytest.mark.parametrize(
+    ("message", "offered"),
+    [
+        ("left out of its outputs: 'a: sudo touch x' is neither a file nor a folder", []),
+        ("left out of its outputs: 'a: p2pctl cancel 3; b' is neither a file nor a folder", []),
+        ("to put them into its directory: p2pctl fetch j /a/$(id)", []),
+        ("it lost work. To get the earlier files: p2pctl fetch --attempt 1 j.0", ["p2pctl fetch --attempt 1 j.0"]),
+    ],
+)
+def test_warning_offers_no_text_of_the_job_as_a_command(tab: Watched, message: str, offered: list[str]) -> None:
+    shown = """async (message) => {
+      const line = (await import("/dashboard/warnings.js")).warningLine({ code: "other", message });
+      return [line.textContent, [...line.querySelectorAll("button")].map((one) => one.textContent)];
+    }"""
+    assert tab.page.evaluate(shown, message) == [f"Warning: {message}", offered]
+
+
 def test_section_mentions_the_age_of_its_data_only_when_it_is_stale(tab: Watched) -> None:
     shown = """async (age) => {
       const { source } = await import("/dashboard/source.js");

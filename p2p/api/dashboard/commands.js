@@ -12,10 +12,10 @@ export function parts(text) {
 }
 
 /** Converts a text to DOM nodes, with its commands as buttons. */
-export function withCommands(text) {
+export function withCommands(text, commands = COMMAND) {
   const nodes = [];
   let from = 0;
-  for (const { 0: command, index } of text.matchAll(COMMAND)) {
+  for (const { 0: command, index } of text.matchAll(commands)) {
     nodes.push(text.slice(from, index), h("button", { type: "button", class: "command", title: "Copy", onclick: () => copy(command) }, command));
     from = index + command.length;
   }

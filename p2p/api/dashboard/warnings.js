@@ -16,6 +16,9 @@ const KINDS = [
   [/^/, "warning"],
 ];
 
+// A warning quotes the names of files, which the job has chosen. Only a command of plain words that ends the message is offered for copying.
+const OWN_COMMAND = /(?<=: |\bwith )p2pctl [\w ./-]*\w$/g;
+
 const kindOf = ({ code }) => KINDS.findIndex(([codes]) => codes.test(code));
 
 /** A job's warnings as [{code, message}], the most serious first. A leader of an earlier release sends no codes. */
@@ -41,5 +44,5 @@ export function statePill(job, warnings) {
 
 export function warningLine(warning) {
   const advice = KINDS[kindOf(warning)][2];
-  return h("p", {}, h("strong", {}, "Warning: "), withCommands(warning.message), advice && `${warning.message.endsWith(".") ? "" : "."} ${advice}`);
+  return h("p", {}, h("strong", {}, "Warning: "), withCommands(warning.message, OWN_COMMAND), advice && `${warning.message.endsWith(".") ? "" : "."} ${advice}`);
 }
