@@ -236,6 +236,16 @@ def test_stream_event_parsing(says: Says) -> None:
             {"alert": "node_dead:n2", "message": "node n2 is dead", "since": 10, "at": 70},
             "Resolved: the alert node_dead:n2 has ended, after 1 min.",
         ),
+        (
+            "WORK_FAILED",
+            {"job": "j", "error": "exit code 1: Boom (exit code 1 is one of no_retry_exit_codes)"},
+            "Job j failed: exit code 1: Boom.",
+        ),
+        (
+            "WORK_FAILED",
+            {"job": "j", "error": "worker n2 stopped renewing its lease"},
+            "Job j failed: its node n2 stopped responding.",
+        ),
         ("NODE_OF_A_LATER_RELEASE", {"node": "n2", "field": 1}, "n2 node of a later release."),
     ],
 )

@@ -102,8 +102,13 @@ export function ending(error) {
 /** An error as one line. Its cause is the last line, except after a failed setup, which `reason` tells. */
 export function inBrief(error, reason) {
   if (isSetup(reason)) return error.split("\n")[0];
-  const { how, rest } = ending(error);
+  const { how, rest } = ending(reworded(error));
   return [how, rest.trimEnd().split("\n").at(-1).trim()].filter(Boolean).join(": … ");
+}
+
+/** An error without two phrases that the queue stores. Events have them, and so do the records of an earlier release. */
+function reworded(error) {
+  return error.replace(/ \(exit code -?\d+ is one of no_retry_exit_codes\)$/, "").replace(/^worker (\S+) stopped renewing its lease/, "its node $1 stopped responding");
 }
 
 export function isSetup(reason) {
@@ -113,7 +118,7 @@ export function isSetup(reason) {
 /** A job's error without its warnings. A leader of an earlier release sends no `failure`. */
 export function failureOf(job) {
   if ("failure" in job) return [job.failure ?? "", ...job.not_retried.slice(-1).map(({ message }) => ` (${message})`)].join("");
-  return (job.warnings ?? []).reduceRight((text, warning) => text.replace(`; ${warning}`, "").replace(warning, ""), job.error ?? "");
+  return reworded((job.warnings ?? []).reduceRight((text, warning) => text.replace(`; ${warning}`, "").replace(warning, ""), job.error ?? ""));
 }
 
 /** A job's `failureOf` on one line. */
