@@ -173,6 +173,7 @@ def test_member_starts_at_their_jobs_and_can_change_only_those(watch: Watch, gua
     expect(page.locator("#toasts")).to_contain_text("Not allowed: this needs the role member")
     expect(page.locator("#token")).to_have_text("ann · viewer")
     expect(cancel).to_be_disabled()
+    expect(watched.go("#/").get_by_role("region", name="Waiting")).to_contain_text("not-hers")  # viewers submit nothing
 
     assert guarded.request("DELETE", "/users/ann/tokens")[0] == 200
     expect(dialog).to_contain_text("the token was revoked")

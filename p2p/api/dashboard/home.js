@@ -77,7 +77,8 @@ export function mount(root, { query }) {
   function update() {
     problem.update();
     if (!state.me) return;
-    const user = state.me.via === "token" ? state.me.user : null; // otherwise the node does not know who this is
+    // Only a token tells who this is, and a viewer submits nothing.
+    const user = state.me.via === "token" && state.me.role !== "viewer" ? state.me.user : null;
     const wanted = isEveryone ? null : user;
     say(title, wanted ? "My trainings" : "Trainings");
     other.hidden = !user;
