@@ -75,6 +75,7 @@ def test_first_page_of_a_thousand_running_jobs_makes_few_requests(tab: Watched, 
     expect(running.get_by_role("listitem").first).to_contain_text(re.compile("run 40.*did not resume.*in any words"))
     expect(running.get_by_role("link", name="12 are shown. See all")).to_be_visible()
     expect(page.locator("main")).to_contain_text("50 or more running")
+    expect(running).to_contain_text("Only the newest 50 are checked for warnings")
     assert len(asked) == 12
 
     jobs.clear()

@@ -105,7 +105,8 @@ export function mount(root, { query }) {
 function section({ title, state: only }, more) {
   const rows = h("ul", { class: "card flush trainings" });
   const all = h("a", { class: "push" });
-  const node = h("section", { class: "part-of-home", "aria-label": title, hidden: true }, h("div", { class: "row" }, h("h2", {}, title), all), rows);
+  const limit = h("span", { class: "dim" });
+  const node = h("section", { class: "part-of-home", "aria-label": title, hidden: true }, h("div", { class: "row" }, h("h2", {}, title), limit, all), rows);
   const show = list(rows, ([job]) => job.id, trainingRow);
   return {
     node,
@@ -113,6 +114,7 @@ function section({ title, state: only }, more) {
       node.hidden = !shown.length;
       const hasUsers = new Set(shown.map((job) => job.user)).size > 1;
       show(shown.map((job) => [job, more.of(job), hasUsers]));
+      say(limit, isCut && only === "running" ? `Only the newest ${jobs.length} are checked for warnings.` : "");
       all.hidden = !isCut && shown.length === jobs.length;
       if (changed(all, shown.length, owner)) say(all, `${shown.length} are shown. See all`).href = `#/${owner ? "mine" : "jobs"}${only ? `?state=${only}` : ""}`;
     },
