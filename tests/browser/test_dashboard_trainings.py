@@ -9,7 +9,7 @@ from urllib.parse import parse_qs, urlsplit
 
 from playwright.sync_api import Route, expect
 
-from tests.browser.conftest import Watched, later, turn_to
+from tests.browser.conftest import Watched, later, quiet, turn_to
 from tests.support.cli import p2pctl
 from tests.support.nodes import NodeProcess
 
@@ -82,6 +82,24 @@ def test_first_page_of_a_thousand_running_jobs_makes_few_requests(tab: Watched, 
     page.route("**/job_list?*", lambda route: route.fulfill(json={"jobs": [], "cursor": None}))
     later(tab, 60)
     expect(page.locator(".empty")).to_contain_text(re.compile("No jobs yet.*p2pctl run"))
+
+
+def test_failed_array_shows_the_cause_and_next_step_of_its_latest_retry(
+    tab: Watched, node: NodeProcess, tmp_path: Path
+) -> None:
+    code = tmp_path / "code"
+    code.write_text("3")
+    array = node.submit(command=["sh", "-c", f"exit $(cat {code})"], name="retried", array=1, max_attempts=1)
+    node.wait_for(array, "failed")
+    row = tab.go("#/").get_by_role("listitem").filter(has_text="retried")
+    expect(row).to_contain_text("run 1: exit code 3")
+    quiet(tab)
+    code.write_text("139")
+    node.request("POST", "/work_queue/retry_failed", {"array": array})
+    node.wait_for(array, "failed")
+    tab.ask_again()
+    expect(row).to_contain_text("run 1: exit code 139")
+    expect(row).to_contain_text("PYTHONFAULTHANDLER")
 
 
 def test_no_list_shows_a_job_with_a_warning_as_green(tab: Watched, node: NodeProcess) -> None:

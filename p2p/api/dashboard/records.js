@@ -19,7 +19,8 @@ export async function recordOf(id, signal) {
 /** `look(jobs)` calls `load(job)` for new jobs and changed states, and `every` so many milliseconds for unfinished ones. `of(job)` has the result. */
 export function details({ load, every, onchange, signal }) {
   const known = new Map(); // {stamp, due, asked, value} by id
-  const stampOf = (job) => `${job.state} ${job.attempt}`;
+  // An array has no attempt, but may be retried.
+  const stampOf = (job) => `${job.state} ${job.attempt} ${job.finished_at}`;
   let wanted = [];
   let busy = false;
 

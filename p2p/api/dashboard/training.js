@@ -51,7 +51,7 @@ export function trainingRow() {
       if (far) bar.update(far.parts, job.counts);
       const failure = job.counts && member?.state === "failed" && `run ${member.array.index}: ${causeOf(member)}`;
       say(words, middle([newsOf(job), failure].filter(Boolean).join("; "), 400)).classList.toggle("trouble", job.state === "failed");
-      say(next, job.next_step);
+      say(next, (member ?? job).next_step);
       if (changed(curve, chart)) drawCurve(chart);
       const atRisk = job.state === "running" && (member ?? job).at_risk;
       if (changed(risk, atRisk)) place(risk, atRisk ? [h("span", { class: "dim", title: "What losing its machine would cost now" }, member ? `At risk in run ${member.array.index}` : "At risk"), h("span", {}, atRisk.says)] : []);
