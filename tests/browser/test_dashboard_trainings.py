@@ -152,3 +152,10 @@ def test_first_screen_of_a_job_has_what_it_wrote_and_tabs_have_the_rest(
     expect(log).to_contain_text("300")  # it arrives while it is hidden
     turn_to(page, "Overview")
     page.wait_for_function("log => log.scrollHeight - log.scrollTop - log.clientHeight < 2", arg=log.element_handle())
+
+
+def test_page_of_a_job_with_a_final_exit_code_names_it_once(tab: Watched, node: NodeProcess) -> None:
+    job = node.submit(command=["sh", "-c", "exit 7"], no_retry_exit_codes=[7])
+    node.wait_for(job, "failed")
+    error = tab.go(f"#/jobs/{job}").get_by_role("region", name="Error")
+    expect(error).to_have_text(re.compile(r"^exit code 7 \([^()]+\)$"))

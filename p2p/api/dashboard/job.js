@@ -21,6 +21,8 @@ import { whereAndWhen } from "./training.js";
 import { lookOf, statePill, warningLine, warningsOf } from "./warnings.js";
 
 const EVERY_MS = 2_000;
+// Reasons that add nothing to the error.
+const TOLD_BY_ERROR = /^(retry: )?(exit|lease_lapsed)\b/;
 const TABS = { overview: "Overview", log: "Log", files: "All files", attempts: "Attempts", processes: "Processes", details: "Details" };
 
 export function mount(root, { id }) {
@@ -120,7 +122,7 @@ function heading(id, actions) {
     next.hidden = !job.next_step;
     if (error.hidden || !changed(words, failure, job.reason)) return;
     const { how, rest } = ending(failure);
-    const of = job.reason && !isSetup(job.reason) && !failure.includes(job.reason) ? job.reason : "";
+    const of = job.reason && !isSetup(job.reason) && !TOLD_BY_ERROR.test(job.reason) && !failure.includes(job.reason) ? job.reason : "";
     say(cause, [how, inWords(of)].filter(Boolean).join(" · "));
     cause.hidden = !cause.textContent;
     say(words, rest);
