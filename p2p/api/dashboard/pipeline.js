@@ -46,7 +46,7 @@ export function pipelineOf(id, signal) {
     say(omitted, [graph.omitted ? `The graph is limited to ${graph.steps.length} steps. At least ${plural(graph.omitted, "more step is", "more steps are")} connected to those marked +.` : "", graph.searched_all ? "" : "The newest jobs have not been searched for later steps."].join(" ").trim());
     omitted.hidden = !omitted.textContent;
     if (!isCentred) frame.scrollTo(corners.get(graph.id).x + (size.width - frame.clientWidth) / 2, corners.get(graph.id).y + (size.height - frame.clientHeight) / 2);
-    isCentred = frame.checkVisibility();
+    isCentred = frame.clientWidth > 0;
     warned.look(graph.steps);
   }
 
