@@ -11,13 +11,13 @@ _RETRY = "to run it again, with the files of its last snapshot if it has one: p2
 _KILLED = "check dmesg on {node}: the usual sender is the kernel, when memory runs out (--memory reserves more)"
 _CRASHED = "to see where a Python program crashes, run it again with --env PYTHONFAULTHANDLER=1"
 _NO_PROGRAM = "check the program's name, or install it with the job's packages or --setup"
-_NO_MODULE = "check the module's name, or add its package to the job's requirements (--environment FILE)"
+_NO_MODULE = "check the module's name, or list its package in the project's requirements.txt or pyproject.toml"
 _BY_CAUSE = {
     "timeout": "run it again with a longer --time-limit",
     "memory_limit": "run it again with a larger --memory",
     "out_of_memory": "request what it needs with --memory, so that it gets a node with enough",
     "cuda_oom": "use a smaller batch, or request a larger GPU with --gpu-memory",
-    "setup_failed": "correct the job's requirements or --setup, and run it again; the full output: p2pctl logs {job}",
+    "setup_failed": "correct the job's packages or setup, and run it again; the full output: p2pctl logs {job}",
     "image_missing": "check the image's name, and that its registry lets the nodes pull it",
     "secret_missing": "check the secret's name with p2pctl jobs secrets list",
     causes.HUNG: "to see where it hung: p2pctl logs {job} --stack",

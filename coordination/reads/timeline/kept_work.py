@@ -17,7 +17,7 @@ FIRST_NOTE_MS = 10_000  # an attempt without a note by then runs on an older rel
 EXPECTED = "assumed to resume from the last snapshot, which is not confirmed yet"
 UNSEEN = "not seen to read a checkpoint, so it is unknown whether earlier work was repeated"
 ELSEWHERE = "may have resumed from files outside the job's outputs, so it is unknown whether earlier work was repeated"
-NOTHING = "got no checkpoint, so all earlier work counts as repeated, which is too much if the program saves elsewhere"
+NOTHING = "got no checkpoint that the node recognized, so all earlier work counts as repeated, perhaps wrongly"
 RESTARTED = "did not resume, so all earlier work counts as repeated"
 UNRECORDED = "no record of resuming, so it is unknown whether earlier work was repeated"
 

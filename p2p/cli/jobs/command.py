@@ -344,6 +344,8 @@ def _for_each(call: Call, ids: list[str], verb: str, body: JsonObject) -> Answer
             if done:
                 error.sentence += f"; already done: {', '.join(one['id'] for one in done)}"
             raise
+    if verb == "retry" and any(record.get("working_dir") for record in done):
+        say("a retry uses the files that were uploaded at first; to include later edits, run or submit the job again")
     data: Any = {"jobs": done}
     numbered = numbering(client.get, *done)
     return Answer(data, [plain(numbered(_state(record))) for record in done])

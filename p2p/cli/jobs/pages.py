@@ -116,7 +116,7 @@ class AsTable:
         if not self._shown:
             terminal.show(["there are no such jobs"])
         elif more:
-            terminal.show([f"these are the first {self._shown}; there are more: --limit N"])
+            terminal.show([f"the list stops after {self._shown}; for more, use --limit N"])
         if self._has_arrays and terminal.is_terminal(sys.stdout):
             terminal.show(["to list the runs of a row with a bar: p2pctl jobs --array ID"])
 

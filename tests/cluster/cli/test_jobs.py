@@ -561,7 +561,7 @@ def test_jobs_are_listed_page_by_page_and_not_truncated_in_a_pipe(
     assert all(f"  echo {long}  " in line for line in lines[1:])
     lines = p2pctl("jobs", "--group", "pages", "--limit", 5, via=idle_node).out.splitlines()
     assert len(lines) == 7
-    assert lines[-1] == "these are the first 5; there are more: --limit N"
+    assert lines[-1] == "the list stops after 5; for more, use --limit N"
     told = p2pctl("jobs", "--group", "pages", "--limit", 21, "--json", via=idle_node).json
     assert (len(told["jobs"]), told["more"]) == (21, True)
     assert p2pctl("jobs", "--state", "failed", "--group", "pages", via=idle_node).out == "there are no such jobs\n"

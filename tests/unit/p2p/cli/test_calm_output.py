@@ -169,3 +169,11 @@ def test_file_job_that_starts_without_its_script_is_explained(
         (path := tmp_path / "job.yaml").write_text(f"command: [python, train.py]\n{more}")
         jobs_file.read(path)
         assert ("empty folder, without train.py" in capsys.readouterr().err) == is_noted
+
+
+@pytest.mark.parametrize("upload", ["65d03614", None])
+def test_retry_says_that_it_leaves_out_later_edits(monkeypatch, capsys, upload) -> None:
+    monkeypatch.setattr(job_commands, "full_ids", lambda client, ids, **_: ids)
+    monkeypatch.setattr(Client, "post_once", lambda *_: JOB | {"state": "pending", "working_dir": upload})
+    job_commands._for_each(Call(url="127.0.0.1:1"), [ID, OTHER], "retry", {})
+    assert capsys.readouterr().err.count("later edits") == bool(upload)
