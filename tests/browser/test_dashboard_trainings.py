@@ -159,3 +159,13 @@ def test_page_of_a_job_with_a_final_exit_code_names_it_once(tab: Watched, node: 
     node.wait_for(job, "failed")
     error = tab.go(f"#/jobs/{job}").get_by_role("region", name="Error")
     expect(error).to_have_text(re.compile(r"^exit code 7 \([^()]+\)$"))
+
+
+def test_page_of_a_failed_job_leads_with_the_cause(tab: Watched, node: NodeProcess) -> None:
+    job = node.submit(command=["python3", "-c", "int('x')"], max_attempts=1)
+    node.wait_for(job, "failed")
+    error = tab.go(f"#/jobs/{job}").get_by_role("region", name="Error")
+    expect(error.locator("strong")).to_contain_text("exit code 1: ValueError: invalid literal")
+    expect(error.get_by_text("Traceback")).to_be_hidden()
+    error.get_by_text("Full error").click()
+    expect(error.get_by_text("Traceback")).to_be_visible()

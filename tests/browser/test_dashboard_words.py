@@ -117,7 +117,8 @@ def test_command_is_shell_quoted(says: Says) -> None:
 def test_error_is_shortened_to_its_last_line(says: Says) -> None:
     brief = {
         "exit code 3": "exit code 3",
-        "exit code 1: Traceback:\n  a\nValueError: no\n": "exit code 1: … ValueError: no",
+        "exit code 1: Traceback:\n  a\nValueError: no\n": "exit code 1: ValueError: no",
+        "killed by SIGKILL: step 3\nkilled by SIGKILL, whose sender": "killed by SIGKILL, whose sender",
         "a line\nand another": "and another",
     }
     assert says("format.js", "inBrief", *brief) == [*brief.values()]

@@ -99,11 +99,12 @@ export function ending(error) {
   return error.includes("\n") ? { how: "", rest: error } : { how: error, rest: "" };
 }
 
-/** An error as one line. Its cause is the last line, except after a failed setup, which `reason` tells. */
+/** An error as one line. Its cause is the last line, or the first sentence after a failed setup, which `reason` tells. */
 export function inBrief(error, reason) {
-  if (isSetup(reason)) return error.split("\n")[0];
+  if (isSetup(reason)) return error.split(/\n|\. /)[0];
   const { how, rest } = ending(reworded(error));
-  return [how, rest.trimEnd().split("\n").at(-1).trim()].filter(Boolean).join(": … ");
+  const line = rest.trimEnd().split("\n").at(-1).trim();
+  return line.startsWith(how) ? line : [how, line].filter(Boolean).join(": ");
 }
 
 /** An error without two phrases that the queue stores. Events have them, and so do the records of an earlier release. */
@@ -121,9 +122,9 @@ export function failureOf(job) {
   return reworded((job.warnings ?? []).reduceRight((text, warning) => text.replace(`; ${warning}`, "").replace(warning, ""), job.error ?? ""));
 }
 
-/** A job's `failureOf` on one line. */
+/** A job's error on one line, without the reason for not retrying. */
 export function causeOf(job) {
-  return inBrief(failureOf(job), job.reason);
+  return inBrief(job.failure ?? failureOf(job), job.reason);
 }
 
 /** The readable form of a machine-readable reason. */

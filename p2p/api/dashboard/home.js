@@ -2,8 +2,7 @@
 
 import { headline } from "./alerts.js";
 import { changed, h, list, place, say } from "./dom.js";
-import { ago, count, middle } from "./format.js";
-import { nameOf } from "./progress.js";
+import { ago, count } from "./format.js";
 import { details, isOver } from "./records.js";
 import { answered, source } from "./source.js";
 import { now, state } from "./store.js";
@@ -68,7 +67,7 @@ export function mount(root, { query }) {
     say(sums, [many(running, "running"), many(waiting, "waiting")].filter(Boolean).join(" · "));
     // The finished jobs may be far down the page.
     failure.hidden = !failed.length;
-    if (failed.length) say(failure, `${middle(nameOf(failed[0]) || `Job ${failed[0].number}`, 40)}${failed.length > 1 ? ` and ${failed.length - 1} more` : ""} failed ${ago(failed[0].finished_at, now())}`).href = `#/jobs/${encodeURIComponent(failed[0].id)}`;
+    if (failed.length) say(failure, `Job ${failed[0].number} failed ${ago(failed[0].finished_at, now())}${failed.length > 1 ? `, and ${failed.length - 1} before it` : ""}`).href = `#/jobs/${encodeURIComponent(failed[0].id)}`;
     say(nothing, ended.jobs.length ? "Nothing is running" : owner ? "You have no jobs yet" : "No jobs yet");
     empty.hidden = running.jobs.length + waiting.jobs.length > 0;
     more.look(shown.flat());

@@ -6,7 +6,7 @@ import { curvesOf } from "./curves.js";
 import { doing } from "./doing.js";
 import { changed, h, place, say } from "./dom.js";
 import { facts } from "./facts.js";
-import { copyOf, ending, failureOf, inWords, isSetup } from "./format.js";
+import { copyOf, failureOf, inBrief, inWords, isSetup } from "./format.js";
 import { logCard } from "./logs.js";
 import { arrayOf, componentsOf, gangOf } from "./members.js";
 import { orders } from "./orders.js";
@@ -107,27 +107,27 @@ function heading(id, actions) {
   const bar = farBar();
   const why = h("p", { class: "note" }, "Loading the job…");
   const cause = h("strong");
-  const words = h("pre", { tabindex: "0", role: "region", "aria-label": "Last output" });
+  const words = h("pre", { tabindex: "0", role: "region", "aria-label": "Output" });
+  const whole = h("details", { class: "past" }, h("summary", {}, "Full error"), words);
   const next = h("p");
-  const error = h("div", { class: "note bad", role: "region", "aria-label": "Error", hidden: true }, cause, words, next);
+  const error = h("div", { class: "note bad", role: "region", "aria-label": "Error", hidden: true }, cause, next);
   const warnings = h("div", { class: "note warn", role: "region", "aria-label": "Warnings", tabindex: "0", hidden: true });
   const note = (text) => (say(why, text).hidden = !text);
   bar.node.classList.add("gone");
 
-  /** Shows how the job failed, and the last lines of its error. */
+  /** Shows why the job failed, and offers the rest of its error. */
   function drawError(job) {
     const failure = failureOf(job);
     error.hidden = !failure;
     if (changed(next, job.next_step)) next.replaceChildren(...withCommands(job.next_step ?? ""));
     next.hidden = !job.next_step;
     if (error.hidden || !changed(words, failure, job.reason)) return;
-    const { how, rest } = ending(failure);
+    const brief = inBrief(failure, job.reason);
     const of = job.reason && !isSetup(job.reason) && !TOLD_BY_ERROR.test(job.reason) && !failure.includes(job.reason) ? job.reason : "";
-    say(cause, [how, inWords(of)].filter(Boolean).join(" · "));
-    cause.hidden = !cause.textContent;
-    say(words, rest);
-    words.hidden = !rest;
-    words.scrollTop = isSetup(job.reason) ? 0 : words.scrollHeight;
+    say(cause, [brief, inWords(of)].filter(Boolean).join(" · "));
+    say(words, failure);
+    if (brief === failure) whole.remove();
+    else error.append(whole);
   }
 
   return {
