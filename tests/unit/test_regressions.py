@@ -9,7 +9,7 @@ from tests.support.sources.ci_tests import runs_in_ci
 from tests.tools.planting import exam
 from tests.tools.regressions import FAULTS
 
-pytestmark = pytest.mark.campaign("faults")  # so that a refactoring need not update the list at once
+pytestmark = pytest.mark.campaign("faults")  # so that a refactoring need not update the list
 
 HOW_TO_FIX = (
     "update tests/tools/regressions.py, and check that `python -m tests.tools.regressions` still detects the fault"
