@@ -38,7 +38,7 @@ const SENTENCES = {
   DAEMON_FAILED: [({ daemon }) => `The background task ${daemon} keeps crashing, and was stopped`],
   ALERT_RAISED: [({ message, alert }) => `Alert: ${parts(message || alert)[0]}`],
   // Its message describes the problem, which is over.
-  ALERT_CLEARED: [({ alert, at, since }) => `Resolved: the alert ${alert} has ended${since ? `, after ${duration(at - since)}` : ""}`],
+  ALERT_CLEARED: [({ alert, at, since }) => `Resolved: the alert ${alert} has ended` + (since ? `, after ${duration(at - since)}` : "")],
   LOST: [({ events }) => `${events} events were dropped because this connection was too slow`],
 };
 
