@@ -64,13 +64,12 @@ async def test_new_node_is_reached_through_the_anchors_that_it_will_choose(known
 
 async def test_request_waits_for_the_first_tunnel_of_a_new_node(known, world: World):
     world.near.is_opening = known.cluster.tunnel.is_opening
-    world.far.hold(())
-    world.hidden.transport._dialers[ANCHOR, tunnel.CHANNEL].wanted_at = float("-inf")  # or it would dial again
-    world.hidden.transport.newest(ANCHOR, tunnel.CHANNEL).sever()
-    await persist(lambda: None, lambda: not world.near.reaches(HIDDEN))
-    asking = asyncio.create_task(world.body("/first"))
-    await asyncio.sleep(0)
-    world.far.hold({ANCHOR})
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(world.hidden.transport, "_resolve", lambda node: None)  # it cannot dial again yet
+        world.hidden.transport.newest(ANCHOR, tunnel.CHANNEL).sever()
+        await persist(lambda: None, lambda: not world.near.reaches(HIDDEN))
+        asking = asyncio.create_task(world.body("/first"))
+        await asyncio.sleep(0)
     assert await asking == b"answer to /first"
 
 
