@@ -81,7 +81,8 @@ def test_job_links_files_between_folders_unless_its_node_reports_otherwise(site:
     options = ("--image", site.image) * (place == "image")
     script = "cd $P2P_JOB_DIR; mkdir a b; touch a/file; ln a/file b/file"
     said = site.p2pctl("submit", "--wait", "--max-attempts", "1", "--no-cwd", *options, "--", "sh", "-ec", script)
-    is_reported = "cannot rename files between folders" in " ".join(site.p2pctl("cluster", "doctor").out.split())
+    report = " ".join(site.p2pctl("cluster", "doctor").out.split())
+    is_reported = "in Docker or Podman, members' jobs cannot rename files between folders" in report
     assert (said.code != 0) == (is_reported and place == "image"), said.err
 
 
