@@ -118,7 +118,7 @@ class LateBytecode:
     async def _make(self, getting: _Getting, job: LocalJob, prepared: Prepared) -> Cached:
         getting.on_wait("compiling")
         await asyncio.sleep(DELAY_SECONDS)
-        folder = self._folder / secrets.token_hex(6)
+        folder = self._folder / f"pyc-{secrets.token_hex(4)}"  # tells it apart from the folders of builds
         self._busy.add(folder.name)
         try:
             scratch = Scratch(job, folder)

@@ -73,7 +73,7 @@ def test_concurrent_uv_runs_download_each_package_once(node: NodeProcess, projec
         node.wait_for(job, "completed")
         assert output(node, job) == "tiny_model tiny_data 7\n"
     assert index.downloads() == {"tiny_model-1.0-py3-none-any.whl": 1, "tiny_data-1.0-py3-none-any.whl": 1}
-    assert len(list(node.data.glob("setup/*/log"))) == 1, "the environment was built once"
+    assert len(list(node.data.glob("setup/[0-9a-f]*/log"))) == 1, "the environment was built once"
 
 
 def test_setup_runs_once_and_its_jobs_get_its_files(node: NodeProcess, project: Path) -> None:

@@ -73,7 +73,7 @@ class Node:
 
     @property
     def builds(self):
-        return len(list(self.folder.glob("setup/*/log")))
+        return len(list(self.folder.glob("setup/[0-9a-f]*/log")))  # without that of the background compiler
 
 
 @pytest.fixture
