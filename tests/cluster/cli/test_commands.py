@@ -78,8 +78,13 @@ def test_status_lists_every_node(three: ClusterProcesses) -> None:
     assert (rows["n4"]["role"], rows["n4"]["lag"]) == ("worker", None)
     assert all(rows[name]["lag"] is not None for name in ("n1", "n2", "n3"))
     assert told["leader"] == three.leader().node_id
-    lines = p2pctl("status", via=three["n4"]).out.splitlines()
-    assert len(lines) == 7
+
+    def without_warnings() -> list[str] | None:
+        """A voter that is new, or has stalled, adds a warning until it has caught up."""
+        lines = p2pctl("status", via=three["n4"]).out.splitlines()
+        return lines if len(lines) == 7 else None
+
+    lines = wait_until(without_warnings)
     assert lines[-2].startswith(f"{told['leader']} leads term ")
     assert lines[-1].startswith("queue: 0 in progress, ")
 
