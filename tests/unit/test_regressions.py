@@ -11,6 +11,7 @@ from tests.tools.regressions import FAULTS
 
 pytestmark = pytest.mark.campaign("faults")  # so that a refactoring need not update the list
 
+BATCH = 25  # so that neither a run without faults nor a test comes near its time limit
 HOW_TO_FIX = (
     "update tests/tools/regressions.py, and check that `python -m tests.tools.regressions` still detects the fault"
 )
@@ -25,5 +26,7 @@ def test_fault_still_applies_and_its_test_exists(name: str) -> None:
     assert runs_in_ci(fault.test), f"{fault.test} detected this fault, and CI does not run it: {HOW_TO_FIX}"
 
 
-def test_all_of_them_are_found() -> None:
-    assert [(one.name, one.why) for one in exam(list(FAULTS), jobs=2) if not one.found] == []
+@pytest.mark.parametrize("first", range(0, len(FAULTS), BATCH))
+def test_all_of_them_are_found(first: int) -> None:
+    names = list(FAULTS)[first : first + BATCH]
+    assert [(one.name, one.why) for one in exam(names, jobs=2) if not one.found] == []
