@@ -81,11 +81,11 @@ def test_a_gang_with_sharded_checkpoints_loses_a_host_and_resumes_from_one_save(
     saves, files = training.SAVES_AT_FIRST, {"train.py": SOURCES["with_fsdp.py"]}
     training.slow_down(lab)
     submit = f"p2pctl submit --working-dir . --output out --nodes 2 --torchrun -- {torch_python} train.py {saves}"
-    run = training.Job(lab, training.new_project(lab.laptop, "gang", files), submit)
+    run = training.Job(lab, training.new_project(lab.laptop, "sharded", files), submit)
     first, second = (lab[member["worker"]] for member in lab.wait_for(run.id, "running")["members"])
     (spare,) = (host for host in lab.hosts.values() if host not in (first, second))
     torchrun = f"{torch_python} -m torch.distributed.run --nproc-per-node 2 --master-addr 127.0.0.1"
-    training.undisturbed(lab, "gang", files, f"{torchrun} train.py {saves}")
+    training.undisturbed(lab, "sharded", files, f"{torchrun} train.py {saves}")
     eventually(lambda: (run.record()["snapshot"] or {}).get("files", 0) >= 3)  # two shards and their metadata
 
     lab.use(spare)
@@ -95,4 +95,4 @@ def test_a_gang_with_sharded_checkpoints_loses_a_host_and_resumes_from_one_save(
 
     fetched, last = run.finish(), f"out/{saves * STEPS_PER_SAVE}"
     assert {file.name for file in fetched.path(last).iterdir()} == {".metadata", "__0_0.distcp", "__1_0.distcp"}
-    fetched.run(f"{torch_python} -c {shlex.quote(COMPARE)} {last} ~/undisturbed-gang/{last}")
+    fetched.run(f"{torch_python} -c {shlex.quote(COMPARE)} {last} ~/undisturbed-sharded/{last}")
