@@ -2287,7 +2287,7 @@ FAULTS: dict[str, Fault] = {
     "a prefetch continues after its hint is withdrawn": Fault(
         "d1829007",
         "p2p/worker/agent/prefetch.py",
-        "self.files.fetches.end_unwanted(root)",
+        "await cancel_all([task])",
         "pass",
         "tests/unit/p2p/worker/agent/test_prefetch.py::test_download_stops_when_the_hint_is_withdrawn",
     ),
