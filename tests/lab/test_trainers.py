@@ -98,6 +98,7 @@ def released(lab, name, program):
 @pytest.mark.parametrize("program", programs.PUBLIC, ids=lambda program: program.name)
 def test_new_job_resumes_with_the_suggested_option(lab, program):
     """A trainer that resumes without an option gets no warning, and so no advice."""
+    lab.revive()  # `runs` leaves a host off until the end of this file
     if (bare := with_option(program, "")) != program:
         with released(lab, "bare", bare) as run:
             assert run.wait_for_step(lab["box-2"]) == 0
