@@ -9,7 +9,7 @@ import pytest
 from tests.lab import packages
 from tests.lab.lab import Lab
 from tests.lab.machine import Folder
-from tests.support.platforms.builds import FIRST_RELEASE, LATEST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, unpack
+from tests.support.platforms.builds import FIRST_RELEASE, RELEASES, SECOND_RELEASE, unpack
 from tests.support.sources.documents import Page
 
 SWITCH = "p2pctl fleet down --keep-jobs && p2pctl fleet up"
@@ -20,7 +20,7 @@ print(queue.get_job(queue.add_job(command=["true"]))["command"])
 """
 
 
-@pytest.mark.parametrize("release", [THIRD_RELEASE, LATEST_RELEASE])
+@pytest.mark.parametrize("release", RELEASES[2:])
 def test_recent_release_is_upgraded_node_by_node_and_keeps_its_job_files_and_client(tmp_path, release):
     source = unpack(release, tmp_path / "source")
     with Lab(preinstalled=True) as lab:

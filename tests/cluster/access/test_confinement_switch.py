@@ -17,7 +17,7 @@ from tests.support.cli import DONE
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 from tests.support.platforms import kernels
-from tests.support.platforms.builds import LATEST_RELEASE, THIRD_RELEASE, node_prefix
+from tests.support.platforms.builds import FOURTH_RELEASE, THIRD_RELEASE, node_prefix
 from tests.support.platforms.programs import needs
 
 TOKEN = "a-token-that-only-tests-have"
@@ -115,9 +115,9 @@ def test_way_out_raises_an_alert_and_why_names_it(tmp_path):
 
 @pytest.mark.campaign("versions")
 @pytest.mark.parametrize("kernel", [kernels.UBUNTU_22_04, kernels.UBUNTU_22_04_HWE], ids=lambda kernel: kernel.name)
-def test_sockets_stay_closed_while_the_runner_of_the_latest_release_remains(cluster, tmp_path, kernel):
+def test_sockets_stay_closed_while_the_runner_of_0_3_0_remains(cluster, tmp_path, kernel):
     needs("gcc")
-    node = cluster.make("n1", prefix=node_prefix(LATEST_RELEASE, tmp_path / "release"))
+    node = cluster.make("n1", prefix=node_prefix(FOURTH_RELEASE, tmp_path / "release"))
     node.environment = {"LD_PRELOAD": str(kernel.library(tmp_path))}
     node.start()
     member = done(node, "--json", "cluster", "users", "add", "ann").json["token"]

@@ -13,8 +13,9 @@ import pytest
 from tests.support.platforms.programs import lack
 from tests.support.repository import GIT
 
-FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE = "0afae84", "cbc1c88c", "75a3d704"
-RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, "5a01ac4f")  # CHANGELOG.md has their versions
+# CHANGELOG.md has their versions.
+FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE = "0afae84", "cbc1c88c", "75a3d704", "5a01ac4f"
+RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, "61fb0272")
 LATEST_RELEASE = RELEASES[-1]
 
 
