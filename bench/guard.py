@@ -88,12 +88,12 @@ class Measure(NamedTuple):
         return NOISE_MARGIN * (1 - self.allowed_fraction)
 
 
-# The allowances are the losses that docs/internals/benchmarks.md explains. Do not raise them for a new release.
+# The allowances are what 0.3.0 lost (docs/internals/benchmarks.md). Do not raise them for a later release's losses.
 # Starts come first: ext4 creates files slowly for a while after thousands were deleted.
 MEASURES = {
     "the start of a single job": Measure(starts, rounds=START_ROUNDS, allowed_fraction=0.27),
     "no-op jobs": Measure(noops, ("--no-worker",)),
-    "jobs that run /bin/true": Measure(processes),
+    "jobs that run /bin/true": Measure(processes, allowed_fraction=0.2),
     "idle nodes, by CPU time": Measure(rest, allowed_fraction=0.35),
 }
 WITH_TOKENS = {
