@@ -125,6 +125,7 @@ class JobSnapshots:
                 in_gang=job.nodes > 1,
                 metrics=partial(self._hooks.metrics.for_snapshot, job),
                 work=new_work.in_snapshot,
+                on_exit=new_work.close,
             )
             copies = SnapshotCopies(self._files, job, watcher, own)
             self._attempts.setdefault(job.key, _Attempt(job, watcher, copies, new_work, own))
@@ -344,6 +345,7 @@ class JobSnapshots:
             was_killed=report.exit_code is None or report.exit_code in (128 + 9, 128 + 15),  # as a shell reports it
             is_unsynced=report.reason == "machine_restarted",
             trusted_until=trusted_until(job, report),
+            is_preempted=report.reason in UNSPENT and not job.is_session,
         )
         ending = COMPLETED if completed else STOPPED if report.reason in STOPPED_FOR else FAILED
         attempt.watcher.capture.other_nodes = self._other_nodes()

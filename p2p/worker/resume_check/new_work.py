@@ -34,6 +34,7 @@ class NewWork:
         self._restored: dict[bytes, set[bytes]] = {}  # contents, by `_kind`
         self._watches: dict[bytes, int | None] = {}  # by path: the restored files that no name shows to be checkpoints
         self._first: dict[bytes, bytes] = {}  # series -> the first content that was seen
+        self._read_before_exit: set[bytes] | None = None
 
     def start_from(self, contents: Contents, is_read_by_node: Callable[[str], bool]) -> None:
         """Call this after the node's last read of the restored files. `is_read_by_node` gets a file's name. Blocks."""
@@ -48,6 +49,8 @@ class NewWork:
         self._watches = self._job.act(lambda: {path: self._events.watch(places.locate(path)) for path in watched})
 
     def _read_kinds(self) -> set[bytes]:
+        if self._read_before_exit is not None:
+            return self._read_before_exit
         self._events.collect()
         read = (path for path, watch in self._watches.items() if self._events.of(watch) is Access.READ)
         return set(map(_kind, read))
@@ -103,6 +106,8 @@ class NewWork:
         return (has_changed or self._activity.growth.is_repeated(path)) and not names.is_shard(path)
 
     def close(self) -> None:
+        """Later reads are the node's own, and do not count."""
+        self._read_before_exit = self._read_kinds()
         for watch in self._watches.values():
             self._events.forget(watch)
 

@@ -46,6 +46,8 @@ class End(NamedTuple):
     that signal while the program that it started is still saving.
 
     `trusted_until` is when its GPU was last known to work, if the GPU has failed.
+
+    The files of an attempt that `is_preempted` are not its job's result, and may have only seconds to leave the host.
     """
 
     at: float
@@ -54,6 +56,7 @@ class End(NamedTuple):
     is_unsynced: bool = False
     graceful_from: float = math.inf
     trusted_until: float = math.inf
+    is_preempted: bool = False
 
 
 class _Open(NamedTuple):

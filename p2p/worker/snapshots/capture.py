@@ -22,7 +22,7 @@ from p2p.filestore.store import Missing, Store
 from p2p.system.job_user import as_node
 from p2p.system.syscalls import copy_range
 from p2p.transfer import project_manifest
-from p2p.transfer.content import CHUNK_BYTES
+from p2p.transfer.content import CHUNK_BYTES, hash_file
 from p2p.transfer.durable import delete, write_behind
 from p2p.transfer.project_manifest import ABOVE, ProjectManifest
 from p2p.transfer.sending.scan import THREADS, scan
@@ -185,6 +185,22 @@ class Capture:
         large = ((path, entry) for path, (_, entry) in self.known.items() if entry.size >= LARGE_BYTES)
         if gone := {path for path, entry in large if not self.store.has_object(entry.object, entry.size)}:
             self.known = {path: one for path, one in self.known.items() if path not in gone}
+
+    def forget_outdated(self, listing: Listing) -> None:
+        """Reads the files that seem unchanged, because a write through a memory map may change no timestamp."""
+        reusable = (
+            (path, stamp) for path, (stamp, entry) in self.known.items() if entry.object not in self.store.loans
+        )
+        unchanged = [path for path, stamp in reusable if listing.get(path) == stamp]
+        if unchanged:
+            for path in self._places.job.act(list[bytes], filter(self._has_other_content, unchanged)):
+                self.known[path] = UNKNOWN._replace(mtime_ns=listing[path].mtime_ns), self.known[path][1]
+
+    def _has_other_content(self, path: bytes) -> bool:
+        _, entry = self.known[path]
+        with suppress(OSError), open_quietly(self._places.locate(path)) as handle:
+            return hash_file(handle) != (entry.size, entry.content)
+        return True
 
     def lend_known(self, roots: Collection[str]) -> bool:
         """Lets these trees rely on the job's files, in place of the store's copies. Returns whether there were any."""

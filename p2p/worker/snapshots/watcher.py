@@ -89,7 +89,8 @@ class Final(NamedTuple):
 
 class Watcher:
     """May be called from any thread. With `in_gang`, the first snapshot is taken even if nothing has changed.
-    `metrics` reads the metrics that belong to a listing, and `work` finds the new work among its files."""
+    `metrics` reads the metrics that belong to a listing, and `work` finds the new work among its files. `on_exit`
+    is called before the node reads files that the job has left unchanged."""
 
     def __init__(
         self,
@@ -101,8 +102,9 @@ class Watcher:
         clock: Callable[[], float] = monotonic,
         metrics: Callable[[Listing], Metrics] = lambda listing: Metrics(),
         work: Callable[[Files, Collection[bytes]], Work] = lambda files, without: Work(),
+        on_exit: Callable[[], None] = lambda: None,
     ) -> None:
-        self._metrics, self._work = metrics, work
+        self._metrics, self._work, self._on_exit = metrics, work, on_exit
         self._activity, self.capture, self._writers, self._clock = activity, capture, writers, clock
         self._lock = threading.Lock()
         self._followed, self._uploaded = activity.places.job.spec.followed, cache(capture.uploaded)
@@ -336,6 +338,9 @@ class Watcher:
                 activity.look(latest=end.at)
             drafts = set() if ending == COMPLETED else activity.drafts(end.at)
             interruption = "" if ran_to_end else activity.interruption(end, drafts)
+            self._on_exit()
+            if not end.is_preempted:
+                self.capture.forget_outdated(activity.listing)
             with self.capture.of(activity.listing) as files:
                 self.capture.link(files, lambda path: activity.log_tail(path) is not None)
                 self.capture.read(files)

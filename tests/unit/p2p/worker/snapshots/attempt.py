@@ -54,7 +54,9 @@ class Attempt:
         clocks = dict.fromkeys(("clock", "wall_clock"), lambda: self.now)
         activity = Activity(self.places, self, started=self._start, borrowed={}, is_adopted=is_adopted, **clocks)
         capture, self.new_work = Capture(self.places, self.store, lambda size: None), NewWork(self.job, activity, READS)
-        self.watcher = Watcher(activity, capture, self, clock=clocks["clock"], work=self.new_work.in_snapshot)
+        self.watcher = Watcher(
+            activity, capture, self, clock=clocks["clock"], work=self.new_work.in_snapshot, on_exit=self.new_work.close
+        )
 
     # -- as `JobWriters` -----------------------------------------------------------------------------------------------
 

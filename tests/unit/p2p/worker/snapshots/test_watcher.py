@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import itertools
 import json
+import mmap
 import os
 import pickle
 import stat
@@ -12,7 +13,7 @@ import zipfile
 
 import pytest
 
-from coordination.queue.tables.snapshots import COMPLETED
+from coordination.queue.tables.snapshots import COMPLETED, FAILED
 from p2p.transfer.tree import Entry
 from p2p.worker.snapshots import capture
 from p2p.worker.snapshots.half_saves import is_whole
@@ -401,3 +402,14 @@ def test_last_save_on_a_failed_gpu_is_kept_only_if_the_gpu_was_healthy_afterward
     assert job.snapshots[-1].period.until <= job.now, "the later saves of other members of a gang do not match it"
     assert read(job.next_attempt().out)["model.pt"] == kept
     assert final.interruption == ("" if kept == b"2" else "its GPU may have failed before it wrote 'out/model.pt'")
+
+
+@pytest.mark.parametrize("ending", [COMPLETED, FAILED])
+def test_outputs_have_a_write_that_changed_no_timestamp(job, ending):
+    job.write("table", b"step 1")
+    with (job.out / "table").open("r+b") as file, mmap.mmap(file.fileno(), 0) as table:
+        table[:] = b"step 2"  # only the first write to a page changes the file's times
+        job.run(30)
+        table[:] = b"step 3"
+    (entry,) = job.end(ending).outputs.entries
+    assert job.store.object_path(entry.object).read_bytes() == b"step 3"
