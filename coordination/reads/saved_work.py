@@ -1,6 +1,6 @@
 """A job's retry policy, and whether its newest attempt has saved new work, for `coordination.leader.retry_decision`.
 
-New work is a checkpoint in the attempt's newest snapshot (`p2p.worker.resume_check.new_work`), or a changed
+New work is a checkpoint in the attempt's newest snapshot (`p2p.worker.snapshots.new_work`), or a changed
 ``checkpoint.json``.
 """
 

@@ -28,29 +28,29 @@ from p2p.runner.client import ActivitySample, AttemptReport, RunnerBusy, RunnerC
 from p2p.runner.protocol import RunnerError
 from p2p.system.tasks import cancel_all
 from p2p.worker import folder_paths, gang_interface, image_layout
-from p2p.worker.agent import resuming
 from p2p.worker.agent.attempt_notes import AttemptNotes
 from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.capacity import CapacityReporter, Exits, Site
 from p2p.worker.agent.checkpoints import Checkpoints
 from p2p.worker.agent.confinement_watch import ConfinementWatch
-from p2p.worker.agent.dispatcher_client import NO_ANSWER, DispatcherClient
+from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.gang_ports import GangPorts
-from p2p.worker.agent.gpu_faults import GpuFaults, with_cause
 from p2p.worker.agent.heartbeats import Heartbeats
 from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.agent.job_secrets import JobSecrets
-from p2p.worker.agent.job_snapshots import TURN_SECONDS
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.outputs.undeclared import watch_unprotected
-from p2p.worker.agent.resume_reports import ResumeReports
+from p2p.worker.agent.resume_reports import ResumeReports, record_restore
 from p2p.worker.agent.route_checks import RouteChecks
 from p2p.worker.allocations import Allocations
+from p2p.worker.gpu_faults import GpuFaults, with_cause
 from p2p.worker.hooks import CannotStart
 from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.phases import UNSENT, Phase
-from p2p.worker.resume_check.checks import ResumeChecks
+from p2p.worker.snapshots.job_snapshots import TURN_SECONDS
+from p2p.worker.snapshots.resume_check.checks import ResumeChecks
 from p2p.worker.start_specs import StartSpecs, has_input_files, write_input_files
 
 log = logging.getLogger(__name__)
@@ -115,7 +115,7 @@ class WorkerPullLoop(Loop):
         self._secrets = JobSecrets(allocations.node, dispatcher, self.runner, self.until_answered)
         if files is not None:
             files.fetch_secrets = self._secrets.fetch
-            files.record_resume = lambda job: self.until_answered(lambda: resuming.record(dispatcher, job))
+            files.record_resume = lambda job: self.until_answered(lambda: record_restore(dispatcher, job))
             files.snapshots.runner_pid = lambda: self.runner.runner_pid
             files.outside.attempts = self.allocations.jobs
         self._folders = asyncio.Lock()  # one thread at a time deletes job folders

@@ -33,8 +33,8 @@ from p2p.worker.agent.inputs.hub_caches import HubCaches
 from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.agent.inputs.work_folder import WorkFolders
 from p2p.worker.agent.job_files import JobFiles
-from p2p.worker.agent.job_snapshots import JobSnapshots
 from p2p.worker.agent.logs.job_logs import JobLogs
+from p2p.worker.agent.outputs.session_files import places_of
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.agent.prefetch import Prefetcher
 from p2p.worker.agent.route_checks import RouteChecks
@@ -45,6 +45,7 @@ from p2p.worker.gpu.probe import probe
 from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.hooks import Hooks
 from p2p.worker.resources import detect
+from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from p2p.worker.start_specs import StartSpecs
 
 
@@ -180,7 +181,8 @@ def _make_job_files(node: NodeParts, allocations: Allocations, hooks: Hooks) -> 
     folders = WorkFolders(files, TreeCache(files), allocations, hooks)
     limit_bytes = settings.files.undeclared_outputs_mb << 20
     undeclared = UndeclaredFiles(node=name, limit_bytes=limit_bytes, keep_hours=work.keep_folders_hours)
-    job_files = JobFiles(files, folders, JobSnapshots(files, name, hooks), hooks, undeclared)
+    snapshots = JobSnapshots(files, name, lambda: hooks.metrics, partial(places_of, undeclared))
+    job_files = JobFiles(files, folders, snapshots, hooks, undeclared)
     node.on_stop.append(job_files.stop)
     return job_files
 

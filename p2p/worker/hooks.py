@@ -30,9 +30,7 @@ from coordination.queue.commands import SETUP_FAILED
 from coordination.reads.experiments.metrics import result_numbers
 from p2p.transfer.tree import Tree
 from p2p.worker.local_job import Key, LocalJob
-from p2p.worker.snapshots.places import Listing
-from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.watcher import Metrics
+from p2p.worker.snapshots.metrics import SnapshotMetrics
 
 
 class CannotStart(Exception):
@@ -137,23 +135,8 @@ class Collected(NamedTuple):
 NOTHING, NO_REPORTS = Collected(), Collected(may_have_reports=False)
 
 
-class MetricReader:
+class MetricReader(SnapshotMetrics):
     """Reads the metrics of attempts. All methods but `is_stored` and `forget` may block."""
-
-    def is_metric_file(self, name: str) -> bool:
-        """Whether the node itself reads files of this name."""
-        return False
-
-    def has_series(self, contents: Contents) -> bool:
-        """Whether a restored snapshot has several values of a metric."""
-        return False
-
-    def record_start(self, job: LocalJob, contents: Contents) -> None:
-        """Notes what was restored. Raises OSError."""
-
-    def for_snapshot(self, job: LocalJob, listing: Listing) -> Metrics:
-        """The values that the job had reported when its files were listed."""
-        return Metrics()
 
     def collect(
         self, ended: Sequence[tuple[LocalJob, bool]], with_outputs: Collection[Key]

@@ -333,21 +333,21 @@ FAULTS: dict[str, Fault] = {
     ),
     "a survivor downloads the files in its earlier folder": Fault(
         "46077d78",
-        "p2p/worker/agent/member_trees.py",
+        "p2p/worker/snapshots/restoring/member_trees.py",
         "if not large:",
         "if True:",
         "tests/unit/p2p/worker/agent/test_gang_restore.py::test_survivor_does_not_download_the_files_in_its_earlier_folder",
     ),
     "a restore of a rank's own files deletes the uploaded ones": Fault(
         "46077d78",
-        "p2p/worker/agent/snapshot_restore.py",
+        "p2p/worker/snapshots/restoring/snapshot_restore.py",
         "writer.of_gang = source.of_gang",
         "pass",
         "tests/unit/p2p/worker/agent/test_gang_restore.py::test_member_with_own_restore_gets_its_files_and_keeps_the_uploaded_ones",
     ),
     "a gang's restart waits for copies that nothing can use": Fault(
         "de2f3256",
-        "p2p/worker/agent/job_snapshots.py",
+        "p2p/worker/snapshots/job_snapshots.py",
         "if attempt.is_futile:",
         "if False:",
         "tests/unit/p2p/worker/agent/test_gang_restore.py::test_survivor_reports_its_result_without_copies_that_no_snapshot_can_use",
@@ -557,7 +557,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a replaced save is sent": Fault(
         "2d74abca",
-        "p2p/worker/agent/snapshot_copies.py",
+        "p2p/worker/snapshots/snapshot_copies.py",
         "for save in saves if len(saves) > 1 else ():",
         "for save in ():",
         "tests/unit/p2p/worker/snapshots/test_backlog.py::test_newest_save_goes_first_and_the_replaced_one_is_skipped",
@@ -698,14 +698,14 @@ FAULTS: dict[str, Fault] = {
     ),
     "a continued run writes into the folder of the first": Fault(
         "3c82b230",
-        "p2p/worker/agent/stored_paths.py",
+        "p2p/worker/snapshots/restoring/stored_paths.py",
         "    if manifest is None:",
         "    if True:",
         "tests/unit/p2p/worker/agent/test_same_path_of_runs.py::test_concurrent_runs_each_write_into_their_own_folder",
     ),
     "a member's upload chooses where the node mounts": Fault(
         "3c82b230",
-        "p2p/worker/agent/same_path.py",
+        "p2p/worker/snapshots/restoring/same_path.py",
         "return named == jobs or (",
         "return True or (",
         "tests/unit/p2p/worker/agent/test_same_path_of_runs.py::test_submitter_of_a_confined_job_can_name_only_a_place_for_attempts",
@@ -764,7 +764,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a declared checkpoint is no work because of its name": Fault(
         "9a14dc08",
-        "p2p/worker/resume_check/new_work.py",
+        "p2p/worker/snapshots/new_work.py",
         "is_declared = activity.places.is_for_resuming(path)",
         "is_declared = False",
         "tests/unit/p2p/worker/snapshots/test_new_work.py::test_declared_checkpoint_is_work_under_any_name",
@@ -778,7 +778,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "the suggested pattern has the first run's folder": Fault(
         "315b250b",
-        "p2p/worker/resume_check/advice.py",
+        "p2p/worker/snapshots/resume_check/advice.py",
         "if is_fixed(folder):",
         "if True:",
         "tests/unit/p2p/worker/test_resume_advice.py::test_suggestion_selects_the_newest_checkpoint_of_another_run",
@@ -1198,7 +1198,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "the restored checkpoint, written again, is new work": Fault(
         "8a74efd2",
-        "p2p/worker/resume_check/new_work.py",
+        "p2p/worker/snapshots/new_work.py",
         " and entry.content not in restored",
         "",
         "tests/unit/p2p/worker/snapshots/test_new_work.py::test_restored_checkpoint_is_no_new_work_even_if_it_is_written_again",
@@ -1578,7 +1578,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a job resumes from what it saved after its GPU had failed": Fault(
         "c754c51d",
-        "p2p/worker/agent/job_snapshots.py",
+        "p2p/worker/snapshots/job_snapshots.py",
         "trusted_until=trusted_until(job, report),",
         "",
         "tests/cluster/jobs/test_failed_gpus.py::test_job_that_crashes_before_the_next_reading_is_retried_on_another_gpu",

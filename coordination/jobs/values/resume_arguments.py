@@ -1,6 +1,6 @@
 """The syntax of `resume_with`: which of its words name a path, and which commands can take the words. Pure.
 
-The leader checks a job with these rules, and `p2p.worker.snapshots.resume_choice` looks for the paths in a snapshot.
+The leader checks a job with these rules, and `p2p.worker.snapshots.restoring` looks for the paths in a snapshot.
 """
 
 from __future__ import annotations

@@ -13,12 +13,13 @@ from coordination.leader.components.following import Source
 from p2p.features.components.followed_folder import FollowedFolder
 from p2p.filestore.node_files import NodeFiles
 from p2p.transfer.download import Unavailable
-from p2p.worker.agent import member_trees
-from p2p.worker.agent.dispatcher_client import NO_ANSWER, DispatcherClient
-from p2p.worker.agent.job_snapshots import JobSnapshots
+from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.hooks import AttemptHook
+from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.followed import Save
+from p2p.worker.snapshots.job_snapshots import JobSnapshots
+from p2p.worker.snapshots.restoring import member_trees
 from p2p.worker.snapshots.writers import JobWriters
 
 POLL_SECONDS, AGAIN_SECONDS = 1.0, 5.0  # the second after a failure

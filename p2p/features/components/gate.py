@@ -24,9 +24,9 @@ from p2p.features.components.forwards import LOOPBACK, Forward, check_free
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.linux import processes
 from p2p.system.tasks import wait_for_event
-from p2p.worker.agent.dispatcher_client import NO_ANSWER
 from p2p.worker.hooks import AttemptHook
 from p2p.worker.inspection.ports import Port, listening
+from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.phases import Phase
 

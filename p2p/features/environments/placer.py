@@ -22,8 +22,7 @@ from p2p.features.environments.result import INTERPRETER, Prepared, Result
 from p2p.filestore.store import Store
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Entry
-from p2p.worker import input_notes, overlays
-from p2p.worker.agent import mount_rules
+from p2p.worker import input_notes, mount_rules, overlays
 from p2p.worker.agent.inputs.copies import InputCopies
 from p2p.worker.agent.inputs.input_paths import make_parents, remove_conflicts
 from p2p.worker.input_notes import InputNotes

@@ -35,9 +35,9 @@ from p2p.worker.hooks import NO_REPORTS, NOTHING, AttemptHook, Collected, Metric
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.reports import progress_log, report_file
 from p2p.worker.reports.pace import Pace
+from p2p.worker.snapshots.metrics import Metrics
 from p2p.worker.snapshots.places import Listing
 from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.watcher import Metrics
 
 log = logging.getLogger(__name__)
 

@@ -20,12 +20,13 @@ from coordination.leader.attempt_notes import WorkerNote
 from coordination.queue.tables.attempt_notes import Facts, Resumed
 from p2p.runner.client import AttemptReport
 from p2p.system.job_user import acting
-from p2p.worker.agent.dispatcher_client import NO_ANSWER, DispatcherClient
+from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.allocations import Allocations
 from p2p.worker.folder_layout import CHECKPOINT_FILE
+from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.reports import progress_log, report_file
-from p2p.worker.resume_check.checks import ResumeChecks
+from p2p.worker.snapshots.resume_check.checks import ResumeChecks
 
 log = logging.getLogger(__name__)
 

@@ -28,10 +28,8 @@ from p2p.runner.client import AttemptReport, RunnerClient
 from p2p.runner.scripts import WINDOWS_LINES
 from p2p.system.job_user import acting
 from p2p.worker import failure_summary, input_notes
-from p2p.worker.agent import same_path
 from p2p.worker.agent.attempt_notes import AttemptNotes
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.agent.gpu_faults import trusted_until
 from p2p.worker.agent.job_files import JobFiles, completed, ran_to_end
 from p2p.worker.agent.job_secrets import SECRET_MISSING, mask_report_files
 from p2p.worker.agent.logs.job_logs import JobLogs, is_long
@@ -41,6 +39,7 @@ from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.allocations import Allocations
 from p2p.worker.folder_layout import CHECKPOINT_FILE
 from p2p.worker.gpu import names as gpu_names
+from p2p.worker.gpu_faults import trusted_until
 from p2p.worker.hooks import NOTHING, Collected, Hooks
 from p2p.worker.inspection import python_stack
 from p2p.worker.job_folders import note_end
@@ -48,6 +47,7 @@ from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.phases import Phase
 from p2p.worker.reports import progress_log
 from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES, MAX_RESULT_BYTES, read_end, read_json
+from p2p.worker.snapshots.restoring import same_path
 
 REPORT_BATCH = 500
 REPORT_BYTES = 4 << 20  # of results and checkpoints in one report

@@ -44,14 +44,12 @@ from coordination.reads.files.spare_snapshots import Spare
 from coordination.scheduling.fit import WHOLE, GpuOffer, Offer
 from p2p.cluster.leader_tracker import Deposed, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
-from p2p.raft.driver import Overloaded
 
 CALL_SECONDS = 3.0  # beyond what the call itself may wait
 SLOW_CALL_SECONDS = 15.0
 MAX_WAIT_SECONDS = 60.0
 PATH = "/peer/desk"
 NOT_DEPOSITED = "not_deposited"  # the only key of a response that requests deposits from an untrusted node
-NO_ANSWER = (Refused, OutcomeUnknown, Overloaded)  # what a call may raise
 
 
 P = ParamSpec("P")

@@ -14,8 +14,9 @@ from coordination.leader.leases import AttemptId, Notice
 from p2p.runner.client import ActivitySample
 from p2p.system.tasks import wait_for_event
 from p2p.worker.agent.activity import activity_of, changed_progress, gpu_use_of
-from p2p.worker.agent.dispatcher_client import NO_ANSWER, DispatcherClient
+from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.allocations import Allocations
+from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.phases import Phase
 

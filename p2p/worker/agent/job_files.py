@@ -28,7 +28,6 @@ from p2p.transfer.sending import outside_links
 from p2p.transfer.tree import BadTree
 from p2p.worker.agent import reach_checks
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
-from p2p.worker.agent.job_snapshots import STOPPED_FOR, JobSnapshots
 from p2p.worker.agent.outputs.job_outputs import outputs_of
 from p2p.worker.agent.outputs.outside_files import OutsideFiles
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, output_flag
@@ -36,6 +35,7 @@ from p2p.worker.hooks import CannotStart, Hooks
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.phases import Phase
 from p2p.worker.snapshots.capture import Changed
+from p2p.worker.snapshots.job_snapshots import STOPPED_FOR, JobSnapshots
 from p2p.worker.snapshots.watcher import Final, summary
 
 log = logging.getLogger(__name__)
@@ -58,13 +58,13 @@ class JobFiles:
         hooks: Hooks,
         undeclared: UndeclaredFiles | None = None,
     ) -> None:
-        self.undeclared = snapshots.undeclared = undeclared or UndeclaredFiles()
+        self.undeclared = undeclared or UndeclaredFiles()
         self._files, self.snapshots, self.work, self._hooks = files, snapshots, work, hooks
         self.outside = OutsideFiles(self.undeclared, lambda: snapshots.runner_pid())  # noqa: PLW0108 - it is set later
         self._tasks: dict[Key, asyncio.Task[None]] = {}
         self.expected: dict[Key, bytes] = {}  # packed outputs, which clients may download while they are copied
         self.fetch_secrets: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `JobSecrets.fetch`
-        self.record_resume: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `resuming.record`
+        self.record_resume: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `record_restore`
 
     # -- before a job starts -----------------------------------------------------------------------------------------
 

@@ -1,19 +1,22 @@
-"""Reports to the leader that an attempt did not resume: within seconds, and always before the attempt's result."""
+"""Reports to the leader how an attempt was restored, and if it did not resume, always before its result."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections.abc import Iterable, Sequence
 
 from coordination import job_warnings
 from coordination.errors import Refused
+from coordination.jobs import error_text
 from coordination.queue.commands import AttemptDone, ResumeCheck
 from coordination.reads import resume_warnings
-from p2p.worker.agent.dispatcher_client import NO_ANSWER, DispatcherClient
+from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.allocations import Allocations
+from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.local_job import Key, LocalJob
-from p2p.worker.resume_check.checks import ResumeChecks
+from p2p.worker.snapshots.resume_check.checks import ResumeChecks
 
 log = logging.getLogger(__name__)
 
@@ -102,3 +105,21 @@ def _with_warning(item: AttemptDone, check: ResumeCheck | None) -> AttemptDone:
         return item
     text = resume_warnings.text([check._replace(restored_from=0)])
     return item.with_warning(job_warnings.CHECKPOINT_LOST(f"as {text}"))
+
+
+async def record_restore(dispatcher: DispatcherClient, job: LocalJob) -> None:
+    """Has the queue record how the attempt resumes, before it starts. Raises the errors of a call to the leader."""
+    if job.rank or not (job.launch.resume_arguments or job.outcome.restore_warnings):
+        return
+    arguments = [job.mask.text(_printable(word)) for word in job.launch.resume_arguments]
+    warnings = job.masked(job.outcome.restore_warnings)
+    text = error_text.joined(job_warnings.messages(warnings)) or ""
+    try:
+        await dispatcher.note_resume(*job.key, arguments, text, warnings)
+    except Refused as error:
+        if error.status not in (404, 422):  # the attempt can run without the record
+            raise
+
+
+def _printable(text: str) -> str:
+    return os.fsencode(text).decode(errors="backslashreplace")

@@ -1,6 +1,6 @@
 """Consistent snapshots of the files that a running job writes, and their restoration before its next attempt.
 
-Everything here blocks; `p2p.worker.agent.job_snapshots` schedules it. docs/internals/snapshots.md describes the design.
+Everything here blocks; `job_snapshots` schedules it. docs/internals/snapshots.md describes the design.
 
 `watcher` takes the snapshots of one attempt. `places` lists its files, and `activity` decides that no save is in
 progress, from `rhythm` (timing), `writers` (open files), `growth` (logs), `half_saves` (content), `drafts` and `names`.

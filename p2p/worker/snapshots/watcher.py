@@ -22,7 +22,9 @@ from p2p.worker.snapshots.activity import Activity, End, Period
 from p2p.worker.snapshots.backlog import Backlog
 from p2p.worker.snapshots.capture import Capture, Changed, Files
 from p2p.worker.snapshots.followed import followed_tree
+from p2p.worker.snapshots.metrics import Metrics
 from p2p.worker.snapshots.names import parent_of
+from p2p.worker.snapshots.new_work import Work
 from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, Listing, user_path
 from p2p.worker.snapshots.project_manifest import in_project, note_linking
 from p2p.worker.snapshots.restore import Contents
@@ -48,20 +50,6 @@ class Taken(NamedTuple):
     period: Period
     saved_at: float = -math.inf
     large: Mapping[str, int] = {}
-
-
-class Metrics(NamedTuple):
-    """The job's metrics for a snapshot: all values for its tree, and their summary for the queue."""
-
-    history: bytes = b""
-    summary: str = ""
-
-
-class Work(NamedTuple):
-    """The attempt's new work in a snapshot. The fields are those of `Snapshot`."""
-
-    saved_after_ms: int = 0
-    is_only_model: bool = False
 
 
 class Step(NamedTuple):

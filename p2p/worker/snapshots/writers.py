@@ -65,6 +65,13 @@ class JobWriters:
                 yield
 
 
+class SessionWriters(JobWriters):
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Does nothing, because a shell would move a stopped command to the background."""
+        yield
+
+
 def _runs(process: Stat) -> bool:
     now = processes.read_stat(process.pid)
     return now is not None and now.start == process.start and now.state in "RS"

@@ -32,8 +32,7 @@ from p2p.system.job_user import acting
 from p2p.transfer.durable import delete
 from p2p.transfer.sending.omitted import STEP_OUTPUT
 from p2p.transfer.tree import MAX_BYTES, BadTree, Tree
-from p2p.worker import input_notes, overlays
-from p2p.worker.agent import mount_rules
+from p2p.worker import input_notes, mount_rules, overlays
 from p2p.worker.agent.inputs import copies, source_trees
 from p2p.worker.agent.inputs.copies import InputCopies, disk_bytes
 from p2p.worker.agent.inputs.hub_caches import HubCaches

@@ -32,10 +32,10 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing
 from p2p.runner.client import AttemptReport
 from p2p.system.tasks import wait_for_event
-from p2p.worker.agent.dispatcher_client import NO_ANSWER
 from p2p.worker.agent.logs.empty_logs import EmptyLogs
 from p2p.worker.agent.logs.pending_logs import LogSource, PendingLogs
 from p2p.worker.allocations import Allocations
+from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.log_trees import TreeWriter, Written, written_in
 

@@ -7,15 +7,13 @@ applies to them.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 
 from p2p.worker.agent.outputs.changes import start_folder
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.folder_scan import Stamp
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.places import DECLARED, Listing, Place, Places
-from p2p.worker.snapshots.writers import JobWriters
 
 
 class SessionPlaces(Places):
@@ -42,8 +40,5 @@ class SessionPlaces(Places):
         return {one: Stamp.of(os.lstat(self.locate(one))) for one in paths if one not in known}
 
 
-class SessionWriters(JobWriters):
-    @contextmanager
-    def paused(self) -> Iterator[None]:
-        """Does nothing, because a shell would move a stopped command to the background."""
-        yield
+def places_of(undeclared: UndeclaredFiles, job: LocalJob) -> Places:
+    return SessionPlaces(job, undeclared) if job.is_session else Places(job)

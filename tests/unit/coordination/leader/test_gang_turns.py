@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coordination.leader.snapshots.offers import Candidate, SnapshotOffer, SnapshotOffers
-from p2p.worker.agent.snapshot_copies import OFFERED
+from p2p.worker.snapshots.snapshot_copies import OFFERED
 
 SAVE_MS, WRITE_MS, SLOT_MS, STEP_MS = 10_000, 1_000, 8_000, 100
 

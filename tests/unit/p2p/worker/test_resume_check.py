@@ -20,10 +20,10 @@ from p2p.worker.folder_scan import open_quietly
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
 from p2p.worker.phases import Phase
-from p2p.worker.resume_check import checks, restored, roles
-from p2p.worker.resume_check.checks import ResumeChecks
-from p2p.worker.resume_check.first_access import FirstAccess
 from p2p.worker.snapshots.restore import Contents
+from p2p.worker.snapshots.resume_check import checks, restored, roles
+from p2p.worker.snapshots.resume_check.checks import ResumeChecks
+from p2p.worker.snapshots.resume_check.first_access import FirstAccess
 
 RESUMED, UNDECIDED, RESTARTED, UNKNOWN = (True, False), (False, False), (False, True), (None, False)
 

@@ -12,8 +12,9 @@ from p2p.filestore.copy_targets import ESTABLISHED, Copies
 from p2p.filestore.store import Store
 from p2p.transfer.download import Unavailable
 from p2p.transfer.sending.scan import scan
-from p2p.worker.agent import snapshot_copies, snapshot_restore
-from p2p.worker.agent.member_trees import LEAST_BYTES
+from p2p.worker.snapshots import snapshot_copies
+from p2p.worker.snapshots.restoring import snapshot_restore
+from p2p.worker.snapshots.restoring.member_trees import LEAST_BYTES
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.agent.test_job_snapshots import Node
 from tests.unit.p2p.worker.snapshots.attempt import read
@@ -155,7 +156,7 @@ async def test_survivor_reports_its_result_without_copies_that_no_snapshot_can_u
     async def futile(offers):
         return [0], 0, [FUTILE]
 
-    monkeypatch.setattr("p2p.worker.agent.job_snapshots.AGAIN_SECONDS", 0)
+    monkeypatch.setattr("p2p.worker.snapshots.job_snapshots.AGAIN_SECONDS", 0)
     monkeypatch.setattr("p2p.worker.snapshots.rhythm.LONGEST_QUIET_SECONDS", 0)
     job, node.stay = node.job(0), dict.fromkeys(["n1", "n2"], ESTABLISHED)
     await node.save(job, name="step-1")

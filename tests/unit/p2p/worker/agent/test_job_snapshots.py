@@ -16,15 +16,15 @@ from p2p.filestore.copy_targets import Copies
 from p2p.filestore.store import Store
 from p2p.runner.client import AttemptReport
 from p2p.transfer.download import Unavailable
-from p2p.worker.agent import job_files, job_snapshots
+from p2p.worker.agent import job_files
 from p2p.worker.agent.activity import activity_of
 from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.agent.job_files import JobFiles
-from p2p.worker.agent.job_snapshots import JobSnapshots
 from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import Hooks
 from p2p.worker.phases import Phase
-from p2p.worker.snapshots import rhythm
+from p2p.worker.snapshots import job_snapshots, rhythm
+from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.snapshots.attempt import read
 
@@ -43,7 +43,7 @@ class Node:
         self.copied, self.discarded, self.entries, self.checkpoints = [], set(), [], []
         self.stay = ["n1", "n2", "n3"]
         self.allocations = Allocations("n1", Offer(node="n1", cpus=64), folder / "jobs", 64)
-        self.snapshots = JobSnapshots(self, "n1", Hooks())
+        self.snapshots = JobSnapshots(self, "n1")
 
     run, node, room, is_untrusted = staticmethod(asyncio.to_thread), "n1", None, False
 

@@ -14,7 +14,7 @@ from p2p.cli import follow
 from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob, Resumption
-from p2p.worker.resume_check.checks import Details, ResumeChecks
+from p2p.worker.snapshots.resume_check.checks import Details, ResumeChecks
 from tests.support.warning_texts import text_of
 from tests.unit.coordination.drive import dump
 from tests.unit.coordination.leader.test_new_leader import leading

@@ -21,12 +21,12 @@ from coordination.scheduling.fit import Offer
 from p2p.runner.linux.processes import mark_of, read_stat
 from p2p.system.job_user import JobUser
 from p2p.worker import folder_paths, job_folders, overlays
-from p2p.worker.agent import same_path, stored_paths
-from p2p.worker.agent.job_snapshots import JobSnapshots
 from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import Hooks
+from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.restoring import same_path, stored_paths
 from p2p.worker.snapshots.writers import JobWriters
 from p2p.worker.start_specs import StartSpecs
 from tests.support.warning_texts import text_of
@@ -53,7 +53,7 @@ class Hosts:
         snapshots = [Recorded(1, 0, {0: one}).for_worker() for one in self.node.recorded[-1:]]
         description = {"command": ["sh", "-ec", script], "output_paths": ["out"], "snapshots": snapshots, **fields}
         job = self.allocations.add({"id": "job", "attempt": self.attempt, **description})
-        self.node.snapshots = JobSnapshots(self.node, host, Hooks())
+        self.node.snapshots = JobSnapshots(self.node, host)
         await self.node.snapshots.restore(job)
         for folder in (job.outputs_folder, job.checkpoints_folder):
             folder.mkdir(exist_ok=True)

@@ -9,11 +9,11 @@ import pytest
 
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.worker import overlays
-from p2p.worker.agent import same_path
 from p2p.worker.agent.outputs.outside_files import OutsideFiles
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.snapshots import project_manifest
 from p2p.worker.snapshots.restore import Contents
+from p2p.worker.snapshots.restoring import same_path
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.agent.test_same_path import hosts  # noqa: F401
 from tests.unit.p2p.worker.behalf.conftest import confining  # noqa: F401

@@ -17,7 +17,7 @@ from p2p.filestore.store import Store
 from p2p.runner.confinement import behalf
 from p2p.transfer.sending.scan import scan
 from p2p.worker import folder_paths, input_notes
-from p2p.worker.agent import reach_checks, same_path, snapshot_restore
+from p2p.worker.agent import reach_checks
 from p2p.worker.agent.inputs import copies
 from p2p.worker.agent.outputs import undeclared
 from p2p.worker.agent.outputs.changes import Change
@@ -28,6 +28,7 @@ from p2p.worker.overlays import Mount
 from p2p.worker.snapshots.capture import Capture
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents, Restore
+from p2p.worker.snapshots.restoring import same_path, snapshot_restore
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.behalf.host import TOKEN
 

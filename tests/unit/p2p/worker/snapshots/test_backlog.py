@@ -11,8 +11,8 @@ import pytest
 
 from coordination.queue.tables.snapshots import Snapshot
 from p2p.filestore.copy_targets import Copies
-from p2p.worker.agent import snapshot_copies
-from p2p.worker.agent.snapshot_copies import SnapshotCopies
+from p2p.worker.snapshots import snapshot_copies
+from p2p.worker.snapshots.snapshot_copies import SnapshotCopies
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 from tests.unit.p2p.worker.snapshots.host import SAVE, Host, copy_tree, weights
 

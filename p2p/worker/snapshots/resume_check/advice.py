@@ -17,7 +17,7 @@ from coordination.jobs.grids import param_text
 from coordination.jobs.values import resume_arguments
 from coordination.reads.resume_warnings import MOST_CHARS
 from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.resume_check.roles import essential
+from p2p.worker.snapshots.resume_check.roles import essential
 
 # The option of each trainer, and what shows it in the command, the checkpoint's path and the names inside that.
 _TRAINERS = {

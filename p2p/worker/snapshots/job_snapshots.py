@@ -30,27 +30,25 @@ from p2p.runner.linux.processes import Stat
 from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.download import Unavailable
 from p2p.transfer.durable import delete
-from p2p.worker.agent import disk_guard, resuming, same_path, snapshot_restore
-from p2p.worker.agent.dispatcher_client import NO_ANSWER
-from p2p.worker.agent.gpu_faults import GpuFaults, trusted_until
-from p2p.worker.agent.outputs.session_files import SessionPlaces, SessionWriters
-from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
-from p2p.worker.agent.own_copies import OwnCopies
-from p2p.worker.agent.snapshot_copies import SnapshotCopies, Withdrawn
 from p2p.worker.folder_layout import CHECKPOINTS, OUTPUTS
-from p2p.worker.hooks import Hooks
+from p2p.worker.gpu_faults import GpuFaults, trusted_until
 from p2p.worker.inspection import processes as job_processes
+from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.local_job import Key, LocalJob
-from p2p.worker.resume_check.checks import ResumeChecks
-from p2p.worker.resume_check.first_access import FirstAccess
-from p2p.worker.resume_check.new_work import NewWork
-from p2p.worker.snapshots import half_saves, names
+from p2p.worker.snapshots import disk_guard, half_saves, names
 from p2p.worker.snapshots.activity import Activity, End
 from p2p.worker.snapshots.capture import STAGING, Capture
+from p2p.worker.snapshots.metrics import SnapshotMetrics
+from p2p.worker.snapshots.new_work import NewWork
+from p2p.worker.snapshots.own_copies import OwnCopies
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents
+from p2p.worker.snapshots.restoring import resuming, same_path, snapshot_restore
+from p2p.worker.snapshots.resume_check.checks import ResumeChecks
+from p2p.worker.snapshots.resume_check.first_access import FirstAccess
+from p2p.worker.snapshots.snapshot_copies import SnapshotCopies, Withdrawn
 from p2p.worker.snapshots.watcher import Final, Taken, Watcher, large_objects
-from p2p.worker.snapshots.writers import JobWriters
+from p2p.worker.snapshots.writers import JobWriters, SessionWriters
 
 log = logging.getLogger(__name__)
 
@@ -90,15 +88,21 @@ class _Attempt:
 
 
 class JobSnapshots:
-    def __init__(self, files: NodeFiles, node: str, hooks: Hooks) -> None:
-        self._files, self._node, self._hooks = files, node, hooks
+    def __init__(
+        self,
+        files: NodeFiles,
+        node: str,
+        metrics: Callable[[], SnapshotMetrics] = SnapshotMetrics,
+        places_of: Callable[[LocalJob], Places] = Places,
+    ) -> None:
+        """`metrics` is a function, because features are added to the node later."""
+        self._files, self._node, self._metrics, self._places_of = files, node, metrics, places_of
         self._attempts: dict[Key, _Attempt] = {}
         self._running: Collection[LocalJob] = ()
         self._tasks: set[asyncio.Task[None]] = set()
         self._guard: asyncio.Task[None] | None = None
         self._leader_clock = 0.0  # seconds that the leader's clock is ahead of this node's
         self.runner_pid: Callable[[], int | None] = lambda: None
-        self.undeclared = UndeclaredFiles()  # set by `JobFiles`
         self.resume_checks, self.gpu_faults = ResumeChecks(), GpuFaults()
         self._reads, self._created_at = FirstAccess(), time.monotonic()
         files.old.is_in_use = self._is_in_use
@@ -110,7 +114,7 @@ class JobSnapshots:
     async def _attempt(self, job: LocalJob) -> _Attempt:
         if job.key not in self._attempts:
             borrowed = await self._files.run(snapshot_restore.read_borrowed, job) if job.nodes > 1 else {}
-            places = SessionPlaces(job, self.undeclared) if job.is_session else Places(job)
+            places = self._places_of(job)
             writers = (SessionWriters if job.spec.interactive else JobWriters)(lambda: self.processes(job), job.pausing)
             started = time.monotonic() if job.started_ms is None else _monotonic(job.started_ms)
             is_adopted = started < self._created_at
@@ -123,7 +127,7 @@ class JobSnapshots:
                 capture,
                 writers,
                 in_gang=job.nodes > 1,
-                metrics=partial(self._hooks.metrics.for_snapshot, job),
+                metrics=partial(self._metrics().for_snapshot, job),
                 work=new_work.in_snapshot,
                 on_exit=new_work.close,
             )
@@ -163,9 +167,9 @@ class JobSnapshots:
             contents = await snapshot_restore.restore(self._files, job, others)
             if initial is not None:
                 await self._files.run(resuming.set_arguments, job, contents, initial)
-            await self._files.run(self._hooks.metrics.record_start, job, contents)
+            await self._files.run(self._metrics().record_start, job, contents)
             await self._keep_path(job, contents)
-            attempt, store, metrics = await self._attempt(job), self._files.store, self._hooks.metrics
+            attempt, store, metrics = await self._attempt(job), self._files.store, self._metrics()
             await self._files.run(self.resume_checks.start, job, contents, store, metrics, attempt.new_work.has_resumed)
             await self._files.run(attempt.new_work.start_from, contents, metrics.is_metric_file)
             await self._files.run(attempt.watcher.start_from, contents)

@@ -16,15 +16,15 @@ import msgpack
 from p2p.filestore.store import Missing, Store
 from p2p.runner.confinement.behalf import thread_time
 from p2p.worker.folder_scan import Stamp, read_manifest
-from p2p.worker.hooks import MetricReader
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.reports.report_file import FLAGS
-from p2p.worker.resume_check import advice, roles
-from p2p.worker.resume_check.first_access import FirstAccess
-from p2p.worker.resume_check.restored import RestoredFiles, Verdict, Version
+from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.names import Role, role_of
 from p2p.worker.snapshots.places import Listing, Places, user_path
 from p2p.worker.snapshots.restore import Contents
+from p2p.worker.snapshots.resume_check import advice, roles
+from p2p.worker.snapshots.resume_check.first_access import FirstAccess
+from p2p.worker.snapshots.resume_check.restored import RestoredFiles, Verdict, Version
 
 log = logging.getLogger(__name__)
 
@@ -66,7 +66,7 @@ class ResumeChecks:
         job: LocalJob,
         contents: Contents,
         store: Store,
-        metrics: MetricReader,
+        metrics: SnapshotMetrics,
         has_resumed: Callable[[], bool] = lambda: False,
     ) -> None:
         """Call this after the node's last read of the restored files, and before `Watcher.start_from`. An interactive
@@ -182,7 +182,7 @@ def _uploaded(job: LocalJob, store: Store) -> set[tuple[bytes, bytes]]:
 
 
 def _checkpoints(
-    job: LocalJob, contents: Contents, listing: Listing, uploaded: set[tuple[bytes, bytes]], metrics: MetricReader
+    job: LocalJob, contents: Contents, listing: Listing, uploaded: set[tuple[bytes, bytes]], metrics: SnapshotMetrics
 ) -> Listing:
     """The restored files whose reading shows that the program resumes. The node itself reads those with metrics."""
     found, places = {}, Places(job)

@@ -10,17 +10,14 @@ import os
 from collections.abc import Mapping
 
 from coordination import job_warnings
-from coordination.errors import Refused
-from coordination.jobs import error_text
 from coordination.jobs.ids import id_time_ms
 from p2p.transfer.content import hash_file
-from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.image_layout import program_folder
 from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import opened
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.resume_choice import SavedFiles, choose
+from p2p.worker.snapshots.restoring.resume_choice import SavedFiles, choose
 
 
 def may_resume(job: LocalJob) -> bool:
@@ -74,21 +71,3 @@ def _saved_files(job: LocalJob, contents: Contents, initial: Mapping[bytes, byte
 
     files = {path: time for path, time in contents.newest.items() if not is_initial(path, time)}
     return SavedFiles(files, {path: entry.content for path, entry in contents.entries.items() if entry.is_link})
-
-
-async def record(dispatcher: DispatcherClient, job: LocalJob) -> None:
-    """Has the queue record how the attempt resumes, before it starts. Raises the errors of a call to the leader."""
-    if job.rank or not (job.launch.resume_arguments or job.outcome.restore_warnings):
-        return
-    arguments = [job.mask.text(_printable(word)) for word in job.launch.resume_arguments]
-    warnings = job.masked(job.outcome.restore_warnings)
-    text = error_text.joined(job_warnings.messages(warnings)) or ""
-    try:
-        await dispatcher.note_resume(*job.key, arguments, text, warnings)
-    except Refused as error:
-        if error.status not in (404, 422):  # the attempt can run without the record
-            raise
-
-
-def _printable(text: str) -> str:
-    return os.fsencode(text).decode(errors="backslashreplace")

@@ -25,8 +25,8 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable
 from p2p.transfer.tree import Tree
-from p2p.worker.agent.own_copies import OwnCopies
 from p2p.worker.local_job import LocalJob
+from p2p.worker.snapshots.own_copies import OwnCopies
 from p2p.worker.snapshots.watcher import Taken, Watcher
 
 OFFERED = 4  # snapshots of a gang's member, among which the leader looks for one that all members share

@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from p2p.worker.folder_scan import Stamp, open_quietly
-from p2p.worker.resume_check import roles
-from p2p.worker.resume_check.first_access import Access, FirstAccess
 from p2p.worker.snapshots.growth import TAIL_BYTES, ends_with
 from p2p.worker.snapshots.names import Role, role_of
 from p2p.worker.snapshots.places import Listing, Places
+from p2p.worker.snapshots.resume_check import roles
+from p2p.worker.snapshots.resume_check.first_access import Access, FirstAccess
 
 MOST_FILES = 500  # of an attempt are observed: the newest of those that look most like checkpoints
 MOST_HELD = 32  # descriptors of an attempt, which keep the access times of deleted files

@@ -9,20 +9,27 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Collection
+from typing import NamedTuple
 
 from p2p.worker.folder_scan import Stamp
 from p2p.worker.local_job import LocalJob
-from p2p.worker.resume_check.first_access import Access, FirstAccess
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.capture import Files
 from p2p.worker.snapshots.names import Role
 from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.watcher import Work
+from p2p.worker.snapshots.resume_check.first_access import Access, FirstAccess
 
 START_LAG_NS = 10**10  # an older file was copied with its times
 MOST_WATCHED = 500  # restored files of an attempt, the newest first
 MAX_UNPROVEN_ATTEMPTS = 5  # in which a file that was never restored may count, although its name suggests no checkpoint
+
+
+class Work(NamedTuple):
+    """The attempt's new work in a snapshot. The fields are those of `Snapshot`."""
+
+    saved_after_ms: int = 0
+    is_only_model: bool = False
 
 
 class NewWork:

@@ -1,0 +1,35 @@
+"""The metrics that a snapshot stores with its files. A feature reads them, through `p2p.worker.hooks`."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from p2p.worker.local_job import LocalJob
+from p2p.worker.snapshots.places import Listing
+from p2p.worker.snapshots.restore import Contents
+
+
+class Metrics(NamedTuple):
+    """The job's metrics for a snapshot: all values for its tree, and their summary for the queue."""
+
+    history: bytes = b""
+    summary: str = ""
+
+
+class SnapshotMetrics:
+    """Finds no metrics, as on a node without that feature. The methods may block."""
+
+    def is_metric_file(self, name: str) -> bool:
+        """Whether the node itself reads files of this name."""
+        return False
+
+    def has_series(self, contents: Contents) -> bool:
+        """Whether a restored snapshot has several values of a metric."""
+        return False
+
+    def record_start(self, job: LocalJob, contents: Contents) -> None:
+        """Notes what was restored. Raises OSError."""
+
+    def for_snapshot(self, job: LocalJob, listing: Listing) -> Metrics:
+        """The values that the job had reported when its files were listed."""
+        return Metrics()
