@@ -33,7 +33,11 @@ class Snapshot(NamedTuple):
     `saved_after_ms` is how long the attempt had run when it wrote its newest checkpoint, or 0 if it has saved no new
     work. `is_only_model` means that this work is a model that was saved once, and is not named like a checkpoint.
     `has_project` means that `whole` also serves as the project tree (docs/internals/files.md). `followed` has
-    a tree for each folder that other components follow (`p2p.worker.snapshots.followed`)."""
+    a tree for each folder that other components follow (`p2p.worker.snapshots.followed`).
+
+    `doubt` says why the program may have been in the middle of a save, and is empty if nothing suggests that. A
+    snapshot `is_overdue` if the doubts had lasted until the job's deadline. It `has_state` unless the job has only
+    written logs and settings so far, or a first save that is certainly cut off."""
 
     whole: Outputs
     outputs: Outputs | None = None
@@ -46,6 +50,9 @@ class Snapshot(NamedTuple):
     is_only_model: bool = False
     has_project: bool = False
     followed: Mapping[str, Outputs] = {}
+    doubt: str = ""
+    is_overdue: bool = False
+    has_state: bool = True
 
     @property
     def trees(self) -> dict[str, Outputs]:
@@ -76,7 +83,9 @@ class Snapshot(NamedTuple):
         resumes, has_project = bool(value.get("resumes")), bool(value.get("has_project"))
         followed = {key[len(FOLLOWED) :]: Outputs.of(value[key]) for key in value if key.startswith(FOLLOWED)}
         trees = whole, outputs or None, checkpoints or None
-        return cls(*trees, name, resumes, ending, metrics, *work, has_project, followed)
+        doubt = value["doubt"] if isinstance(value.get("doubt"), str) else ""
+        ranking = doubt, bool(value.get("is_overdue")), bool(value.get("has_state", True))
+        return cls(*trees, name, resumes, ending, metrics, *work, has_project, followed, *ranking)
 
 
 class Recorded(NamedTuple):
@@ -133,7 +142,9 @@ def _shown(tree: Outputs | None) -> FileTree | None:
 def _compared(members: dict[int, Snapshot]) -> dict[int, Snapshot]:
     """Without the fields that voters of earlier releases ignore, so that all find the same duplicates."""
     return {
-        rank: member._replace(saved_after_ms=0, is_only_model=False, has_project=False)
+        rank: member._replace(
+            saved_after_ms=0, is_only_model=False, has_project=False, doubt="", is_overdue=False, has_state=True
+        )
         for rank, member in members.items()
     }
 
