@@ -15,6 +15,7 @@ import ctypes
 import errno
 import os
 import select
+import struct
 import time
 from collections.abc import Sequence
 from typing import Self
@@ -22,6 +23,9 @@ from typing import Self
 FIRST_POLL_SECONDS, LONGEST_POLL_SECONDS = 0.001, 0.1  # between two reads of /proc, for a process without a pidfd
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # the same on x86, Arm, POWER, RISC-V and s390
 _RWF_NOWAIT = 8  # <linux/fs.h>
+_AT_FDCWD = -100  # <linux/fcntl.h>
+_AT_SYMLINK_NOFOLLOW = 0x100
+_STATX_BTIME = 0x800  # <linux/stat.h>
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -148,6 +152,17 @@ def file_system_type(file: int) -> int:
     except OSError:
         return 0
     return int(status[0]) & 0xFFFFFFFF
+
+
+def birth_time_ns(path: bytes) -> int:
+    """When a file was created, which a rename does not change. 0 if that is not known. Follows no link."""
+    name, status = ctypes.create_string_buffer(path), ctypes.create_string_buffer(256)  # struct statx
+    try:
+        _call("statx", _AT_FDCWD, ctypes.addressof(name), _AT_SYMLINK_NOFOLLOW, _STATX_BTIME, ctypes.addressof(status))
+    except OSError:
+        return 0
+    mask, seconds, nanoseconds = struct.unpack_from("=I76xqI", status)
+    return int(seconds * 1_000_000_000 + nanoseconds) if mask & _STATX_BTIME else 0
 
 
 def _call(name: str, *arguments: int) -> int:

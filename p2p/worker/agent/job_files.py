@@ -34,9 +34,9 @@ from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, output_flag
 from p2p.worker.hooks import CannotStart, Hooks
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.phases import Phase
-from p2p.worker.snapshots.capture import Changed
+from p2p.worker.snapshots.files import Changed
 from p2p.worker.snapshots.job_snapshots import STOPPED_FOR, JobSnapshots
-from p2p.worker.snapshots.watcher import Final, summary
+from p2p.worker.snapshots.taken import Final, summary
 
 log = logging.getLogger(__name__)
 
@@ -232,7 +232,7 @@ class JobFiles:
             final = await self.snapshots.finish(job, report, completed=completed(report), on_stored=expect)
             if final.interruption and report.reason == STOPPED_EARLY:
                 warnings.append(job_warnings.STOPPED_IN_SAVE(final.interruption))
-            elif final.interruption and (final.resumes or report.reason in STOPPED_FOR) and not job.is_session:
+            elif final.is_passed_over and (final.resumes or report.reason in STOPPED_FOR) and not job.is_session:
                 warnings.append(job_warnings.SAVE_INTERRUPTED(final.interruption, attempt=job.attempt))
                 log.warning("job %s, attempt %d: %s", *job.key, warnings[0]["message"])
         if not _publishes(job, report, final):
@@ -284,5 +284,5 @@ def _publishes(job: LocalJob, report: AttemptReport, final: Final | None) -> boo
     """Whether an attempt's result includes outputs. A preempted attempt publishes only what its snapshot lacks. A stale
     one publishes nothing, except in a gang, whose members become stale when one of them fails."""
     if report.reason in UNSPENT and not job.is_session:
-        return final is None or bool(final.interruption) or not final.written
+        return final is None or final.is_passed_over or not final.written
     return report.reason != "stale" or job.nodes > 1

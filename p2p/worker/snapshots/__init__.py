@@ -1,10 +1,22 @@
-"""Consistent snapshots of the files that a running job writes, and their restoration before its next attempt.
+"""Snapshots of a running job's files, from which its next attempt starts.
 
-Everything here blocks; `job_snapshots` schedules it. docs/internals/snapshots.md describes the design.
+**A snapshot is a state that the job's folder really had, and one is taken by a deadline.** A program that survives
+``kill -9`` on its own machine therefore survives the loss of that machine, and loses a bounded amount of work.
 
-`watcher` takes the snapshots of one attempt. `places` lists its files, and `activity` decides that no save is in
-progress, from `rhythm` (timing), `writers` (open files), `growth` (logs), `half_saves` (content), `drafts` and `names`.
-`capture` copies the files into the store, and `restore` puts them back.
+Many programs do not survive a kill during a save, so `doubts` guesses whether one is in progress. A doubt can delay a
+snapshot until the deadline, and have an earlier one restored first. It cannot change, prevent or discard one. The
+first paragraph must stay true if every guess is wrong.
+
+Read `watcher` first, which takes the snapshots of one attempt:
+
+- It observes the files with `activity`, which uses `places`, `growth` and `writers`.
+- `instant` and `drafts` establish that a listing is a real state.
+- `capture` puts that state into the store, with `staging` and `lending`. `files` builds its trees.
+- `new_work` finds the saved work in it.
+
+Those modules block. `job_snapshots` schedules them, and `snapshot_copies` gets each snapshot to another node. `saves`,
+`own_copies` and `disk_guard` leave the job its disk space. `restoring` and `restore` bring a snapshot back, and
+`resume_check` observes whether the program uses it. docs/internals/snapshots.md explains the design.
 
 Snapshots need journal level 8. While a voter lacks it, the worker records only rank 0's ``$P2P_CHECKPOINT_DIR``.
 """

@@ -1,81 +1,76 @@
-"""Finds *drafts*: the files and folders that a program writes under a temporary name, to rename them afterwards.
+"""Finds the state that a job's folder had before a draft was created, if the disk still has that state. Blocks.
 
-Leaving out the draft of one save lets a snapshot have the save before it. A name alone never makes a draft, because
-``resnet.new`` may hold the only checkpoint. Other unfinished files delay a snapshot, or spoil the last one.
+Some programs fail on the leftover of an interrupted save. Simply leaving it out could invent a state, such as a counter
+without the rows that it counts. So `doubts` only proposes drafts, and this module needs one of two proofs:
+
+- An earlier scan found the same files without the draft. Logs may have grown since, and are cut back.
+- The file system records that the draft was created after every other change.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Collection, Set
+import time
+from collections.abc import Set
 
-from p2p.worker.snapshots import names
+from p2p.system.syscalls import birth_time_ns
+from p2p.worker.folder_scan import Stamp
+from p2p.worker.snapshots import timing
 from p2p.worker.snapshots.growth import Growth
+from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Listing, Places
 
-# A closed file that rests for this long is not waiting to be renamed. The first applies if it has no finished version.
-FIRST_RENAME_SECONDS, RENAME_SECONDS = 20.0, 120.0
-LONGEST_SECONDS = 600.0  # nor is a folder that has been written for this long
+SECOND_NS = 1_000_000_000
 
 
-class Drafts:
-    """Belongs to one attempt. Times are those of the wall clock, in seconds. With `is_adopted`, the node has restarted,
-    and does not know which of the first files that it finds are in a snapshot."""
+def tick_ns(timestamp_ns: int) -> int:
+    """For how long a file may get this same timestamp. Lustre and some others record whole seconds."""
+    rounding_ns = 0 if timestamp_ns % SECOND_NS else SECOND_NS
+    return rounding_ns + round(2 * timing.TICK_SECONDS * SECOND_NS)
 
-    def __init__(self, places: Places, growth: Growth, *, is_adopted: bool) -> None:
+
+class EarlierState:
+    """The last state without a new draft that one attempt's folder is known to have had."""
+
+    def __init__(self, places: Places, growth: Growth) -> None:
         self._places, self._growth = places, growth
-        self._since: dict[bytes, float] = {}  # the paths that may be drafts, and since when every scan has found them
-        self._only: dict[bytes, bytes | None] = {}  # by series: its path, or None if it has had several
-        self._adopted: Set[bytes] | None = None if is_adopted else frozenset()
+        self._listing: Listing | None = None
 
-    def note(self, paths: Set[bytes], saved: Listing, now: float) -> None:
-        """`saved` is the listing of the last snapshot. Its paths are no drafts, nor are those that the user named."""
-        new = filter(names.is_temporary, paths - saved.keys())
-        temporary = {path for path in new if not self._places.is_spelled_out(path)}
-        self._adopted = temporary if self._adopted is None else self._adopted & paths
-        self._since = {path: self._since.get(path, now) for path in temporary}
-        for path in [*self._since, *filter(names.is_temporary, saved)] if self._since else ():
-            if self._only.setdefault(series := names.series_of(path), path) != path:
-                self._only[series] = None
+    def remember(self, listing: Listing) -> None:
+        """The `listing` is known to be a real state."""
+        self._listing = listing
+        self._growth.overwritten.clear()
 
-    def among(self, listing: Listing, now: float, is_unfinished: Callable[[bytes], bool]) -> set[bytes]:
-        """The drafts in the listing that was noted last, with everything below them. `is_unfinished` says whether a
-        file is open for writing, or cut off."""
-        found: set[bytes] = set()
-        contents = self._contents(listing)
-        beside_finished = set(names.beside_finished(contents, listing))
-        for path, inside in contents.items():
-            files = [other for other in inside if listing[other].is_file]
-            is_old = now - self._since[path] >= LONGEST_SECONDS or path in (self._adopted or ())
-            is_in_use = is_old or any(map(self._growth.is_rewritten, files))
-            saves = [names.series_of(file) for file in files if self._may_be_save(file)]
-            has_several_saves = len(set(saves)) < len(saves) and path not in beside_finished
-            if (is_in_use or has_several_saves) and listing[path].is_directory:
-                continue
-            is_random = listing[path].is_file and names.is_random(path)
-            has_target = is_random or path in beside_finished
-            rest = now - max(listing[other].mtime_ns for other in inside) / 1e9
-            is_recent = rest < RENAME_SECONDS if has_target else rest < FIRST_RENAME_SECONDS and self._is_first(path)
-            is_awaited = (is_random or names.has_temporary_suffix(path)) and is_recent and not is_in_use
-            if is_awaited or (has_target and any(map(is_unfinished, files))):
-                found.update(inside)
-        return found
+    def note_scan(self, listing: Listing, tops: Listing, began_ns: int) -> None:
+        """A scan shows a real state if nothing has changed since shortly before it began."""
+        if listing != self._listing:
+            newest_ns = max((stamp.ctime_ns for stamp in (*listing.values(), *tops.values())), default=0)
+            if newest_ns + tick_ns(newest_ns) < began_ns:
+                self.remember(listing)
 
-    def _may_be_save(self, path: bytes) -> bool:
-        """Whether a file may be a whole save, and not one of its numbered parts."""
-        return not names.is_shard(path) and (self._growth.is_repeated(path) or names.is_checkpoint(names.name_of(path)))
+    def before(self, drafts: Set[bytes], listing: Listing, tops: Listing) -> Listing | None:
+        """The state before the `drafts` were created, or None if the present files do not provably hold it."""
+        rest = {path: stamp for path, stamp in listing.items() if path not in drafts}
+        earlier = self._listing or {}
+        if not earlier.keys() <= rest.keys() or any(parent_of(path) in drafts for path in rest):
+            return None
+        if self._is_created_last(drafts, tops | rest):
+            return rest
+        if self._listing is not None and all(self._is_kept(path, earlier.get(path), rest[path]) for path in rest):
+            return earlier
+        return None
 
-    def _is_first(self, path: bytes) -> bool:
-        """Whether it may be the draft of a first save, like a lone ``step-1.tmp``."""
-        return names.is_numbered(path) and self._only[names.series_of(path)] == path
+    def _is_kept(self, path: bytes, before: Stamp | None, now: Stamp) -> bool:
+        """Whether the earlier version can be recovered, and only lines of a log are lost by that."""
+        if before is None:
+            return now.is_directory or self._growth.is_log(path)
+        if before == now or (before.is_directory and now.is_directory):
+            return True
+        return now.is_file and self._growth.is_log(path) and path not in self._growth.overwritten
 
-    def _contents(self, listing: Listing) -> dict[bytes, list[bytes]]:
-        """Each path that may be a draft, with itself and everything below it."""
-        contents = defaultdict[bytes, list[bytes]](list)
-        owners: dict[bytes, Collection[bytes]] = {}
-        for path in listing if self._since else ():  # a directory precedes its contents
-            above = owners.get(names.parent_of(path), ())
-            owners[path] = (*above, path) if path in self._since else above
-            for owner in owners[path]:
-                contents[owner].append(path)
-        return contents
+    def _is_created_last(self, drafts: Set[bytes], others: Listing) -> bool:
+        """Equal times prove no order. The exception is a draft's directory, which its creation has changed."""
+        births: list[int] = self._places.job.act(list, map(birth_time_ns, map(self._places.locate, drafts)))
+        born_ns, parents = min(births), set(map(parent_of, drafts))
+        times = (stamp.ctime_ns - (tick_ns(born_ns) if path in parents else 0) for path, stamp in others.items())
+        is_recent = time.time_ns() - born_ns < timing.DEADLINE_SECONDS * SECOND_NS
+        return is_recent and max(times, default=0) < born_ns

@@ -14,7 +14,7 @@ from p2p.filestore.store import Store
 from p2p.transfer.tree import Entry, Tree, shown, tree_of
 from p2p.worker import image_layout
 from p2p.worker.local_job import LocalJob
-from p2p.worker.snapshots.capture import Files
+from p2p.worker.snapshots.files import Files
 from p2p.worker.snapshots.places import DECLARED
 from p2p.worker.snapshots.restore import read_object
 
@@ -43,11 +43,10 @@ def followed_tree(
     job: LocalJob,
     folder: str,
     files: Files,
-    without: Collection[bytes],
     writing: Collection[bytes],
     uploaded: set[Entry],
 ) -> Tree:
-    """`writing` are the files that were open for writing. Only the first copy or member passes on uploaded files, or
+    """`writing` are the files that may be unfinished. Only the first copy or member passes on uploaded files, or
     the others' would come back beside those that it has replaced."""
     top, kept, unfinished = DECLARED + b"/" + os.fsencode(folder) + b"/", [], []
     is_blocked = any(top.startswith(path + b"/") and not one.is_directory for path, one in files.listing.items())
@@ -55,7 +54,7 @@ def followed_tree(
     start = os.fsencode(os.path.relpath(job.cwd / folder, job.work)) + b"/"
     seeds = {one.path[len(start) :]: one.content for one in uploaded if one.path.startswith(start)}
     is_first = not (job.rank or (job.spec.array and job.spec.array["index"]))
-    for path in sorted(path for path in files.listing if path.startswith(top) and path not in without):
+    for path in sorted(path for path in files.listing if path.startswith(top)):
         entry, name, stamp = files.entries.get(path), path[len(top) :], files.listing[path]
         if target := files.outside_links.get(path) or (entry and entry.is_link and entry.content):
             entry = Entry(path, stamp.mode, 0, inside) if (inside := _inside(job, folder, name, target)) else None

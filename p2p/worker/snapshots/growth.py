@@ -7,22 +7,42 @@ the file behaves like a save. A file of any name is a log once it has been seen 
 from __future__ import annotations
 
 import os
+import zlib
 from dataclasses import dataclass
+from typing import NamedTuple, Self
 
 from p2p.worker.folder_scan import Stamp, open_quietly
-from p2p.worker.snapshots import names
+from p2p.worker.snapshots import formats, names
 from p2p.worker.snapshots.places import Places
 
 TAIL_BYTES = 64
+MARK_BYTES = 16_384
 APPENDS = 3  # in a row, after which a file is a log
 _NEVER_IN_TEXT = frozenset([*range(7), *range(16, 27)])  # control characters that not even a progress bar prints
 
 
+class Mark(NamedTuple):
+    """A checksum of both ends of a file's first `size` bytes. An append leaves them as they are."""
+
+    size: int
+    checksum: int
+
+    @classmethod
+    def of(cls, handle: int, size: int) -> Self:
+        length = min(size, MARK_BYTES)
+        return cls(size, zlib.crc32(os.pread(handle, length, 0) + os.pread(handle, length, size - length)))
+
+    def holds(self, handle: int) -> bool:
+        return self == self.of(handle, self.size)
+
+
 @dataclass(slots=True)
 class _File:
-    tail: bytes = b""  # its last bytes, which stay in place while it grows
+    mark: Mark | None = None
+    tail: bytes = b""
     appends: int = 0
     is_rewritten: bool = False
+    is_whole: bool | None = None
 
 
 class Growth:
@@ -33,6 +53,7 @@ class Growth:
         self._files: dict[bytes, _File] = {}
         self._first_seen: dict[bytes, float] = {}  # by series: the scan that first found it changed
         self._repeated: set[bytes] = set()
+        self.overwritten: set[bytes] = set()  # files that may have done more than grow, since this set was cleared
 
     def is_log(self, path: bytes) -> bool:
         known = self._files.get(path)
@@ -46,6 +67,10 @@ class Growth:
         """Whether a later scan than the first found a file of its series rewritten, or another such file."""
         return names.series_of(path) in self._repeated
 
+    def is_whole(self, path: bytes) -> bool | None:
+        """See `formats.is_whole`."""
+        return self._files[path].is_whole if path in self._files else None
+
     def changed_series(self) -> list[bytes]:
         return list(self._first_seen)
 
@@ -55,8 +80,11 @@ class Growth:
         return names.is_log(path) and not (self._places.is_for_resuming(path) or self.is_repeated(path))
 
     def tail(self, path: bytes) -> bytes:
-        known = self._files.get(path)
-        return known.tail if known is not None else b""
+        return self._files[path].tail if path in self._files else b""
+
+    def mark(self, path: bytes) -> Mark | None:
+        """Of the version that was noted last."""
+        return self._files[path].mark if path in self._files else None
 
     def note_appending(self, path: bytes) -> None:
         """A process has the file open for appending."""
@@ -68,14 +96,10 @@ class Growth:
     def note(self, path: bytes, before: Stamp | None, now: Stamp, scanned_at: float) -> bool:
         """Notes that a file has changed. Returns whether it is new or has only grown."""
         is_first, known = path not in self._files, self._files.setdefault(path, _File())
-        old_end = before.size if before is not None else 0
-        try:
-            with open_quietly(self._places.locate(path)) as handle:
-                is_kept = ends_with(handle, old_end, known.tail)
-                known.tail = os.pread(handle, min(now.size, TAIL_BYTES), max(now.size - TAIL_BYTES, 0))
-        except OSError:
-            is_kept, known.tail = False, b""
-        has_grown = before is not None and is_kept and before.inode == now.inode and now.size > old_end
+        had_mark, is_kept = known.mark is not None, self._read(path, known, now.size)
+        has_grown = before is not None and is_kept and before.inode == now.inode and now.size > before.size
+        if not (has_grown and had_mark):
+            self.overwritten.add(path)
         if before is not None and not (is_first or has_grown) and before.mtime_ns != now.mtime_ns:
             known.is_rewritten = True
         series = names.series_of(path)
@@ -90,6 +114,18 @@ class Growth:
         elif has_grown and (known.tail.endswith(b"\n") or names.is_log(path)):
             known.appends += 1
         return has_grown or before is None
+
+    def _read(self, path: bytes, known: _File, size: int) -> bool:
+        """Updates what is `known` of a file. Returns whether its previous mark still holds."""
+        try:
+            with open_quietly(self._places.locate(path)) as handle:
+                previous, known.mark = known.mark, Mark.of(handle, size)
+                known.tail = os.pread(handle, min(size, TAIL_BYTES), max(size - TAIL_BYTES, 0))
+                known.is_whole = formats.is_whole(handle, size, names.suffix(path))
+                return previous is None or previous.holds(handle)
+        except OSError:
+            known.mark, known.tail, known.is_whole = None, b"", None
+            return False
 
 
 def ends_with(handle: int, size: int, tail: bytes) -> bool:

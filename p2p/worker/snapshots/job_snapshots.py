@@ -35,9 +35,10 @@ from p2p.worker.gpu_faults import GpuFaults, trusted_until
 from p2p.worker.inspection import processes as job_processes
 from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.local_job import Key, LocalJob
-from p2p.worker.snapshots import disk_guard, half_saves, names
-from p2p.worker.snapshots.activity import Activity, End
+from p2p.worker.snapshots import disk_guard, formats, names
+from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.capture import STAGING, Capture
+from p2p.worker.snapshots.doubts.evidence import End
 from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.new_work import NewWork
 from p2p.worker.snapshots.own_copies import OwnCopies
@@ -47,7 +48,8 @@ from p2p.worker.snapshots.restoring import resuming, same_path, snapshot_restore
 from p2p.worker.snapshots.resume_check.checks import ResumeChecks
 from p2p.worker.snapshots.resume_check.first_access import FirstAccess
 from p2p.worker.snapshots.snapshot_copies import SnapshotCopies, Withdrawn
-from p2p.worker.snapshots.watcher import Final, Taken, Watcher, large_objects
+from p2p.worker.snapshots.taken import Final, Taken, large_objects
+from p2p.worker.snapshots.watcher import Watcher
 from p2p.worker.snapshots.writers import JobWriters, SessionWriters
 
 log = logging.getLogger(__name__)
@@ -131,7 +133,7 @@ class JobSnapshots:
                 work=new_work.in_snapshot,
                 on_exit=new_work.close,
             )
-            copies = SnapshotCopies(self._files, job, watcher, own)
+            copies = SnapshotCopies(self._files, job, own)
             self._attempts.setdefault(job.key, _Attempt(job, watcher, copies, new_work, own))
         return self._attempts[job.key]
 
@@ -231,7 +233,7 @@ class JobSnapshots:
         written = JobWriters(lambda: self.processes(job)).open_files(places)
         saves = (path for path, appends in written.items() if names.is_weights(path) or not appends)
         saves = (path for path in saves if places.is_for_resuming(path) or not names.is_log(path))
-        return any(not job.act(half_saves.stays_open, places.locate(path)) for path in saves)
+        return any(not job.act(formats.stays_open, places.locate(path)) for path in saves)
 
     def _show_problem(self, attempt: _Attempt, now: float) -> None:
         problem = attempt.copy_problem or attempt.watcher.problem

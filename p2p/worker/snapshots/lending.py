@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 
@@ -69,15 +68,3 @@ def hash_lent(handle: int, is_aborted: Callable[[], bool]) -> tuple[int, bytes]:
         size += length
         digests.append(digest)
     return size, b"".join(digests)
-
-
-def is_unread(loans: Loans, id: str) -> bool:
-    """Whether a lent file's access time shows that the program has not read it since it was written."""
-    with suppress(OSError):
-        handle = loans.open(id)
-        try:
-            status = os.fstat(handle)
-            return status.st_atime_ns <= status.st_mtime_ns and not os.fstatvfs(handle).f_flag & os.ST_NOATIME
-        finally:
-            os.close(handle)
-    return False

@@ -15,7 +15,7 @@ from p2p.worker.folder_scan import Stamp
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.activity import Activity
-from p2p.worker.snapshots.capture import Files
+from p2p.worker.snapshots.files import Files
 from p2p.worker.snapshots.names import Role
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.resume_check.first_access import Access, FirstAccess

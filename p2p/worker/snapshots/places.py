@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Set
+from contextlib import suppress
 from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple
@@ -105,6 +106,20 @@ class Places:
             if not self._denial(place):
                 listing |= list_place(place)
         return listing
+
+    def tops(self) -> Listing:
+        """The directory of each place, which a listing may lack."""
+        return self.job.act(self._tops)
+
+    def _tops(self) -> Listing:
+        tops = {}
+        for place in self.all:
+            with suppress(OSError):
+                if place.path.is_dir():
+                    tops[place.prefix] = Stamp.of(place.path.stat())
+                else:
+                    tops[parent_of(place.prefix)] = Stamp.of(place.path.parent.stat())
+        return tops
 
     def denials(self) -> Iterator[str]:
         """A message for each place that is not listed, because it leads out of a confined job's reach."""

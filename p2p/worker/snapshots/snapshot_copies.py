@@ -1,7 +1,7 @@
 """Replicates one attempt's snapshots, offers them to the journal, and deletes the older ones.
 
 A snapshot is offered only once another node has it, which keeps the previous one until then. The job therefore
-survives the loss of any one machine. Its newest save is sent first (`p2p.worker.snapshots.backlog`).
+survives the loss of any one machine.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ import math
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from hashlib import blake2b
 from typing import NamedTuple
 
@@ -22,16 +21,13 @@ from coordination.queue.tables.files import Saved
 from coordination.queue.tables.snapshots import Snapshot
 from p2p.filestore.copy_targets import Copies, transience
 from p2p.filestore.node_files import NodeFiles
-from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable
-from p2p.transfer.tree import Tree
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.own_copies import OwnCopies
-from p2p.worker.snapshots.watcher import Taken, Watcher
+from p2p.worker.snapshots.taken import Taken
 
 OFFERED = 4  # snapshots of a gang's member, among which the leader looks for one that all members share
 SMALL_BYTES = 16 << 20
-SHRINK_SECONDS = 0.5  # between two checks for saves that need not be sent any more
 SHARDS_PER_NODE = 2
 
 
@@ -49,10 +45,8 @@ def _roots(snapshots: Iterable[Snapshot | None]) -> set[str]:
 
 
 class SnapshotCopies:
-    def __init__(self, files: NodeFiles, job: LocalJob, watcher: Watcher, own: OwnCopies | None = None) -> None:
-        self._files, self._job, self._watcher, self._own = files, job, watcher, own
-        self._sent: set[str] = set()  # large objects that `nodes` have
-        self._saves: set[str] = set()  # trees of single saves of the snapshot that is being sent
+    def __init__(self, files: NodeFiles, job: LocalJob, own: OwnCopies | None = None) -> None:
+        self._files, self._job, self._own = files, job, own
         self._copied: list[_Copied] = []  # starting with the newest recorded one
         self._newest: Snapshot | None = None  # the next capture reuses its files
         self._recorded = 0
@@ -72,7 +66,7 @@ class SnapshotCopies:
 
     def in_use(self) -> set[str]:
         """The trees that the journal may be about to name."""
-        return _roots([self._newest, *(one.taken.snapshot for one in self._copied)]) | self._saves
+        return _roots([self._newest, *(one.taken.snapshot for one in self._copied)])
 
     async def add(self, taken: Taken, *, is_final: bool = False) -> None:
         """Has another node copy a snapshot. Raises Unavailable if none does. For a final snapshot one copy is better
@@ -82,7 +76,7 @@ class SnapshotCopies:
             await self._rescue(taken.snapshot)
         elif taken.snapshot is not None:
             with self._job.protection.sending():
-                taken = await self._send(taken, is_final=is_final)
+                await self._send(taken.snapshot, is_final=is_final)
         serial = self._copied[-1].serial + 1 if self._copied else 1
         others = [one for one in self._copied if one.taken.period is not taken.period] if self._job.nodes > 1 else []
         self._copied = [*others[1 - OFFERED :], _Copied(serial, taken)]
@@ -98,59 +92,16 @@ class SnapshotCopies:
 
     def note_restored(self, large: Mapping[str, int]) -> None:
         """The job starts with these large objects of its newest snapshot."""
-        self._sent = set(large)
         if self._own is not None and self._job.spec.snapshots:
             members = (one for one in self._job.spec.snapshots[0]["members"] if one["rank"] == self._job.rank)
             self._own.note({root for one in members for root in one["trees"]}, large)
 
-    async def _send(self, taken: Taken, *, is_final: bool) -> Taken:
-        """Returns the snapshot that another node now has."""
-        began, before, backlog = time.monotonic(), set(self._sent), self._watcher.backlog
-        # An untrusted node must send all files of each tree.
-        saves = backlog.unsent(before) if backlog is not None and not self._files.peers.is_untrusted else []
-        try:
-            for save in saves if len(saves) > 1 else ():
-                taken = await self._send_save(save, taken)
-            roots = dict.fromkeys(tree.root for tree in taken.snapshot.trees.values()) if taken.snapshot else ()
-            for n, root in enumerate(roots):
-                await self._replicate(root, is_final=is_final, is_part=n > 0)
-        except BaseException:
-            self._sent = before
-            raise
-        finally:
-            self._saves = set()
-        self._sent = set(taken.large)
+    async def _send(self, snapshot: Snapshot, *, is_final: bool) -> None:
+        began = time.monotonic()
+        for n, root in enumerate(dict.fromkeys(tree.root for tree in snapshot.trees.values())):
+            await self._replicate(root, is_final=is_final, is_part=n > 0)
         if len(self.nodes) > 1:
             self._job.protection.note_copy(time.monotonic() - began)
-        return taken
-
-    async def _send_save(self, save: Tree, taken: Taken) -> Taken:
-        """Sends the large files of one save, unless the program replaces it first. Returns what is left to send."""
-        objects = {entry.object for entry in save.entries}
-        if objects <= taken.large.keys():
-            self._saves.add(save.root)
-            self._made.add(save.root)
-            try:
-                await self._files.run(partial(self._files.store.add, save, {}, link=False))
-            except KeyError:
-                raise Withdrawn from None
-            sending = asyncio.create_task(self._replicate(save.root, is_final=False))
-            try:
-                while not sending.done() and objects <= taken.large.keys():
-                    await asyncio.wait([sending], timeout=SHRINK_SECONDS)
-                    if sending.done():
-                        sending.result()
-                        self._sent |= objects
-                    taken = await self._shrink(taken)
-            finally:
-                await cancel_all([sending])
-        return taken
-
-    async def _shrink(self, taken: Taken) -> Taken:
-        if (smaller := await self._files.run(self._watcher.shrink, taken, set(self._sent))) is not taken:
-            self.note(smaller)
-            await self.discard_old()
-        return smaller
 
     async def _replicate(self, root: str, *, is_final: bool, is_part: bool = False) -> None:
         """A part of the whole tree may equal another job's, whose nodes have nothing else of this snapshot."""

@@ -1,55 +1,43 @@
-"""Takes the snapshots of one attempt: whenever `activity` finds no save in progress, and after it has finished."""
+"""Takes the snapshots of one attempt: when there is no doubt, at the deadline, and after it has finished."""
 
 from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Callable, Collection, Iterable, Mapping
-from contextlib import ExitStack, suppress
-from functools import cache
+from collections.abc import Callable, Iterator, Set
+from contextlib import ExitStack, contextmanager
 from time import monotonic
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coordination.job_warnings import first_of
-from coordination.queue.tables.files import Outputs
-from coordination.queue.tables.snapshots import COMPLETED, PARTS, RUNNING, Snapshot
-from p2p.filestore.loans import LARGE_BYTES
+from coordination.queue.tables.snapshots import COMPLETED, RUNNING, Snapshot
 from p2p.filestore.store import BadPart
 from p2p.runner.confinement.behalf import thread_time
-from p2p.transfer.project_manifest import ABOVE
-from p2p.transfer.tree import BadTree, Entry, Tree
-from p2p.worker.snapshots.activity import Activity, End, Period
-from p2p.worker.snapshots.backlog import Backlog
-from p2p.worker.snapshots.capture import Capture, Changed, Files
-from p2p.worker.snapshots.followed import followed_tree
+from p2p.transfer.tree import BadTree
+from p2p.worker.snapshots import instant, timing, trees
+from p2p.worker.snapshots.activity import Activity, Period
+from p2p.worker.snapshots.capture import Capture
+from p2p.worker.snapshots.doubts import judge, temporary
+from p2p.worker.snapshots.doubts.evidence import Doubt, End
+from p2p.worker.snapshots.files import Changed, Files
+from p2p.worker.snapshots.growth import Mark
 from p2p.worker.snapshots.metrics import Metrics
-from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.new_work import Work
+from p2p.worker.snapshots.pace import BUSY_SECONDS, BUSY_SHARE, IDLE_SECONDS, Budget, ScanPace
 from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, Listing, user_path
-from p2p.worker.snapshots.project_manifest import in_project, note_linking
+from p2p.worker.snapshots.project_manifest import note_linking
 from p2p.worker.snapshots.restore import Contents
+from p2p.worker.snapshots.staging import Plan
+from p2p.worker.snapshots.taken import Final, Taken, large_objects
+from p2p.worker.snapshots.trees import FindWork, SnapshotTrees
 from p2p.worker.snapshots.writers import JobWriters
 
-IDLE_SECONDS, BUSY_SECONDS, SHORTEST_SECONDS = 1.0, 0.05, 0.01  # between scans
-IDLE_SHARE, BUSY_SHARE = 0.005, 0.05  # CPU budget for scanning, as a fraction of one core
-FOLLOWED_SHARE = 0.02  # in place of the first, if other components wait for the saves
-LEAD_SECONDS = 2.0  # before a snapshot is due, the rhythm of the changes is measured
-LOGS_SECONDS, LOGS_SHARE = 10.0, 0.03  # least interval and largest share of time for snapshots of logs alone
-RESTLESS_SECONDS = 0.1  # files that change more often than this have no pause that could be waited for
-TRIES_UNPAUSED, PAUSE_SHARE, PAUSE_AGAIN_SECONDS = 2, 0.05, 0.2
-OVERDUE_SECONDS = 60.0  # after this, the reason for the delay is reported to the user
+LOGS_SECONDS = 10.0  # the least interval between snapshots of logs and mapped files alone
+LOGS_SHARE = 0.03
+PAUSE_AGAIN_SECONDS = 0.2
+PAUSE_SHARE = 0.05
+TRIES_UNPAUSED = 2  # after one more failure, the job stays paused until every file is copied
 ERROR_SECONDS = 10.0
-
-
-class Taken(NamedTuple):
-    """A snapshot in this node's store; None for a member of a gang that has no files. `saved_at` is the time of its
-    newest save, and `large` has the sizes of its large objects."""
-
-    snapshot: Snapshot | None
-    at: float
-    period: Period
-    saved_at: float = -math.inf
-    large: Mapping[str, int] = {}
 
 
 class Step(NamedTuple):
@@ -59,20 +47,16 @@ class Step(NamedTuple):
     taken: Taken | None = None
 
 
-class Final(NamedTuple):
-    """The files of a finished attempt. `outputs` and `checkpoints` are in the store. `taken` is None if no snapshot is
-    needed, or if there was an `interruption`. `skipped` has messages about outputs that could not be kept, and
-    `outside_links` about links that point outside a declared output, which tools such as wandb always create."""
+class _State(NamedTuple):
+    """The present state of the files, or the one before some `drafts` were created."""
 
-    taken: Taken | None
-    outputs: Tree
-    checkpoints: Tree
-    interruption: str
-    skipped: list[str]
-    outside_links: list[str]
-    resumes: bool  # see `Snapshot`
-    written: list[bytes]  # the paths of the listing, without those that came unchanged with the working directory
-    project: Tree | None = None  # in the store; only of a job with that field
+    listing: Listing
+    doubt: Doubt | None = None
+    drafts: Set[bytes] = frozenset()
+
+
+class _Postponed(Exception):
+    """No snapshot is taken now, for this reason."""
 
 
 class Watcher:
@@ -89,42 +73,37 @@ class Watcher:
         in_gang: bool = False,
         clock: Callable[[], float] = monotonic,
         metrics: Callable[[Listing], Metrics] = lambda listing: Metrics(),
-        work: Callable[[Files, Collection[bytes]], Work] = lambda files, without: Work(),
+        work: FindWork = lambda files, without: Work(),
         on_exit: Callable[[], None] = lambda: None,
     ) -> None:
-        self._metrics, self._work, self._on_exit = metrics, work, on_exit
         self._activity, self.capture, self._writers, self._clock = activity, capture, writers, clock
-        self._lock = threading.Lock()
-        self._followed, self._uploaded = activity.places.job.spec.followed, cache(capture.uploaded)
+        self._job, self._on_exit, self._lock = activity.places.job, on_exit, threading.Lock()
+        self._trees = SnapshotTrees(self._job, capture, metrics, work)
+        self._pace = ScanPace(activity, clock)
+        self._logs = Budget(LOGS_SHARE, LOGS_SECONDS)
+        self._pauses = Budget(PAUSE_SHARE, PAUSE_AGAIN_SECONDS)
         self._in_gang = self.is_wanted = in_gang  # `is_wanted`: take a snapshot even if nothing has changed
-        self._given: Listing | None = None  # what the working directory had in the places, if that is known
         self._is_as_restored = False  # and no snapshot has been taken since
         self.error = self._obstacle = self._unreadable = ""  # `error`: why the last try could not store a snapshot
-        self._costs = (0.0, 0.0)  # CPU seconds of the last two scans
-        self._failures = 0
-        self.backlog: Backlog | None = None  # of the last snapshot, if it has several large files
         self.saved_at = -math.inf  # the last change that may be part of a save
+        self._failures = 0  # tries since the last snapshot in which a file changed
         self._waits_since = math.inf
-        self._logs_at = self._pause_at = self._watch_until = -math.inf
+        self._was_overdue = False  # the last snapshot was taken despite a doubt
 
     @property
     def problem(self) -> str:
         """Why there are files that no snapshot has, or ""."""
         return self.error or self._obstacle or self._unreadable
 
-    @property
-    def _cost(self) -> float:
-        """The usual cost of a scan. One that finds many new files costs more."""
-        return min(self._costs)
-
     def start_from(self, contents: Contents) -> None:
         """The job is about to start, with these contents restored."""
         self._activity.accept_present()
         self._is_as_restored = bool(contents.entries) and not self._in_gang
         listing = self._activity.at_start = self._activity.listing
-        self._given = None if contents.entries else listing
-        followed = tuple(b"%s/%s/" % (DECLARED, path.encode()) for path in self._followed)
-        self.is_wanted |= any(path.startswith(followed) for path in self._given or ())  # such as an initial model
+        self._trees.given = {} if contents.entries else listing
+        self._trees.note_restored(contents.entries.values())
+        followed = tuple(b"%s/%s/" % (DECLARED, path.encode()) for path in self._job.spec.followed)
+        self.is_wanted |= any(path.startswith(followed) for path in self._trees.given)  # such as an initial model
         self.capture.saves.start_from(listing, is_restored=bool(contents.entries))
         restored = (entry for path, entry in contents.entries.items() if entry.is_file and path in listing)
         self.capture.known = {
@@ -151,166 +130,167 @@ class Watcher:
     def step(self, due_in: float) -> Step:
         """Scans the files, and takes a snapshot if one is due and possible. `due_in` is in seconds."""
         with self._lock:
-            activity, cpu = self._activity, thread_time()
-            activity.look(is_due=due_in <= 0)
-            if activity.changed_at >= activity.looked:
-                self.saved_at = max((series.last for series in activity.rhythm.saves()), default=-math.inf)
-            self._note_save()
-            self._costs, now = (self._costs[1], thread_time() - cpu), activity.looked
-            if not (activity.rhythm.changed or self.is_wanted or (activity.logs_grew and now >= self._logs_at)):
+            cpu = thread_time()
+            self._observe(is_due=due_in <= 0)
+            now = self._activity.looked
+            if not self._has_news():
                 self._waits_since, self._obstacle, self.error = math.inf, "", ""
-                return Step(self._idle_delay())
+                return Step(self._pace.idle())
             if due_in > 0:
-                return Step(self._delay() if due_in <= LEAD_SECONDS else self._idle_delay(due_in - LEAD_SECONDS))
+                return Step(self._pace.waiting(due_in))
             self._waits_since = min(self._waits_since, now)
             try:
-                outcome = self._try()
+                taken = self._try()
             except (BadTree, BadPart, OSError) as error:
                 self.error = f"no snapshot can be taken: {error}"
                 return Step(max(ERROR_SECONDS, (self._clock() - now) / BUSY_SHARE))
-            if isinstance(outcome, Taken):
-                self._logs_at = now + max(LOGS_SECONDS, (self._clock() - now) / LOGS_SHARE)
-                self._waits_since, self._failures, self._obstacle, self.error = math.inf, 0, "", ""
-                self.is_wanted = self._is_as_restored = False
-                return Step(self._idle_delay(), outcome)
-            if now - self._waits_since >= OVERDUE_SECONDS and not self._obstacle:
-                self._obstacle = f"the newest files are in no snapshot yet, because {outcome}"
-            if not self._failures:
-                self._costs = (self._costs[0], thread_time() - cpu)
-            return Step(self._delay())
+            except (_Postponed, Changed) as obstacle:
+                if isinstance(obstacle, Changed):
+                    self._failures += 1
+                else:
+                    self._pace.correct_scan(thread_time() - cpu)
+                if now - self._waits_since >= 2 * timing.DEADLINE_SECONDS and not self._obstacle:
+                    self._obstacle = f"the newest files are in no snapshot yet, because {obstacle}"
+                return Step(self._pace.waiting())
+            self._waits_since, self._failures, self._obstacle, self.error = math.inf, 0, "", ""
+            self.is_wanted = self._is_as_restored = False
+            return Step(self._pace.idle(), taken)
 
-    def _note_save(self) -> None:
-        activity, saves = self._activity, self.capture.saves
-        is_over = self.saved_at > saves.saved_at and activity.is_settled(activity.looked)
+    def _observe(self, *, is_due: bool) -> None:
+        activity, saves, cpu = self._activity, self.capture.saves, thread_time()
+        activity.look(is_due=is_due)
+        has_changed = activity.changed_at >= activity.looked
+        if has_changed:
+            self.saved_at = max((series.last for series in activity.rhythm.saves()), default=-math.inf)
+        is_over = self.saved_at > saves.saved_at and activity.rhythm.is_settled(activity.looked)
         if is_over:
-            saves.note_save(activity.listing, self.saved_at, activity.growth.is_log)
-        if is_over or activity.changed_at >= activity.looked:
+            saves.note_save(activity.listing, self.saved_at, activity.growth.is_log, activity.open.__contains__)
+        if is_over or has_changed:
             saves.note_progress(activity.listing)
+        self._pace.note_scan(thread_time() - cpu)
+        interval = IDLE_SECONDS if activity.changed_at > activity.checked_at else LOGS_SECONDS
+        if activity.listing and activity.looked - activity.checked_at >= interval:
+            activity.check_writers()
 
-    def shrink(self, taken: Taken, sent: Collection[str]) -> Taken:
-        """The last snapshot, without the saves that were replaced before they were `sent`."""
-        with self._lock, suppress(KeyError, OSError):
-            trees = self.backlog and self.backlog.shrink(sent)
-            if trees and taken.snapshot is not None:
-                return taken._replace(
-                    snapshot=taken.snapshot._replace(**_summaries(*trees)), large=large_objects(trees[0].entries)
-                )
+    def _has_news(self) -> bool:
+        """Whether the files differ from the last snapshot. Only reading shows that for mapped ones."""
+        activity = self._activity
+        if activity.rhythm.changed or self.is_wanted:
+            return True
+        if activity.mapped and not activity.logs_grew and activity.looked >= self._logs.next_at:
+            if self.capture.differing(activity.mapped):
+                activity.logs_grew = True
+            else:
+                activity.forget_unmapped()
+                self._logs.spend(activity.looked, self._clock(), self._deadline_seconds())
+        return activity.logs_grew and activity.looked >= self._logs.next_at
+
+    def _deadline_seconds(self) -> float:
+        return timing.deadline_seconds(sum(stamp.size for stamp in self._activity.changed_files().values()))
+
+    def _is_overdue(self, at: float) -> bool:
+        waited = at - self._waits_since
+        return waited >= timing.DEADLINE_SECONDS and waited >= self._deadline_seconds()
+
+    def _try(self) -> Taken:
+        """Raises _Postponed, and the errors of `Capture.copy`."""
+        activity, began = self._activity, self._activity.looked
+        state = self._choose()
+        pauses = self._needs_pause()
+        if pauses and began < self._pauses.next_at:
+            raise _Postponed("its files change faster than they can be copied")
+        self.capture.distrust(activity.mapped)
+        lent = self.capture.reserve(state.listing, lambda path: path in activity.open or activity.growth.is_log(path))
+        with ExitStack() as pause:
+            if pauses:
+                pause.enter_context(self._paused())
+                state = self._choose()
+                self.capture.distrust(activity.mapped)
+            listing = {path: stamp for path, stamp in activity.listing.items() if path not in state.drafts}
+            plan = self._plan(listing, lent)
+            if pauses:
+                instant.outlast_tick(listing, ())
+            else:
+                listing = instant.confirmed(activity, listing, plan.growing, state.drafts)
+            with self.capture.of(listing) as files:
+                self.capture.copy(files, plan, resume=pause.close)
+                deadline_seconds, taken = self._deadline_seconds(), self._store_running(files, state)
+        self._logs.spend(began, self._clock(), deadline_seconds)
         return taken
 
-    def _idle_delay(self, at_most: float = math.inf) -> float:
-        if self._activity.period.is_open and self._clock() < self._watch_until:
-            return max(2 * SHORTEST_SECONDS, self._cost / BUSY_SHARE)
-        if self._activity.rhythm.changed:
-            return max(min(IDLE_SECONDS, at_most), self._cost / BUSY_SHARE)
-        return max(IDLE_SECONDS, self._cost / (FOLLOWED_SHARE if self._followed else IDLE_SHARE))
+    def _choose(self) -> _State:
+        """The state to capture, for which the job's open files have been checked. Raises _Postponed."""
+        activity, scan_seconds = self._activity, self._pace.least()
+        is_overdue = self._is_overdue(activity.looked)
+        if all(series.never_rests(scan_seconds) for series in activity.rhythm.unsettled(activity.looked)):
+            activity.check_writers()  # until then, they are not worth the cost
+        doubt = judge.doubt_about(activity.evidence(scan_seconds))
+        if doubt is not None and not (is_overdue or doubt.drafts):
+            raise _Postponed(doubt.reason)
+        activity.check_writers()
+        if doubt is None or is_overdue:
+            return _State(activity.listing, doubt)
+        earlier = activity.before_drafts(doubt.drafts)
+        if earlier is None or earlier.keys().isdisjoint(activity.rhythm.paths()):
+            raise _Postponed(doubt.reason)
+        return _State(earlier, drafts=doubt.drafts)
 
-    def _delay(self) -> float:
-        """The interval between scans while a snapshot waits: short enough to measure the pauses, and to hit one."""
-        activity, now = self._activity, self._clock()
-        unsettled = [series for series in activity.rhythm.changed.values() if series.settles_at > now]
-        delay = min((series.quiet / 4 for series in activity.rhythm.changed.values()), default=IDLE_SECONDS)
-        delay = min(delay, BUSY_SECONDS if now - activity.changed_at < IDLE_SECONDS else IDLE_SECONDS)
-        if unsettled:
-            delay = min(delay, max(series.settles_at for series in unsettled) - now)
-        return max(delay, SHORTEST_SECONDS, self._cost / BUSY_SHARE)
-
-    def _unsettled(self, *, ignore_restless: bool) -> str:
-        """Names a file of a save that may still be in progress, or ""."""
-        restless = max(RESTLESS_SECONDS, self._cost / BUSY_SHARE) if ignore_restless else 0.0
-        for series in self._activity.rhythm.changed.values():
-            if series.settles_at > self._activity.looked and not (series.revisions and series.pause < restless):
-                return f"{user_path(next(iter(series.paths)))} keeps changing"
-        return ""
-
-    def _try(self) -> Taken | str:
-        """Takes a snapshot, or returns what prevents it."""
+    def _needs_pause(self) -> bool:
+        """Stamps do not show a write through a memory map, nor the progress of a single write in place."""
         activity = self._activity
-        if obstacle := self._unsettled(ignore_restless=True):
-            return obstacle
-        restless = self._unsettled(ignore_restless=False)
-        pauses = bool(restless) or self._failures >= TRIES_UNPAUSED
-        if pauses and activity.looked < self._pause_at:
-            return restless or "its files change faster than they can be copied"
-        lent = self.capture.reserve(
-            activity.listing, lambda path: path in activity.open or activity.growth.is_log(path)
-        )
+        if self._failures >= TRIES_UNPAUSED or activity.mapped or activity.rhythm.unsettled(activity.looked):
+            return True
+        in_place = {path for path, appends in activity.open.items() if not (appends or activity.growth.is_log(path))}
+        return not in_place.isdisjoint(activity.changed_files())
+
+    @contextmanager
+    def _paused(self) -> Iterator[None]:
+        """Pauses the job, and scans its files again."""
+        began = self._clock()
         try:
-            with ExitStack() as staged:
-                with ExitStack() as held:
-                    if pauses:
-                        self._pause(held)
-                    obstacle = self._unsettled(ignore_restless=True) or activity.writing(ignore_drafts=bool(restless))
-                    drafts = activity.drafts(activity.looked)
-                    if obstacle := obstacle or activity.doubt(drafts):
-                        return obstacle
-                    for path in activity.open:  # a write through a memory map may change no timestamp
-                        self.capture.known.pop(path, None)
-                    files = staged.enter_context(self.capture.of(activity.listing))
-                    self.capture.copy(files, activity.log_tail, lent - activity.open.keys())
-                self.capture.read(files)
-                snapshot = self._store(files, RUNNING, drafts)
-        except Changed as error:
-            self._failures += 1
-            return str(error)
-        for path in activity.open:
-            self.capture.known.pop(path, None)
+            with self._writers.paused():
+                self._activity.look()
+                yield
+        finally:
+            self._pauses.spend(began, self._clock(), self._deadline_seconds())
+
+    def _plan(self, listing: Listing, lent: set[bytes]) -> Plan:
+        activity, growth = self._activity, self._activity.growth
+        changed = activity.changed_files().keys() & listing.keys()
+        logs = set(filter(growth.is_log, changed))
+        appended = {path for path in changed if not growth.is_rewritten(path)}
+        busy = changed & {*activity.open, *activity.mapped, *logs}
+        if self._failures > TRIES_UNPAUSED:
+            # All is copied during the pause. A file that grows even then has a writer that the node cannot pause.
+            return Plan(self._marks(logs | appended), urgent=listing, lent=lent - busy)
+        return Plan(self._marks(logs), urgent=busy, extended=busy & appended, lent=lent - busy)
+
+    def _marks(self, paths: Set[bytes]) -> dict[bytes, Mark]:
+        marks = {path: self._activity.growth.mark(path) for path in paths}
+        return {path: mark for path, mark in marks.items() if mark is not None and mark.size}
+
+    def _store_running(self, files: Files, state: _State) -> Taken:
+        activity = self._activity
+        if state.drafts:
+            files = files.before(state.drafts, state.listing)
+        unfinished = {*activity.open, *self._suspects(state)}
+        snapshot = self._trees.store(files, RUNNING, state.doubt, is_overdue=True, unfinished=unfinished)
+        self.capture.distrust(activity.mapped)
         unreadable = [text for path, text in files.skipped.items() if files.listing[path].is_file]
         self._unreadable = f"left out of its snapshots: {first_of(unreadable)}" if unreadable else ""
-        if self._in_gang and any(series.quiet < IDLE_SECONDS for series in activity.rhythm.changed.values()):
-            self._watch_until = self._clock() + LEAD_SECONDS  # the other members need to know how long this lasts
-        large = large_objects(entry for path, entry in files.entries.items() if path not in drafts)
-        period = activity.taken(drafts)
-        activity.logs_grew |= bool(self._followed and activity.unfinished)  # closing a file changes no timestamp
-        return Taken(snapshot, activity.looked, period, self.saved_at, large)
+        if self._in_gang:
+            self._pace.note_gang_snapshot()
+        self._was_overdue = state.doubt is not None
+        period = activity.taken(files.listing, is_doubtful=self._was_overdue)
+        # Closing a file changes no timestamp, but may end a doubt or let followers have the file.
+        activity.logs_grew |= self._was_overdue or bool(self._job.spec.followed and unfinished)
+        return Taken(snapshot, activity.looked, period, self.saved_at, large_objects(files.entries.values()))
 
-    def _pause(self, stack: ExitStack) -> None:
-        """Pauses the job until the stack is closed, and scans its files again."""
-        began = self._clock()
-
-        def note_end() -> None:
-            self._pause_at = began + max((self._clock() - began) / PAUSE_SHARE, PAUSE_AGAIN_SECONDS)
-
-        stack.callback(note_end)
-        stack.enter_context(self._writers.paused())
-        self._activity.look()
-
-    def _store(
-        self, files: Files, ending: str, without: Collection[bytes], complete: tuple[Tree, Tree] | None = None
-    ) -> Snapshot | None:
-        """Puts the trees of a snapshot into the store. `complete` has the outputs and the checkpoints with nothing left
-        out, which are stored too."""
-        if not files.listing and self._in_gang and not self._followed:
-            return None
-        metrics = self._metrics(files.listing)
-        whole = files.whole(without, metrics.history)
-        if complete is None or without:
-            outputs, checkpoints = files.outputs(without), files.checkpoints(without)
-        else:
-            outputs, checkpoints = complete
-        job, writing = self._activity.places.job, self._activity.unfinished if ending == RUNNING else ()
-        followed = {
-            path: followed_tree(job, path, files, without, writing, self._uploaded()) for path in self._followed
-        }
-        made = (whole, outputs, checkpoints, *(complete or ()), *followed.values())
-        trees = {tree.root: tree for tree in made if tree.entries}
-        self.capture.keep(files, trees.values(), without)
-        has_backlog = ending == RUNNING and not (self._in_gang or followed) and len(large_objects(whole.entries)) > 1
-        self.backlog = Backlog(self.capture, files, without, metrics.history) if has_backlog else None
-        newest = max(
-            (path for path in files.listing if parent_of(path) == CHECKPOINTS and path not in without),
-            key=lambda path: (files.listing[path].mtime_ns, path),
-            default=b"",
-        )
-        return Snapshot(
-            **_summaries(whole, outputs, checkpoints),
-            name=newest.partition(b"/")[2].decode(errors="backslashreplace"),
-            resumes=_resumes(files),
-            ending=ending,
-            metrics=metrics.summary,
-            has_project=files.project is not None,
-            followed={path: Outputs(tree.root, tree.size, tree.files) for path, tree in followed.items()},
-            **self._work(files, without)._asdict(),
-        )
+    def _suspects(self, state: _State) -> set[bytes]:
+        """The files that followers should not get yet."""
+        if state.doubt is None:
+            return set()
+        return {state.doubt.path, *temporary.drafts_in(self._activity.evidence())[0]}
 
     # -- when it has finished ------------------------------------------------------------------------------------------
 
@@ -318,84 +298,88 @@ class Watcher:
         """Reads the files of a finished attempt. `ending` is a `Snapshot.ending`. Raises Changed, BadTree, BadPart, or
         OSError if the disk is full. May be retried."""
         with self._lock:
-            activity = self._activity
+            activity, had_state = self._activity, self._trees.has_state
             ran_to_end = ending == COMPLETED and not end.was_asked  # a job that is stopped early also completes
-            if ran_to_end and not self._in_gang:
-                activity.accept_present()
-            else:
-                activity.look(latest=end.at)
-            drafts = set() if ending == COMPLETED else activity.drafts(end.at)
-            interruption = "" if ran_to_end else activity.interruption(end, drafts)
-            self._on_exit()
-            if not end.is_preempted:
-                self.capture.forget_outdated(activity.listing)
+            self._look_last(end, is_judged=self._in_gang or not ran_to_end)
+            state = _State(activity.listing) if ran_to_end else self._last_state(end, ending)
+            damage = "" if ran_to_end else self._damage(end)
             with self.capture.of(activity.listing) as files:
-                self.capture.link(files, lambda path: activity.log_tail(path) is not None)
-                self.capture.read(files)
+                self.capture.link(files, self._marks(set(filter(activity.growth.is_log, activity.listing))))
                 if files.project is not None:
-                    activity.places.job.act(note_linking, activity.places.job)
-                outputs, checkpoints = files.outputs(), files.checkpoints()
-                taken = None
-                if self._needs_last_snapshot(files, ending) and (ending == COMPLETED or not interruption):
-                    snapshot = self._store(files, ending, drafts, (outputs, checkpoints))
-                    is_last_word = ending == COMPLETED or activity.stopped_between_saves(end)
-                    period = activity.taken(drafts)
-                    period = Period(period.since, math.inf if is_last_word else end.at)
-                    taken = Taken(snapshot, end.at, period, self.saved_at)
-                elif outputs.entries:
-                    self.capture.keep(files, [outputs])
-                problems, links = _not_kept(files)
-                project = self._store_project(files, is_complete=not (end.is_unsynced or _is_unreadable(files)))
-            written = [path for path, stamp in files.listing.items() if (self._given or {}).get(path) != stamp]
-            return Final(taken, outputs, checkpoints, interruption, problems, links, _resumes(files), written, project)
+                    self._job.act(note_linking, self._job)
+                is_stored = self._needs_last_snapshot(files, ending) and (ending == COMPLETED or not damage)
+                taken = self._store_last(files, state, end, ending) if is_stored else None
+                if state.drafts or not is_stored:
+                    self._trees.keep(files, [files.outputs, files.checkpoints] if is_stored else [files.outputs])
+                project = self._trees.store_project(files, is_synced=not end.is_unsynced)
+            last = None if taken is None else taken.snapshot
+            return Final(
+                taken,
+                files.outputs,
+                files.checkpoints,
+                damage or (state.doubt.reason if state.doubt else ""),
+                *trees.not_kept(files),
+                trees.resumes(files),
+                self._trees.written(files),
+                project,
+                is_passed_over=bool(damage) or (last is not None and _yields(last, had_state)),
+            )
 
-    def _store_project(self, files: Files, *, is_complete: bool) -> Tree | None:
-        if files.project is None:
-            return None
-        tree = files.project_tree(self.capture.uploaded() if files.project.start else (), is_complete=is_complete)
-        self.capture.keep(files, [tree])
-        return tree
+    def _look_last(self, end: End, *, is_judged: bool) -> None:
+        activity = self._activity
+        if is_judged:
+            activity.look(latest=end.at)
+        else:
+            activity.accept_present()
+        self._on_exit()
+        self.capture.distrust(activity.mapped)
+        if not end.is_preempted:
+            activity.mapped.update(self.capture.outdated(activity.listing))
+            self.capture.distrust(activity.mapped)
+
+    def _last_state(self, end: End, ending: str) -> _State:
+        activity = self._activity
+        doubt = judge.doubt_about(activity.evidence(end=end))
+        if doubt is None or ending == COMPLETED or self._is_overdue(end.at):
+            return _State(activity.listing, doubt)
+        earlier = activity.before_drafts(doubt.drafts)
+        return _State(activity.listing, doubt) if earlier is None else _State(earlier, drafts=doubt.drafts)
+
+    def _damage(self, end: End) -> str:
+        """Why the files may not be what the program meant to write, or ""."""
+        if end.is_unsynced:
+            return "its machine restarted"
+        late = [series for series in self._activity.rhythm.saves() if series.last > end.trusted_until]
+        if late or (self._activity.mapped and end.trusted_until < math.inf):
+            paths = [path for series in late for path in series.paths]
+            return f"its GPU may have failed before it wrote {user_path(min(paths)) if paths else 'its last files'}"
+        return ""
+
+    def _store_last(self, files: Files, state: _State, end: End, ending: str) -> Taken:
+        activity, doubt = self._activity, None if ending == COMPLETED else state.doubt
+        if state.drafts:
+            files = files.before(state.drafts, state.listing)
+        unfinished = set() if doubt is None else {doubt.path, *activity.rhythm.paths()}
+        if ending != COMPLETED and end.was_killed:
+            unfinished.update(filter(activity.open_files.is_stream, {*activity.open, *activity.rhythm.paths()}))
+        is_overdue = self._was_overdue or self._is_overdue(end.at)
+        snapshot = self._trees.store(files, ending, doubt, is_overdue=is_overdue, unfinished=unfinished)
+        is_last_word = ending == COMPLETED or judge.stopped_between_saves(activity.evidence(end=end), end)
+        since = activity.taken(files.listing, is_doubtful=doubt is not None).since
+        period = Period(end.at, math.inf) if doubt else Period(since, math.inf if is_last_word else end.at)
+        return Taken(snapshot, end.at, period, self.saved_at)
 
     def _needs_last_snapshot(self, files: Files, ending: str) -> bool:
         """A completed job has its outputs instead. A directory that is found empty may have been wiped, so it replaces
         no snapshot unless the job was seen to empty it."""
-        has_changed = bool(self._activity.rhythm.changed) or self._activity.logs_grew
-        if self._in_gang or (self._followed and ending == COMPLETED):
+        activity = self._activity
+        if self._in_gang or (self._job.spec.followed and ending == COMPLETED):
             return True
         if ending == COMPLETED:
             return any(path.startswith(CHECKPOINTS) for path in files.listing)
-        return has_changed or (bool(files.listing) and not (self._is_as_restored and _resumes(files)))
+        has_changed = bool(activity.rhythm.changed or activity.logs_grew or activity.mapped)
+        return has_changed or (bool(files.listing) and not (self._is_as_restored and trees.resumes(files)))
 
 
-def _not_kept(files: Files) -> tuple[list[str], list[str]]:
-    """`Final.skipped` and `Final.outside_links`. A project's manifest keeps the links that stay inside it."""
-    skipped = {path: text for path, text in sorted(files.skipped.items()) if not path.startswith(CHECKPOINTS)}
-    links = {path: skipped.pop(path) for path in sorted(files.outside_links) if path.startswith((DECLARED, ABOVE))}
-    if (project := files.project) is not None:
-        links = {path: text for path, text in links.items() if in_project(path, project.start) not in project.links}
-    return list(skipped.values()), list(links.values())
-
-
-def _is_unreadable(files: Files) -> bool:
-    """Whether a file or directory was skipped. The job may have moved a deleted file there."""
-    return any(files.listing[path].is_file or files.listing[path].is_directory for path in files.skipped)
-
-
-def _resumes(files: Files) -> bool:
-    return any(path.startswith((CHECKPOINTS, DECLARED, ABOVE)) for path in files.listing)
-
-
-def _summaries(whole: Tree, outputs: Tree, checkpoints: Tree) -> dict[str, Any]:
-    """The trees of a `Snapshot`."""
-    return dict(
-        zip(PARTS, (summary(whole), summary(outputs) or summary(checkpoints), summary(checkpoints)), strict=True)
-    )
-
-
-def large_objects(entries: Iterable[Entry]) -> dict[str, int]:
-    return {entry.object: entry.size for entry in entries if entry.size >= LARGE_BYTES}
-
-
-def summary(tree: Tree) -> Outputs | None:
-    """A tree as the queue records it; None if it is empty."""
-    return Outputs(tree.root, tree.size, tree.files) if tree.entries else None
+def _yields(last: Snapshot, had_state: bool) -> bool:
+    return bool(last.doubt) and not last.is_overdue and (had_state or not last.has_state)

@@ -1,4 +1,4 @@
-"""Finds the files that a job's processes have open for writing, and pauses those processes.
+"""Finds the files that a job's processes have open or mapped for writing, and pauses those processes.
 
 A separate shell resumes them when its pipe from the node closes, so a node that dies leaves no job stopped.
 """
@@ -12,18 +12,23 @@ import stat
 import subprocess
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from p2p.runner.linux import processes
 from p2p.runner.linux.processes import Stat
 from p2p.worker.image_layout import MIRROR
-from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.names import name_of
+from p2p.worker.snapshots.places import Listing, Places
 
-STOP_SECONDS, STOP_CHECK_SECONDS = 1.0, 0.001  # for processes to act on SIGSTOP
+STOP_SECONDS = 5.0  # for processes to act on SIGSTOP
+STOP_CHECK_SECONDS = 0.001
+STOP_ROUNDS = 10
 # Resumes the processes when its input closes, even if the node has died.
 _CONTINUE = 'read line; kill -s CONT "$@"'
+_WRITABLE_MAP = re.compile(rb"w[-x]s \w+ \w+:\w+ (\d+) +(/.*)")  # man 5 proc_pid_maps
 _ATTEMPT = re.compile(rb"\.[0-9]+(?=/)")  # the end of the name of an attempt's folder
 
 
@@ -48,21 +53,38 @@ class JobWriters:
                         found[path] = found.get(path, True) and _appends(process.pid, descriptor)
         return found
 
+    def mapped_files(self, listing: Listing) -> set[bytes]:
+        """The files of a listing that a process can write to through a shared memory map.
+
+        A job may see its files at other paths than the node, so they are recognized by name and inode. On overlayfs
+        the inodes may differ, and then the end of the path must do."""
+        by_name = defaultdict[bytes, dict[bytes, int]](dict)
+        for process in self._members():
+            for shown, inode in _writable_maps(process.pid):
+                by_name[name_of(shown)][shown] = inode
+        if not by_name:
+            return set()
+        inodes = set()
+        for path, stamp in listing.items():
+            for shown, inode in by_name.get(name_of(path), {}).items():
+                if inode == stamp.inode or shown.endswith(b"/" + path.partition(b"/")[2]):
+                    inodes.add(stamp.inode)
+        return {path for path, stamp in listing.items() if stamp.is_file and stamp.inode in inodes}
+
     @contextmanager
     def paused(self) -> Iterator[None]:
         """Pauses the job's writes, as far as possible. Processes that were already stopped stay stopped."""
-        with self._lock:
-            running = [process for process in self._members() if process.alive and process.state not in "Tt"]
-            command = ["/bin/sh", "-c", _CONTINUE, "p2p-pause", *(str(one.pid) for one in reversed(running))]
-            quiet = subprocess.DEVNULL
-            with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=quiet, stderr=quiet, start_new_session=True):
-                for process in running:
-                    with suppress(OSError):
-                        processes.signal_exactly(process.pid, process.start, signal.SIGSTOP)
-                deadline = time.monotonic() + STOP_SECONDS
-                while any(map(_runs, running)) and time.monotonic() < deadline:
-                    time.sleep(STOP_CHECK_SECONDS)
-                yield
+        with self._lock, ExitStack() as resumers:
+            seen: set[int] = set()
+            for _ in range(STOP_ROUNDS):  # a process may have started another before it stopped
+                members = (process for process in self._members() if process.pid not in seen)
+                running = [process for process in members if process.alive and process.state not in "Tt"]
+                if not running:
+                    break
+                seen.update(process.pid for process in running)
+                resumers.enter_context(_resumer(running))
+                _stop(running)
+            yield
 
 
 class SessionWriters(JobWriters):
@@ -72,9 +94,47 @@ class SessionWriters(JobWriters):
         yield
 
 
-def _runs(process: Stat) -> bool:
-    now = processes.read_stat(process.pid)
-    return now is not None and now.start == process.start and now.state in "RS"
+def _resumer(stopped: Sequence[Stat]) -> subprocess.Popen[bytes]:
+    command = ["/bin/sh", "-c", _CONTINUE, "p2p-pause", *(str(process.pid) for process in reversed(stopped))]
+    quiet = subprocess.DEVNULL
+    return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=quiet, stderr=quiet, start_new_session=True)
+
+
+def _stop(running: Sequence[Stat]) -> None:
+    """Returns when every thread has finished its system call, which may be a write."""
+    signalled = []
+    for process in running:
+        with suppress(OSError):
+            processes.signal_exactly(process.pid, process.start, signal.SIGSTOP)
+            signalled.append(process.pid)
+    deadline = time.monotonic() + STOP_SECONDS
+    for pid in signalled:
+        while _runs(pid) and time.monotonic() < deadline:
+            time.sleep(STOP_CHECK_SECONDS)
+
+
+def _runs(pid: int) -> bool:
+    with suppress(OSError), os.scandir(f"/proc/{pid}/task") as threads:
+        for thread in threads:
+            now = processes.read_stat(f"{pid}/task/{thread.name}")
+            if now is not None and (now.state in "RS" or (now.state == "D" and not _is_in_vfork(thread.path))):
+                return True
+    return False
+
+
+def _is_in_vfork(thread: str) -> bool:
+    """Such a thread waits for its child, which may be stopped already."""
+    with suppress(OSError):
+        function = Path(thread, "wchan").read_text()
+        return "fork" in function or function == "kernel_clone"
+    return False
+
+
+def _writable_maps(pid: int) -> Iterator[tuple[bytes, int]]:
+    """The path and the inode of each file that a process has mapped as shared and writable."""
+    with suppress(OSError):
+        for inode, shown in _WRITABLE_MAP.findall(Path(f"/proc/{pid}/maps").read_bytes()):
+            yield shown.replace(rb"\012", b"\n"), int(inode)
 
 
 def open_for_writing(pid: int) -> Iterator[tuple[str, bytes]]:

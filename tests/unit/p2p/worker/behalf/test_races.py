@@ -29,6 +29,7 @@ from p2p.worker.snapshots.capture import Capture
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents, Restore
 from p2p.worker.snapshots.restoring import same_path, snapshot_restore
+from p2p.worker.snapshots.staging import Plan
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.behalf.host import TOKEN
 
@@ -62,7 +63,7 @@ def test_snapshot_reads_nothing_through_a_link_that_appeared_during_the_scan(hos
     listing = {b"outputs/sub/token": Stamp.of(status)}  # as a scan during a swap finds it
     capture = Capture(places, Store(host.folder / "node/store"), lambda size: None)
     with capture.of(listing) as files:
-        capture.link(files, lambda path: False) if has_ended else capture.copy(files, lambda path: None)
+        capture.link(files, {}) if has_ended else capture.copy(files, Plan())
         assert [path.read_bytes() for path in files.staging.iterdir()] == [TOKEN] * (not host.confines)
         assert bool(files.skipped) == host.confines
 

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import os
 import shutil
+import time
 from contextlib import contextmanager
 
 from coordination.queue.tables.snapshots import FAILED
 from p2p.filestore.store import Store
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
-from p2p.worker.snapshots.activity import Activity, End
+from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.capture import Capture
+from p2p.worker.snapshots.doubts.evidence import End
 from p2p.worker.snapshots.new_work import NewWork
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Restore, contents_of
@@ -30,6 +32,17 @@ def read(folder):
         str(path.relative_to(folder)): os.fsencode(f"-> {path.readlink()}") if path.is_symlink() else path.read_bytes()
         for path in found
     }
+
+
+def next_tick(folder):
+    """Return when a file that is created gets a later real timestamp than every change so far."""
+    probe, now_ns = folder / "tick", time.time_ns()
+    while True:
+        probe.touch()
+        created_ns = probe.stat().st_ctime_ns
+        probe.unlink()
+        if created_ns > now_ns:
+            return
 
 
 class Attempt:
@@ -62,6 +75,9 @@ class Attempt:
 
     def open_files(self, places):
         return {b"declared/out/" + name.encode(): False for name in self.opened}
+
+    def mapped_files(self, listing):
+        return set()
 
     @contextmanager
     def paused(self):
@@ -132,12 +148,12 @@ class Attempt:
     def end(self, ending=FAILED, **how):
         self.opened.clear()
         final = self.watcher.finish(End(self.now, **how), ending)
-        if final.taken is not None:
+        if final.taken is not None and not final.is_passed_over:
             self.snapshots.append(final.taken)
         return final
 
     def next_attempt(self, taken=None):
-        """Return a new attempt restored from a snapshot, by default the newest."""
+        """Return a new attempt restored from a snapshot, by default the one that the queue would choose."""
         number = len(list(self.folder.glob("a.*"))) + 1
         attempt = Attempt(self.folder, number, self.store, self.now + 1, **vars(self.job.spec))
         attempt.restore(taken or self.snapshots[-1])

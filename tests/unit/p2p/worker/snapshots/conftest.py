@@ -1,12 +1,13 @@
 import pytest
 
 from p2p.filestore import objects, store
-from p2p.worker.snapshots import watcher
+from p2p.worker.snapshots import instant, watcher
 
 
 @pytest.fixture(autouse=True)
 def _simulated_costs(monkeypatch):
     """Make scans take no simulated time under any load, and skip syncs because no test really loses power."""
     monkeypatch.setattr(watcher, "thread_time", lambda: 0.0)
+    monkeypatch.setattr(instant, "sleep", lambda seconds: None)
     for module in (store, objects):
         monkeypatch.setattr(module, "sync_all", lambda paths, near: None)

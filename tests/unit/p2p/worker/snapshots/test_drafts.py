@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import itertools
 import os
+import time
 
 import msgpack
 import pytest
 
 from coordination.queue.tables.snapshots import STOPPED
-from p2p.worker.snapshots import capture
+from p2p.system.syscalls import birth_time_ns
+from p2p.worker.snapshots import staging
 from p2p.worker.snapshots.manifest import Manifest
-from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
+from p2p.worker.snapshots.timing import DEADLINE_SECONDS
+from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick, read
 from tests.unit.p2p.worker.snapshots.test_watcher import zipped
 
 pytestmark = pytest.mark.system
@@ -65,11 +68,13 @@ def test_finished_save_is_kept_beside_a_folder_with_a_similar_name(job, name):
         ("step-1/model.pt", "step-2.part/model.pt", b"half"),
         ("last.pt", "tmpk2x9w_1a", zipped()[:50]),
         ("checkpoint-1/model.pt", "tmp-checkpoint-2/model.pt", zipped()[:50]),
+        ("step-1/model.pt", "ckpt.tmp/model.pt", zipped()),
     ],
-    ids=["suffix", "folder", "random name", "prefix"],
+    ids=["suffix", "folder", "random name", "prefix", "same files"],
 )
 def test_draft_of_the_next_save_is_left_out_and_named(job, finished, draft, data):
     job.write(finished, zipped())
+    job.run(1)
     job.write(draft, data)
     assert not job.end(was_killed=True).interruption
     after = job.next_attempt()
@@ -108,14 +113,18 @@ def test_numbered_folder_with_several_saves_is_no_draft(job):
 
 
 def test_numbered_parts_of_a_first_draft_are_not_several_saves(job):
+    job.run(1)
     for layer in (0, 1):
         job.write(f"step-1.tmp/layer_{layer}.pt", zipped())
     job.end()
     assert read(job.next_attempt().out) == {}
 
 
-def test_draft_is_recognized_after_a_restart_of_the_node(job):
+def test_draft_is_recognized_by_its_birth_time_after_a_restart_of_the_node(job):
     job.write("last.pt", zipped())
+    if not birth_time_ns(os.fsencode(job.out)):
+        pytest.skip("the file system records no birth times")
+    next_tick(job.folder)
     job.write("last.pt.tmp", zipped()[:50])
     job.watch(is_adopted=True)
     job.end(was_killed=True)
@@ -131,19 +140,58 @@ def test_path_of_resume_with_is_no_draft(tmp_path):
 
 
 @pytest.mark.parametrize("below", ["/last.pt", ""], ids=["folder", "file"])
-def test_restart_of_the_node_makes_no_draft_of_a_save(job, below):
+def test_restart_of_the_node_makes_no_draft_of_a_save(job, monkeypatch, below):
     job.write(f"resnet{below}", b"1")
     job.write(f"resnet.new{below}", b"2")
+    job.run(3 * DEADLINE_SECONDS)
     job.watch(is_adopted=True)
+    monkeypatch.setattr(time, "time_ns", lambda: round(job.now * 1e9))
     job.end()
     assert len(read(job.next_attempt().out)) == 2
 
 
 def test_draft_is_not_restored_after_an_orderly_stop_but_hidden_files_are(job):
-    for name in ("step-2.tmp", ".metadata", "step-1"):
+    for name in (".metadata", "step-1", "step-2.tmp"):
+        job.run(1)
         job.write(f"../../checkpoints/{name}", b"x")
     job.end(STOPPED, was_asked=True)
     assert sorted(read(job.next_attempt().job.checkpoints_folder)) == [".metadata", "step-1"]
+
+
+@pytest.mark.parametrize("change", ["counter", "rewritten log", "deletion", "rename"])
+def test_draft_stays_if_the_rest_was_never_a_state_without_it(job, change):
+    for name in ("shard-0", "shard-1", "progress", "progress.log"):
+        job.write(name, b"1\n")
+    job.run(1)
+    if change == "rename":
+        job.rename("shard-1", "shard-2.part")
+    job.write("shard-2.part", b"rows", "ab")
+    if change == "deletion":
+        job.delete("shard-1")
+    elif change != "rename":
+        job.write("progress" if change == "counter" else "progress.log", b"22\n")
+    job.end()
+    assert read(job.next_attempt().out) == read(job.out)
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_log_loses_the_lines_about_a_draft_that_is_left_out(job, has_ended):
+    job.write("shard-1", b"rows")
+    job.write("done.log", b"1\n")
+    job.run(1)
+    before = read(job.out)
+    job.write("shard-2.part", b"rows")
+    job.write("done.log", b"2\n", "ab")
+    job.end() if has_ended else job.run(10)
+    assert read(job.next_attempt().out) == before
+
+
+def test_draft_that_stays_is_protected_at_the_deadline(job):
+    job.write("shard-1", b"rows")
+    job.run(30)
+    job.write("shard-2.part", b"rows")
+    job.run(DEADLINE_SECONDS + 3)
+    assert read(job.next_attempt().out) == read(job.out)
 
 
 def test_file_that_is_never_renamed_is_no_draft(job):
@@ -175,14 +223,14 @@ def test_program_that_is_always_writing_a_draft_gets_snapshots(job):
 def test_checkpoint_that_becomes_unreadable_stays_in_the_snapshots(job, monkeypatch, has_ended):
     job.write("last.pt", b"1")
     job.run(30)
-    open_quietly = capture.open_quietly
+    open_quietly = staging.open_quietly
 
     def deny(location):
         if location.endswith((b"last.pt", b"secret")):
             raise PermissionError(13, "Permission denied")
         return open_quietly(location)
 
-    monkeypatch.setattr(capture, "open_quietly", deny)
+    monkeypatch.setattr(staging, "open_quietly", deny)
     monkeypatch.setattr(os, "access", lambda path, mode: False)
     job.write("last.pt", b"2")
     job.write("secret", b"2")

@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from coordination.queue.tables.snapshots import STOPPED
-from p2p.worker.snapshots import capture
+from p2p.worker.snapshots import staging
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 
 pytestmark = pytest.mark.system
@@ -107,14 +107,14 @@ def saved_in(folder):
 def trained(tmp_path, monkeypatch, pattern, seed):
     """Run a program until a random moment after its second snapshot of a save. It keeps running during copies."""
     dice, attempt = Random(f"{pattern} {seed}"), Attempt(tmp_path)
-    program, copy_range = Program(attempt, dice, pattern), capture.copy_range
+    program, copy_range = Program(attempt, dice, pattern), staging.copy_range
     copy_seconds = dice.choice((0, 0, 0.2))
 
     def copy_slowly(*arguments):
         attempt.advance(copy_seconds)
         return copy_range(*arguments)
 
-    monkeypatch.setattr(capture, "copy_range", copy_slowly)
+    monkeypatch.setattr(staging, "copy_range", copy_slowly)
     attempt.start(program.run())
     attempt.run(program.startup + max(3 * program.period, 45))
     copy_seconds = 0

@@ -13,13 +13,15 @@ import zipfile
 
 import pytest
 
-from coordination.queue.tables.snapshots import COMPLETED, FAILED
+from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
 from p2p.transfer.tree import Entry
-from p2p.worker.snapshots import capture
-from p2p.worker.snapshots.half_saves import is_whole
+from p2p.worker.snapshots import staging
+from p2p.worker.snapshots.doubts.rhythm import Change, Rhythm
+from p2p.worker.snapshots.files import Changed
+from p2p.worker.snapshots.formats import is_whole
 from p2p.worker.snapshots.restore import ASIDE, Contents
-from p2p.worker.snapshots.rhythm import Change, Rhythm
-from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
+from p2p.worker.snapshots.timing import DEADLINE_SECONDS
+from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick, read
 
 pytestmark = pytest.mark.system
 
@@ -51,8 +53,8 @@ def safetensors():
 
 def test_an_unchanged_folder_gets_no_further_snapshot_and_only_changed_files_are_read(job, monkeypatch):
     saved(job, large=b"x" * 1_000, small=b"1")
-    copied, copy_range = [], capture.copy_range
-    monkeypatch.setattr(capture, "copy_range", lambda *arguments: copied.append(arguments[3]) or copy_range(*arguments))
+    copied, copy_range = [], staging.copy_range
+    monkeypatch.setattr(staging, "copy_range", lambda *arguments: copied.append(arguments[3]) or copy_range(*arguments))
     saved(job, small=b"22")
     job.run(60)
     assert (len(job.snapshots), copied) == (2, [2])
@@ -79,13 +81,68 @@ def test_placeholder_of_a_deleted_file_on_nfs_is_left_out(job):
     assert set(read(job.next_attempt().out)) == {".nfs-notes", "model.pt"}
 
 
-def test_a_stalled_write_is_waited_for_and_reported(job):
+def test_stalled_write_is_awaited_until_the_deadline_and_then_marked_as_doubtful(job):
     saved(job, model=b"complete")
     job.start(job.write_slowly("model.pt", b"the next", 400))
+    job.run(DEADLINE_SECONDS - 1)
+    assert len(job.snapshots) == 1
     job.run(300)
-    assert (len(job.snapshots), job.watcher.problem.endswith("'out/model.pt' is open for writing")) == (1, True)
-    job.run(130)
-    assert (read(job.next_attempt().out), job.watcher.problem) == ({"model.pt": b"the next"}, "")
+    doubts = {(taken.snapshot.doubt, taken.snapshot.is_overdue) for taken in job.snapshots[1:]}
+    assert ("'out/model.pt' is open for writing", True) in doubts
+    assert ("", False) not in doubts
+    job.run(80)
+    assert (read(job.next_attempt().out), job.snapshots[-1].snapshot.doubt) == ({"model.pt": b"the next"}, "")
+
+
+def test_large_save_gets_more_time_and_the_wait_is_reported(job):
+    job.opened.add("model.pt")
+    job.write("model.pt", b"")
+    os.truncate(job.out / "model.pt", 10**9)
+    job.run(3 * DEADLINE_SECONDS)
+    assert job.snapshots == []
+    assert job.watcher.problem.endswith("'out/model.pt' is open for writing")
+
+
+def record_games(job, shard):
+    for epoch in itertools.count(1):
+        job.opened = {shard.format(epoch)}
+        for _ in range(10):
+            job.write(shard.format(epoch), b"\0game" * 100, "ab")
+            yield 1
+        if shard.endswith(".tmp"):
+            job.rename(shard.format(epoch), shard.format(epoch).removesuffix(".tmp"))
+        job.write("last.ckpt.tmp", b"%03d" % epoch)
+        job.rename("last.ckpt.tmp", "last.ckpt")
+
+
+@pytest.mark.parametrize("shard", ["games-{}.tar", "shard-{}.parquet.tmp"])
+def test_program_that_always_has_a_shard_open_gets_each_save_protected(job, shard):
+    job.start(record_games(job, shard))
+    job.run(40)
+    for epoch in range(5, 12):
+        job.run(10)
+        assert int(read(job.next_attempt().out)["last.ckpt"]) >= epoch - 2
+        assert job.snapshots[-1].snapshot.doubt == ""
+
+
+@pytest.mark.parametrize("seconds", [15, 125])
+def test_stop_with_an_open_shard_keeps_the_last_save(job, seconds):
+    job.start(record_games(job, "games-{}.tar"))
+    job.run(seconds)
+    job.watcher.before_stop()
+    job.end(STOPPED, was_asked=True, was_killed=True)
+    assert read(job.next_attempt().out) == read(job.out)
+
+
+@pytest.mark.parametrize("period", [1, 3, 10])
+def test_emptied_folder_of_the_previous_save_is_no_incomplete_save(job, period):
+    for step in (8, 9, 10):
+        job.run(period)
+        job.write(f"step-{step}/model.pt", b"%02d" % step)
+        next_tick(job.folder)
+        job.delete(f"step-{step - 1}/model.pt")
+    job.run(4)
+    assert job.end().interruption == ""
 
 
 def test_a_file_that_is_always_open_does_not_prevent_snapshots(job):
@@ -129,6 +186,30 @@ def test_alternating_saves_do_not_prevent_snapshots(job):
     assert job.now - job.snapshots[-1].at < 25
 
 
+@pytest.mark.parametrize("stalls_after", ["mkdir", "weights"])
+def test_save_that_stalls_while_the_link_is_behind_is_in_no_snapshot(tmp_path, stalls_after):
+    attempt = Attempt(tmp_path)
+
+    def program():
+        for number in itertools.count(1):
+            (folder := attempt.out / f"checkpoint-{number}").mkdir(parents=True)
+            attempt._touch(folder)
+            yield 8 if (number, stalls_after) == (9, "mkdir") else 0.01
+            attempt.write(f"{folder.name}/model.bin", b"%08d" % number * 100)
+            yield 8 if (number, stalls_after) == (9, "weights") else 0.01
+            attempt.write(f"{folder.name}/optimizer.bin", b"%08d" % number * 100)
+            attempt.delete(f"checkpoint-{number - 2}")
+            yield 6
+
+    attempt.start(program())
+    attempt._due_at = attempt.now + 49  # the previous snapshot is being sent
+    attempt.run(80)
+    for taken in attempt.snapshots:
+        restored = attempt.next_attempt(taken).out
+        assert all(len(read(folder)) == 2 for folder in restored.iterdir())
+    assert attempt.snapshots
+
+
 def test_full_disk_is_reported_and_the_snapshot_is_taken_once_there_is_space(job):
     def no_room(size):
         raise OSError("there is no room")
@@ -151,7 +232,8 @@ def test_full_disk_is_reported_and_the_snapshot_is_taken_once_there_is_space(job
 )
 def test_half_a_file_is_recognised_by_its_format(job, name, data):
     job.write(name, data)
-    assert is_whole(os.fsencode(job.out / name)) is not False
+    with (job.out / name).open() as file:
+        assert is_whole(file.fileno(), len(data), name[2:].encode()) is not False
     job.write(name, data[:-1] if name.endswith("json") else data[: -len(data) // 4])
     assert job.end().interruption == f"'out/{name}' is cut off"
 
@@ -179,14 +261,25 @@ def test_the_files_of_an_interrupted_save_are_still_outputs(job):
     saved(job, model=b"1", optimizer=b"1")
     job.write("model.pt", b"22")
     final = job.end()
-    assert (final.taken, job.store.tree(final.outputs.root).size) == (None, 3)
+    assert (final.is_passed_over, job.store.tree(final.outputs.root).size) == (True, 3)
     assert final.interruption == "'out/model.pt' was saved without 'out/optimizer.pt'"
 
 
 @pytest.mark.parametrize(("data", "is_kept"), [(b"unknown format", False), (zipped(), True)], ids=["unknown", "zip"])
 def test_the_last_write_of_a_killed_process_counts_only_if_it_is_known_to_be_whole(job, data, is_kept):
+    saved(job, model=b"1")
     job.write("model.pt", data)
-    assert (job.end(was_killed=True).taken is not None) == is_kept
+    assert job.end(was_killed=True).is_passed_over != is_kept
+
+
+@pytest.mark.parametrize(("data", "is_restored"), [(b"unknown", True), (zipped()[:50], False)], ids=["unknown", "cut"])
+def test_only_save_is_restored_despite_a_doubt_unless_it_is_certainly_unusable(job, data, is_restored):
+    job.write("config.yaml", b"lr: 1")
+    job.run(30)
+    job.write("model.pt", data)
+    final = job.end(was_killed=True)
+    assert final.taken.snapshot.doubt
+    assert final.is_passed_over != is_restored
 
 
 @pytest.mark.parametrize("name", ["step-1.msgpack", "step-2.msgpack"])
@@ -319,15 +412,15 @@ def test_no_file_of_one_member_is_restored_below_a_link_of_another(order):
 
 
 def during_the_next_copy(monkeypatch, action):
-    copy_range = capture.copy_range
+    copy_range = staging.copy_range
 
     def copy_and_act(*arguments):
-        monkeypatch.setattr(capture, "copy_range", copy_range)
+        monkeypatch.setattr(staging, "copy_range", copy_range)
         length = copy_range(*arguments)
         action()
         return length
 
-    monkeypatch.setattr(capture, "copy_range", copy_and_act)
+    monkeypatch.setattr(staging, "copy_range", copy_and_act)
 
 
 @pytest.mark.parametrize(
@@ -338,7 +431,7 @@ def test_a_host_file_that_is_rewritten_during_the_final_copy_is_read_again(tmp_p
     job.write(name, b"old weights")
     job.advance(1)
     during_the_next_copy(monkeypatch, lambda: job.write(name, new, "r+b"))
-    with pytest.raises(capture.Changed, match=name):
+    with pytest.raises(Changed, match=name):
         job.end(COMPLETED)
     (entry,) = job.end(COMPLETED).outputs.entries
     assert job.store.object_path(entry.object).read_bytes() == new

@@ -9,20 +9,24 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import NamedTuple
 
 from p2p.worker.snapshots import names
+from p2p.worker.snapshots.timing import (
+    FIRST_QUIET_SECONDS,
+    FOLLOWED_QUIET_SECONDS,
+    LONGEST_QUIET_SECONDS,
+    LONGEST_SAVE_SECONDS,
+    MOMENT_SECONDS,
+    SHORT_SAVE_SECONDS,
+    STATUS_SECONDS,
+    TICK_SECONDS,
+)
 
-FIRST_QUIET_SECONDS = 2.0  # at least, for a series whose rhythm is not known yet
-LONGEST_QUIET_SECONDS = 20.0
-FOLLOWED_QUIET_SECONDS = 8.0  # in its place, if other components wait for the saves
-SHORTEST_QUIET_SECONDS = 0.01  # a tick of the file system's clock
-NEXT_SAVE_SECONDS = 5.0  # after such a pause, another file of a series belongs to another save
-PATIENCE_SECONDS, SHARDS_PATIENCE_SECONDS, LONGEST_PATIENCE_SECONDS = 4.0, 30.0, 600.0
-MOST_HASTE = 4
+MOST_SHORTENING = 4  # of the quiet time
 REWRITES = 3  # of one file in a row, whose pauses replace the earlier ones
 
 
@@ -58,19 +62,23 @@ class Series:
     def quiet(self) -> float:
         """How long it must stay unchanged. This shrinks over time, because alternating series are never all quiet for
         half of their pauses."""
-        haste = min(max(self.revisions - 1, 1), MOST_HASTE)
-        return max(min(self.pause / 2, self.longest_quiet) / haste, SHORTEST_QUIET_SECONDS)
+        shortening = min(max(self.revisions - 1, 1), MOST_SHORTENING)
+        return max(min(self.pause / 2, self.longest_quiet) / shortening, TICK_SECONDS)
 
     @property
     def patience(self) -> float:
         """Changes that continue for this long are not one save, so the pauses must have become shorter."""
-        least = SHARDS_PATIENCE_SECONDS if names.is_shard(self.pattern) and not self.has_repeated else PATIENCE_SECONDS
+        least = LONGEST_QUIET_SECONDS if names.is_shard(self.pattern) and not self.has_repeated else SHORT_SAVE_SECONDS
         is_followed = self.longest_quiet <= FOLLOWED_QUIET_SECONDS and not names.is_shard(self.pattern)
-        return min(max(self.pause, least), 2 * FOLLOWED_QUIET_SECONDS if is_followed else LONGEST_PATIENCE_SECONDS)
+        return min(max(self.pause, least), 2 * FOLLOWED_QUIET_SECONDS if is_followed else LONGEST_SAVE_SECONDS)
 
     @property
     def settles_at(self) -> float:
         return self.last + self.quiet
+
+    def never_rests(self, scan_seconds: float) -> bool:
+        """Whether it has no pause that a scan could hit."""
+        return self.revisions > 0 and self.pause < max(MOMENT_SECONDS, scan_seconds)
 
     def is_next(self, path: bytes) -> bool:
         """Whether a path that changes after a long pause belongs to another save. A shard does only in a new directory,
@@ -81,9 +89,9 @@ class Series:
         return not names.is_shard(directory) and all(names.parent_of(other) != directory for other in self.paths)
 
     @property
-    def is_chatter(self) -> bool:
+    def is_rapid(self) -> bool:
         """Whether it changes all the time and holds no weights, like a status file."""
-        return self.pause < 1.0 and not names.may_be_weights(self.pattern)
+        return self.pause < STATUS_SECONDS and not names.may_be_weights(self.pattern)
 
 
 class Rhythm:
@@ -103,17 +111,33 @@ class Rhythm:
 
     def saves(self) -> list[Series]:
         """The series of files that have ever changed, without status files if there are others."""
-        files = [one for one in self._series.values() if not one.is_directory]
-        return [one for one in files if not one.is_chatter] or files
+        files = [series for series in self._series.values() if not series.is_directory]
+        return [series for series in files if not series.is_rapid] or files
+
+    def pending_saves(self, streams: Set[bytes]) -> list[Series]:
+        """The changed series, without those that change all the time."""
+        return [series for series in self.changed.values() if not (series.is_rapid or series.pattern in streams)]
+
+    def unsettled(self, at: float) -> list[Series]:
+        return [series for series in self.changed.values() if series.settles_at > at]
+
+    def is_settled(self, at: float, streams: Set[bytes] = frozenset()) -> bool:
+        ignored = self.status_files() | streams
+        return all(series.pattern in ignored for series in self.unsettled(at))
+
+    def changed_at(self, path: bytes) -> float:
+        """When a file of its series last changed, if that was after the last snapshot."""
+        series = self.changed.get(names.series_of(path))
+        return -math.inf if series is None else series.last
 
     def status_files(self) -> set[bytes]:
-        """The changed series that chatter beside a slower or rarer one, which is saved repeatedly or holds weights.
-        Otherwise a file that changes rapidly is part of a rapid save."""
+        """The changed series that change rapidly beside a slower or rarer one, which is saved repeatedly or holds
+        weights. Otherwise a file that changes rapidly is part of a rapid save."""
         files = (series for series in self._series.values() if not series.is_directory)
         saved = [series for series in files if series.snapshots > 1 or names.may_be_weights(series.pattern)]
         slowest = max((series.pause for series in saved), default=0.0)
-        most_saves = max((series.snapshots for series in saved if not series.is_chatter), default=math.inf)
-        rapid = (series for series in self.changed.values() if series.is_chatter)
+        most_saves = max((series.snapshots for series in saved if not series.is_rapid), default=math.inf)
+        rapid = (series for series in self.changed.values() if series.is_rapid)
         return {series.pattern for series in rapid if series.pause < slowest / 2 or series.snapshots > most_saves}
 
     def has_changed(self, path: bytes) -> bool:
@@ -164,7 +188,7 @@ class Rhythm:
             series.pause, series.inner_pause, series.since = pause, 0.0, change.at
         else:
             series.pause, series.inner_pause = max(series.pause, pause), max(series.inner_pause, pause)
-            if (change.is_repeat and is_measured) or (pause >= NEXT_SAVE_SECONDS and series.is_next(change.path)):
+            if (change.is_repeat and is_measured) or (pause > SHORT_SAVE_SECONDS and series.is_next(change.path)):
                 series.pause, series.has_repeated = series.inner_pause, True
         # A status file pauses during each save of the weights. That one long pause is not its rhythm.
         is_rewrite = change.is_repeat and is_measured and len(series.paths) == 1 and change.path in series.paths
@@ -190,14 +214,14 @@ class Rhythm:
             if (series := self.changed.get(names.series_of(path))) is not None:
                 series.last = now
 
-    def missing_partner(self, *, after_crash: bool) -> tuple[Series, bytes] | None:
+    def missing_partner(self, streams: Set[bytes] = frozenset(), *, after_crash: bool) -> tuple[Series, bytes] | None:
         """A series that has changed, and one that has not although it always changed with it, like the optimizer's
         state with the model's."""
-        status = self.status_files()
-        files = [series for series in self.changed.values() if not (series.is_directory or series.pattern in status)]
+        ignored = self.status_files() | streams
+        files = [series for series in self.changed.values() if not (series.is_directory or series.pattern in ignored)]
         files.sort(key=lambda series: series.last)
         for series in {(series.partners, series.pattern.count(b"best")): series for series in files}.values():
-            for partner in series.partners - status:
+            for partner in series.partners - ignored:
                 other = self.changed.get(partner)
                 is_missing = other is None or other.last < series.last - series.pause / 2
                 if is_missing and self._belong_together(series, partner, after_crash=after_crash):
@@ -214,7 +238,7 @@ class Rhythm:
 
     def taken(self) -> None:
         """A followed job's next saves are awaited for twice the longest pause that was seen within a snapshot."""
-        saves = [series for series in self.changed.values() if not series.is_chatter]
+        saves = [series for series in self.changed.values() if not series.is_rapid]
         gaps = [later - earlier for earlier, later in pairwise(sorted(series.last for series in saves))]
         self._least_quiet = max([self._least_quiet, *(2 * gap for gap in (*gaps, *(one.inner_pause for one in saves)))])
         together = frozenset(pattern for pattern, series in self.changed.items() if not series.is_directory)

@@ -1,0 +1,70 @@
+"""What the node has observed about a job's files, and the doubt that may follow. Times are monotonic seconds."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Set
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from p2p.worker.snapshots.doubts.open_files import OpenFiles
+from p2p.worker.snapshots.doubts.rhythm import Rhythm
+from p2p.worker.snapshots.growth import Growth
+from p2p.worker.snapshots.places import Listing
+
+
+class Doubt(NamedTuple):
+    """Why the files may be half of a save. `is_certain` means that the file at `path` is unusable. If there are
+    `drafts`, nothing would be in doubt without these paths."""
+
+    reason: str
+    path: bytes = b""
+    is_certain: bool = False
+    drafts: frozenset[bytes] = frozenset()
+
+
+class End(NamedTuple):
+    """How a process exited. `was_asked` means that it was signalled to stop, `was_killed` that it died of a signal, and
+    `is_unsynced` that its machine restarted, so its last writes may be lost.
+
+    `graceful_from` is when it got SIGTERM, if all its processes exited within the grace period. A shell script dies of
+    that signal while the program that it started is still saving.
+
+    `trusted_until` is when its GPU was last known to work, if the GPU has failed.
+
+    The files of an attempt that `is_preempted` are not its job's result, and may have only seconds to leave the host.
+    """
+
+    at: float
+    was_asked: bool = False
+    was_killed: bool = False
+    is_unsynced: bool = False
+    graceful_from: float = math.inf
+    trusted_until: float = math.inf
+    is_preempted: bool = False
+
+
+class Stop(NamedTuple):
+    """The state just before the job was signalled to stop. `saving` are the files of a save that were open."""
+
+    at: float
+    was_settled: bool
+    saving: Collection[bytes]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Evidence:
+    """The observers among these fields are only queried, which reads no file and no clock."""
+
+    now: float
+    listing: Listing
+    previous: Listing  # of the last snapshot
+    tops: Listing  # the places' own directories
+    rhythm: Rhythm
+    growth: Growth
+    open_files: OpenFiles
+    temporary: Set[bytes]  # the paths with a temporary name, unless `resume_with` spells them out
+    steady: Set[bytes]  # the series whose files had the same size in two successive snapshots
+    scan_seconds: float  # the least time between two scans
+    stop: Stop | None
+    end: End | None  # None while the job runs

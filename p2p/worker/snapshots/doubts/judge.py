@@ -1,0 +1,91 @@
+"""Decides whether there is a doubt about the present state of a job's files."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Iterator
+
+from p2p.worker.snapshots import names, timing
+from p2p.worker.snapshots.doubts import half_saves, temporary
+from p2p.worker.snapshots.doubts.evidence import Doubt, End, Evidence
+from p2p.worker.snapshots.places import user_path
+
+
+def doubt_about(evidence: Evidence) -> Doubt | None:
+    """Why the job may be in the middle of a save, or may have exited during one."""
+    return next(_doubts(evidence), None)
+
+
+def _doubts(evidence: Evidence) -> Iterator[Doubt]:
+    """Drafts come last, because a doubt about them means that there is no other."""
+    if evidence.end is None:
+        for series in evidence.rhythm.unsettled(evidence.now):
+            if not series.never_rests(evidence.scan_seconds):
+                path = next(iter(series.paths))
+                yield Doubt(f"{user_path(path)} keeps changing", path)
+    drafts, uncertain = temporary.drafts_in(evidence)
+    if evidence.end is None:
+        yield from _while_running(evidence, drafts)
+    else:
+        yield from _after_exit(evidence, evidence.end, drafts)
+        if uncertain:
+            yield Doubt(f"{user_path(min(uncertain))} may be waiting for a rename", min(uncertain))
+    if drafts:
+        yield Doubt(f"{user_path(min(drafts))} is waiting for a rename", min(drafts), drafts=frozenset(drafts))
+
+
+def _while_running(evidence: Evidence, drafts: Collection[bytes]) -> Iterator[Doubt]:
+    """A program may change what it saves, so a doubt that is not certain expires."""
+    rhythm = evidence.rhythm
+    is_always_saving = bool(rhythm.unsettled(evidence.now))
+    for path in evidence.open_files.saving:
+        if path in evidence.listing and not (is_always_saving and path in drafts):
+            yield Doubt(f"{user_path(path)} is open for writing", path)
+    has_moved_on = any(series.has_repeated for series in rhythm.pending_saves(evidence.open_files.streams))
+    for doubt in half_saves.signs(evidence, drafts):
+        # A directory is compared with its neighbour and not with the last snapshot, so each is a new doubt.
+        is_directory = doubt.path in evidence.listing and evidence.listing[doubt.path].is_directory
+        is_recent = evidence.now < rhythm.changed[names.series_of(doubt.path)].settles_at + timing.LONGEST_QUIET_SECONDS
+        if doubt.is_certain or (is_recent and (is_directory or not has_moved_on)):
+            yield doubt
+
+
+def _after_exit(evidence: Evidence, end: End, drafts: Collection[bytes]) -> Iterator[Doubt]:
+    signs = list(half_saves.signs(evidence, drafts))
+    yield from (doubt for doubt in signs if doubt.is_certain)
+    if end.was_killed:
+        yield from (doubt for doubt in _killed_while_writing(evidence, end) if doubt.path not in drafts)
+    if not stopped_between_saves(evidence, end) or (end.was_killed and not _is_settled(evidence)):
+        yield from signs
+
+
+def stopped_between_saves(evidence: Evidence, end: End) -> bool:
+    """Whether the job was signalled to stop while it was not saving, so that any later save was deliberate."""
+    stop = evidence.stop
+    if end.trusted_until < math.inf:
+        return False
+    if stop is None or not stop.was_settled or stop.saving:
+        return end.was_asked and _is_settled(evidence)
+    return not end.was_killed or end.graceful_from < math.inf or _is_settled(evidence)
+
+
+def _is_settled(evidence: Evidence) -> bool:
+    return evidence.rhythm.is_settled(evidence.now, evidence.open_files.streams)
+
+
+def _killed_while_writing(evidence: Evidence, end: End) -> Iterator[Doubt]:
+    listing, rhythm, stop = evidence.listing, evidence.rhythm, evidence.stop
+    sizes = evidence.open_files.saving.items()
+    left_open = [path for path, size in sizes if path in listing and listing[path].size == size]
+    has_continued = any(series.last > end.graceful_from + timing.MOMENT_SECONDS for series in rhythm.changed.values())
+    if stop is not None and not has_continued:
+        left_open += [path for path in stop.saving if path in listing]
+    for path in left_open:
+        yield Doubt(f"{user_path(path)} was still open for writing", path)
+    ignored, recent = rhythm.status_files() | evidence.open_files.streams, list[bytes]()
+    for series in rhythm.unsettled(end.at):
+        was_closed = (stop is not None and series.last <= stop.at) or series.last > end.graceful_from
+        if series.pattern not in ignored and not was_closed:
+            recent += sorted(series.paths)
+    for path in half_saves.not_known_whole(evidence, recent):
+        yield Doubt(f"it was killed just after a write to {user_path(path)}", path)

@@ -1,0 +1,63 @@
+"""Tells a file that is being saved from a *stream*, which stays open between saves.
+
+A database, a memory map and an archive of games are streams, and waiting until they are closed is futile. Time counts
+by series (`names.series_of`), because a program opens its next shard as soon as it has closed the last.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from p2p.worker.snapshots import names, timing
+from p2p.worker.snapshots.names import Role
+
+
+class Opened(NamedTuple):
+    """A file that is open for writing. A database or a lock file `stays_open`."""
+
+    size: int
+    is_mapped: bool = False
+    stays_open: bool = False
+
+
+class _Since(NamedTuple):
+    at: float
+    size: int
+
+
+class OpenFiles:
+    """The open files of one attempt at the last check, without its logs."""
+
+    def __init__(self) -> None:
+        self.saving: dict[bytes, int] = {}  # sizes, by path
+        self.streams: set[bytes] = set()  # series
+        self._since: dict[bytes, _Since] = {}  # by series: since when every check has found one of its files open
+        self._saved: set[bytes] = set()  # the series that a snapshot has found changed and closed
+
+    def note(self, files: Mapping[bytes, Opened], now: float) -> None:
+        first = {names.series_of(path): _Since(now, file.size) for path, file in files.items()}
+        self._since = {series: self._since.get(series, since) for series, since in first.items()}
+        self.streams |= {names.series_of(path) for path, file in files.items() if self._stays(path, file, now)}
+        self.saving = {path: file.size for path, file in files.items() if not self.is_stream(path)}
+
+    def note_snapshot(self, changed_series: Iterable[bytes]) -> None:
+        self._saved.update(series for series in changed_series if series not in self._since)
+        self.streams &= self._since.keys()
+
+    def is_stream(self, path: bytes) -> bool:
+        return bool(self.streams) and names.series_of(path) in self.streams
+
+    def _stays(self, path: bytes, file: Opened, now: float) -> bool:
+        series = names.series_of(path)
+        seconds, growth = now - self._since[series].at, file.size - self._since[series].size
+        is_like_save = series in self._saved or _is_model(path) or growth > seconds * timing.SAVE_BYTES_PER_SECOND
+        limit = timing.LONGEST_SAVE_SECONDS if is_like_save and not file.is_mapped else timing.LONGEST_QUIET_SECONDS
+        return file.stays_open or seconds >= limit
+
+
+def _is_model(path: bytes) -> bool:
+    name = names.name_of(path)
+    if names.has_temporary_suffix(name):
+        name = name.rpartition(b".")[0]
+    return names.is_weights(name) and names.role_of(name) is Role.WEIGHTS

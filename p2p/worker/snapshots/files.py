@@ -1,0 +1,128 @@
+"""The contents of a listing while they are captured, and the trees that a snapshot makes of them."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Collection, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from pathlib import Path
+
+from p2p.system.syscalls import copy_range
+from p2p.transfer import project_manifest
+from p2p.transfer.content import CHUNK_BYTES
+from p2p.transfer.project_manifest import ABOVE, ProjectManifest
+from p2p.transfer.sending.scan import scan
+from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
+from p2p.worker.folder_scan import Stamp
+from p2p.worker.snapshots import manifest
+from p2p.worker.snapshots.manifest import Manifest
+from p2p.worker.snapshots.names import parent_of
+from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, HISTORY, OUTPUTS, Listing
+
+
+class Changed(Exception):
+    """A file has changed since it was listed."""
+
+
+@dataclass
+class Files:
+    """The contents of a listing. `skipped` has a message for each path that a tree cannot hold. `earlier` has the last
+    snapshot's version of the files that cannot be read now, because a snapshot loses only what the job has deleted."""
+
+    listing: Listing
+    staging: Path
+    paths: Sequence[str] = ()  # of the attempt's folder, for the manifest
+    entries: dict[bytes, Entry] = field(default_factory=dict)  # files and links
+    outside_links: dict[bytes, bytes] = field(default_factory=dict)
+    skipped: dict[bytes, str] = field(default_factory=dict)
+    earlier: dict[bytes, tuple[Stamp, Entry]] = field(default_factory=dict)
+    grown: set[bytes] = field(default_factory=set)  # logs that are longer by now
+    staged: list[bytes] = field(default_factory=list)  # each is in `staging` under its index
+    lent: dict[bytes, int] = field(default_factory=dict)  # descriptors, which `opened` closes
+    opened: ExitStack = field(default_factory=ExitStack)
+    sources: dict[str, Path] = field(default_factory=dict)  # by object id
+    project: ProjectManifest | None = None
+    drafts: Collection[bytes] = ()  # created after the state that the listing shows
+
+    def before(self, drafts: Collection[bytes], listing: Listing) -> Files:
+        """The contents of the earlier `listing`, which lacks the `drafts` and may have shorter logs."""
+        entries = {path: entry for path, entry in self.entries.items() if path in listing}
+        longer = [path for path, entry in entries.items() if entry.is_file and entry.size > listing[path].size]
+        for number, path in enumerate(longer):
+            entries[path] = self._shortened(entries[path], listing[path].size, self.staging / f"shortened-{number}")
+        skipped = {path: text for path, text in self.skipped.items() if path in listing}
+        grown = {*self.grown, *longer}
+        return replace(self, listing=listing, entries=entries, skipped=skipped, grown=grown, drafts=drafts)
+
+    def _shortened(self, entry: Entry, size: int, copy: Path) -> Entry:
+        with ExitStack() as stack:
+            source = self.lent.get(entry.path) or stack.enter_context(self.sources[entry.object].open("rb")).fileno()
+            target, offset = stack.enter_context(copy.open("wb")).fileno(), 0
+            while length := copy_range(source, target, offset, min(size - offset, CHUNK_BYTES)):
+                offset += length
+        return self._scanned(copy)._replace(path=entry.path, mode=entry.mode)
+
+    def below(self, prefix: bytes, without: Collection[bytes] = ()) -> list[Entry]:
+        """The entries of a tree for everything below a prefix, with relative paths."""
+        start = prefix + b"/" if prefix else b""
+        kept = [path for path in self.listing if path.startswith(start) and path not in without]
+        kept = [path for path in kept if path in self.entries or self._is_readable_directory(path)]
+        parents = {parent_of(path) for path in kept}
+        entries = (self.entries.get(path) or self._directory(path) for path in kept if path not in parents)
+        return [entry._replace(path=entry.path[len(start) :]) for entry in entries]
+
+    def _is_readable_directory(self, path: bytes) -> bool:
+        return self.listing[path].is_directory and path not in self.skipped
+
+    def _directory(self, path: bytes) -> Entry:
+        return Entry(path, stat.S_IFDIR | (self.listing[path].mode & 0o777), 0, b"")
+
+    @cached_property
+    def outputs(self) -> Tree:
+        """$P2P_OUTPUT_DIR at the top, and each declared output at its own path."""
+        return merged(self.below(DECLARED), self.below(OUTPUTS), b"P2P_OUTPUT_DIR")
+
+    @cached_property
+    def checkpoints(self) -> Tree:
+        return tree_of(self.below(CHECKPOINTS))
+
+    def whole(self, history: bytes = b"") -> Tree:
+        """All places under their prefixes, the manifest, and the history of the job's metrics."""
+        times = {path: stamp.mtime_ns for path, stamp in self.listing.items()}
+        links = {path: target for path, target in self.outside_links.items() if path in times}
+        times |= {path: stamp.mtime_ns for path, (stamp, _) in self.earlier.items()}
+        lacking = {*self.drafts, *self.skipped} - links.keys() - self.earlier.keys()
+        left_out = [path for path in lacking if parent_of(path) not in lacking]
+        added = {manifest.PATH: Manifest(times, links, self.paths, left_out).packed(), HISTORY: history}
+        added[project_manifest.PATH] = b"" if self.project is None else self.project.packed()
+        entries = [entry for _, entry in self.earlier.values()]
+        entries += self.below(b"", set(map(parent_of, self.earlier)))
+        return tree_of([*entries, *(self.entry(path, data) for path, data in added.items() if data)])
+
+    def project_tree(self, uploaded: Collection[Entry], *, is_complete: bool) -> Tree:
+        """The project's manifest, and its files above the job's start that are not as they were `uploaded`."""
+        assert self.project is not None
+        described = self.entry(project_manifest.PATH, self.project._replace(is_complete=is_complete).packed())
+        changed = (entry for entry in self.below(ABOVE) if entry not in uploaded)
+        return tree_of([described, *(entry._replace(path=ABOVE + b"/" + entry.path) for entry in changed)])
+
+    def entry(self, path: bytes, data: bytes) -> Entry:
+        written = self.staging / os.fsdecode(path)
+        written.unlink(missing_ok=True)  # the store may have linked an earlier version
+        written.write_bytes(data)
+        return self._scanned(written)._replace(path=path)
+
+    def _scanned(self, file: Path) -> Entry:
+        scanned = scan(file)
+        self.sources |= scanned.files
+        return scanned.tree.entries[0]
+
+
+def merged(first: Collection[Entry], second: Collection[Entry], name: bytes) -> Tree:
+    """One tree of two. If they have a path in common, all of the second goes into the directory `name`."""
+    with suppress(BadTree):
+        return tree_of([*first, *second])
+    return tree_of([*first, *(entry._replace(path=name + b"/" + entry.path) for entry in second)])

@@ -1,0 +1,181 @@
+"""Copies or links a job's files into a staging folder, and checks that each is as it was listed. Blocks.
+
+Copying has two steps, so that a paused job waits only for the first. That step takes what the job is about to change.
+The second takes the other files, and the old part of large files that are still open. Their digests must then equal
+those of the previous snapshot: bytes that are the same before and after an instant were the same at it.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from functools import partial
+from typing import NamedTuple
+
+from p2p.filestore.loans import LARGE_BYTES
+from p2p.system.job_user import as_node
+from p2p.system.syscalls import copy_range
+from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES
+from p2p.transfer.durable import write_behind
+from p2p.transfer.sending.scan import scan
+from p2p.transfer.tree import Entry
+from p2p.worker.folder_scan import Stamp, open_quietly
+from p2p.worker.snapshots.files import Changed, Files
+from p2p.worker.snapshots.growth import Mark
+from p2p.worker.snapshots.names import parent_of
+from p2p.worker.snapshots.places import Places, user_path
+
+PINNED = 100  # this many of the newest files are opened first, so the job can replace them during the copy
+
+
+class Plan(NamedTuple):
+    """How the files of a running job are captured."""
+
+    growing: Mapping[bytes, Mark] = {}  # may grow meanwhile, and are cut at their listed length
+    urgent: Collection[bytes] = ()  # copied in the first step, as are the newest small files
+    extended: Collection[bytes] = ()  # urgent, but probably begin with their previous version
+    lent: Collection[bytes] = ()
+
+
+class Staging:
+    """Fills in `files`. Call all methods but `link` on the job's behalf. They raise Changed and OSError."""
+
+    def __init__(
+        self, places: Places, files: Files, growing: Mapping[bytes, Mark], is_aborted: Callable[[], bool]
+    ) -> None:
+        self._places, self._files, self._growing, self._is_aborted = places, files, growing, is_aborted
+        self._pinned: dict[bytes, int | None] = {}
+        self._rest: list[Callable[[], None]] = []
+        self._old_digests: dict[bytes, bytes] = {}  # from the second chunk on, because a header often changes
+
+    def copy_urgent(self, paths: Sequence[bytes], urgent: Collection[bytes], previous: Mapping[bytes, Entry]) -> None:
+        """The first step. `paths` has the newest first, and `previous` the versions that they probably extend."""
+        self._pinned = {path: self._open(path, self._files.opened) for path in paths[:PINNED]}
+        self.read_links()
+        for path in paths:
+            if path in urgent or (path in self._pinned and self._files.listing[path].size < LARGE_BYTES):
+                self._copy(path, previous.get(path) if path in self._pinned else None)
+            else:
+                self._rest.append(partial(self._copy, path))
+
+    def copy_rest(self) -> None:
+        for copy in self._rest:
+            copy()
+
+    def copy_all(self, paths: Iterable[bytes]) -> None:
+        for path in paths:
+            self._copy(path)
+
+    def changed_in_place(self) -> list[bytes]:
+        """The files whose old part was copied too late. Call it when they have been hashed."""
+        entries, old = self._files.entries, self._old_digests
+        return [path for path in old if not entries[path].content.startswith(old[path], DIGEST_BYTES)]
+
+    def open_lent(self, paths: Iterable[bytes]) -> None:
+        for path in paths:
+            if (handle := self._open(path, self._files.opened)) is not None:
+                self._files.lent[path] = handle
+
+    def _copy(self, path: bytes, previous: Entry | None = None) -> None:
+        with ExitStack() as stack:
+            source = self._pinned[path] if path in self._pinned else self._open(path, stack)
+            if source is None:
+                return
+            size, old_chunks = self._files.listing[path].size, previous.size // CHUNK_BYTES if previous else 0
+            copy = partial(self._copy_range, path, source, len(self._files.staged))
+            self._files.staged.append(path)
+            if previous is not None and old_chunks > 1:
+                copy(0, CHUNK_BYTES)
+                copy(old_chunks * CHUNK_BYTES, size)
+                self._rest.append(partial(copy, CHUNK_BYTES, old_chunks * CHUNK_BYTES))
+                self._old_digests[path] = previous.content[DIGEST_BYTES : old_chunks * DIGEST_BYTES]
+            else:
+                copy(0, size)
+            if os.fstat(source).st_size > size:
+                self._files.grown.add(path)
+
+    def _copy_range(self, path: bytes, source: int, number: int, offset: int, end: int) -> None:
+        with as_node():
+            target = os.open(self._files.staging / str(number), os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        try:
+            while offset < end:
+                length = copy_range(source, target, offset, min(CHUNK_BYTES, end - offset))
+                if not length or self._is_aborted() or not (path in self._old_digests or self._is_intact(path, source)):
+                    raise Changed(f"{user_path(path)} changed while it was read")
+                write_behind(target, offset, length)
+                offset += length
+        finally:
+            os.close(target)
+
+    def _is_intact(self, path: bytes, handle: int) -> bool:
+        listed, now = self._files.listing[path], Stamp.of(os.fstat(handle))
+        if path in self._growing and now.inode == listed.inode and now.size > listed.size:
+            return self._growing[path].holds(handle)
+        return is_as_listed(handle, listed, self._places.locate(path))
+
+    def link(self, path: bytes) -> bool:
+        """A file that has other hard links may be the user's own, which must stay writable. A restricted job could
+        keep a file open, and change it in the store."""
+        if self._places.job.is_restricted:
+            return False
+        location = self._places.locate(path)
+        try:
+            if os.lstat(location).st_nlink > 1 or not os.access(location, os.R_OK):
+                return False
+            os.link(location, f"{self._files.staging}/{len(self._files.staged)}")
+        except OSError:
+            return False
+        self._files.staged.append(path)
+        return True
+
+    def _open(self, path: bytes, stack: ExitStack) -> int | None:
+        try:
+            return stack.enter_context(open_quietly(self._places.locate(path)))
+        except PermissionError as error:
+            self._files.skipped[path] = f"{_relative(path)} cannot be read: {error.strerror}"
+            return None
+        except (FileNotFoundError, NotADirectoryError):
+            raise Changed(f"{user_path(path)} was deleted while it was read") from None
+
+    def read_links(self) -> None:
+        """Reads links, and finds what cannot be kept: sockets, pipes and unreadable directories."""
+        parents = {parent_of(path) for path in self._files.listing}
+        for path, stamp in self._files.listing.items():
+            place = self._places.of(path) if not stamp.is_file and path not in parents else None
+            if place is None or (stamp.is_directory and path == place.prefix):
+                continue
+            scanned = scan(place.path, [path[len(place.prefix) + 1 :]], lenient=True) if path != place.prefix else None
+            if scanned is None or scanned.skipped:
+                self._files.skipped[path] = (
+                    scanned.skipped[0] if scanned else f"{_relative(path)} is not a regular file"
+                )
+            if stat.S_ISLNK(stamp.mode):
+                location = self._places.locate(path)
+                try:
+                    target, now = os.readlink(location), Stamp.of(os.lstat(location))  # noqa: PTH115 - bytes
+                except OSError:
+                    now = None
+                if now != stamp:
+                    raise Changed(f"{user_path(path)} changed while it was read")
+                if scanned is not None and scanned.tree.entries:
+                    self._files.entries[path] = scanned.tree.entries[0]._replace(path=path)
+                else:
+                    self._files.outside_links[path] = target
+
+
+def is_as_listed(handle: int, listed: Stamp, location: bytes) -> bool:
+    """A program can set the modification time back, but not the ctime. That also changes without a write, when the
+    file is deleted or renamed."""
+    now = Stamp.of(os.fstat(handle))
+    if (now.inode, now.last_write) != (listed.inode, listed.last_write):
+        return False
+    if now.ctime_ns != listed.ctime_ns:
+        with suppress(OSError):
+            return os.lstat(location).st_ino != listed.inode
+    return True
+
+
+def _relative(path: bytes) -> str:
+    return repr(os.fsdecode(path.partition(b"/")[2][:200]))

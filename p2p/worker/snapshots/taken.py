@@ -1,0 +1,53 @@
+"""What a `watcher` returns: the snapshot of a running attempt, and the files of a finished one."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from coordination.queue.tables.files import Outputs
+from coordination.queue.tables.snapshots import Snapshot
+from p2p.filestore.loans import LARGE_BYTES
+from p2p.transfer.tree import Entry, Tree
+from p2p.worker.snapshots.activity import Period
+
+
+class Taken(NamedTuple):
+    """A snapshot in this node's store; None for a member of a gang that has no files. `saved_at` is the time of its
+    newest save, and `large` has the sizes of its large objects."""
+
+    snapshot: Snapshot | None
+    at: float
+    period: Period
+    saved_at: float = -math.inf
+    large: Mapping[str, int] = {}
+
+
+class Final(NamedTuple):
+    """The files of a finished attempt. `outputs` and `checkpoints` are in the store. `taken` is None if no snapshot is
+    needed, or if the hardware may have damaged the files. `interruption` says why they may be unusable, and
+    `is_passed_over` that the next attempt starts from an earlier state because of that.
+
+    `skipped` has messages about outputs that could not be kept, and `outside_links` about links that point outside a
+    declared output, which tools such as wandb always create."""
+
+    taken: Taken | None
+    outputs: Tree
+    checkpoints: Tree
+    interruption: str
+    skipped: list[str]
+    outside_links: list[str]
+    resumes: bool  # see `Snapshot`
+    written: list[bytes]  # the paths of the listing, without those that came unchanged with the working directory
+    project: Tree | None = None  # in the store; only of a job with that field
+    is_passed_over: bool = False
+
+
+def large_objects(entries: Iterable[Entry]) -> dict[str, int]:
+    return {entry.object: entry.size for entry in entries if entry.size >= LARGE_BYTES}
+
+
+def summary(tree: Tree) -> Outputs | None:
+    """A tree as the queue records it; None if it is empty."""
+    return Outputs(tree.root, tree.size, tree.files) if tree.entries else None

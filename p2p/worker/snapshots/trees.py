@@ -1,0 +1,110 @@
+"""Stores the trees of one attempt's snapshots, and describes each snapshot for the queue. Blocks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from functools import cache
+
+from coordination.queue.tables.files import Outputs
+from coordination.queue.tables.snapshots import Snapshot
+from p2p.transfer.project_manifest import ABOVE
+from p2p.transfer.tree import Entry, Tree
+from p2p.worker.local_job import LocalJob
+from p2p.worker.snapshots import names
+from p2p.worker.snapshots.capture import Capture
+from p2p.worker.snapshots.doubts.evidence import Doubt
+from p2p.worker.snapshots.files import Files
+from p2p.worker.snapshots.followed import followed_tree
+from p2p.worker.snapshots.metrics import Metrics
+from p2p.worker.snapshots.new_work import Work
+from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, Listing
+from p2p.worker.snapshots.project_manifest import in_project
+from p2p.worker.snapshots.taken import summary
+
+FindWork = Callable[[Files, Collection[bytes]], Work]  # the new work among the files, without these paths
+
+
+class SnapshotTrees:
+    def __init__(self, job: LocalJob, capture: Capture, metrics: Callable[[Listing], Metrics], work: FindWork) -> None:
+        self._job, self._capture, self._metrics, self._work = job, capture, metrics, work
+        self._uploaded = cache(capture.uploaded)
+        self.given: Listing = {}  # what the working directory had in the places, if that is known
+        self.has_state = False  # of the last snapshot, which may be the restored one; see `Snapshot`
+
+    def note_restored(self, entries: Iterable[Entry]) -> None:
+        self.has_state = self._holds_state(entries)
+
+    def store(
+        self, files: Files, ending: str, doubt: Doubt | None, *, is_overdue: bool, unfinished: Collection[bytes]
+    ) -> Snapshot | None:
+        """Followers do not get the `unfinished` files. Returns None for a member of a gang that has no files."""
+        job = self._job
+        if not files.listing and job.nodes > 1 and not job.spec.followed:
+            return None
+        metrics = self._metrics(files.listing)
+        whole, outputs, checkpoints = files.whole(metrics.history), files.outputs, files.checkpoints
+        followed = {path: followed_tree(job, path, files, unfinished, self._uploaded()) for path in job.spec.followed}
+        self.keep(files, [whole, outputs, checkpoints, *followed.values()])
+        unusable = {doubt.path} if doubt is not None and doubt.is_certain else set()
+        work = self._work(files, unusable)
+        written = (files.entries[path] for path in self.written(files) if path in files.entries)
+        usable = (entry for entry in written if entry.path not in unusable)
+        self.has_state = bool(work.saved_after_ms) or self._holds_state(usable)
+        return Snapshot(
+            whole=Outputs(whole.root, whole.size, whole.files),
+            outputs=summary(outputs) or summary(checkpoints),
+            checkpoints=summary(checkpoints),
+            name=_newest_checkpoint(files.listing),
+            resumes=resumes(files),
+            ending=ending,
+            metrics=metrics.summary,
+            has_project=files.project is not None,
+            followed={path: Outputs(tree.root, tree.size, tree.files) for path, tree in followed.items()},
+            doubt="" if doubt is None else job.reportable(doubt.reason),
+            is_overdue=doubt is not None and is_overdue,
+            has_state=self.has_state,
+            **work._asdict(),
+        )
+
+    def keep(self, files: Files, trees: Iterable[Tree]) -> None:
+        if by_root := {tree.root: tree for tree in trees if tree.entries}:
+            self._capture.keep(files, by_root.values())
+
+    def store_project(self, files: Files, *, is_synced: bool) -> Tree | None:
+        if files.project is None:
+            return None
+        uploaded = self._uploaded() if files.project.start else ()
+        tree = files.project_tree(uploaded, is_complete=is_synced and not _is_unreadable(files))
+        self.keep(files, [tree])
+        return tree
+
+    def written(self, files: Files) -> list[bytes]:
+        return [path for path, stamp in files.listing.items() if self.given.get(path) != stamp]
+
+    def _holds_state(self, entries: Iterable[Entry]) -> bool:
+        contents = {entry.content for entry in entries if entry.size and not names.precedes_checkpoints(entry.path)}
+        return bool(contents) and not contents <= {entry.content for entry in self._uploaded()}
+
+
+def _newest_checkpoint(listing: Listing) -> str:
+    paths = (path for path in listing if names.parent_of(path) == CHECKPOINTS)
+    newest = max(paths, key=lambda path: (listing[path].mtime_ns, path), default=b"")
+    return names.name_of(newest).decode(errors="backslashreplace")
+
+
+def not_kept(files: Files) -> tuple[list[str], list[str]]:
+    """`Final.skipped` and `Final.outside_links`. A project's manifest keeps the links that stay inside it."""
+    skipped = {path: text for path, text in sorted(files.skipped.items()) if not path.startswith(CHECKPOINTS)}
+    links = {path: skipped.pop(path) for path in sorted(files.outside_links) if path.startswith((DECLARED, ABOVE))}
+    if (project := files.project) is not None:
+        links = {path: text for path, text in links.items() if in_project(path, project.start) not in project.links}
+    return list(skipped.values()), list(links.values())
+
+
+def _is_unreadable(files: Files) -> bool:
+    """Whether a file or directory was skipped. The job may have moved a deleted file there."""
+    return any(files.listing[path].is_file or files.listing[path].is_directory for path in files.skipped)
+
+
+def resumes(files: Files) -> bool:
+    return any(path.startswith((CHECKPOINTS, DECLARED, ABOVE)) for path in files.listing)
