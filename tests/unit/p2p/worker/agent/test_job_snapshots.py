@@ -23,7 +23,8 @@ from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import Hooks
 from p2p.worker.phases import Phase
-from p2p.worker.snapshots import job_snapshots, rhythm
+from p2p.worker.snapshots import job_snapshots
+from p2p.worker.snapshots.doubts import rhythm
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.snapshots.attempt import read

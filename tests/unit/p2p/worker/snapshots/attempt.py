@@ -82,8 +82,10 @@ class Attempt:
     @contextmanager
     def paused(self):
         self.is_paused, self.pauses = True, self.pauses + 1
-        yield
-        self.is_paused = False
+        try:
+            yield
+        finally:
+            self.is_paused = False
 
     # -- what a program does -------------------------------------------------------------------------------------------
 

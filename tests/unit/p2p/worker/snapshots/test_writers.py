@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import mmap
+import os
 import subprocess
 import sys
 
@@ -47,6 +49,16 @@ def test_files_that_are_open_for_writing_are_found(job):
     attempt, process = job
     found = JobWriters(lambda: [read_stat(process.pid)]).open_files(attempt.places)
     assert found == {b"declared/out/model.pt": False, b"declared/out/notes": True}
+
+
+@pytest.mark.parametrize("access", [mmap.ACCESS_WRITE, mmap.ACCESS_READ, mmap.ACCESS_COPY])
+def test_file_counts_as_mapped_if_writes_reach_it(tmp_path, access):
+    attempt = Attempt(tmp_path)
+    for name in ("a b\nc", "other/a b\nc"):
+        attempt.write(name, b"1")
+    with (attempt.out / "a b\nc").open("r+b") as file, mmap.mmap(file.fileno(), 0, access=access):
+        found = JobWriters(lambda: [read_stat(os.getpid())]).mapped_files(attempt.places.list())
+    assert found == ({b"declared/out/a b\nc"} if access == mmap.ACCESS_WRITE else set())
 
 
 def test_a_paused_job_continues_when_its_node_dies(job):
