@@ -157,7 +157,7 @@ async def test_survivor_reports_its_result_without_copies_that_no_snapshot_can_u
         return [0], 0, [FUTILE]
 
     monkeypatch.setattr("p2p.worker.snapshots.job_snapshots.AGAIN_SECONDS", 0)
-    monkeypatch.setattr("p2p.worker.snapshots.rhythm.LONGEST_QUIET_SECONDS", 0)
+    monkeypatch.setattr("p2p.worker.snapshots.doubts.rhythm.LONGEST_QUIET_SECONDS", 0)
     job, node.stay = node.job(0), dict.fromkeys(["n1", "n2"], ESTABLISHED)
     await node.save(job, name="step-1")
     node.replicate, node.offer_snapshots = never, futile
@@ -173,7 +173,7 @@ async def test_next_snapshot_does_not_follow_an_outputs_tree_that_another_node_h
         is_shared = [entry.path for entry in node.store.tree(root).entries] == [b"config"]
         return Copies(["n1", *(["n2"] if is_shared else near)], 2, [])
 
-    monkeypatch.setattr("p2p.worker.snapshots.rhythm.LONGEST_QUIET_SECONDS", 0)
+    monkeypatch.setattr("p2p.worker.snapshots.doubts.rhythm.LONGEST_QUIET_SECONDS", 0)
     job, node.stay = node.job(0), dict.fromkeys(["n1", "n2", "n3"], ESTABLISHED)
     node.replicate, asked = replicate, set()
     (job.outputs_folder / "config").write_text("the same on all ranks")

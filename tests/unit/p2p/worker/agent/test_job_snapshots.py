@@ -135,7 +135,7 @@ class Node:
 @pytest.fixture
 async def node(tmp_path, monkeypatch):
     monkeypatch.setattr(rhythm, "LONGEST_QUIET_SECONDS", 0)
-    monkeypatch.setattr("p2p.worker.snapshots.activity.DOUBT_SECONDS", -math.inf)
+    monkeypatch.setattr("p2p.worker.snapshots.timing.LONGEST_QUIET_SECONDS", -math.inf)
     monkeypatch.setattr(job_snapshots, "AGAIN_SECONDS", 0)
     return Node(tmp_path)
 
