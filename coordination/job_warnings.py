@@ -109,7 +109,12 @@ SPLIT_AT = tuple(CATALOGUE.values())
 
 # A new kind goes here. If workers report it, it borrows a prefix, by which earlier releases find it in an error.
 FILES_LEFT_OUT = _kind("files_left_out", SNAPSHOT_RESTORED.prefix, "`attempt` did not get `paths`.", Trait.URGENT)
-OLDER_SNAPSHOT = _kind("older_snapshot", SNAPSHOT_RESTORED.prefix, "`attempt` got an older snapshot.", Trait.URGENT)
+OLDER_SNAPSHOT = _kind(
+    "older_snapshot",
+    SNAPSHOT_RESTORED.prefix,
+    "`attempt` got an older snapshot or none: the newest was lost, had a `doubt`, or `failed_attempt` failed with it.",
+    Trait.URGENT,
+)
 BEST_REPLACED = _kind("best_replaced", METRICS.prefix, "`path` may be worse than in `earlier_attempt`.", Trait.URGENT)
 FILES_OUTSIDE = _kind("files_outside", FILES_NOT_KEPT.prefix, "`paths` outside the project stay on `node`.", _FILES)
 NOT_FINITE = _kind("not_finite", "", "A number in `result.json` or `checkpoint.json` was replaced with null.")
@@ -122,7 +127,9 @@ OTHER_IMAGE = _kind("other_image", "", "The image's tag stands for another image
 EARLY_STOPPING = _kind("early_stopping", "", "The direction of an array's `stop_early` is in doubt.")
 FILES_MISSING = _kind("files_missing", "", "No live node has some of the job's files; see `missing_files`.")
 MAY_HANG = _kind("may_hang", "it may be hung: ", "The running attempt makes no progress.", Trait.URGENT)
-WORK_AT_RISK = _kind("work_at_risk", "a retry may lose recent work: ", "The newest files are in no snapshot.")
+WORK_AT_RISK = _kind(
+    "work_at_risk", "a retry may lose recent work: ", "The newest files are in no snapshot.", Trait.URGENT
+)
 LINK_BEHIND = _kind("link_behind", "", "A copy takes longer than the time between two saves.", Trait.URGENT)
 DISKS_BEHIND = _kind(
     "disks_behind",

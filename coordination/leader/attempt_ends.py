@@ -58,6 +58,8 @@ def failure_of(leader: LeaderCore, done: c.AttemptDone, job: Standing) -> Failur
     policy = job.policy
     if leader.level() < c.RULINGS:  # the journal cannot carry a renewal yet
         policy = policy._replace(renews=False, waives_own_codes=False)
+    if leader.level() < c.RANKING:
+        job = job._replace(can_fall_back=False, is_fallback=False)
     was_alone = not leader.leases.by_worker.get(done.worker, {}).keys() - {done.id}
     return Failure(done, policy, job, leader.now_ms(), signs_of(done), was_alone)
 
@@ -117,6 +119,7 @@ async def _lost_member(leader: LeaderCore, done: c.AttemptDone, job: Standing, o
     anyway."""
     asked_at, limit_ms = leader.mono_ms(), leader.leases.lease_ms * SILENT_SHARE
     waits = job.saved is not None and job.policy.renews and not job.policy.restarts_crashes
+    waits |= job.saved is None and (job.can_fall_back or job.is_fallback)  # so does the choice of the snapshot
     capacities = leader.rounds.capacities
     outdated = {worker: capacities.get(worker) for worker in others if _gpus_of(leader, done.id, worker)}
     for worker in others if waits else ():

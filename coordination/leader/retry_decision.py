@@ -28,6 +28,7 @@ MEMORY = frozenset({"memory_limit", "out_of_memory"})
 STOPPED_WORKING = frozenset({"exit", HUNG, "no_sign_of_life"})
 CRASHES = STOPPED_WORKING | MEMORY | {"cuda_oom"}
 INTERRUPTIONS = LOST | c.UNSPENT | {GPU_FAILED}
+KILLED = frozenset({128 + signal.SIGKILL, 128 + signal.SIGTERM})  # by something other than the program
 _NODE_MAY_SUIT = STOPPED_WORKING | LOST | {GPU_FAILED, "timeout", "memory_limit"}
 
 
@@ -96,6 +97,9 @@ RULES = (
     Rule("not_resumed", Outcome.COUNTS, "Under `run`, it seems to have started over, then saved and crashed.",
          lambda f: f.is_own_error and f.job.started_over and f.job.saved and f.has_attempt_left and not f.would_recur,
          cause=NOT_RESUMED),
+    Rule("fallback", Outcome.COUNTS,
+         "It was restored, and failed within ten minutes without saving. The other snapshot is tried once.",
+         lambda f: f.falls_back and f.has_attempt_left),
     Rule("own_error", Outcome.FAILS, "Under `run` on one node, it exited with an error in any other case.",
          lambda f: f.is_own_error, ending=lambda f: f.would_recur or _why_not_renewed(f)),
     Rule("other", Outcome.COUNTS, "It failed in any other way. A service always has an attempt left.",
@@ -113,6 +117,7 @@ def decide(failure: Failure) -> Decision:
         is_unspent=rule.outcome is Outcome.IS_FREE and failure.done.cause == GPU_FAILED,
         is_last=rule.outcome is Outcome.FAILS,
         ending=_why_not_renewed(failure) if counts else rule.ending(failure),
+        switches_snapshot=failure.falls_back or (failure.job.is_fallback and failure.has_failed_before_saving),
     )
     is_retried = failure.has_attempt_left if counts else not ruling.is_last
     return Decision(rule.code, is_retried, rule.cause or failure.detailed_cause, ruling)
@@ -186,7 +191,27 @@ class Failure(NamedTuple):
     @property
     def may_have_advanced(self) -> bool:
         ran_ms = self.now_ms - self.done.started_ms if self.done.started_ms else 0
-        return ran_ms >= LONG_MS or self.job.has_snapshot or self.job.saved is not None or self.done.saved is not None
+        return ran_ms >= LONG_MS or self.job.is_work_unknown or self.has_saved
+
+    @property
+    def has_saved(self) -> bool:
+        return self.job.saved is not None or self.done.saved is not None
+
+    @property
+    def has_failed_before_saving(self) -> bool:
+        """Whether the restored files may be the cause, because the program failed and nothing else explains that."""
+        is_killed = self.done.cause == "exit" and (self.signal_code or self.exit_code) in KILLED
+        is_lacking = self.signs.import_error or self.exit_code == NOT_FOUND
+        is_explained = is_killed or is_lacking or self.needs_indexes or self.need_down or self.is_lapse
+        return (
+            self.done.cause in STOPPED_WORKING and bool(self.done.started_ms) and not (is_explained or self.has_saved)
+        )
+
+    @property
+    def falls_back(self) -> bool:
+        """The files of a long attempt may have work that was not recognized, which a fallback would discard."""
+        is_possible = self.job.can_fall_back and not self.job.is_fallback
+        return is_possible and self.has_failed_before_saving and not self.may_have_advanced
 
     @property
     def may_renew(self) -> bool:
@@ -219,7 +244,7 @@ class Failure(NamedTuple):
             return ""
         if self.signs.bug:
             return f"the {self.signs.bug} would probably recur"
-        return "it saved a model, but no checkpoint to continue from" if self.job.saved.is_only_model else ""
+        return "it wrote results, but no checkpoint to continue from" if self.job.saved.is_only_model else ""
 
     @property
     def needs_indexes(self) -> bool:

@@ -24,6 +24,6 @@ class Claimed(NamedTuple):
     priority: int
     made_way: int  # how often the job was preempted
     saved: tuple[Saved, ...] = ()  # checkpoints with weights, the newest first
-    snapshots: tuple[Recorded, ...] = ()  # to restore from, the newest first
+    snapshots: tuple[Recorded, ...] = ()  # to restore from, the best first
     array_seq: int = 0  # the number of its array, if it has one
     needs_gpu_indexes: bool = False  # an earlier attempt failed with `causes.GPU_UUIDS`

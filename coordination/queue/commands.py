@@ -50,8 +50,9 @@ CONFINEMENT = 19  # no new entry, but a leader of a lower level would ignore `co
 WARNINGS = 20  # `AttemptDone.details` and `NoteResume.details`
 PROJECTS = 21  # `Finish.projects`
 ORIGINS = 23  # `Claim.origins`
+RANKING = 25  # `KeepSnapshots.ranks` and `Ruling.switches_snapshot`
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(ORIGINS, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(RANKING, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},
@@ -69,7 +70,8 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "PutFiles": {"user": TEAMS, "only_own": TEAMS},
     "DropFiles": {"user": TEAMS, "only_own": TEAMS},
     "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
-    "KeepSnapshots": {"by_attempt": RESUMING},
+    "KeepSnapshots": {"by_attempt": RESUMING, "ranks": RANKING},
+    "Ruling": {"switches_snapshot": RANKING},
     "NoteResume": {"details": WARNINGS},
     "NewJob": {"files": FILES},
     "AttemptDone": {"outputs": FILES, "saved": FILES, "metrics": METRICS, "details": WARNINGS},
@@ -259,6 +261,7 @@ class Ruling(NamedTuple):
     clears: bool = False  # nor the workers of its earlier failures
     lost: str = ""  # a node that ranks last for the job
     ending: str = ""  # why the job is not tried again, for its error if it fails
+    switches_snapshot: bool = False  # see `ranked_snapshots.switch`. Unless `is_last` is set, no exit code is final
 
 
 @dataclass(frozen=True, slots=True)
@@ -376,16 +379,19 @@ class Finish:
 class KeepSnapshots:
     """Records snapshots. Each is ignored if its job has completed or another attempt has been claimed; until then an
     attempt that was given up still has the newest files. With `by_attempt`, the last snapshot of an attempt outlasts
-    those of later attempts (`attempt_snapshots`). The result lists the trees that the jobs have given up."""
+    those of later attempts (`attempt_snapshots`). The result lists the trees that the jobs have given up.
+
+    With `ranks`, `snapshot_ranking` decides which are kept. Otherwise they are the two newest."""
 
     at_ms: int
     items: tuple[JobSnapshot, ...]
     by_attempt: bool = False
+    ranks: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class DropSnapshots:
-    """Drops snapshots to free space, but never the newest of a job. The result is as for `KeepSnapshots`. Needs the
+    """Drops snapshots to free space, but never one that ranks first. The result is as for `KeepSnapshots`. Needs the
     level `RESUMING`."""
 
     at_ms: int
@@ -810,7 +816,7 @@ _DEFAULTS: dict[str, list[tuple[str, Any]]] = {  # command or item -> its fields
     **{name: [(field.name, field.default) for field in fields(kind)] for name, kind in _TYPES.items()},
     **{
         kind.__name__: [(field, kind._field_defaults.get(field, MISSING)) for field in kind._fields]
-        for _, kind in _ITEMS.values()
+        for kind in (Ruling, *(item for _, item in _ITEMS.values()))
     },
 }
 _DEFAULTS["AttemptDone"].remove(("is_final", False))  # see `_with_marker`
@@ -826,6 +832,8 @@ def encode(command: Command, level: int = LEVEL) -> bytes:
         if kind is AttemptDone:
             values[at] = [(_with_marker(item) if item.is_final else item)[:-1] for item in values[at]]
         values[at] = _all_shortened(values[at], kind.__name__, level)
+    if isinstance(command, (Finish, Expire)) and command.rulings:
+        values[defaults.index(("rulings", ()))] = _all_shortened(command.rulings, "Ruling", level)
     return bytes(msgpack.packb((COMMANDS_VERSION, name, *_shortened(values, name, level))))
 
 

@@ -135,7 +135,7 @@ CREATE TABLE saved_files (
 ) WITHOUT ROWID;
 CREATE INDEX saved_by_root ON saved_files (root);
 
--- The newest snapshots of each job, numbered in order, with a row for each member of a gang. `body` is JSON.
+-- The kept snapshots of each job, of which the highest `n` ranks first, with a row for each member of a gang. `body` is JSON.
 CREATE TABLE snapshots (
     seq INTEGER NOT NULL, n INTEGER NOT NULL, rank INTEGER NOT NULL, attempt INTEGER NOT NULL, at_ms INTEGER NOT NULL,
     resumes INTEGER NOT NULL, body BLOB NOT NULL,

@@ -32,6 +32,22 @@ class Checkpointed(TypedDict):
     after_ms: int  # of run time
 
 
+class PassedOver(TypedDict):
+    """The last snapshot of `attempt` does not rank first."""
+
+    attempt: int
+    doubt: str
+    to_upload: bool  # no other snapshot does either
+
+
+class Fallback(TypedDict):
+    """`attempt` failed before it saved, so the next one got another snapshot, or none."""
+
+    attempt: int
+    switched_after: int  # the same attempt, or the later one with which the fallback has failed too
+    to_upload: bool
+
+
 class Publisher(TypedDict):
     user: str
     only_own: bool
@@ -77,6 +93,8 @@ class StoredSpec(SpecFields, GridFields, _Sources, total=False):
     given: list[str]  # those of `kinds.RETRY_FIELDS` that are no defaults; absent in jobs of earlier releases
     uncounted: list[int]  # this and `checkpointed`: see `retry`
     checkpointed: Checkpointed
+    passed_over: PassedOver  # this and `fallback`: see `tables.ranked_snapshots`
+    fallback: Fallback
     restarted_at: int  # see `components`
     own_limit: bool  # the time limit is not that of its kind
     one_cpu: bool  # see `coordination.jobs.lane`

@@ -56,7 +56,7 @@ from coordination.queue.pending_lanes import PendingLanes
 from coordination.queue.pruning import Pruning
 from coordination.queue.rows import rows_as
 from coordination.queue.tables import access as access_table
-from coordination.queue.tables import attempt_notes, deleted_files, image_pins, kept_jobs
+from coordination.queue.tables import attempt_notes, deleted_files, image_pins, kept_jobs, ranked_snapshots
 from coordination.queue.tables import audit as audit_table
 from coordination.queue.tables import logs as log_table
 from coordination.queue.tables import metrics as metric_table
@@ -972,7 +972,11 @@ class QueueState:
         given_up = set[str]()
         for item in command.items:
             row = self._row(item.id)
-            if row is not None and row.attempt == item.attempt and row.state != S.COMPLETED:
+            if row is None or row.attempt != item.attempt or row.state == S.COMPLETED:
+                continue
+            if command.ranks:
+                given_up |= ranked_snapshots.add(self._run, row.seq, item)
+            else:
                 given_up |= self._snapshots.add(row.seq, item, by_attempt=command.by_attempt)
         return sorted(given_up)
 
@@ -1214,7 +1218,10 @@ class QueueState:
         restarted unless the failure `is_final`."""
         endings, decided = [], {"rule": details["rule"]} if details is not None and "rule" in details else {}
         hints = _Hints(*cast(Any, self._run(self._q["job_hints"], (row.seq,)).fetchone()))
-        if cause == "exit" and not ruling.renews and is_exit_code_of(hints.no_retry, exit_code):
+        if ruling.switches_snapshot:
+            ranked_snapshots.switch(self._run, row.seq, row.attempt)
+        waives_code = ruling.renews or (ruling.switches_snapshot and not ruling.is_last)
+        if cause == "exit" and not waives_code and is_exit_code_of(hints.no_retry, exit_code):
             retryable, is_final, cause = False, True, causes.marked_final(f"exit: code {exit_code}")
             listed = f"exit code {exit_code} is one of no_retry_exit_codes"
             endings.append(job_warnings.LISTED_EXIT_CODE(listed, **decided))

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from coordination.jobs.compound_fields import ComponentField
 from coordination.jobs.states import FINISHED, IN_PROGRESS
 from coordination.queue import specs
-from coordination.queue.tables.snapshots import FOLLOWED
+from coordination.queue.tables.snapshots import FOLLOWED, SET_ASIDE
 
 _LANE = "(SELECT requires FROM shapes s WHERE s.shape = j.shape)"
 _COLUMNS = f"id, seq, state, attempt, token, worker, priority, blockers, {_LANE}"
@@ -17,8 +17,9 @@ _ARRAY = "SELECT seq, size, template, finished_ms IS NOT NULL FROM arrays WHERE 
 _MEMBERS = f"SELECT iif(?2 = 1, spec, NULL), {_COLUMNS} FROM jobs j WHERE seq > ?1 AND seq <= ?1 + ?2"  # noqa: S608
 # A copy that has completed keeps these trees of its last snapshot.
 _FOLLOWED = (
-    "SELECT j.id, s.rank, s.attempt, s.n, t.value ->> 'root' FROM jobs j JOIN snapshots s ON s.seq = j.seq "
+    "SELECT j.id, s.rank, s.attempt, s.n, t.value ->> 'root' FROM jobs j JOIN snapshots s ON s.seq = j.seq "  # noqa: S608
     "AND s.n = (SELECT max(n) FROM snapshots WHERE seq = j.seq) JOIN json_each(CAST(s.body AS TEXT)) t ON t.key = ?2 "
+    f"AND coalesce({SET_ASIDE}, '') = '' "
     "WHERE j.id = ?1 OR (j.id > ?1 || '.' AND j.id < ?1 || '/') ORDER BY j.seq, s.rank"
 )
 _FOLLOWER = (

@@ -58,7 +58,7 @@ from coordination.queue.tables.access import AccessReads
 from coordination.queue.tables.image_pins import ImageReads
 from coordination.queue.tables.kept_jobs import RetentionReads
 from coordination.queue.tables.notifications import NotificationReads
-from coordination.reads import confinement, resume_warnings
+from coordination.reads import confinement, older_snapshots, resume_warnings
 from coordination.reads.cached import CachedReads
 from coordination.reads.components import component_job, followed
 from coordination.reads.ended_jobs import EndedJobs, Mark
@@ -368,6 +368,8 @@ class QueueReader:
             else:
                 noted = [warning for warning in noted if warning["message"] not in (error or "")]
             add_warnings(record, noted)
+        if attempt > 1:
+            add_warnings(record, older_snapshots.warnings(record, carried))
         if "uncounted" in carried:
             record["uncounted_attempts"] = carried["uncounted"]
         if "published" in carried:

@@ -1,7 +1,7 @@
 """A job's retry policy, and whether its newest attempt has saved new work, for `coordination.leader.retry_decision`.
 
-New work is a checkpoint in the attempt's newest snapshot (`p2p.worker.snapshots.new_work`), or a changed
-``checkpoint.json``.
+New work is a checkpoint that the attempt has written (`p2p.worker.snapshots.new_work`), in the snapshot that ranks
+first, or a changed ``checkpoint.json``.
 """
 
 from __future__ import annotations
@@ -17,13 +17,14 @@ from coordination.jobs.kinds import RETRY_FIELDS
 from coordination.jobs.limits import OWN_EXIT_CODES
 from coordination.queue import traits
 from coordination.queue.specs import StoredSpec, parsed
-from coordination.queue.tables import resume_checks, snapshots
+from coordination.queue.tables import resume_checks, snapshot_ranking, snapshots
 from coordination.queue.tables.resume_checks import Run
 
 _JOB = (
     "SELECT seq, state, attempt, failures, max_attempts, no_retry, worker, checkpoint, spec, "
     "coalesce(asked, (SELECT requires FROM shapes s WHERE s.shape = j.shape)) FROM jobs j WHERE id = ?"
 )
+_RETRIED_SINCE = "SELECT 1 FROM history WHERE seq = ? AND attempt > ? AND reason = ?"
 _HISTORY = "SELECT attempt, at_ms, worker, reason FROM history WHERE seq = ? AND reason IS NOT NULL ORDER BY n"
 
 
@@ -83,8 +84,10 @@ class Standing(NamedTuple):
     retries: tuple[Retry, ...]
     uncounted: tuple[Retry, ...]  # those that renewed the attempts since the last manual retry
     started_over: bool  # despite its restored files
-    has_snapshot: bool  # of this attempt, from which another can continue
     saved: SavedWork | None
+    is_work_unknown: bool = False  # it has a snapshot from a worker that is too old to report saved work
+    can_fall_back: bool = False  # it was restored, and there is something else to start from
+    is_fallback: bool = False
 
     @property
     def new_work(self) -> SavedWork | None:
@@ -103,7 +106,9 @@ def _standing(run: Run, id: str) -> Standing | None:
     seq, state, attempt, failures, max_attempts, no_retry, worker, checkpoint, raw_spec, requires = row
     spec = parsed(raw_spec)
     check = resume_checks.of_attempt(run, id, attempt) if attempt > 1 else None
-    own_snapshots = [snapshot for snapshot in snapshots.recorded(run, seq) if snapshot.attempt == attempt]
+    kept = snapshots.recorded(run, seq)
+    ranking = [snapshot.ranked for snapshot in kept]
+    own_snapshots = [snapshot for snapshot in kept if snapshot.attempt == attempt and not snapshot.ranked.set_aside]
     retries, uncounted = _retries(run, seq, spec.get("uncounted", [])) if attempt > 1 else ((), ())
     return Standing(
         _policy(spec, max_attempts, no_retry, requires),
@@ -116,9 +121,29 @@ def _standing(run: Run, id: str) -> Standing | None:
         retries,
         uncounted,
         started_over=check is not None and resume_checks.has_failed(check),
-        has_snapshot=any(snapshot.resumes for snapshot in own_snapshots),
         saved=_saved(own_snapshots, attempt, spec),
+        is_work_unknown=any(snapshot.resumes and not snapshot.reports_work for snapshot in own_snapshots),
+        can_fall_back=_has_alternative(kept, attempt) and not _has_used_fallback(run, seq, spec, kept[0]),
+        is_fallback=snapshot_ranking.is_falling_back(ranking),
     )
+
+
+def _has_alternative(kept: list[snapshots.Recorded], attempt: int) -> bool:
+    """An attempt that died during a save had got past loading its files, so it needs no others."""
+    ranking = [snapshot.ranked for snapshot in kept]
+    if not kept or not kept[0].resumes or any(ranked.save[0] == attempt for ranked in ranking):
+        return False
+    was_restored = ranking[0].attempt < attempt or ranking[0].inherits_doubt or any(ranking[0].save)
+    return was_restored and snapshot_ranking.switched(ranking) is not None
+
+
+def _has_used_fallback(run: Run, seq: int, spec: StoredSpec, first: snapshots.Recorded) -> bool:
+    """With a bug in the program, the fallback repeats a save and leads to the same failure. A job therefore gets
+    another fallback only after a later attempt has saved too, or after a manual retry."""
+    if (note := spec.get("fallback")) is None:
+        return False
+    saved_by, _ = first.ranked.save
+    return saved_by <= note["attempt"] + 1 and not run(_RETRIED_SINCE, (seq, note["attempt"], BY_HAND)).fetchall()
 
 
 def _policy(spec: StoredSpec, max_attempts: int, no_retry: str, requires: str) -> Policy:

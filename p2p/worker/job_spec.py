@@ -94,7 +94,7 @@ class ClaimedSpec(SentFields):
     # Only with a claim:
     gang: Gang | None = None
     switched_to_indexes: bool = False  # the leader has set `cuda_devices`, because an earlier attempt needed it
-    snapshots: Sequence[Snapshot] = ()  # newest first
+    snapshots: Sequence[Snapshot] = ()  # in the order in which they are tried
     # Only for an adopted attempt:
     members: Sequence[Member] = ()  # of a gang
     rank: int = 0

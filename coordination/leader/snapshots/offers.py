@@ -4,6 +4,9 @@ The newest snapshot of a job on one node is recorded immediately. Gang members t
 offers its last few, with the period in which the snapshot was the settled state of its files. A set of snapshots is
 recorded if these periods have a moment in common: at that moment no member was saving. Times are the leader's
 monotonic milliseconds; workers send ages, so their clocks need not agree.
+
+Members that save at different times may never have such a moment. Their newest snapshots are then recorded as a
+doubtful *mixture*.
 """
 
 from __future__ import annotations
@@ -15,8 +18,12 @@ from typing import NamedTuple
 
 from coordination.leader.leases import AttemptId
 from coordination.leader.snapshots.turns import Turns
+from coordination.queue.tables.snapshots import Snapshot
 
 GANG_INTERVAL_MS = 4_000  # between two snapshots of a running gang, whose members' logs grow at different times
+MIX_AFTER_MS = 60_000  # without a common moment, and between two mixtures
+MIX_OVERDUE_MS = 600_000  # from then on, a mixture outranks the last common moment
+MIX_DOUBT = "the ranks were never all between two saves"
 FORGET_MS = 3_600_000
 FUTILE = -1  # in place of a waiting time: no further snapshot of this attempt can be recorded
 
@@ -52,6 +59,8 @@ class Timed(NamedTuple):
     taken: int
     since: int
     until: float
+    is_doubtful: bool = False
+    is_mixed: bool = False
 
 
 @dataclass(slots=True)
@@ -61,6 +70,7 @@ class _Gang:
     recorded: Sequence[Timed] = ()
     recorded_at: float = -math.inf
     heard_at: int = 0
+    outdated_at: float = math.inf  # since when a member has had a candidate that is newer than any common moment
 
 
 class SnapshotOffers:
@@ -69,8 +79,9 @@ class SnapshotOffers:
     def __init__(self) -> None:
         self._gangs: dict[AttemptId, _Gang] = {}
 
-    def choose(self, offer: SnapshotOffer, now: int) -> Sequence[Timed]:
-        """The snapshots to record now, by rank; empty if there is nothing new."""
+    def choose(self, offer: SnapshotOffer, now: int, *, may_mix: bool = True) -> Sequence[Timed]:
+        """The snapshots to record now, by rank; empty if there is nothing new. A gang's undoubted moment comes before
+        a later doubtful one, which the next call returns."""
         timed = [_timed(candidate, now) for candidate in offer.candidates]
         if offer.nodes == 1:
             return timed[-1:]
@@ -85,15 +96,19 @@ class SnapshotOffers:
         )
         if len(gang.members) < offer.nodes or (not offer.ended and now - gang.recorded_at < GANG_INTERVAL_MS):
             return ()
-        chosen = common_moment([gang.members[rank] for rank in range(offer.nodes)])
-        if [one.packed for one in chosen] != [one.packed for one in gang.recorded]:
-            return chosen
-        gang.recorded = chosen  # the same files may have new serial numbers
-        return ()
+        members = [_since_recorded(gang, rank) for rank in range(offer.nodes)]
+        undoubted = [[candidate for candidate in member if not candidate.is_doubtful] for member in members]
+        for chosen in filter(None, map(common_moment, (undoubted, members))):
+            if _differ(chosen, gang.recorded):
+                return chosen
+            gang.recorded = chosen  # the same files may have new serial numbers
+        return _mixture(gang, members, now) if may_mix and all(members) else ()
 
     def note_recorded(self, offer: SnapshotOffer, chosen: Sequence[Timed], now: int) -> None:
         if (gang := self._gangs.get(AttemptId(offer.job, offer.attempt))) is not None:
             gang.recorded, gang.recorded_at = chosen, now
+            if not any(member.is_mixed for member in chosen):
+                gang.outdated_at = math.inf
 
     def wait_ms(self, offer: SnapshotOffer, now: int) -> int:
         """See `Turns.wait_ms`."""
@@ -117,7 +132,35 @@ class SnapshotOffers:
 
 def _timed(candidate: Candidate, now: int) -> Timed:
     serial, packed, taken, since, until = candidate
-    return Timed(serial, packed, now - taken, now - since, math.inf if until is None else now - until)
+    is_doubtful = packed is not None and bool(Snapshot.unpacked(packed).doubt)
+    return Timed(serial, packed, now - taken, now - since, math.inf if until is None else now - until, is_doubtful)
+
+
+def _differ(chosen: Sequence[Timed], recorded: Sequence[Timed]) -> bool:
+    return [member.packed for member in chosen] != [member.packed for member in recorded]
+
+
+def _since_recorded(gang: _Gang, rank: int) -> list[Timed]:
+    """A member offers older candidates until it learns what was recorded. Its numbers start again with its node."""
+    serial = gang.recorded[rank].serial if gang.recorded else 0
+    return [candidate for candidate in gang.members[rank] if candidate.serial >= serial] or gang.members[rank]
+
+
+def _mixture(gang: _Gang, members: Sequence[Sequence[Timed]], now: int) -> Sequence[Timed]:
+    """The newest candidate of each member, if the gang has waited long enough for a common moment."""
+    newest = [member[-1] for member in members]
+    gang.outdated_at = min(gang.outdated_at, now) if _differ(newest, gang.recorded) else math.inf
+    if now - max(gang.outdated_at, gang.recorded_at) < MIX_AFTER_MS or not gang.turns.has_all_offers(now):
+        return ()
+    mixed = [_as_mixed(member, is_overdue=now - gang.outdated_at >= MIX_OVERDUE_MS) for member in newest]
+    return mixed if _differ(mixed, gang.recorded) else ()
+
+
+def _as_mixed(member: Timed, *, is_overdue: bool) -> Timed:
+    if member.packed is None:
+        return member
+    snapshot = Snapshot.unpacked(member.packed)._replace(doubt=MIX_DOUBT, is_overdue=is_overdue, is_mixed=True)
+    return member._replace(packed=snapshot.packed(), is_doubtful=True, is_mixed=True)
 
 
 def common_moment(members: Sequence[Sequence[Timed]]) -> list[Timed]:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from coordination.errors import Refused
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.reports import all_missing
-from coordination.leader.snapshots.offers import FUTILE, SnapshotOffer, SnapshotOffers
+from coordination.leader.snapshots.offers import FUTILE, SnapshotOffer, SnapshotOffers, Timed
 from coordination.queue import commands as c
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.files.spare_snapshots import Spare
@@ -54,7 +54,17 @@ class SnapshotRecorder:
         for offer in offers:
             _check(offer)
         now, now_ms = leader.mono_ms(), leader.now_ms()
-        chosen = [(offer, members) for offer in offers if (members := self._offers.choose(offer, now))]
+        recorded = await self._record(offers, now, now_ms)
+        # A member that has exited makes no further offer, and its gang may have a later, doubtful moment.
+        await self._record([offer for offer in recorded if offer.ended and offer.nodes > 1], now, now_ms)
+        waits = [FUTILE if await self._is_futile(offer) else self._offers.wait_ms(offer, now) for offer in offers]
+        return SnapshotReceipt([self._offers.recorded_serial(offer) for offer in offers], leader.mono_ms(), waits)
+
+    async def _record(self, offers: Sequence[SnapshotOffer], now: int, now_ms: int) -> list[SnapshotOffer]:
+        """Returns the offers that have led to a new snapshot."""
+        leader = self._leader
+        ranks = leader.level() >= c.RANKING
+        chosen = [(offer, members) for offer in offers if (members := self._offers.choose(offer, now, may_mix=ranks))]
         items = tuple(
             c.JobSnapshot(
                 offer.job,
@@ -63,15 +73,14 @@ class SnapshotRecorder:
                 tuple(one.packed for one in members),
             )
             for offer, members in chosen
-            if any(one.packed for one in members)
+            if any(one.packed for one in members) and (ranks or not any(map(_needs_ranking, members)))
         )
         if items:
-            self._note_superseded(await leader.propose(c.KeepSnapshots(now_ms, items, by_attempt=True)))
+            self._note_superseded(await leader.propose(c.KeepSnapshots(now_ms, items, by_attempt=True, ranks=ranks)))
         for offer, members in chosen:
             self._offers.note_recorded(offer, members, now)
             self._on_recorded(offer.job, [Snapshot.unpacked(one.packed) for one in members if one.packed])
-        waits = [FUTILE if await self._is_futile(offer) else self._offers.wait_ms(offer, now) for offer in offers]
-        return SnapshotReceipt([self._offers.recorded_serial(offer) for offer in offers], leader.mono_ms(), waits)
+        return [offer for offer, _ in chosen]
 
     async def _is_futile(self, offer: SnapshotOffer) -> bool:
         """Whether a gang was given up, and has lost a member whose snapshots are all recorded. The next attempt waits
@@ -108,6 +117,10 @@ class SnapshotRecorder:
         if len(self._superseded) > MAX_SUPERSEDED:
             held = [root for root in self._superseded if self._leader.files.ever_had(root)]
             self._superseded = dict.fromkeys(held[-MAX_SUPERSEDED // 2 :])
+
+
+def _needs_ranking(member: Timed) -> bool:
+    return member.packed is not None and Snapshot.unpacked(member.packed).needs_ranking
 
 
 def _check(offer: SnapshotOffer) -> None:

@@ -13,13 +13,17 @@ from typing import Any, NamedTuple, Self
 
 from coordination.jobs.records import FileTree, JobSnapshot
 from coordination.queue import commands as c
-from coordination.queue.tables import attempt_snapshots
+from coordination.queue.tables import attempt_snapshots, snapshot_ranking
 from coordination.queue.tables.files import KEPT, MAX_SAVED_NAME, Outputs
+from coordination.queue.tables.snapshot_ranking import DOUBTED, Ranked
 
 # How the process had ended when a snapshot was taken. STOPPED: it was released, preempted or drained.
 RUNNING, STOPPED, FAILED, COMPLETED = "", "stopped", "failed", "completed"
 PARTS = ("whole", "outputs", "checkpoints")
 FOLLOWED = "followed/"  # the start of the names of further parts
+MAX_DOUBT_CHARS = 300
+# `Ranked.set_aside` of the snapshot that has the row `s`, in either table. NULL if that snapshot was never ranked.
+SET_ASIDE = "(SELECT CAST(body AS TEXT) ->> '$.marks[0]' FROM snapshots m WHERE m.seq = s.seq AND m.n = s.n LIMIT 1)"
 
 
 class Snapshot(NamedTuple):
@@ -31,13 +35,14 @@ class Snapshot(NamedTuple):
     moment (`metric_summary.packed`).
 
     `saved_after_ms` is how long the attempt had run when it wrote its newest checkpoint, or 0 if it has saved no new
-    work. `is_only_model` means that this work is a model that was saved once, and is not named like a checkpoint.
+    work. `is_only_model` means that nothing shows the program to resume from this work, as with a model saved once.
     `has_project` means that `whole` also serves as the project tree (docs/internals/files.md). `followed` has
     a tree for each folder that other components follow (`p2p.worker.snapshots.followed`).
 
     `doubt` says why the program may have been in the middle of a save, and is empty if nothing suggests that. A
     snapshot `is_overdue` if the doubts had lasted until the job's deadline. It `has_state` unless the job has only
-    written logs and settings so far, or a first save that is certainly cut off."""
+    written logs and settings so far, or a first save that is certainly cut off. The leader sets `is_mixed` if the
+    snapshots of a gang's members have no moment in common."""
 
     whole: Outputs
     outputs: Outputs | None = None
@@ -53,15 +58,22 @@ class Snapshot(NamedTuple):
     doubt: str = ""
     is_overdue: bool = False
     has_state: bool = True
+    is_mixed: bool = False
 
     @property
     def trees(self) -> dict[str, Outputs]:
         trees = {part: tree for part, tree in zip(PARTS, self[:3], strict=True) if tree is not None}
         return trees | {FOLLOWED + path: tree for path, tree in self.followed.items()}
 
+    @property
+    def needs_ranking(self) -> bool:
+        """Releases that always restore the newest snapshot must not record the state of a doubtful exit."""
+        return bool(self.doubt) and self.ending in (STOPPED, FAILED)
+
     def packed(self) -> bytes:
         fields = {**self._asdict(), **{part: tree._asdict() for part, tree in self.trees.items()}}
         del fields["followed"]
+        fields["doubt"] = self.doubt[:MAX_DOUBT_CHARS]
         return json.dumps(fields, separators=(",", ":")).encode()
 
     @classmethod
@@ -84,7 +96,8 @@ class Snapshot(NamedTuple):
         followed = {key[len(FOLLOWED) :]: Outputs.of(value[key]) for key in value if key.startswith(FOLLOWED)}
         trees = whole, outputs or None, checkpoints or None
         doubt = value["doubt"] if isinstance(value.get("doubt"), str) else ""
-        ranking = doubt, bool(value.get("is_overdue")), bool(value.get("has_state", True))
+        doubt = doubt.encode(errors="backslashreplace").decode()[:MAX_DOUBT_CHARS]
+        ranking = doubt, bool(value.get("is_overdue")), bool(value.get("has_state", True)), bool(value.get("is_mixed"))
         return cls(*trees, name, resumes, ending, metrics, *work, has_project, followed, *ranking)
 
 
@@ -94,6 +107,44 @@ class Recorded(NamedTuple):
     attempt: int
     at_ms: int
     members: dict[int, Snapshot]
+    n: int = 0
+    marks: object = None  # see `marks_of`
+    reports_work: bool = True  # workers before 0.3.0 do not set `Snapshot.saved_after_ms`
+
+    @property
+    def ranked(self) -> Ranked:
+        members = self.members.values()
+        saved_ms = sum(member.saved_after_ms for member in members)
+        ranked = Ranked(
+            self.n,
+            self.attempt,
+            save=(self.attempt, saved_ms) if saved_ms else (0, 0),
+            has_state=any(member.has_state for member in members),
+            has_doubt=bool(self.doubt),
+            is_overdue=all(member.is_overdue for member in members if member.doubt),
+            is_mixed=any(member.is_mixed for member in members),
+        )
+        match self.marks:
+            case [str(aside), int(attempt), int(after_ms), bool(has_state), bool(inherits_doubt)]:
+                save = attempt, after_ms
+                return ranked._replace(set_aside=aside, save=save, has_state=has_state, inherits_doubt=inherits_doubt)
+        return ranked
+
+    @property
+    def doubt(self) -> str:
+        """That of any member. The files of a completed job are its result, whatever they look like."""
+        if all(member.ending == COMPLETED for member in self.members.values()):
+            return ""
+        return next((member.doubt for member in self.members.values() if member.doubt), "")
+
+    @property
+    def adds_work(self) -> bool:
+        return any(member.saved_after_ms for member in self.members.values())
+
+    @property
+    def was_stopped(self) -> bool:
+        endings = {member.ending for member in self.members.values()}
+        return STOPPED in endings and endings <= {STOPPED, COMPLETED}
 
     @property
     def resumes(self) -> bool:
@@ -135,6 +186,11 @@ class Recorded(NamedTuple):
         return shown
 
 
+def marks_of(ranked: Ranked) -> list[str | int]:
+    """What the ranking has found out about a snapshot. The queue adds this to the stored body."""
+    return [ranked.set_aside, *ranked.save, ranked.has_state, ranked.inherits_doubt]
+
+
 def _shown(tree: Outputs | None) -> FileTree | None:
     return None if tree is None else {"root": tree.root, "size": tree.size, "files": tree.files}
 
@@ -143,7 +199,13 @@ def _compared(members: dict[int, Snapshot]) -> dict[int, Snapshot]:
     """Without the fields that voters of earlier releases ignore, so that all find the same duplicates."""
     return {
         rank: member._replace(
-            saved_after_ms=0, is_only_model=False, has_project=False, doubt="", is_overdue=False, has_state=True
+            saved_after_ms=0,
+            is_only_model=False,
+            has_project=False,
+            doubt="",
+            is_overdue=False,
+            has_state=True,
+            is_mixed=False,
         )
         for rank, member in members.items()
     }
@@ -158,13 +220,16 @@ class _Row(NamedTuple):
 
 
 def recorded(run: Callable[..., Any], seq: int) -> list[Recorded]:
-    """The snapshots of job number `seq`, the newest first. `run` executes a statement."""
+    """The snapshots of job number `seq`, in the order of their ranking. `run` executes a statement."""
     query = "SELECT n, attempt, at_ms, rank, body FROM snapshots WHERE seq = ? ORDER BY n DESC, rank"
     rows = (_Row(*row) for row in run(query, (seq,)))
-    return [
-        Recorded(attempt, at_ms, {row.rank: Snapshot.unpacked(row.body) for row in members})
-        for (_, attempt, at_ms), members in groupby(rows, attrgetter("n", "attempt", "at_ms"))
-    ]
+    return [_of_rows(list(members)) for _, members in groupby(rows, attrgetter("n"))]
+
+
+def _of_rows(rows: list[_Row]) -> Recorded:
+    first, members = rows[0], {row.rank: Snapshot.unpacked(row.body) for row in rows}
+    stored = json.loads(first.body)
+    return Recorded(first.attempt, first.at_ms, members, first.n, stored.get("marks"), "saved_after_ms" in stored)
 
 
 class SnapshotTable:
@@ -175,13 +240,27 @@ class SnapshotTable:
 
     def add(self, seq: int, item: c.JobSnapshot, *, by_attempt: bool) -> set[str]:
         """Records a snapshot as the newest of its job, unless it is the newest already. Returns the trees of the
-        snapshots that it displaces."""
+        snapshots that it displaces. From the level `RANKING` on, `ranked_snapshots.add` takes its place."""
         _, attempt, at_ms, members = item
-        bodies = {rank: body for rank, body in enumerate(members) if body is not None}
-        new = {rank: Snapshot.unpacked(body) for rank, body in bodies.items()}
+        new = {rank: Snapshot.unpacked(body) for rank, body in enumerate(members) if body is not None}
         newest = recorded(self._run, seq)[:1]
         if not new or (newest and (newest[0].attempt, _compared(newest[0].members)) == (attempt, _compared(new))):
             return set()
+        n = self.insert(seq, item)
+        self._run("DELETE FROM saved_files WHERE seq = ?", (seq,))  # the snapshot contains what they were restored to
+        displaced = self._drop_up_to(seq, n - KEPT)
+        if by_attempt:
+            ended = [one for one in newest if one.attempt != attempt]  # it may be from before an upgrade
+            for one in (*ended, Recorded(attempt, at_ms, new)):
+                attempt_snapshots.note(self._run, seq, one.attempt, one.at_ms, one.as_json())
+            displaced |= attempt_snapshots.trim(self._run, seq)
+        return displaced
+
+    def insert(self, seq: int, item: c.JobSnapshot) -> int:
+        """Writes the rows of a snapshot, and returns its number, which is the highest of its job."""
+        _, attempt, at_ms, members = item
+        bodies = {rank: body for rank, body in enumerate(members) if body is not None}
+        new = {rank: Snapshot.unpacked(body) for rank, body in bodies.items()}
         n = self._run("SELECT coalesce(max(n), 0) + 1 FROM snapshots WHERE seq = ?", (seq,)).fetchone()[0]
         for rank, member in new.items():
             row = (seq, n, rank, attempt, at_ms, int(member.resumes), bodies[rank])
@@ -192,14 +271,7 @@ class SnapshotTable:
             self._run(
                 "INSERT OR IGNORE INTO snapshot_trees VALUES (?,?,?,?)", (seq, n, tree.root, int(tree in results))
             )
-        self._run("DELETE FROM saved_files WHERE seq = ?", (seq,))  # the snapshot contains what they were restored to
-        displaced = self._drop_up_to(seq, n - KEPT)
-        if by_attempt:
-            ended = [one for one in newest if one.attempt != attempt]  # it may be from before an upgrade
-            for one in (*ended, Recorded(attempt, at_ms, new)):
-                attempt_snapshots.note(self._run, seq, one.attempt, one.at_ms, one.as_json())
-            displaced |= attempt_snapshots.trim(self._run, seq)
-        return displaced
+        return n
 
     def drop_spare(self, command: c.DropSnapshots) -> list[str]:
         dropped = set[str]()
@@ -218,12 +290,13 @@ class SnapshotTable:
         return {root for (root,) in rows}
 
     def to_restore(self, seq: int, *, has_checkpoint: bool) -> tuple[Recorded, ...]:
-        """The snapshots for the next attempt, the newest first. `has_checkpoint`: it gets a ``checkpoint.json``.
+        """The snapshots for the next attempt, the best first. `has_checkpoint`: it gets a ``checkpoint.json``.
 
         A job that failed with nothing to continue from starts from the beginning, with an empty $P2P_OUTPUT_DIR."""
         snapshots = recorded(self._run, seq)
-        if not snapshots:
+        if snapshot_ranking.first_of([snapshot.ranked for snapshot in snapshots]) is None:
             return ()
-        endings = {member.ending for member in snapshots[0].members.values()}
-        was_stopped = STOPPED in endings and endings <= {STOPPED, COMPLETED}
-        return tuple(snapshots) if has_checkpoint or was_stopped or snapshots[0].resumes else ()
+        first = snapshots[0]
+        doubted = (snapshot for snapshot in snapshots if snapshot.ranked.set_aside == DOUBTED)
+        newest = next((snapshot for snapshot in doubted if snapshot.attempt >= first.attempt), first)
+        return tuple(snapshots) if has_checkpoint or first.was_stopped or newest.was_stopped or first.resumes else ()

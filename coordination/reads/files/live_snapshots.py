@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
+from coordination.queue.tables.snapshot_ranking import FAILED_TO_RESUME
 from coordination.queue.tables.snapshots import recorded
 
 
@@ -14,7 +15,7 @@ class LiveTree(NamedTuple):
     """A tree of the member `rank` of job number `seq`. `family` are the trees with which it shares its objects.
 
     `hosts` are the nodes of the current attempt by rank. `host` is the member's, if it runs from the state in this tree
-    or a newer one, and nothing else needs the tree. `is_fallback`: only the older of the job's snapshots needs it."""
+    or a newer one, and nothing else needs the tree. `is_fallback`: only a snapshot in reserve needs it."""
 
     seq: int
     rank: int
@@ -54,10 +55,12 @@ def _of_job(run: Callable[..., Any], seq: int, attempt: int, state: str, worker:
     seen = Counter[str]()
     for age, snapshot in enumerate(recorded(run, seq)):
         families = {rank: {tree.root for tree in one.trees.values()} for rank, one in snapshot.members.items()}
-        newer, is_continued = set(seen), snapshot.attempt == attempt or snapshot.resumes
+        newer, set_aside = set(seen), snapshot.ranked.set_aside
+        is_continued = (snapshot.attempt == attempt or snapshot.resumes) and not set_aside
+        is_reserve = age > 0 and set_aside != FAILED_TO_RESUME
         seen.update(root for family in families.values() for root in family)
         for rank, family in families.items():
             for root in family - newer:
                 is_alone = not run(_HAS_OTHER_OWNER, (root, seq, age)).fetchall()
                 host = running.get(rank) if is_alone and is_continued and not age and seen[root] == 1 else None
-                yield root, LiveTree(seq, rank, tuple(family), hosts, host, is_alone and age > 0)
+                yield root, LiveTree(seq, rank, tuple(family), hosts, host, is_alone and is_reserve)

@@ -23,7 +23,7 @@ from coordination.queue.tables import attempt_snapshots, deleted_files
 from coordination.queue.tables import logs as log_table
 from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
 from coordination.queue.tables.files import owner_of
-from coordination.queue.tables.snapshots import Recorded, recorded
+from coordination.queue.tables.snapshots import SET_ASIDE, Recorded, recorded
 from coordination.reads.files import usage as file_usage
 from coordination.reads.files.live_snapshots import hosts_of, live_trees
 from coordination.reads.files.owners import FileOwners
@@ -118,9 +118,12 @@ class SavedBy(NamedTuple):
 
 
 _COLUMNS = "name, version, root, size, files, kind, tags, copies, at_ms"
-# An unfinished job needs its snapshots, a failed or cancelled one the newest, and a completed one its last checkpoints.
+# An unfinished job needs its snapshots, and so does a failed one, whose retry may fall back. A cancelled job needs the
+# first and any newer ones, and a completed job its last checkpoints.
+# Earlier releases, which ranked nothing, have deleted all but the first snapshot of a failed job.
 _SNAPSHOT_TREES = (
-    "snapshot_trees s JOIN jobs j ON j.seq = s.seq AND (j.finished_ms IS NULL "
+    "snapshot_trees s JOIN jobs j ON j.seq = s.seq AND (j.finished_ms IS NULL "  # noqa: S608 - constants
+    f"OR (j.state = 'failed' AND {SET_ASIDE} IS NOT NULL) OR (j.state = 'cancelled' AND {SET_ASIDE} <> '') "
     "OR (s.is_result OR j.state <> 'completed') "
     "AND s.n = (SELECT max(n) FROM snapshots newest WHERE newest.seq = s.seq))"
 )
@@ -278,7 +281,8 @@ class FileReads:
 def _checkpoints(snapshots: Iterable[Recorded]) -> list[SavedBy]:
     """The different contents that $P2P_CHECKPOINT_DIR has in these snapshots; of a gang, that of its first member."""
     found: dict[str, SavedBy] = {}
-    for attempt, at_ms, members in snapshots:
-        if (first := members.get(0)) is not None and first.checkpoints is not None:
-            found[first.checkpoints.root] = SavedBy(first.name, *first.checkpoints, attempt, at_ms)
+    for snapshot in snapshots:
+        first = snapshot.members.get(0)
+        if first is not None and first.checkpoints is not None and not snapshot.ranked.set_aside:
+            found[first.checkpoints.root] = SavedBy(first.name, *first.checkpoints, snapshot.attempt, snapshot.at_ms)
     return list(found.values())

@@ -9,6 +9,8 @@ from typing import Any, NamedTuple
 from coordination.queue.commands import SpareSnapshot
 from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
 from coordination.queue.tables.kept_jobs import IS_PINNED
+from coordination.queue.tables.snapshot_ranking import FAILED_TO_RESUME
+from coordination.queue.tables.snapshots import SET_ASIDE
 
 
 class Spare(NamedTuple):
@@ -18,16 +20,18 @@ class Spare(NamedTuple):
     roots: tuple[str, ...]
 
 
-_NEWEST = "(SELECT max(n) FROM snapshots WHERE seq = j.seq)"
+_FIRST = "(SELECT max(n) FROM snapshots WHERE seq = j.seq)"
 _IS_FREED = (
     "NOT EXISTS (SELECT 1 FROM files WHERE root = t.root UNION ALL SELECT 1 FROM outputs WHERE root = t.root "  # noqa: S608 - constants
     "UNION ALL SELECT 1 FROM needed_files WHERE root = t.root UNION ALL SELECT 1 FROM snapshot_trees s "
-    f"WHERE s.seq = j.seq AND s.n = {_NEWEST} AND s.root = t.root AND (s.is_result OR j.state <> 'completed'))"
+    f"WHERE s.seq = j.seq AND s.n = {_FIRST} AND s.root = t.root AND (s.is_result OR j.state <> 'completed'))"
 )
-# A job that waits for its next attempt may still need its fallback.
+# A job that waits for its next attempt may still need its fallback, and one that has fallen back its newest state.
 _FALLBACKS = (
     "SELECT j.id, 0, t.n, json_group_array(t.root) FROM snapshot_trees t JOIN jobs j ON j.seq = t.seq "  # noqa: S608 - constants
-    f"WHERE j.state = 'running' AND t.n < {_NEWEST} AND {_IS_FREED} GROUP BY t.seq, t.n"
+    f"WHERE (j.state = 'running' OR (j.state IN ('failed', 'cancelled') AND NOT {IS_PINNED})) AND t.n < {_FIRST} "
+    f"AND NOT EXISTS (SELECT 1 FROM snapshots s WHERE seq = t.seq AND n <= t.n AND {SET_ASIDE} = '{FAILED_TO_RESUME}') "
+    f"AND {_IS_FREED} GROUP BY t.seq, t.n"
 )
 _EARLIER = (
     f"SELECT j.id, t.attempt, 0, json_group_array(t.root) FROM {EARLIER_TREES} "  # noqa: S608 - constants
@@ -38,7 +42,7 @@ _EARLIER = (
 
 
 def spare_snapshots(run: Callable[..., Any]) -> list[Spare]:
-    """The least valuable first: the second newest snapshots of running jobs, and then those of earlier attempts. The
+    """The least valuable first: the fallbacks of running and failed jobs, and then snapshots of earlier attempts. The
     longest attempt of each job comes after the shorter attempts of all jobs. `run` executes a statement."""
     return [
         Spare(SpareSnapshot(id, attempt, n), tuple(json.loads(roots)))

@@ -106,6 +106,18 @@ def test_retry_continues_from_the_declared_output_of_a_failed_attempt(cluster, t
     assert (tmp_path / "results/out/train.log").read_text() == "".join(f"epoch {n}\n" for n in range(1, 6))
 
 
+def test_attempt_that_cannot_load_the_newest_save_is_followed_by_one_from_the_save_before(cluster):
+    job = Puppet(cluster, outputs=["out"])
+    for attempt, content in enumerate(["good", "unreadable"], 1):
+        job.do(job.running(attempt)[1], f"write('out/last.ckpt', {content!r}); sys.exit(1)", ends=True)
+    _, folder = job.running(3)
+    assert read(folder / "work") == {"out/last.ckpt": "unreadable"}
+    job.do(folder, "sys.exit(1)", ends=True)
+    _, folder = job.running(4)
+    assert read(folder / "work") == {"out/last.ckpt": "good"}
+    assert "older_snapshot" in [warning["code"] for warning in job.complete(folder)["warning_details"]]
+
+
 @pytest.mark.quick
 def test_a_declared_output_survives_its_machine_and_is_the_result(cluster):
     job = Puppet(cluster, outputs=["out", "best.pt"])

@@ -1,4 +1,4 @@
-"""Restores the newest snapshot that any node has, before an attempt starts."""
+"""Restores the first of the job's snapshots that any node has, before an attempt starts."""
 
 from __future__ import annotations
 

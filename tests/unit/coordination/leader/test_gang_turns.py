@@ -6,6 +6,7 @@ import pytest
 
 from coordination.leader.snapshots.offers import Candidate, SnapshotOffer, SnapshotOffers
 from p2p.worker.snapshots.snapshot_copies import OFFERED
+from tests.unit.coordination.queue.test_snapshots import snapshot
 
 SAVE_MS, WRITE_MS, SLOT_MS, STEP_MS = 10_000, 1_000, 8_000, 100
 
@@ -26,7 +27,13 @@ class Member:
     def offer(self, now):
         is_copying = now < self.copied_at
         candidates = tuple(
-            Candidate(save, b"%d" % save, 0, now - save * SAVE_MS - WRITE_MS, max(now - (save + 1) * SAVE_MS + 1, 0))
+            Candidate(
+                save,
+                snapshot(f"{save:064x}"),
+                0,
+                now - save * SAVE_MS - WRITE_MS,
+                max(now - (save + 1) * SAVE_MS + 1, 0),
+            )
             for save in self.saves[: -1 if is_copying else None][-OFFERED:]
         )
         return SnapshotOffer("g", 1, self.rank, self.nodes, False, candidates, is_copying)
@@ -58,7 +65,7 @@ def test_member_whose_log_was_copied_may_still_take_the_save_of_this_round():
 
     def offer(rank, serial, now, *, is_copying=False):
         offers.choose(
-            made := SnapshotOffer("g", 1, rank, 2, False, (Candidate(serial, b"", 0, now, 0),), is_copying), now
+            made := SnapshotOffer("g", 1, rank, 2, False, (Candidate(serial, None, 0, now, 0),), is_copying), now
         )
         return offers.wait_ms(made, now)
 

@@ -139,7 +139,7 @@ def test_the_next_attempt_waits_while_the_last_snapshot_is_copied():
 def offer(offers, now, rank, *periods, ended=False):
     """Offers candidates (save, since, until), and returns the saves that are recorded."""
     candidates = tuple(
-        Candidate(save, b"%d" % save, now - since, now - since, None if until is None else now - until)
+        Candidate(save, snapshot(f"{save:064x}"), now - since, now - since, None if until is None else now - until)
         for save, since, until in periods
     )
     made = SnapshotOffer("g", 1, rank, 2, ended, candidates)
