@@ -42,8 +42,9 @@ class Turns:
 
     def wait_ms(self, rank: int, now: int) -> int:
         """For how long this member takes no snapshot, unless the response to its next offer differs."""
+        has_silent = self._has_silent(now)
         has_had_turn = rank in self._waiting or (rank in self._members and self._members[rank].is_copying)
-        return 2 * self._poll_ms if self._has_silent(now) or has_had_turn else max(self._next_at - now, 0)
+        return 2 * self._poll_ms if has_silent or has_had_turn else max(self._next_at - now, 0)
 
     def has_all_offers(self, now: int) -> bool:
         """Whether no member is silent, and none has a snapshot that it cannot offer yet."""

@@ -97,8 +97,8 @@ class Snapshot(NamedTuple):
         trees = whole, outputs or None, checkpoints or None
         doubt = value["doubt"] if isinstance(value.get("doubt"), str) else ""
         doubt = doubt.encode(errors="backslashreplace").decode()[:MAX_DOUBT_CHARS]
-        ranking = doubt, bool(value.get("is_overdue")), bool(value.get("has_state", True)), bool(value.get("is_mixed"))
-        return cls(*trees, name, resumes, ending, metrics, *work, has_project, followed, *ranking)
+        flags = bool(value.get("is_overdue")), bool(value.get("has_state", True)), bool(value.get("is_mixed"))
+        return cls(*trees, name, resumes, ending, metrics, *work, has_project, followed, doubt, *flags)
 
 
 class Recorded(NamedTuple):
@@ -261,7 +261,7 @@ class SnapshotTable:
         _, attempt, at_ms, members = item
         bodies = {rank: body for rank, body in enumerate(members) if body is not None}
         new = {rank: Snapshot.unpacked(body) for rank, body in bodies.items()}
-        n = self._run("SELECT coalesce(max(n), 0) + 1 FROM snapshots WHERE seq = ?", (seq,)).fetchone()[0]
+        n: int = self._run("SELECT coalesce(max(n), 0) + 1 FROM snapshots WHERE seq = ?", (seq,)).fetchone()[0]
         for rank, member in new.items():
             row = (seq, n, rank, attempt, at_ms, int(member.resumes), bodies[rank])
             self._run("INSERT INTO snapshots VALUES (?,?,?,?,?,?,?)", row)

@@ -11,6 +11,10 @@ from tests.unit.coordination.queue.test_snapshots import snapshot
 SAVE_MS, WRITE_MS, SLOT_MS, STEP_MS = 10_000, 1_000, 8_000, 100
 
 
+def packed(save):
+    return snapshot(f"{save + 1:064x}")
+
+
 class Member:
     """Takes a snapshot when its worker would. The program saves for `WRITE_MS` at each multiple of `SAVE_MS`."""
 
@@ -27,13 +31,7 @@ class Member:
     def offer(self, now):
         is_copying = now < self.copied_at
         candidates = tuple(
-            Candidate(
-                save,
-                snapshot(f"{save:064x}"),
-                0,
-                now - save * SAVE_MS - WRITE_MS,
-                max(now - (save + 1) * SAVE_MS + 1, 0),
-            )
+            Candidate(save, packed(save), 0, now - save * SAVE_MS - WRITE_MS, max(now - (save + 1) * SAVE_MS + 1, 0))
             for save in self.saves[: -1 if is_copying else None][-OFFERED:]
         )
         return SnapshotOffer("g", 1, self.rank, self.nodes, False, candidates, is_copying)

@@ -146,7 +146,7 @@ def test_a_later_field_is_written_once_every_voter_reads_it(monkeypatch: pytest.
 
 def test_later_fields_come_last_in_the_order_of_their_levels() -> None:
     """Otherwise an entry for an earlier level could not omit them."""
-    kinds = {kind.__name__: kind for kind in (*c._TYPES.values(), *(item for _, item in c._ITEMS.values()))}
+    kinds = {kind.__name__: kind for kind in (*c._TYPES.values(), *c._ROWS)}
     for name, later in c.LATER.items():
         kind = kinds[name]
         names = list(kind._fields) if hasattr(kind, "_fields") else [field.name for field in fields(kind)]
