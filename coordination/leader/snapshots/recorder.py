@@ -23,11 +23,12 @@ MAX_LISTED = 1_000  # superseded trees, and spare snapshots, in one response
 class SnapshotReceipt(NamedTuple):
     """`serials`: for each offer, its newest recorded candidate. `clock_ms` is the leader's clock, by which the members
     of a gang take their snapshots at the same time. `waits_ms`: for each offer, how long no snapshot is to be taken
-    (`turns`), or `FUTILE`; an older leader sends none."""
+    (`turns`), or `FUTILE`; an older leader sends none. `ranks`: the queue can pass over a doubtful snapshot."""
 
     serials: Sequence[int]
     clock_ms: int
     waits_ms: Sequence[int] = ()
+    ranks: bool = False
 
 
 class OldSnapshots(NamedTuple):
@@ -58,7 +59,8 @@ class SnapshotRecorder:
         # A member that has exited makes no further offer, and its gang may have a later, doubtful moment.
         await self._record([offer for offer in recorded if offer.ended and offer.nodes > 1], now, now_ms)
         waits = [FUTILE if await self._is_futile(offer) else self._offers.wait_ms(offer, now) for offer in offers]
-        return SnapshotReceipt([self._offers.recorded_serial(offer) for offer in offers], leader.mono_ms(), waits)
+        serials = [self._offers.recorded_serial(offer) for offer in offers]
+        return SnapshotReceipt(serials, leader.mono_ms(), waits, ranks=leader.level() >= c.RANKING)
 
     async def _record(self, offers: Sequence[SnapshotOffer], now: int, now_ms: int) -> list[SnapshotOffer]:
         """Returns the offers that have led to a new snapshot."""

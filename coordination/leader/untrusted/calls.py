@@ -214,7 +214,7 @@ class UntrustedCalls(FileCalls):
         recorded = dict(zip(ready, receipt.serials, strict=True))
         waits = dict(zip(ready, receipt.waits_ms, strict=True))
         serials = [recorded.get(n, serial) for n, serial in enumerate(serials)]
-        return SnapshotReceipt(serials, receipt.clock_ms, [waits.get(n, 0) for n in range(len(offers))])
+        return SnapshotReceipt(serials, receipt.clock_ms, [waits.get(n, 0) for n in range(len(offers))], receipt.ranks)
 
     async def logs(self, worker: str, root: str, items: Sequence[c.AttemptLog]) -> None:
         self.check_own(worker)

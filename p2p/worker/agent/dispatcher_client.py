@@ -271,7 +271,9 @@ def _decode_offers(body: Body) -> dict[str, list[SnapshotOffer]]:
 
 
 def _decode_receipt(response: Body, request: Body) -> SnapshotReceipt:
-    return SnapshotReceipt(response["serials"], response["clock_ms"], response.get("waits_ms", ()))
+    return SnapshotReceipt(
+        response["serials"], response["clock_ms"], response.get("waits_ms", ()), bool(response.get("ranks"))
+    )
 
 
 _ATTEMPT, _TEXTS = _row(AttemptId, str, int), _each(str, tuple)

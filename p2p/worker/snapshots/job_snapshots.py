@@ -290,7 +290,7 @@ class JobSnapshots:
         now = time.monotonic()
         offers = [attempt.copies.offer(now)._replace(is_copying=attempt.is_copying) for attempt in attempts]
         try:
-            serials, clock_ms, waits_ms = await self._files.leader.offer_snapshots(offers)
+            serials, clock_ms, waits_ms, _ = await self._files.leader.offer_snapshots(offers)
             self._leader_clock = clock_ms / 1000 - time.monotonic()
             for attempt, wait_ms in zip(attempts, waits_ms, strict=False):
                 attempt.held_until, attempt.is_futile = time.monotonic() + wait_ms / 1000, wait_ms == FUTILE
@@ -385,6 +385,9 @@ class JobSnapshots:
             copying.result()
         finally:
             await cancel_all([copying])
+        await self._offer_unrecorded(attempt)
+
+    async def _offer_unrecorded(self, attempt: _Attempt) -> None:
         while attempt.copies.is_unrecorded:
             try:
                 await self._offer([attempt])
@@ -396,8 +399,22 @@ class JobSnapshots:
     async def _copy_last(self, attempt: _Attempt, taken: Taken | None) -> None:
         if attempt.copying is not None:
             await asyncio.wait([attempt.copying])
-        if taken is not None:
-            await attempt.copies.add(taken, is_final=True)
+        if taken is None:
+            return
+        if taken.snapshot is not None and taken.snapshot.needs_ranking:
+            await self._offer_unrecorded(attempt)  # it may rank first, and the doubtful one would replace its offer
+            if not await self._does_leader_rank():
+                return
+        await attempt.copies.add(taken, is_final=True)
+
+    async def _does_leader_rank(self) -> bool:
+        while True:
+            try:
+                return (await self._files.leader.offer_snapshots([])).ranks
+            except NO_ANSWER as error:
+                if isinstance(error, Refused) and error.status in PREDATES_SNAPSHOTS:
+                    return False
+            await asyncio.sleep(AGAIN_SECONDS)
 
     def is_futile(self, job: LocalJob) -> bool:
         """Whether the attempt's gang waits to restart without its last files."""

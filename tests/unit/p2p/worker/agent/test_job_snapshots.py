@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.leader.snapshots.recorder import SnapshotReceipt
 from coordination.queue.tables.files import Outputs, Saved
 from coordination.queue.tables.snapshots import Recorded, Snapshot
 from coordination.scheduling.fit import Offer
@@ -42,7 +43,7 @@ class Node:
         self.old = self.peers = self.leader = self
         self.away, self.takes, self.older_voters, self.refusal = set(), ["n2"], [], None
         self.copied, self.discarded, self.entries, self.checkpoints = [], set(), [], []
-        self.stay = ["n1", "n2", "n3"]
+        self.stay, self.ranks = ["n1", "n2", "n3"], True
         self.allocations = Allocations("n1", Offer(node="n1", cpus=64), folder / "jobs", 64)
         self.snapshots = JobSnapshots(self, "n1")
 
@@ -83,7 +84,7 @@ class Node:
         if self.refusal is not None:
             raise self.refusal
         self.entries.append({offer.job: Snapshot.unpacked(offer.candidates[-1].packed) for offer in offers})
-        return [offer.candidates[-1].serial for offer in offers], 0, ()
+        return SnapshotReceipt([offer.candidates[-1].serial for offer in offers], 0, ranks=self.ranks)
 
     async def keep(self, worker, saved):
         self.checkpoints += [Saved.unpacked(item.saved) for item in saved]
@@ -162,6 +163,15 @@ async def test_the_jobs_of_a_node_share_one_entry_which_is_repeated_until_a_lead
     for _ in range(2):
         await node.turn()
     assert [list(entry) for entry in node.entries] == [["a", "b"]]
+
+
+@pytest.mark.parametrize("ranks", [True, False], ids=["this release", "older leader"])
+async def test_doubtful_exit_is_offered_after_the_last_good_save_and_only_to_a_leader_that_ranks(node, ranks):
+    job, node.ranks = node.add("a"), ranks
+    await node.save(job, name="step-1")
+    (job.checkpoints_folder / "step-2.json").write_text('{"cut": ')
+    await node.end(job)
+    assert [bool(snapshot.doubt) for snapshot in node.recorded] == ([False, True] if ranks else [False])
 
 
 async def test_replaced_snapshots_are_deleted(node):
