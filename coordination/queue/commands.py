@@ -815,10 +815,7 @@ _ITEMS: dict[str, tuple[int, type[Any]]] = {
 _ROWS: list[type[Any]] = [Ruling, *(kind for _, kind in _ITEMS.values())]
 _DEFAULTS: dict[str, list[tuple[str, Any]]] = {  # command or item -> its fields, each with its default
     **{name: [(field.name, field.default) for field in fields(kind)] for name, kind in _TYPES.items()},
-    **{
-        kind.__name__: [(field, kind._field_defaults.get(field, MISSING)) for field in kind._fields]
-        for kind in _ROWS
-    },
+    **{kind.__name__: [(field, kind._field_defaults.get(field, MISSING)) for field in kind._fields] for kind in _ROWS},
 }
 _DEFAULTS["AttemptDone"].remove(("is_final", False))  # see `_with_marker`
 

@@ -147,13 +147,20 @@ def _since_recorded(gang: _Gang, rank: int) -> list[Timed]:
 
 
 def _mixture(gang: _Gang, members: Sequence[Sequence[Timed]], now: int) -> Sequence[Timed]:
-    """The newest candidate of each member, if the gang has waited long enough for a common moment."""
+    """The newest candidate of each member, if the gang has waited long enough for a common moment, or has exited
+    without one."""
     newest = [member[-1] for member in members]
     gang.outdated_at = min(gang.outdated_at, now) if _differ(newest, gang.recorded) else math.inf
-    if now - max(gang.outdated_at, gang.recorded_at) < MIX_AFTER_MS or not gang.turns.has_all_offers(now):
+    has_waited = now - max(gang.outdated_at, gang.recorded_at) >= MIX_AFTER_MS
+    is_only_state = gang.turns.have_all_ended() and not any(map(_has_state, gang.recorded))
+    if not (has_waited or is_only_state) or not gang.turns.has_all_offers(now):
         return ()
     mixed = [_as_mixed(member, is_overdue=now - gang.outdated_at >= MIX_OVERDUE_MS) for member in newest]
     return mixed if _differ(mixed, gang.recorded) else ()
+
+
+def _has_state(member: Timed) -> bool:
+    return member.packed is not None and Snapshot.unpacked(member.packed).has_state
 
 
 def _as_mixed(member: Timed, *, is_overdue: bool) -> Timed:

@@ -50,5 +50,8 @@ class Turns:
         """Whether no member is silent, and none has a snapshot that it cannot offer yet."""
         return not self._has_silent(now) and not any(member.is_copying for member in self._members.values())
 
+    def have_all_ended(self) -> bool:
+        return all(member.heard_at == math.inf for member in self._members.values())
+
     def _has_silent(self, now: int) -> bool:
         return any(now - member.heard_at > SILENT_POLLS * self._poll_ms for member in self._members.values())

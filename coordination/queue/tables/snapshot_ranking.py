@@ -57,7 +57,7 @@ def with_new(ranking: Sequence[Ranked], new: Ranked) -> list[Ranked]:
         new = _continuing(first, new)
     aside = [kept for kept in ranking if kept.set_aside and kept is not first and kept.attempt < new.attempt]
     older = [kept for kept in ranking if not kept.set_aside or kept is first]
-    if not _is_passed_over(new, first):
+    if not is_passed_over(new, first):
         return _with_reserves(new, [] if adds_work else aside, older)
     if adds_work or not any(kept.set_aside == DOUBTED for kept in aside):
         aside = [*(kept for kept in aside if kept.set_aside != DOUBTED), new._replace(set_aside=DOUBTED)]
@@ -70,7 +70,7 @@ def _continuing(first: Ranked, new: Ranked) -> Ranked:
     return new._replace(save=first.save, has_state=new.has_state or first.has_state, inherits_doubt=inherits_doubt)
 
 
-def _is_passed_over(new: Ranked, first: Ranked | None) -> bool:
+def is_passed_over(new: Ranked, first: Ranked | None) -> bool:
     if not new.has_doubt or new.is_overdue:
         return False
     if not new.has_state:

@@ -10,7 +10,8 @@ from time import monotonic
 from typing import NamedTuple
 
 from coordination.job_warnings import first_of
-from coordination.queue.tables.snapshots import COMPLETED, RUNNING, Snapshot
+from coordination.queue.tables import snapshot_ranking
+from coordination.queue.tables.snapshots import COMPLETED, RUNNING, Recorded, Snapshot
 from p2p.filestore.store import BadPart
 from p2p.runner.confinement.behalf import thread_time
 from p2p.transfer.tree import BadTree
@@ -322,7 +323,7 @@ class Watcher:
                 trees.resumes(files),
                 self._trees.written(files),
                 project,
-                is_passed_over=bool(damage) or (last is not None and _yields(last, had_state)),
+                is_passed_over=bool(damage) or (last is not None and _is_passed_over(last, had_state)),
             )
 
     def _look_last(self, end: End, *, is_judged: bool) -> None:
@@ -381,5 +382,7 @@ class Watcher:
         return has_changed or (bool(files.listing) and not (self._is_as_restored and trees.resumes(files)))
 
 
-def _yields(last: Snapshot, had_state: bool) -> bool:
-    return bool(last.doubt) and not last.is_overdue and (had_state or not last.has_state)
+def _is_passed_over(last: Snapshot, had_state: bool) -> bool:
+    """How the queue will rank the last snapshot, if it has the previous one."""
+    previous = snapshot_ranking.Ranked(n=0, attempt=0, has_state=had_state)
+    return snapshot_ranking.is_passed_over(Recorded(0, 0, {0: last}).ranked, previous)

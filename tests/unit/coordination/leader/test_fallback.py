@@ -131,6 +131,14 @@ async def test_undoubted_moment_of_a_gang_is_recorded_before_a_later_doubtful_on
     assert job.restores == [A, B]
 
 
+async def test_gang_that_exits_without_a_common_moment_keeps_its_only_state(job):
+    job.add()
+    await job.start("n1")
+    await job.offer(0, 2, Candidate(1, state(A, 1), 9, 9, 8), ended=True)
+    await job.offer(1, 2, Candidate(1, state(B, 1, **DOUBT), 5, 5, None), ended=True)
+    assert job.restores == [A]
+
+
 async def test_mixture_of_ranks_outranks_their_common_moment_only_when_it_is_overdue(job):
     async def offer_apart(after_ms, *, is_copying=False):
         job.clock.advance(after_ms)
