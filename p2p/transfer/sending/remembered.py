@@ -1,6 +1,7 @@
 """Caches a folder's file digests. As in git, a file is unchanged if its size, times and inode are.
 
-A file modified just before it was read is not cached, since it may change again within one clock tick.
+A file modified just before it was read is not cached, since it may change again within one clock tick. Nor is a
+file that is mapped for writing (`mapped_files`).
 """
 
 from __future__ import annotations
@@ -8,15 +9,19 @@ from __future__ import annotations
 import os
 import time
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
 
 import msgpack
 
 from p2p.transfer.content import digest_of
+from p2p.transfer.sending import mapped_files
 
 VERSION = 1
 TICK_NS = 2_000_000_000  # the coarsest timestamp resolution among file systems
 KEPT = 100  # folders
+# Programs do not write these through a memory map, so the usual edit costs no search of the processes.
+TEXT_SUFFIXES = (b".py", b".ipynb", b".sh", b".json", b".yaml", b".yml", b".toml", b".md", b".txt", b".log")
 Stamp = tuple[int, int, int, int]
 
 
@@ -29,6 +34,7 @@ class RememberedFolder:
 
     def __init__(self, folder: Path, place: Path) -> None:
         self._file = place / digest_of(os.fsencode(folder.resolve())).hex()[:32]
+        self._folder = folder
         self._began_ns = time.time_ns()
         self._known: dict[bytes, tuple[Stamp, bytes]] = {}
         self._seen: dict[bytes, tuple[Stamp, bytes]] = {}
@@ -40,14 +46,23 @@ class RememberedFolder:
         """The digests of a file that has not changed; None if it has to be read."""
         known = self._known.get(name)
         if known is None or known[0] != _stamp(status):
+            if self._is_mapped(name, status):
+                mapped_files.flush(self._folder / os.fsdecode(name))  # for callers that watch its times afterwards
             return None
         self._seen[name] = known
         return known[1]
 
     def note(self, name: bytes, status: os.stat_result, chunks: bytes) -> None:
         """Records the digests of a file whose `status` was stable while it was read."""
-        if max(status.st_ctime_ns, status.st_mtime_ns) < self._began_ns - TICK_NS:
+        if max(status.st_ctime_ns, status.st_mtime_ns) < self._began_ns - TICK_NS and not self._is_mapped(name, status):
             self._seen[name] = (_stamp(status), chunks)
+
+    def _is_mapped(self, name: bytes, status: os.stat_result) -> bool:
+        return not name.endswith(TEXT_SUFFIXES) and status.st_ino in self._mapped_inodes
+
+    @cached_property
+    def _mapped_inodes(self) -> set[int]:
+        return mapped_files.mapped_inodes()
 
     def save(self) -> None:
         """Errors are ignored."""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import mmap
 import os
+import sys
 import time
 from pathlib import Path
 
@@ -56,6 +58,16 @@ def test_only_changed_files_are_read_again(watched: Watched) -> None:
     os.utime(watched.folder / "b", (OLD, OLD))  # as when extracting an archive; the ctime still changes
     second, read = watched.scan()
     assert (second.root != first.root, read) == (True, [b"b"])
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+def test_write_through_a_memory_map_is_noticed(watched: Watched) -> None:
+    with (watched.folder / "a").open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+        mapped[:] = b"1"
+        watched.scan()
+        mapped[:] = b"2"
+    assert watched.scan()[0] == scan(watched.folder).tree
+    assert watched.scan()[1] == []
 
 
 def test_recently_changed_files_are_read_again(watched: Watched) -> None:
