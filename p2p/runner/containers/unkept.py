@@ -45,11 +45,13 @@ def _written(tops: Collection[str], skipped: Collection[str], since_ns: int) -> 
     while waiting:
         folder, unchanged = waiting.popleft(), 0
         with suppress(OSError), os.scandir(folder) as entries:
+            has_new_names = Path(folder).stat().st_mtime_ns >= since_ns
             for entry in entries:
                 if entry.path in skipped or _is_software(entry):
                     continue
                 status = entry.stat(follow_symlinks=False)
-                is_new = status.st_mtime_ns >= since_ns
+                # `cp -p` and `mv` keep the mtime. A new ctime alone may also come from a chmod of the image's files.
+                is_new = status.st_mtime_ns >= since_ns or (has_new_names and status.st_ctime_ns >= since_ns)
                 if entry.is_dir(follow_symlinks=False) and (is_new or left > 0):
                     waiting.append(entry.path)
                 elif is_new and entry.is_file(follow_symlinks=False):
