@@ -32,8 +32,9 @@ class _Sent:
 
     body: bytes | None  # the newest one in the journal; at first the one that the previous attempt left
     at: float | None = None  # when it was sent; None if this attempt has sent none
-    seen: Stamp | None = None  # the version of the file that need not be read again
+    seen: Stamp | None = None  # the version of the file that is read again only once per interval
     bad: Stamp | None = None  # the version of the file that could not be read
+    read_at: float = 0.0
 
 
 class _Checkpoint(NamedTuple):
@@ -73,8 +74,11 @@ class Checkpoints:
     def _read(self, job: LocalJob, now: float) -> _Checkpoint | None:
         sent, path = self._sent[job.key], job.folder / CHECKPOINT_FILE
         stamp = _stamp(path)
-        if stamp is None or stamp == sent.seen or not self._is_due(job.key, now, TOGETHER_SECONDS):
+        if stamp is None or not self._is_due(job.key, now, TOGETHER_SECONDS):
             return None
+        if stamp == sent.seen and now - sent.read_at < INTERVAL_SECONDS:  # a write may leave the stamp unchanged
+            return None
+        sent.read_at = now
         try:
             body = read_json(path, MAX_CHECKPOINT_BYTES)
         except ValueError as problem:
@@ -97,7 +101,7 @@ class Checkpoints:
         await self._send(tuple(Began(*each.job.key, each.job.started_ms or 0, each.body) for each in checkpoints))
         now = self._clock()
         for each in checkpoints:
-            self._sent[each.job.key] = _Sent(each.body, now, each.stamp)
+            self._sent[each.job.key] = _Sent(each.body, now, each.stamp, read_at=now)
 
 
 def _inherited(job: LocalJob) -> bytes | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 from pathlib import Path
 from typing import Any
 
@@ -61,6 +62,14 @@ def save(job: LocalJob, text: str) -> None:
     written = job.folder / "new"
     written.write_text(text)
     written.rename(job.folder / "checkpoint.json")
+
+
+def test_checkpoint_that_is_rewritten_with_the_same_size_and_time_is_sent(node: Node) -> None:
+    path = node.run("a").folder / "checkpoint.json"
+    for step in (1, 2):
+        path.write_text(json.dumps({"step": step}))
+        os.utime(path, (1, 1))
+        assert node.look(INTERVAL_SECONDS) == [{"a": {"step": step}}]
 
 
 def test_first_checkpoint_is_sent_immediately_and_the_next_a_minute_later(node: Node) -> None:
