@@ -125,6 +125,8 @@ class Resumption:
     has_read_restored: bool | None = None  # None if no checkpoint was restored, or reads cannot be seen
     read_checkpoint_at: float = 0.0  # when the checkpoint that it has read was saved, if that is known
     newest_checkpoint_at: float = 0.0  # likewise, of the newest one that was restored
+    has_own_checkpoint: bool = False  # a restored file that was not uploaded is declared or named as a checkpoint
+    continues_from: float = 0.0  # when the restored work was saved to which it has added (`new_work`)
     replaced_unread: bool = False  # it has replaced restored checkpoints without having read any
     steps_restarted: str = ""  # such as "its epoch went back from 7 to 1"
 

@@ -16,8 +16,9 @@ MOST_ATTEMPTS, MOST_TRANSITIONS = 300, 1_000  # of one job, the newest
 COPY_FROM = 50  # transitions; ``history`` drops some from 100 on
 ONLY_CONFINED = json.dumps({"unconfined_on": []})  # the whole note of a member's short job
 
-# "read": it read a restored checkpoint. "given": it got a ``checkpoint.json``. "restarted": it started again in spite
-# of a checkpoint. "nothing": no checkpoint was restored. "unseen": none of these was observed.
+# "read": it read a restored checkpoint, or added to restored results. "given": it got a ``checkpoint.json``.
+# "restarted": it started again in spite of a checkpoint. "nothing": no checkpoint was restored.
+# "unseen": none of these was observed.
 Resumed = Literal["read", "given", "restarted", "nothing", "unseen"]
 
 

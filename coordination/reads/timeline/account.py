@@ -28,13 +28,14 @@ NO_FIRST_WORK = "the output does not show when the program began to work, so its
 
 class Recorded(NamedTuple):
     """What the queue has of a job. `steps` are the newest consecutive ones, and `snapshots` has the time of each
-    attempt's last snapshot."""
+    attempt's last snapshot. `saved_after_ms` has that snapshot's field, if it is still known."""
 
     steps: Sequence[HistoryStep]
     notes: Mapping[int, Facts]
     snapshots: Mapping[int, int]
     is_service: bool
     has_host_folder: bool
+    saved_after_ms: Mapping[int, int]
 
 
 class Account:
@@ -52,7 +53,9 @@ class Account:
         kept, self._resume_notes = (
             ([ALL] * len(self._attempts), {})  # a service has no work to repeat
             if job.is_service
-            else kept_work(self._attempts, is_finished=is_finished, has_host_folder=job.has_host_folder)
+            else kept_work(
+                self._attempts, job.saved_after_ms, is_finished=is_finished, has_host_folder=job.has_host_folder
+            )
         )
         self._parts = list(map(_parts, self._attempts, kept))
         self.totals = sum(self._parts, Counter[Part]({"queued": first.claimed - self._since}))

@@ -6,7 +6,7 @@ which kept what was done before the save from which it resumed, and so on. Attem
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from math import inf
 from typing import NamedTuple
 
@@ -34,13 +34,13 @@ ALL = Kept(inf, inf)
 
 
 def kept_work(
-    attempts: Sequence[Attempt], *, is_finished: bool, has_host_folder: bool
+    attempts: Sequence[Attempt], saved_after_ms: Mapping[int, int], *, is_finished: bool, has_host_folder: bool
 ) -> tuple[list[Kept], dict[int, str]]:
     """What was kept of each attempt, and the notes about how attempts resumed, by number. `has_host_folder`: the job
     runs in a directory that outlasts its attempts."""
     kept, found, notes = ALL, [], {}
     if not is_finished and (last := attempts[-1]).end and not last.has_completed:
-        kept = _expected(attempts, has_host_folder)
+        kept = _expected(attempts, saved_after_ms, has_host_folder)
         notes[last.number + 1] = kept.note
     for at in reversed(range(len(attempts))):
         attempt = attempts[at]
@@ -51,7 +51,7 @@ def kept_work(
             continue
         may_report = bool(attempt.facts) or attempt.until - attempt.started < FIRST_NOTE_MS
         if is_current and may_report and "resumed" not in attempt.facts:
-            own = _expected(attempts[:at], has_host_folder)
+            own = _expected(attempts[:at], saved_after_ms, has_host_folder)
         else:
             own = _resumed(attempt, attempts[:at], has_host_folder)
         notes[attempt.number] = own.note
@@ -60,8 +60,8 @@ def kept_work(
     return found[::-1], {number: note for number, note in notes.items() if note}
 
 
-def _expected(earlier: Sequence[Attempt], has_host_folder: bool) -> Kept:
-    save = max(_last_snapshot(earlier), _last_checkpoint(earlier))
+def _expected(earlier: Sequence[Attempt], saved_after_ms: Mapping[int, int], has_host_folder: bool) -> Kept:
+    save = max(_last_saved_work(earlier, saved_after_ms), _last_checkpoint(earlier))
     return Kept(save, save, EXPECTED) if save > -inf else _without_checkpoint(has_host_folder)
 
 
@@ -82,6 +82,15 @@ def _resumed(attempt: Attempt, earlier: Sequence[Attempt], has_host_folder: bool
 
 def _without_checkpoint(has_host_folder: bool) -> Kept:
     return Kept(-inf, inf, ELSEWHERE) if has_host_folder else Kept(-inf, -inf, NOTHING)
+
+
+def _last_saved_work(attempts: Sequence[Attempt], saved_after_ms: Mapping[int, int]) -> float:
+    """Of a snapshot that is no longer retained, only the time is known."""
+    for attempt in reversed(attempts):
+        after_ms = saved_after_ms.get(attempt.number, inf)
+        if attempt.snapshot is not None and after_ms:
+            return min(attempt.started + after_ms, attempt.snapshot)
+    return -inf
 
 
 def _last_snapshot(attempts: Sequence[Attempt]) -> float:

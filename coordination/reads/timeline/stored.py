@@ -13,6 +13,7 @@ from coordination.jobs.records import ArraySummary, JobRecord
 from coordination.queue import traits
 from coordination.queue.specs import parsed
 from coordination.queue.tables import attempt_notes, resume_checks
+from coordination.queue.tables.snapshots import recorded
 from coordination.reads.timeline import slow_nodes
 from coordination.reads.timeline.account import Account, Recorded
 from coordination.reads.timeline.slow_nodes import Run, SlowNode
@@ -88,6 +89,14 @@ class TimelineReads:
         max_attempts, folders = self._run(_JOB, (seq,)).fetchone()
         cwd, working_dir, has_folder = json.loads(folders)
         has_host_folder = (bool(cwd) and not working_dir) or has_folder is False
+        saved = self._saved_after_ms(seq) if snapshots else {}
         return Account(
-            Recorded(steps[::-1], notes, snapshots, traits.is_service(max_attempts), has_host_folder), now_ms
+            Recorded(steps[::-1], notes, snapshots, traits.is_service(max_attempts), has_host_folder, saved), now_ms
         )
+
+    def _saved_after_ms(self, seq: int) -> dict[int, int]:
+        """Of the newest retained snapshot of each attempt."""
+        return {
+            snapshot.attempt: max(member.saved_after_ms for member in snapshot.members.values())
+            for snapshot in reversed(recorded(self._run, seq))
+        }

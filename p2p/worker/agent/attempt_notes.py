@@ -104,7 +104,7 @@ class AttemptNotes:
             facts["working"] = round(watch.first_work.at * 1000)
         if job.attempt > 1 and (resumed := self._resumed(job)):
             facts["resumed"] = resumed
-            if resumed == "read" and (at := job.resumption.read_checkpoint_at or job.resumption.newest_checkpoint_at):
+            if resumed == "read" and (at := self._resumed_from(job)):
                 facts["save"] = round(at * 1000)
         age = time.time() - watch.first_work.started
         if (job.ended or age >= watch.paces_due) and (paces := job.pace and job.pace.per_second()):
@@ -117,12 +117,20 @@ class AttemptNotes:
                 facts["gpu"] = ", ".join(f"{models.count(one)} x {one}" for one in dict.fromkeys(models))
         return facts
 
+    def _resumed_from(self, job: LocalJob) -> float:
+        """When the work was saved that the attempt continues."""
+        if self._checks.details(job).has_checkpoint:
+            return job.resumption.read_checkpoint_at or job.resumption.newest_checkpoint_at
+        return job.resumption.continues_from
+
     def _resumed(self, job: LocalJob) -> Resumed | None:
         """None while that is open. An adopted attempt no longer knows what it was given."""
         seen, has_checkpoint = job.resumption, self._checks.details(job).has_checkpoint
         if seen.steps_restarted or (seen.replaced_unread and has_checkpoint and job.nodes == 1):
             return "restarted"
         if seen.has_read_restored and has_checkpoint:
+            return "read"
+        if seen.continues_from and not has_checkpoint:
             return "read"
         if _is_adopted(job):
             return None

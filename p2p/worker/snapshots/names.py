@@ -34,9 +34,8 @@ _ARRAY_FORMATS = _set(b"pt pth ckpt safetensors distcp keras bin pkl pickle npy 
 _LOG_FORMATS = _set(b"log out err csv tsv jsonl ndjson")
 _SETTINGS_FORMATS = _set(b"yaml yml toml ini cfg conf gin env")
 _SETTINGS_NAMES = (b"args", b"config", b"params", b"command")
-_RECORD_FORMATS = _set(
-    b"py pyc sh ipynb md html pdf png jpg jpeg gif svg webp tif tiff wav flac mp3 mp4 patch diff cache keep gitkeep"
-)
+_PRESENTATION_FORMATS = _set(b"md html pdf png jpg jpeg gif svg webp tif tiff wav flac mp3 mp4")
+_RECORD_FORMATS = _PRESENTATION_FORMATS | _set(b"py pyc sh ipynb patch diff cache keep gitkeep")
 _RECORD_FOLDERS = _set(b"wandb .git .hydra __pycache__")
 _RECORD_WORDS = _set(
     b"config cfg arg argument hparam hyperparam hyperparameter option setting command requirement lock pid host "
@@ -45,6 +44,13 @@ _RECORD_WORDS = _set(
 _RESULT_WORDS = _set(
     b"result output answer prediction pred submission embedding feature summary report score metric eval stat status"
 )
+_MONITORING_WORDS = _set(
+    b"log stdout stderr debug history metric loss losses stat status heartbeat monitor progress timing mlflow"
+)
+_MONITORING_FOLDERS = _RECORD_FOLDERS | _set(b"log logs lightning_logs metrics mlruns")
+_SUMMARY_WORDS = _set(b"summary report verdict")
+_ROW_FORMATS = _set(b"csv tsv jsonl ndjson")
+_TABLE_FORMATS = _set(b"parquet arrow feather avro orc tfrecord tfrecords db sqlite sqlite3 duckdb mdb")
 _CHECKPOINT_WORDS = _set(b"checkpoint ckpt chkpt state resume")
 _RESUMING_WORDS = _CHECKPOINT_WORDS | _set(b"optim optimizer last latest epoch step iter progress restart")
 _STATE_WORDS = _RESUMING_WORDS | _set(
@@ -100,6 +106,33 @@ def precedes_checkpoints(path: bytes) -> bool:
 def is_log(path: bytes) -> bool:
     last_part = name_of(path).removesuffix(b".txt").replace(b"_", b".").replace(b"-", b".").rpartition(b".")[2]
     return suffix(path) in _LOG_FORMATS or last_part in (b"log", b"logs", b"stdout", b"stderr") or is_event_log(path)
+
+
+def is_monitoring(path: bytes) -> bool:
+    """Whether it is named like a plain log or a file of metrics. Unlike `is_log`, this excludes ``answers.jsonl``."""
+    if is_log(path) and suffix(path) not in _ROW_FORMATS:
+        return True
+    return bool(words_in(name_of(path)) & _MONITORING_WORDS) and not is_weights(path)
+
+
+def is_status(path: bytes) -> bool:
+    """Whether it is named like a file that a program rewrites for people to look at, such as a summary or a plot."""
+    is_summary = suffix(path) in _PRESENTATION_FORMATS or bool(words_in(name_of(path)) & _SUMMARY_WORDS)
+    return is_monitoring(path) or (is_summary and not is_numbered(path))
+
+
+def may_be_results(path: bytes) -> bool:
+    """Whether a program may collect its results in this file, or in the series to which it belongs."""
+    if is_monitoring(path) or not _MONITORING_FOLDERS.isdisjoint(path.split(b"/")[:-1]):
+        return False
+    if path.endswith((b"-shm", b"-journal")):  # SQLite keeps no new rows in these
+        return False
+    return role_of(path) is not Role.RECORD or suffix(path) in _PRESENTATION_FORMATS or is_table(path)
+
+
+def is_table(path: bytes) -> bool:
+    """Whether it has the suffix of a database, or of a binary format for rows."""
+    return suffix(path).removesuffix(b"-wal") in _TABLE_FORMATS
 
 
 def is_event_log(path: bytes) -> bool:

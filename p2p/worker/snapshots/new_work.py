@@ -1,8 +1,8 @@
-"""Finds an attempt's new work in a snapshot: checkpoints that it has written, and that differ from the restored ones.
+"""Finds an attempt's saved work in a snapshot: its new checkpoints, and the `results` that it has added.
 
 A file is a checkpoint if the user has declared it as one, or if it is named like one. Under any other name, it must
-behave like one: it is saved repeatedly, and an attempt that gets it reads it. A status file therefore earns only a few
-retries. The leader uses the finding to decide how long it waits for a silent node, and whether a failed attempt counts.
+behave like one: it is saved repeatedly, and an attempt that gets it reads it. Logs, metrics and status files count
+only after such a read. Retries, the work at risk and goodput all use this finding.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.files import Files
 from p2p.worker.snapshots.names import Role
 from p2p.worker.snapshots.restore import Contents
+from p2p.worker.snapshots.results import Results
 from p2p.worker.snapshots.resume_check.first_access import Access, FirstAccess
 
 START_LAG_NS = 10**10  # an older file was copied with its times
@@ -32,6 +33,11 @@ class Work(NamedTuple):
     is_only_model: bool = False
 
 
+class _RestoredSeries(NamedTuple):
+    oldest: bytes  # a path
+    newest_ns: int
+
+
 class NewWork:
     """Belongs to one attempt. After a restart of the node, only the times of the files show which are new. `events`
     must not be that of the resume check, which may watch the same files."""
@@ -42,6 +48,8 @@ class NewWork:
         self._watches: dict[bytes, int | None] = {}  # by path: the restored files that no name shows to be checkpoints
         self._first: dict[bytes, bytes] = {}  # series -> the first content that was seen
         self._read_before_exit: set[bytes] | None = None
+        self._results = Results(activity, Contents())
+        self._series: dict[bytes, _RestoredSeries] = {}  # by `_series_in_folder`
 
     def start_from(self, contents: Contents, is_read_by_node: Callable[[str], bool]) -> None:
         """Call this after the node's last read of the restored files. `is_read_by_node` gets a file's name. Blocks."""
@@ -51,6 +59,10 @@ class NewWork:
         for entry in files:
             self._restored.setdefault(_kind(entry.path), set()).add(entry.content)
             self._first.setdefault(names.series_of(entry.path), entry.content)
+            series = _series_in_folder(entry.path)
+            known = self._series.get(series) or _RestoredSeries(entry.path, contents.times.get(entry.path, 0))
+            self._series[series] = known._replace(oldest=entry.path)
+        self._results = Results(self._activity, contents)
         paths = [entry.path for entry in files if names.role_of(entry.path) < Role.ARRAYS]
         watched = [path for path in paths if not is_read_by_node(os.fsdecode(names.name_of(path)))][:MOST_WATCHED]
         self._watches = self._job.act(lambda: {path: self._events.watch(places.locate(path)) for path in watched})
@@ -71,18 +83,45 @@ class NewWork:
         if self._job.started_ms is None:
             return Work()
         started_ns, read = self._job.started_ms * 1_000_000, self._read_kinds()
-        written = (path for path, stamp in files.listing.items() if self._is_written(path, stamp, started_ns))
-        changed = (path for path in written if path not in without and self._has_new_content(path, files))
+        kept = (path for path in files.listing if path in files.entries and path not in without)
+        written = [path for path in kept if self._is_written(path, files.listing[path], started_ns)]
+        self._results.note_written(files.entries[path] for path in written)
+        changed = [path for path in written if self._has_new_content(path, files)]
         roles = {path: names.role_of(path) for path in changed if self._is_checkpoint(path, read)}
-        if not roles:
+        results = [path for path in changed if self._is_result(path, files)]
+        self._note_continued({*roles, *results}, read)
+        if not (roles or results):
             return Work()
-        best = max(roles.values())  # a small state file may be rewritten far more often than the weights
-        saved_ns = max(files.listing[path].mtime_ns for path, role in roles.items() if role == best)
+        best = max(roles.values(), default=Role.LOG)  # a state file may be rewritten far more often than the weights
+        saved = [path for path, role in roles.items() if role == best]
+        is_for_resuming = bool(roles) and self._is_for_resuming(roles, files)
+        if not is_for_resuming:  # otherwise, the program repeats whatever followed its checkpoint
+            saved += results
+        saved_ns = max(files.listing[path].mtime_ns for path in saved)
+        return Work(max((saved_ns - started_ns) // 1_000_000, 1), is_only_model=not is_for_resuming)
+
+    def _is_for_resuming(self, roles: dict[bytes, Role], files: Files) -> bool:
+        """Whether anything shows that another attempt would continue from these checkpoints."""
+        best = max(roles.values())
         judged = [path for path, role in roles.items() if role >= min(best, Role.ARRAYS)]
         repeated = [path for path in judged if best < Role.ARRAYS or self._is_repeated(path, files)]
         is_declared = bool(self._job.spec.resume_with) or any(map(self._activity.places.is_for_resuming, roles))
-        is_for_resuming = is_declared or bool(repeated) or any(map(names.is_checkpoint, judged))
-        return Work(max((saved_ns - started_ns) // 1_000_000, 1), is_only_model=not is_for_resuming)
+        return is_declared or bool(repeated) or any(map(names.is_checkpoint, judged))
+
+    def _is_result(self, path: bytes, files: Files) -> bool:
+        """A program that cannot load its checkpoint may still write a log of any name, which must not count."""
+        if self._job.resumption.has_own_checkpoint and not names.is_table(path):
+            return False
+        return self._results.are_added_in(files.entries[path])
+
+    def _note_continued(self, saved: Collection[bytes], read: Collection[bytes]) -> None:
+        """Notes the newest restored file that the `saved` paths continue."""
+        newest_ns = 0
+        for name in self._series.keys() & map(_series_in_folder, saved):
+            series = self._series[name]
+            if _kind(series.oldest) in read or not self._results.is_replaced(series.oldest):
+                newest_ns = max(newest_ns, series.newest_ns)
+        self._job.resumption.continues_from = newest_ns / 1e9
 
     def _is_written(self, path: bytes, stamp: Stamp, started_ns: int) -> bool:
         """A program may save before the runner has noted its start."""
@@ -99,12 +138,16 @@ class NewWork:
     def _is_checkpoint(self, path: bytes, read: Collection[bytes]) -> bool:
         role, activity = names.role_of(path), self._activity
         is_declared = activity.places.is_for_resuming(path)
+        is_plain_log = role < Role.ARRAYS and names.is_monitoring(path) and activity.growth.is_log(path)
+        if is_plain_log and self._job.resumption.has_own_checkpoint and not is_declared:
+            return False
         if role >= (Role.UNKNOWN if is_declared or self._job.spec.resume_with else Role.ARRAYS):
             return True
         if _kind(path) in self._restored:
             return _kind(path) in read or (is_declared and None in self._watches.values())  # reads cannot be seen
         is_saved = (activity.growth.is_repeated(path) or activity.is_adopted) and not activity.growth.is_log(path)
-        return (is_declared or is_saved) and self._job.attempt <= MAX_UNPROVEN_ATTEMPTS
+        is_likely = is_declared or (is_saved and not names.is_status(path))
+        return is_likely and self._job.attempt <= MAX_UNPROVEN_ATTEMPTS
 
     def _is_repeated(self, path: bytes, files: Files) -> bool:
         """Several shards may belong to one save."""
@@ -122,3 +165,8 @@ class NewWork:
 def _kind(path: bytes) -> bytes:
     """Equal for the files of successive saves, even if each attempt has a folder of its own."""
     return names.series_of(names.name_of(path))
+
+
+def _series_in_folder(path: bytes) -> bytes:
+    """A program that writes the same files into a new folder may have started over."""
+    return names.parent_of(path) + b"/" + _kind(path)

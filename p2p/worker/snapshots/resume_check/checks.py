@@ -83,6 +83,9 @@ class ResumeChecks:
         }
         check = self._checks.setdefault(job.key, _Check())
         check.has_resumed = has_resumed
+        job.resumption.has_own_checkpoint = any(
+            role_of(path) >= Role.ARRAYS or places.is_for_resuming(path) for path in checkpoints
+        )
 
         def observe() -> None:
             _close(check)

@@ -55,10 +55,11 @@ class Story(LeaderWithWorkers):
         items = [WorkerNote("j", self.attempts["j"], facts)]
         await self.dispatcher.reports.note_attempts(self.node, self.clock.now + AHEAD_MS[self.node], items)
 
-    async def snapshot(self, seconds: float) -> None:
+    async def snapshot(self, seconds: float, saved_after_ms: int = 0) -> None:
         await self.at(seconds)
         tree = Outputs(f"{self.clock.now:064x}", 10, 1)
-        taken = c.JobSnapshot("j", self.attempts["j"], self.clock.now, (Snapshot(tree, tree).packed(),))
+        snapshot = Snapshot(tree, tree, resumes=True, saved_after_ms=saved_after_ms)
+        taken = c.JobSnapshot("j", self.attempts["j"], self.clock.now, (snapshot.packed(),))
         self.apply(c.KeepSnapshots(self.clock.now, (taken,), by_attempt=True))
 
     async def stop(self, seconds: float, cause: str = "") -> None:
@@ -92,7 +93,7 @@ async def crash_after_a_save(job: Story, cause: str = "exit", **spec: Any) -> No
     """Attempt 1 works from 10, has a snapshot at 85 of a save at 80, and stops at 100."""
     job.open(**spec)
     await job.start("b", 5, 10)
-    await job.snapshot(85)
+    await job.snapshot(85, saved_after_ms=74_000)
     await job.stop(100, cause)
 
 
@@ -152,10 +153,18 @@ async def test_attempt_that_saved_nothing_is_repeated_and_leaves_the_earlier_wor
 async def test_job_that_waits_for_its_next_attempt_is_assumed_to_resume(job: Story) -> None:
     await crash_after_a_save(job)
     await job.at(130)
-    assert job.seconds() == {"queued": 5, "first_startup": 5, "productive": 75, "repeated": 15, "waiting": 30}
+    assert job.seconds() == {"queued": 5, "first_startup": 5, "productive": 70, "repeated": 20, "waiting": 30}
     assert job.timeline()["notes"] == [
         "attempt 2: assumed to resume from the last snapshot, which is not confirmed yet"
     ]
+
+
+async def test_snapshot_without_saved_work_is_not_assumed_to_keep_any(job: Story) -> None:
+    job.open()
+    await job.start("b", 5, 10)
+    await job.snapshot(85)
+    await job.stop(100, "exit")
+    assert job.seconds() == {"queued": 5, "first_startup": 5, "repeated": 90}
 
 
 async def test_hang_lasts_from_the_last_progress_and_is_not_repeated_work(job: Story) -> None:

@@ -7,7 +7,10 @@ import time
 
 import pytest
 
+from p2p.worker.snapshots.metrics import SnapshotMetrics
+from p2p.worker.snapshots.new_work import MAX_UNPROVEN_ATTEMPTS
 from p2p.worker.snapshots.restore import Contents
+from p2p.worker.snapshots.resume_check.checks import ResumeChecks
 from tests.unit.p2p.worker.snapshots.attempt import START, Attempt
 
 pytestmark = pytest.mark.system
@@ -28,6 +31,12 @@ def work_of(job):
     return bool(snapshot.saved_after_ms), snapshot.is_only_model
 
 
+def append(job, name):
+    for _ in range(5):
+        job.write(name, b"%d\n" % job.now, "ab")
+        job.run(10)
+
+
 def save(job, name, *contents):
     for content in contents:
         job.write(name, content)
@@ -42,12 +51,99 @@ def test_logs_and_configuration_are_no_work(job, name):
     assert work_of(job) == NO_WORK
 
 
-@pytest.mark.parametrize("name", ["train.log", "history"])
-def test_file_that_only_grows_is_no_work(job, name):
-    for line in range(5):
-        job.write(name, b"%d\n" % line, "ab")
-        job.run(10)
+@pytest.mark.parametrize("name", ["train.log", "nohup.out", "history", "metrics.csv", "loss.jsonl", "logs/a.csv"])
+def test_growing_log_is_no_work(job, name):
+    for _ in range(2):
+        append(job, name)
+        assert work_of(job) == NO_WORK
+        job = job.next_attempt()
+
+
+@pytest.mark.parametrize("name", ["answers.jsonl", "scores.csv", "games.pgn", "games.parquet", "games.db-wal", "rows"])
+def test_appended_results_are_work_that_earns_no_retry_after_an_error(job, name):
+    append(job, name)
+    assert work_of(job) == ONLY_MODEL
+    assert job.snapshots[-1].snapshot.saved_after_ms == (START + 40) * 1000 - job.job.started_ms
+
+
+@pytest.mark.parametrize("name", ["answers.jsonl", "games.dat", "part-{}.parquet", "game-{}.json", "{}.png"])
+def test_results_that_no_attempt_reads_are_work_in_every_attempt(job, name):
+    saved_at = 0
+    for number in range(MAX_UNPROVEN_ATTEMPTS + 2):
+        append(job, name.format(number))
+        assert work_of(job) == ONLY_MODEL
+        assert job.job.resumption.continues_from == saved_at
+        saved_at = (job.out / name.format(number)).stat().st_mtime
+        job = job.next_attempt()
+    append(job, "train.log")
     assert work_of(job) == NO_WORK
+
+
+def test_results_that_are_read_and_continued_are_a_checkpoint(job):
+    append(job, "answers.jsonl")
+    job.end()
+    after = job.next_attempt()
+    (after.out / "answers.jsonl").read_bytes()
+    append(after, "answers.jsonl")
+    assert work_of(after) == WORK
+    assert after.job.resumption.continues_from == START + 40
+
+
+@pytest.mark.parametrize("contents", [[b"other\nrows\n"], [b"1\n", b"1\n2\n3\n"]], ids=["other rows", "the same rows"])
+def test_results_that_start_over_are_no_work(job, contents):
+    save(job, "answers.jsonl", b"1\n2\n")
+    job.end()
+    after = job.next_attempt()
+    for content in contents:
+        after.write("answers.jsonl", content)
+        after.run(150)
+    assert work_of(after) == NO_WORK
+    assert not after.job.resumption.continues_from
+
+
+def test_shards_that_start_over_do_not_continue_the_restored_ones(job):
+    save(job, "part-0.parquet", b"a")
+    job.end()
+    after = job.next_attempt()
+    save(after, "part-0.parquet", b"a")
+    save(after, "part-1.parquet", b"b")
+    after.end()
+    assert not after.job.resumption.continues_from
+
+
+def test_rows_after_a_checkpoint_do_not_change_the_time_of_the_work(job):
+    save(job, "last.pt", b"x")
+    append(job, "results.csv")
+    assert work_of(job) == WORK
+    assert job.snapshots[-1].snapshot.saved_after_ms == START * 1000 - job.job.started_ms
+
+
+@pytest.mark.parametrize(("name", "reads"), [("train.log", True), ("results.csv", False), ("output.txt", False)])
+def test_text_that_is_appended_beside_a_restored_checkpoint_is_no_work(job, name, reads):
+    append(job, name)
+    save(job, "last.pt", b"x")
+    job.end()
+    after = job.next_attempt()
+    checks = ResumeChecks()
+    checks.start(after.job, after.contents, after.store, SnapshotMetrics())
+    checks.forget([after.job.key])
+    after.new_work.close()  # it has seen the reads of the check, which on a node come first
+    after.watch()
+    after.restore(job.snapshots[-1])
+    if reads:
+        (after.out / name).read_bytes()
+    append(after, name)
+    assert work_of(after) == NO_WORK
+
+
+@pytest.mark.parametrize("name", ["status.json", "metrics.json", "heartbeat", "summary.txt", "curve.png"])
+def test_status_file_is_no_work_until_an_attempt_reads_it(job, name):
+    save(job, name, b"1", b"2", b"3")
+    assert work_of(job) == NO_WORK
+    after = job.next_attempt()
+    (after.out / name).read_bytes()
+    save(after, name, b"4")
+    assert work_of(after) == WORK
 
 
 @pytest.mark.parametrize("name", ["last.pt", "checkpoint-5/model.safetensors", f"{CHECKPOINTS}x"])
