@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from coordination.job_warnings import WORK_AT_RISK
 from coordination.leader.files.holders import FilesReport
 from coordination.operations import Operations
 from coordination.queue import commands as c
@@ -163,3 +164,14 @@ def test_following_a_job_prints_its_risk_rarely(clock: Any) -> None:
         seconds = clock.now % 60 if clock.now < 3600 else clock.now - 3600
         notice.update({"at_risk": {"seconds": seconds, "is_protected": clock.now >= 60, "says": f"{seconds} s"}})
     assert [line.rpartition(": ")[2] for line in lines] == ["0 s", "900 s", "3600 s"]
+
+
+def test_following_a_job_prints_once_that_its_work_is_unprotected() -> None:
+    lines: list[str] = []
+    notice = follow.WarningNotice(lines.append)
+    for problems in ([], ["'a' is open"], [], ["'b' is open"]):
+        details = [WORK_AT_RISK(problem) for problem in problems]
+        warnings = {"warnings": [warning["message"] for warning in details], "warning_details": details}
+        notice.update({"id": "j", "state": "running", "attempt": 1, **warnings})
+    (line,) = lines
+    assert "'a' is open" in line
