@@ -17,7 +17,7 @@ from contextlib import contextmanager
 
 # Just below the ephemeral range, and above the ports that services (including a restarting node) usually use.
 PORTS: Sequence[int] = range(32_000, 32_768)
-AT_ONCE = 4  # ports held; further gangs in the same claim get an unchecked port
+AT_ONCE = 4  # ports offered; further gangs in the same claim get an unchecked port
 TRIES = 100
 
 
@@ -27,20 +27,23 @@ class GangPorts:
     def __init__(self) -> None:
         self._held: dict[int, socket.socket] = {}
         self._claims: dict[int, socket.socket] = {}
+        self._promised: frozenset[int] = frozenset()
 
     @property
     def free(self) -> tuple[int, ...]:
-        return tuple(self._held)
+        """The port of a gang whose files are being prepared is still held, but no other gang may get it."""
+        return tuple(port for port in self._held if port not in self._promised)
 
     def refill(self, promised: Collection[int]) -> None:
         """Reserves new ports, except for `promised`: those of gangs that have started but may not be listening yet."""
+        self._promised = frozenset(promised)
         if len(self._claims) > len(self._held):
-            for port in self._claims.keys() - self._held.keys() - set(promised):
+            for port in self._claims.keys() - self._held.keys() - self._promised:
                 self._claims.pop(port).close()
-        if len(self._held) >= AT_ONCE:
+        if len(self.free) >= AT_ONCE:
             return
         for port in random.sample(PORTS, min(TRIES, len(PORTS))):
-            if len(self._held) >= AT_ONCE:
+            if len(self.free) >= AT_ONCE:
                 return
             if port in promised or port in self._held or (claim := _claimed(port)) is None:
                 continue
@@ -56,7 +59,7 @@ class GangPorts:
             held.close()
 
     def close(self) -> None:
-        for port in self.free:
+        for port in list(self._held):
             self.give(port)
         while self._claims:
             self._claims.popitem()[1].close()

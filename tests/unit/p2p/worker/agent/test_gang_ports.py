@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from contextlib import closing
 
 import pytest
 
@@ -51,3 +52,13 @@ def test_other_node_on_the_machine_leaves_a_port_alone_until_its_gang_ends(monke
     second.refill(())
     assert second.free == (port,)
     second.close()
+
+
+def test_port_of_a_gang_that_is_being_prepared_is_reserved_but_not_offered(monkeypatch: pytest.MonkeyPatch) -> None:
+    port = free_port()
+    monkeypatch.setattr(gang_ports, "PORTS", [port])
+    with closing(GangPorts()) as ports:
+        ports.refill(())
+        ports.refill({port})
+        assert ports.free == () and not is_free(port)
+    assert is_free(port)
