@@ -11,6 +11,7 @@ from tests.support.platforms import dockerfiles
 from tests.support.servers import registry
 
 STORAGE = "registry"  # in the laptop's home
+HOME_LINK = "/var/tmp/home"
 
 
 def serve(lab: Lab) -> None:
@@ -31,6 +32,15 @@ def publish_busybox(lab: Lab) -> str:
     return f"{REGISTRY}/busybox:1"
 
 
+def publish_bare_python(lab: Lab) -> str:
+    """An image with conda's Python and no packages."""
+    serve(lab)
+    with dockerfiles.python_layers() as layers:
+        env = [f"PATH={packages.CONDA_PREFIX}/bin:/bin"]
+        registry.publish(lab.laptop.path(STORAGE), "python:bare", [registry.busybox_layer(), *layers], Env=env)
+    return f"{REGISTRY}/python:bare"
+
+
 def publish_python(lab: Lab, site_packages: Path, trainer: str) -> str:
     """An image like PyTorch's own: conda's Python in /opt/conda, with these packages. The tag ``trainer`` also has that
     program in its WORKDIR, and finds the packages only through its ENTRYPOINT."""
@@ -42,6 +52,13 @@ def publish_python(lab: Lab, site_packages: Path, trainer: str) -> str:
         config = {"Env": env[:1], "WorkingDir": "/app", "Entrypoint": ["/bin/sh", "/entry.sh"]}
         registry.publish(lab.laptop.path(STORAGE), "python:trainer", [registry.busybox_layer(files), *layers], **config)
     return f"{REGISTRY}/python:1"
+
+
+def link_homes(lab: Lab) -> str:
+    """Return a path that leads to the user's home on every machine, so that a job in an image can find ``~/hurry``."""
+    for machine in (lab.laptop, *lab.hosts.values()):
+        machine.run(f'ln -sfn "$HOME" {HOME_LINK}')
+    return HOME_LINK
 
 
 def containers(lab: Lab) -> list[str]:

@@ -39,6 +39,7 @@ TRAINERS = (
 )
 OPTUNA_OVER_GRPC = ("optuna==5.1.0", "grpcio", "protobuf")
 FLOWER = ("flwr==1.42.0",)
+SHARD_WRITERS = ("pyarrow==27.0.0", "webdataset==1.0.2")
 _TRAINER_IMPORTS = """
 import os, tempfile
 with tempfile.TemporaryDirectory() as folder:
@@ -117,6 +118,11 @@ def trainers() -> str:
     CACHE.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=CACHE) as wheels:
         return environment(*TRAINERS, imports=_TRAINER_IMPORTS, wheels=Path(wheels))
+
+
+def shard_writers() -> str:
+    """Return an `environment` with pyarrow and webdataset."""
+    return environment(*SHARD_WRITERS, imports="import pyarrow.parquet, webdataset")
 
 
 def node_dependencies() -> str:

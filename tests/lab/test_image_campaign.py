@@ -14,7 +14,6 @@ from tests.lab.programs import LIGHTNING
 from tests.lab.users import as_member_and_admin
 
 pytestmark = pytest.mark.campaign("workloads")
-HOME_LINK = "/var/tmp/home"  # on every machine; the trainers look for ~/hurry
 TRAINER = """
 import os, time, torch, torch.distributed as dist
 dist.init_process_group("gloo")
@@ -75,9 +74,7 @@ def test_two_nodes_train_one_model_in_an_image(project):
 
 def test_frameworks_in_an_image_resume_after_a_power_cut(lab, image):
     """A link in the working directory gives each job the home of its host, which only an admin's job may read."""
-    for machine in (lab.laptop, *lab.hosts.values()):
-        machine.run(f'ln -sfn "$HOME" {HOME_LINK}')
-    options = {"image": image, "options": "--env HOME=home", "prepare": f"ln -s {HOME_LINK} home"}
+    options = {"image": image, "options": "--env HOME=home", "prepare": f"ln -s {images.link_homes(lab)} home"}
     test_power_cuts.train_through_power_cuts(
         lab, "in-image", [replace(LIGHTNING, is_confined=False)], cuts=1, **options
     )
