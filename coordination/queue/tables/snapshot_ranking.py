@@ -112,7 +112,9 @@ def switched(ranking: Sequence[Ranked]) -> list[Ranked] | None:
     if (first := first_of(ranking)) is None:
         return None
     failed = first._replace(set_aside=FAILED_TO_RESUME)
-    for other in sorted(ranking[1:], key=lambda kept: kept.save == first.save):
+    for other in sorted(
+        ranking[1:], key=lambda kept: (first.is_doubtful and kept.is_doubtful, kept.save == first.save)
+    ):
         if _is_alternative(other, first):
             return [other._replace(set_aside=""), failed, *(kept for kept in ranking[1:] if kept is not other)]
     return [failed] if first.is_doubtful and first.has_state else None

@@ -19,7 +19,7 @@ from p2p.worker.snapshots.drafts import EarlierState
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.names import is_weights
 from p2p.worker.snapshots.places import Listing, Places
-from p2p.worker.snapshots.writers import JobWriters
+from p2p.worker.snapshots.writers import JobWriters, shows_first_mapped_write
 
 Borrowed = Mapping[bytes, tuple[int, int]]  # size and modification time, by path
 
@@ -60,7 +60,7 @@ class Activity:
         self._base: Listing = {}  # of the last snapshot
         self.looked = started  # when the last scan started
         self.changed_at = -math.inf  # when a scan last found changes other than in logs
-        self.logs_grew = False  # since the last snapshot
+        self.has_minor_changes = False  # since the last snapshot: in logs, metrics or mapped files
         self.period = Period(started, started)
         self.open: dict[bytes, bool] = {}  # for writing at the last check, each with whether only for appending
         self._checked: Listing | None = None
@@ -134,7 +134,7 @@ class Activity:
                 continue
             has_grown = stamp.is_file and self.growth.note(path, old, stamp, self.looked)
             if has_grown and self.growth.is_log(path):
-                self.logs_grew = True
+                self.has_minor_changes = True
                 if old is not None:
                     self.rhythm.forget(path)
                 continue
@@ -150,7 +150,7 @@ class Activity:
             return
         self._checked = self.listing
         found = self._writers.open_files(self.places)
-        self._mapped_now = self._writers.mapped_files(self.listing)
+        self._mapped_now = set(filter(self._may_be_written, self._writers.mapped_files(self.listing)))
         self.mapped |= self._mapped_now
         self.open = {path: found[path] for path in found if path in self.listing and self.listing[path].is_file}
         self.open |= dict.fromkeys(self._mapped_now, False)
@@ -158,18 +158,23 @@ class Activity:
             if appends and not is_weights(path):
                 self.growth.note_appending(path)
         self.checked_at, were_saving = self._clock(), self.open_files.saving
-        files = {path: self._opened(path) for path in self.open if not self.growth.is_log(path)}
-        self.open_files.note(files, self.checked_at)
+        files = ((path, self._opened(path)) for path in self.open if not self.growth.is_log(path))
+        self.open_files.note(self.places.job.act(dict[bytes, Opened], files) if self.open else {}, self.checked_at)
         # Closing a file is a step of its save, though it changes no timestamp.
         closed = (were_saving.keys() - self.open.keys()) & self.listing.keys()
         self.rhythm.touch((path for path in closed if self.listing[path].size == were_saving[path]), self.checked_at)
+
+    def _may_be_written(self, mapped: bytes) -> bool:
+        """Programs often map a large data set for writing, and only read it."""
+        is_untouched = self.at_start.get(mapped) == self.listing[mapped]
+        return not (is_untouched and self.places.job.act(shows_first_mapped_write, self.places.locate(mapped)))
 
     def forget_unmapped(self) -> None:
         """The last snapshot has what the mapped files held at the last check."""
         self.mapped = set(self._mapped_now)
 
     def _opened(self, path: bytes) -> Opened:
-        stays_open = self.places.job.act(formats.stays_open, self.places.locate(path))
+        stays_open = formats.stays_open(self.places.locate(path))
         return Opened(self.listing[path].size, path in self._mapped_now, stays_open)
 
     def before_stop(self) -> None:
@@ -200,8 +205,10 @@ class Activity:
         return {path: stamp for path, stamp in files if self._base.get(path) != stamp or path in self.mapped}
 
     def before_drafts(self, drafts: Set[bytes]) -> Listing | None:
-        """See `EarlierState.before`. Nothing shows whether a mapped file has changed since."""
-        if not drafts or not self.mapped <= drafts:
+        """See `EarlierState.before`. Nothing shows whether a mapped file has changed since, but SQLite's index
+        of its write-ahead log does not matter, because it is rebuilt."""
+        indexes = {path for path in self.mapped if path.endswith(b"-shm") and path[:-4] + b"-wal" in self.listing}
+        if not drafts or not self.mapped - indexes <= drafts:
             return None
         return self._earlier.before(drafts, self.listing, self._tops)
 
@@ -218,7 +225,7 @@ class Activity:
             self.period = Period(max((series.settles_at for series in saves), default=self.looked), self.looked)
         self.listing = self._base = listing
         self._earlier.remember(listing)
-        self.logs_grew = False
+        self.has_minor_changes = False
         self.forget_unmapped()
         self.open_files.note_snapshot(self.rhythm.changed)
         self.rhythm.taken()

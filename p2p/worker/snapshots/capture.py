@@ -14,10 +14,11 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import zip_longest
 
 from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.store import Missing, Store
-from p2p.transfer.content import hash_file
+from p2p.transfer.content import digests_of, read_chunks
 from p2p.transfer.durable import delete
 from p2p.transfer.sending.scan import THREADS, scan
 from p2p.transfer.tree import BadTree, Entry, Tree
@@ -120,13 +121,16 @@ class Capture:
 
     def outdated(self, listing: Listing) -> list[bytes]:
         """The files that only seem unchanged, as after a write through a memory map. `link` reads lent ones anyway."""
-        copied = {path: stamp for path, (stamp, entry) in self.known.items() if entry.object not in self.store.loans}
-        return self.differing(path for path, stamp in copied.items() if listing.get(path) == stamp)
+        same = {path: entry for path, (stamp, entry) in self.known.items() if listing.get(path) == stamp}
+        return self.differing(path for path, entry in same.items() if entry.object not in self.store.loans)
 
     def _has_other_content(self, path: bytes) -> bool:
-        _, entry = self.known[path]
+        stamp, entry = self.known[path]
+        if stamp.ctime_ns == DISTRUSTED:
+            return True
         with suppress(OSError), open_quietly(self._places.locate(path)) as handle:
-            return hash_file(handle) != (entry.size, entry.content)
+            digests = (digest for _, digest in read_chunks(handle))
+            return any(now != before for now, before in zip_longest(digests, digests_of(entry.content)))
         return True
 
     def lend_known(self, roots: Collection[str]) -> bool:
@@ -134,7 +138,6 @@ class Capture:
         store, rewritten = self.store, self.saves.rewritten
         large = [one for path, one in self.known.copy().items() if one[1].size >= LARGE_BYTES and path not in rewritten]
         copied = [(stamp, entry) for stamp, entry in large if store.content.size(entry.object)]
-        copied = [(stamp, entry) for stamp, entry in copied if stamp.ctime_ns != DISTRUSTED]
         return bool(copied) and self._places.job.act(lending.lend, self._places, store, copied, roots)
 
     def copy(self, files: Files, plan: Plan, resume: Callable[[], None] = lambda: None) -> None:
@@ -159,7 +162,7 @@ class Capture:
         if path not in self.known or path in self._in_place:
             return False
         stamp, entry = self.known[path]
-        return stamp.inode == now.inode and entry.size <= now.size
+        return stamp.inode == now.inode and entry.size < now.size
 
     def link(self, files: Files, logs: Mapping[bytes, Mark]) -> None:
         """Reads the files of a finished job. Those in its own folder are hard-linked and become read-only. The

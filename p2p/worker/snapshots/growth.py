@@ -126,8 +126,3 @@ class Growth:
         except OSError:
             known.mark, known.tail, known.is_whole = None, b"", None
             return False
-
-
-def ends_with(handle: int, size: int, tail: bytes) -> bool:
-    """Whether the first `size` bytes of an open file end with `tail`."""
-    return not tail or os.pread(handle, len(tail), max(size - len(tail), 0)) == tail

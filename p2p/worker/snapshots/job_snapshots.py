@@ -1,6 +1,6 @@
 """Schedules the snapshots of the attempts on this node, and offers them to the leader.
 
-`p2p.worker.snapshots` takes them, and `snapshot_copies` has them copied. ``checkpoint.json`` is sent by `checkpoints`.
+`watcher` takes them, and `snapshot_copies` has them copied. ``checkpoint.json`` is sent by `checkpoints`.
 """
 
 from __future__ import annotations

@@ -79,7 +79,7 @@ class NewWork:
         return not self._read_kinds().isdisjoint(map(_kind, self._activity.growth.changed_series()))
 
     def in_snapshot(self, files: Files, without: Collection[bytes]) -> Work:
-        """`without` are the paths that the snapshot leaves out."""
+        """`without` are the paths that are unusable, and so are no work."""
         if self._job.started_ms is None:
             return Work()
         started_ns, read = self._job.started_ms * 1_000_000, self._read_kinds()

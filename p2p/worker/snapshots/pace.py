@@ -13,7 +13,7 @@ BUSY_SECONDS = 0.05
 SHORTEST_SECONDS = 0.01
 # The CPU budget for scans, as a fraction of one core:
 IDLE_SHARE = 0.005
-FOLLOWED_SHARE = 0.02  # in place of the first, if other components wait for the saves
+FOLLOWED_SHARE = 0.02  # replaces `IDLE_SHARE` if other components wait for the saves
 BUSY_SHARE = 0.05
 LEAD_SECONDS = 2.0  # before a snapshot is due, the rhythm of the changes is measured
 

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from p2p.filestore.loans import LARGE_BYTES
-from p2p.worker.snapshots.names import parent_of
+from p2p.worker.snapshots.names import is_status, parent_of
 from p2p.worker.snapshots.places import Listing
 
 RECENT = 5  # saves, of which the largest is expected next
@@ -51,7 +51,7 @@ class Saves:
     def note_save(
         self, listing: Listing, at: float, is_log: Callable[[bytes], bool], is_stream: Callable[[bytes], bool]
     ) -> None:
-        """The files have settled, and were last changed `at` this time. A write to a stream is not reported."""
+        """The files have settled, and were last changed `at` this time. Streams and status files are no save."""
         self.saved_at, new = at, {}
         settled = {path: stamp for path, stamp in listing.items() if stamp.is_file and not is_log(path)}
         for path, stamp in settled.items():
@@ -67,7 +67,7 @@ class Saves:
             self._recent = [*self._recent[1 - RECENT :], new]
             self.largest = max(new, key=new.__getitem__)
             self.size = max(sum(sizes.values()) for sizes in self._recent)
-        if not all(map(is_stream, new)):
+        if not all(is_stream(path) or is_status(path) for path in new):
             self._on_save(at, sum(new.values()))
 
     def note_progress(self, listing: Listing) -> None:

@@ -1,8 +1,8 @@
 """Copies or links a job's files into a staging folder, and checks that each is as it was listed. Blocks.
 
 Copying has two steps, so that a paused job waits only for the first. That step takes what the job is about to change.
-The second takes the other files, and the old part of large files that are still open. Their digests must then equal
-those of the previous snapshot: bytes that are the same before and after an instant were the same at it.
+The second takes the other files, and the old part of large files that have only been seen to grow. That part must then
+have the same digests as in the previous snapshot.
 """
 
 from __future__ import annotations

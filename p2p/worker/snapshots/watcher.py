@@ -18,7 +18,7 @@ from p2p.transfer.tree import BadTree
 from p2p.worker.snapshots import instant, timing, trees
 from p2p.worker.snapshots.activity import Activity, Period
 from p2p.worker.snapshots.capture import Capture
-from p2p.worker.snapshots.doubts import judge, temporary
+from p2p.worker.snapshots.doubts import judge
 from p2p.worker.snapshots.doubts.evidence import Doubt, End
 from p2p.worker.snapshots.files import Changed, Files
 from p2p.worker.snapshots.growth import Mark
@@ -37,7 +37,7 @@ LOGS_SECONDS = 10.0  # the least interval between snapshots of logs and mapped f
 LOGS_SHARE = 0.03
 PAUSE_AGAIN_SECONDS = 0.2
 PAUSE_SHARE = 0.05
-TRIES_UNPAUSED = 2  # after one more failure, the job stays paused until every file is copied
+TRIES_UNPAUSED = 2
 ERROR_SECONDS = 10.0
 
 
@@ -84,12 +84,13 @@ class Watcher:
         self._logs = Budget(LOGS_SHARE, LOGS_SECONDS)
         self._pauses = Budget(PAUSE_SHARE, PAUSE_AGAIN_SECONDS)
         self._in_gang = self.is_wanted = in_gang  # `is_wanted`: take a snapshot even if nothing has changed
-        self._is_as_restored = False  # and no snapshot has been taken since
+        self._is_as_restored = False  # the restored snapshot is still the newest
         self.error = self._obstacle = self._unreadable = ""  # `error`: why the last try could not store a snapshot
         self.saved_at = -math.inf  # the last change that may be part of a save
         self._failures = 0  # tries since the last snapshot in which a file changed
         self._waits_since = math.inf
         self._was_overdue = False  # the last snapshot was taken despite a doubt
+        self._withheld: set[bytes] = set()  # from the followers of that snapshot
 
     @property
     def problem(self) -> str:
@@ -115,7 +116,7 @@ class Watcher:
 
     def note_new_metrics(self) -> None:
         """Asks for a snapshot, as rarely as for a log that has grown."""
-        self._activity.logs_grew = True
+        self._activity.has_minor_changes = True
 
     def before_stop(self) -> None:
         """Call this just before the job is signalled. Does nothing during a capture, so that the stop is not
@@ -178,13 +179,13 @@ class Watcher:
         activity = self._activity
         if activity.rhythm.changed or self.is_wanted:
             return True
-        if activity.mapped and not activity.logs_grew and activity.looked >= self._logs.next_at:
+        if activity.mapped and not activity.has_minor_changes and activity.looked >= self._logs.next_at:
             if self.capture.differing(activity.mapped):
-                activity.logs_grew = True
+                activity.has_minor_changes = True
             else:
                 activity.forget_unmapped()
                 self._logs.spend(activity.looked, self._clock(), self._deadline_seconds())
-        return activity.logs_grew and activity.looked >= self._logs.next_at
+        return activity.has_minor_changes and activity.looked >= self._logs.next_at
 
     def _deadline_seconds(self) -> float:
         return timing.deadline_seconds(sum(stamp.size for stamp in self._activity.changed_files().values()))
@@ -200,16 +201,16 @@ class Watcher:
         pauses = self._needs_pause()
         if pauses and began < self._pauses.next_at:
             raise _Postponed("its files change faster than they can be copied")
-        self.capture.distrust(activity.mapped)
+        self._compare_mapped()
         lent = self.capture.reserve(state.listing, lambda path: path in activity.open or activity.growth.is_log(path))
         with ExitStack() as pause:
             if pauses:
                 pause.enter_context(self._paused())
                 state = self._choose()
-                self.capture.distrust(activity.mapped)
+                self._compare_mapped()
             listing = {path: stamp for path, stamp in activity.listing.items() if path not in state.drafts}
             plan = self._plan(listing, lent)
-            if pauses:
+            if self._is_last_resort:
                 instant.outlast_tick(listing, ())
             else:
                 listing = instant.confirmed(activity, listing, plan.growing, state.drafts)
@@ -219,12 +220,25 @@ class Watcher:
         self._logs.spend(began, self._clock(), deadline_seconds)
         return taken
 
+    @property
+    def _is_last_resort(self) -> bool:
+        """A try has failed despite a pause, so the job now stays paused until all is copied. Whatever changes even then
+        has a writer that the node cannot pause, and each file can only be checked by itself."""
+        return self._failures > TRIES_UNPAUSED
+
+    def _compare_mapped(self) -> None:
+        """A mapped file that has not changed needs no new copy. None may be lent."""
+        mapped = self._activity.mapped
+        self.capture.distrust(self.capture.differing(mapped))
+        for path in mapped - self.capture.saves.rewritten:
+            self.capture.saves.note_rewritten(path)
+
     def _choose(self) -> _State:
         """The state to capture, for which the job's open files have been checked. Raises _Postponed."""
         activity, scan_seconds = self._activity, self._pace.least()
         is_overdue = self._is_overdue(activity.looked)
         if all(series.never_rests(scan_seconds) for series in activity.rhythm.unsettled(activity.looked)):
-            activity.check_writers()  # until then, they are not worth the cost
+            activity.check_writers()  # this is costly, and files that still change are in doubt anyway
         doubt = judge.doubt_about(activity.evidence(scan_seconds))
         if doubt is not None and not (is_overdue or doubt.drafts):
             raise _Postponed(doubt.reason)
@@ -261,10 +275,9 @@ class Watcher:
         logs = set(filter(growth.is_log, changed))
         appended = {path for path in changed if not growth.is_rewritten(path)}
         busy = changed & {*activity.open, *activity.mapped, *logs}
-        if self._failures > TRIES_UNPAUSED:
-            # All is copied during the pause. A file that grows even then has a writer that the node cannot pause.
+        if self._is_last_resort:
             return Plan(self._marks(logs | appended), urgent=listing, lent=lent - busy)
-        return Plan(self._marks(logs), urgent=busy, extended=busy & appended, lent=lent - busy)
+        return Plan(self._marks(logs), urgent=busy, extended=(busy & appended) - activity.mapped, lent=lent - busy)
 
     def _marks(self, paths: Set[bytes]) -> dict[bytes, Mark]:
         marks = {path: self._activity.growth.mark(path) for path in paths}
@@ -274,9 +287,9 @@ class Watcher:
         activity = self._activity
         if state.drafts:
             files = files.before(state.drafts, state.listing)
-        unfinished = {*activity.open, *self._suspects(state)}
+        self._withheld = self._to_withhold(state.doubt)
+        unfinished = {*activity.open, *self._withheld}
         snapshot = self._trees.store(files, RUNNING, state.doubt, is_overdue=True, unfinished=unfinished)
-        self.capture.distrust(activity.mapped)
         unreadable = [text for path, text in files.skipped.items() if files.listing[path].is_file]
         self._unreadable = f"left out of its snapshots: {first_of(unreadable)}" if unreadable else ""
         if self._in_gang:
@@ -284,14 +297,16 @@ class Watcher:
         self._was_overdue = state.doubt is not None
         period = activity.taken(files.listing, is_doubtful=self._was_overdue)
         # Closing a file changes no timestamp, but may end a doubt or let followers have the file.
-        activity.logs_grew |= self._was_overdue or bool(self._job.spec.followed and unfinished)
+        activity.has_minor_changes |= self._was_overdue or bool(self._job.spec.followed and unfinished)
         return Taken(snapshot, activity.looked, period, self.saved_at, large_objects(files.entries.values()))
 
-    def _suspects(self, state: _State) -> set[bytes]:
-        """The files that followers should not get yet."""
-        if state.doubt is None:
+    def _to_withhold(self, doubt: Doubt | None) -> set[bytes]:
+        """Followers have no fallback, so they wait for a save that is open, and otherwise for a second deadline."""
+        if doubt is None:
             return set()
-        return {state.doubt.path, *temporary.drafts_in(self._activity.evidence())[0]}
+        if self._was_overdue and not self._activity.open_files.saving:
+            return set(doubt.drafts)
+        return {*self._withheld, *self._activity.rhythm.paths()}
 
     # -- when it has finished ------------------------------------------------------------------------------------------
 
@@ -360,11 +375,10 @@ class Watcher:
         activity, doubt = self._activity, None if ending == COMPLETED else state.doubt
         if state.drafts:
             files = files.before(state.drafts, state.listing)
-        unfinished = set() if doubt is None else {doubt.path, *activity.rhythm.paths()}
+        unfinished = set() if doubt is None else {doubt.path, *self._withheld, *activity.rhythm.paths()}
         if ending != COMPLETED and end.was_killed:
             unfinished.update(filter(activity.open_files.is_stream, {*activity.open, *activity.rhythm.paths()}))
-        is_overdue = self._was_overdue or self._is_overdue(end.at)
-        snapshot = self._trees.store(files, ending, doubt, is_overdue=is_overdue, unfinished=unfinished)
+        snapshot = self._trees.store(files, ending, doubt, is_overdue=self._is_overdue(end.at), unfinished=unfinished)
         is_last_word = ending == COMPLETED or judge.stopped_between_saves(activity.evidence(end=end), end)
         since = activity.taken(files.listing, is_doubtful=doubt is not None).since
         period = Period(end.at, math.inf) if doubt else Period(since, math.inf if is_last_word else end.at)
@@ -378,7 +392,7 @@ class Watcher:
             return True
         if ending == COMPLETED:
             return any(path.startswith(CHECKPOINTS) for path in files.listing)
-        has_changed = bool(activity.rhythm.changed or activity.logs_grew or activity.mapped)
+        has_changed = bool(activity.rhythm.changed or activity.has_minor_changes or activity.mapped)
         return has_changed or (bool(files.listing) and not (self._is_as_restored and trees.resumes(files)))
 
 

@@ -19,6 +19,8 @@ from pathlib import Path
 
 from p2p.runner.linux import processes
 from p2p.runner.linux.processes import Stat
+from p2p.system.syscalls import file_system_type
+from p2p.worker.folder_scan import open_quietly
 from p2p.worker.image_layout import MIRROR
 from p2p.worker.snapshots.names import name_of
 from p2p.worker.snapshots.places import Listing, Places
@@ -29,6 +31,7 @@ STOP_ROUNDS = 10
 # Resumes the processes when its input closes, even if the node has died.
 _CONTINUE = 'read line; kill -s CONT "$@"'
 _WRITABLE_MAP = re.compile(rb"w[-x]s \w+ \w+:\w+ (\d+) +(/.*)")  # man 5 proc_pid_maps
+_TIMES_ON_PAGE_FAULT = (0xEF53, 0x58465342, 0x9123683E, 0x794C7630)  # ext4, XFS, btrfs and overlayfs
 _ATTEMPT = re.compile(rb"\.[0-9]+(?=/)")  # the end of the name of an attempt's folder
 
 
@@ -135,6 +138,13 @@ def _writable_maps(pid: int) -> Iterator[tuple[bytes, int]]:
     with suppress(OSError):
         for inode, shown in _WRITABLE_MAP.findall(Path(f"/proc/{pid}/maps").read_bytes()):
             yield shown.replace(rb"\012", b"\n"), int(inode)
+
+
+def shows_first_mapped_write(location: bytes) -> bool:
+    """Whether the first write through a new map changes this file's times immediately."""
+    with suppress(OSError), open_quietly(location) as handle:
+        return file_system_type(handle) in _TIMES_ON_PAGE_FAULT
+    return False
 
 
 def open_for_writing(pid: int) -> Iterator[tuple[str, bytes]]:

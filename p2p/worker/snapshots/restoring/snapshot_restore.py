@@ -146,7 +146,7 @@ def _lay_out(
 def _about_left_out(contents: Contents, attempt: int) -> list[JobWarning]:
     paths = sorted(contents.left_out)
     named = job_warnings.first_of(list(map(user_path, paths)))
-    text = f"without what was unfinished, unreadable or replaced by a newer save: {named}"
+    text = f"without what was unfinished, unreadable or not sent: {named}. Logs end where an unfinished save began"
     return [job_warnings.FILES_LEFT_OUT(text, paths=list(map(plain_path, paths)), attempt=attempt)] if paths else []
 
 

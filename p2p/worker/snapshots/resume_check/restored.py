@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from p2p.worker.folder_scan import Stamp, open_quietly
-from p2p.worker.snapshots.growth import TAIL_BYTES, ends_with
+from p2p.worker.snapshots.growth import TAIL_BYTES
 from p2p.worker.snapshots.names import Role, role_of
 from p2p.worker.snapshots.places import Listing, Places
 from p2p.worker.snapshots.resume_check import roles
@@ -190,7 +190,7 @@ class RestoredFiles:
         if now.size <= version.stamp.size or role_of(version.path) is Role.WEIGHTS:
             return False
         with suppress(OSError), open_quietly(self._places.locate(version.path)) as handle:
-            return ends_with(handle, version.stamp.size, version.tail)
+            return _ends_with(handle, version.stamp.size, version.tail)
         return False
 
     def _new_run(self, listing: Listing) -> bytes:
@@ -206,6 +206,11 @@ class RestoredFiles:
                 os.close(file.held)
         self._files = {}
         self._events.close_if_unused()
+
+
+def _ends_with(handle: int, size: int, tail: bytes) -> bool:
+    """Whether the first `size` bytes of an open file end with `tail`."""
+    return not tail or os.pread(handle, len(tail), max(size - len(tail), 0)) == tail
 
 
 def _identity(stamp: Stamp) -> tuple[int, int]:

@@ -122,6 +122,12 @@ async def test_older_voters_get_no_doubtful_exit_and_no_fallback(job, monkeypatc
     assert await job.attempt() == ("failed", B)
 
 
+async def test_overdue_save_falls_back_to_the_undoubted_one_and_not_to_its_later_half(job):
+    job.add(**RUN)
+    assert await job.attempt(state(A, 1), state(B, 2, **OVERDUE), state(C, 3, ending=FAILED, **DOUBT)) == ("pending", B)
+    assert await job.attempt() == ("pending", A)
+
+
 async def test_undoubted_moment_of_a_gang_is_recorded_before_a_later_doubtful_one(job):
     job.add()
     await job.start("n1")

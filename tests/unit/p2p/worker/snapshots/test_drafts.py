@@ -186,6 +186,17 @@ def test_log_loses_the_lines_about_a_draft_that_is_left_out(job, has_ended):
     assert read(job.next_attempt().out) == before
 
 
+@pytest.mark.parametrize(("mapped", "is_left_out"), [("counter", False), ("games-shm", True)])
+def test_draft_stays_beside_a_mapped_file_other_than_the_index_of_a_database(job, monkeypatch, mapped, is_left_out):
+    monkeypatch.setattr(job, "mapped_files", lambda listing: {b"declared/out/" + mapped.encode()})
+    for name in ("shard-1", "games-wal", mapped):
+        job.write(name, b"1")
+    job.run(1)
+    job.write("shard-2.part", b"rows")
+    job.end()
+    assert ("shard-2.part" not in read(job.next_attempt().out)) == is_left_out
+
+
 def test_draft_that_stays_is_protected_at_the_deadline(job):
     job.write("shard-1", b"rows")
     job.run(30)

@@ -10,6 +10,8 @@ import pytest
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.worker.folder_scan import Stamp
 from p2p.worker.snapshots import staging
+from p2p.worker.snapshots.restore import Contents
+from p2p.worker.snapshots.writers import shows_first_mapped_write
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick, read
 from tests.unit.p2p.worker.snapshots.test_watcher import during_the_next_copy
 
@@ -64,6 +66,38 @@ def test_mapped_file_pauses_the_job_only_when_its_content_has_changed(job, monke
         table[:] = b"step 3"
         job.run(60)
     assert (job.pauses, read(job.next_attempt().out)) == (2, {"table": b"step 3"})
+
+
+@pytest.mark.parametrize("is_uploaded", [False, True])
+def test_mapped_data_set_that_is_only_read_is_copied_once(job, monkeypatch, is_uploaded):
+    monkeypatch.setattr(job, "mapped_files", lambda listing: {b"declared/out/data"})
+    job.write("data", bytes(1_000))
+    if is_uploaded:
+        job.watcher.start_from(Contents())
+    reserved = []
+    job.watcher.capture._make_room = reserved.append
+    for _ in range(3):
+        job.write("train.log", b"1\n", "ab")
+        job.run(30)
+    assert reserved == [1_002, 4, 6]
+    assert (job.pauses == 0) == (is_uploaded and shows_first_mapped_write(os.fsencode(job.out / "data")))
+
+
+def test_scan_is_confirmed_even_in_a_pause_which_may_miss_a_writer(job, monkeypatch):
+    list_files = job.places.list
+
+    def miss_a_moving_file():
+        listing = list_files()
+        if job.is_paused and listing.pop(b"declared/out/todo", None):
+            job.rename("todo", "done")
+        return listing
+
+    job.opened.add("games.db")
+    job.write("games.db", b"SQLite format 3\0")
+    job.write("todo", b"1")
+    monkeypatch.setattr(job.places, "list", miss_a_moving_file)
+    job.run(30)
+    assert set(read(job.next_attempt(job.snapshots[0]).out)) == {"games.db", "done"}
 
 
 @pytest.fixture

@@ -15,6 +15,7 @@ import pytest
 
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
 from p2p.transfer.tree import Entry
+from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.snapshots import staging
 from p2p.worker.snapshots.doubts.rhythm import Change, Rhythm
 from p2p.worker.snapshots.files import Changed
@@ -92,6 +93,16 @@ def test_stalled_write_is_awaited_until_the_deadline_and_then_marked_as_doubtful
     assert ("", False) not in doubts
     job.run(80)
     assert (read(job.next_attempt().out), job.snapshots[-1].snapshot.doubt) == ({"model.pt": b"the next"}, "")
+
+
+def test_followers_get_no_part_of_a_save_that_outlasts_the_deadline(tmp_path, monkeypatch):
+    monkeypatch.setattr(ClaimedSpec, "followed", ["out"])
+    job = Attempt(tmp_path)
+    job.write("model.pt", b"1")
+    job.start(job.write_slowly("optimizer.pt", b"11", 3 * DEADLINE_SECONDS))
+    job.run(4 * DEADLINE_SECONDS)
+    delivered = [taken.snapshot.followed["out"].files - 1 for taken in job.snapshots]  # one file has the notes
+    assert (set(delivered[:-1]), delivered[-1]) == ({0}, 2)
 
 
 def test_large_save_gets_more_time_and_the_wait_is_reported(job):
