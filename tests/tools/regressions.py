@@ -298,10 +298,11 @@ FAULTS: dict[str, Fault] = {
     ),
     "an unfinished folder is snapshotted on a slow link": Fault(
         "55594fad",
-        "p2p/worker/snapshots/activity.py",
-        "0.0 if has_moved_on and not is_directory else",
-        "0.0 if has_moved_on else",
-        "tests/unit/p2p/worker/snapshots/test_backlog.py::test_save_that_stalls_while_the_link_is_behind_is_in_no_snapshot",
+        "p2p/worker/snapshots/doubts/judge.py",
+        "is_directory or not has_moved_on",
+        "not has_moved_on",
+        "tests/unit/p2p/worker/snapshots/test_watcher.py"
+        "::test_save_that_stalls_while_the_link_is_behind_is_in_no_snapshot",
     ),
     "snapshots alternate between two small disks": Fault(
         "07587469",
@@ -555,19 +556,72 @@ FAULTS: dict[str, Fault] = {
         "pass",
         "tests/unit/p2p/worker/snapshots/test_disk_use.py::test_rotating_program_gets_the_disk_and_every_save_is_sent",
     ),
-    "a replaced save is sent": Fault(
-        "2d74abca",
-        "p2p/worker/snapshots/snapshot_copies.py",
-        "for save in saves if len(saves) > 1 else ():",
-        "for save in ():",
-        "tests/unit/p2p/worker/snapshots/test_backlog.py::test_newest_save_goes_first_and_the_replaced_one_is_skipped",
+    "a mapped output comes back stale": Fault(
+        "028a10d4",
+        "p2p/worker/snapshots/watcher.py",
+        "if not end.is_preempted:",
+        "if False:",
+        "tests/unit/p2p/worker/snapshots/test_watcher.py::test_outputs_have_a_write_that_changed_no_timestamp",
     ),
-    "the best checkpoint is skipped": Fault(
-        "2d74abca",
-        "p2p/worker/snapshots/backlog.py",
-        "if not gone or self._is_mentioned(folders, gone):",
-        "if not gone:",
-        "tests/unit/p2p/worker/snapshots/test_backlog.py::test_save_that_the_program_may_still_need_is_sent",
+    "an open shard delays every snapshot": Fault(
+        "36abe977",
+        "p2p/worker/snapshots/doubts/open_files.py",
+        "file.stays_open or seconds >= limit",
+        "file.stays_open",
+        "tests/unit/p2p/worker/snapshots/test_watcher.py"
+        "::test_program_that_always_has_a_shard_open_gets_each_save_protected",
+    ),
+    "a doubt outlasts the deadline": Fault(
+        "36abe977",
+        "p2p/worker/snapshots/watcher.py",
+        "is_overdue = self._is_overdue(activity.looked)",
+        "is_overdue = False",
+        "tests/unit/p2p/worker/snapshots/test_drafts.py::test_draft_that_stays_is_protected_at_the_deadline",
+    ),
+    "a counter is restored without its draft": Fault(
+        "36abe977",
+        "p2p/worker/snapshots/drafts.py",
+        "if self._is_created_last(drafts, tops | rest):",
+        "if True:",
+        "tests/unit/p2p/worker/snapshots/test_drafts.py::test_draft_stays_if_the_rest_was_never_a_state_without_it",
+    ),
+    "an emptied folder costs the last save": Fault(
+        "36abe977",
+        "p2p/worker/snapshots/doubts/half_saves.py",
+        "key=_numbers",
+        "key=lambda path: listing[path].ctime_ns",
+        "tests/unit/p2p/worker/snapshots/test_watcher.py"
+        "::test_emptied_folder_of_the_previous_save_is_no_incomplete_save",
+    ),
+    "two logs are cut at different moments": Fault(
+        "36abe977",
+        "p2p/worker/snapshots/instant.py",
+        "return listing | lengths",
+        "return listing",
+        "tests/unit/p2p/worker/snapshots/test_instant.py::test_logs_are_cut_at_lengths_that_they_had_together",
+    ),
+    "the old part of a growing file is not verified": Fault(
+        "36abe977",
+        "p2p/worker/snapshots/capture.py",
+        "staging.changed_in_place()",
+        "[]",
+        "tests/unit/p2p/worker/snapshots/test_instant.py::test_write_to_the_old_part_after_the_pause_is_noticed",
+    ),
+    "followers get half of an overdue save": Fault(
+        "999d8d0c",
+        "p2p/worker/snapshots/watcher.py",
+        "{*activity.open, *self._withheld}",
+        "{*activity.open}",
+        "tests/unit/p2p/worker/snapshots/test_watcher.py"
+        "::test_followers_get_no_part_of_a_save_that_outlasts_the_deadline",
+    ),
+    "wrong doubts lose work without a bound": Fault(
+        "65527d55",
+        "coordination/queue/tables/snapshot_ranking.py",
+        " or new.is_overdue",
+        "",
+        "tests/unit/coordination/queue/test_snapshot_ranking.py"
+        "::test_random_doubts_lose_no_more_than_the_work_since_the_previous_snapshot",
     ),
     "a changed file is served under its old digest": Fault(
         "90fb4bb2",
@@ -757,8 +811,8 @@ FAULTS: dict[str, Fault] = {
     # Names, retries and hangs
     "a folder with a temporary name loses its checkpoint": Fault(
         "e363039e",
-        "p2p/worker/snapshots/drafts.py",
-        "if is_awaited or (has_target and any(map(is_unfinished, files))):",
+        "p2p/worker/snapshots/doubts/temporary.py",
+        "if has_target and (is_named or any(_is_unfinished(evidence, file) for file in files)):",
         "if True:",
         "tests/unit/p2p/worker/snapshots/test_drafts.py::test_save_just_before_a_crash_is_restored_whatever_its_name",
     ),
@@ -771,10 +825,11 @@ FAULTS: dict[str, Fault] = {
     ),
     "a smaller sample discards the last checkpoint": Fault(
         "7ee89c16",
-        "p2p/worker/snapshots/activity.py",
+        "p2p/worker/snapshots/doubts/half_saves.py",
         "if any(map(is_weights, files)):",
         "if False:",
-        "tests/unit/p2p/worker/snapshots/test_watcher.py::test_smaller_file_beside_a_whole_checkpoint_does_not_spoil_the_save",
+        "tests/unit/p2p/worker/snapshots/test_watcher.py"
+        "::test_smaller_file_beside_a_whole_checkpoint_does_not_spoil_the_save",
     ),
     "the suggested pattern has the first run's folder": Fault(
         "315b250b",
@@ -835,9 +890,10 @@ FAULTS: dict[str, Fault] = {
     "a delivered checkpoint.json is no progress after a memory kill": Fault(
         "a53bc524",
         "coordination/leader/retry_decision.py",
-        "self.job.has_snapshot or self.job.saved is not None or",
-        "self.job.has_snapshot or",
-        "tests/unit/coordination/leader/test_rulings.py::test_memory_kill_is_retried_after_a_checkpoint_json_that_a_heartbeat_delivered",
+        "self.job.saved is not None or ",
+        "",
+        "tests/unit/coordination/leader/test_rulings.py"
+        "::test_memory_kill_is_retried_after_a_checkpoint_json_that_a_heartbeat_delivered",
     ),
     "a job that waits for a server through a library is restarted": Fault(
         "5420e263",
