@@ -64,7 +64,7 @@ class Activity:
         self.period = Period(started, started)
         self.open: dict[bytes, bool] = {}  # for writing at the last check, each with whether only for appending
         self._checked: Listing | None = None
-        self.checked_at = -math.inf
+        self.checked_at = -math.inf  # `looked` at that check
         self.open_files = OpenFiles()
         self.mapped: set[bytes] = set()  # for writing since the last snapshot, so that their stamps prove nothing
         self._mapped_now: set[bytes] = set()
@@ -148,7 +148,7 @@ class Activity:
         """Finds the files of the last scan that are open or mapped for writing, once for each scan."""
         if self._checked is self.listing:
             return
-        self._checked = self.listing
+        self._checked, self.checked_at = self.listing, self.looked
         found = self._writers.open_files(self.places)
         self._mapped_now = set(filter(self._may_be_written, self._writers.mapped_files(self.listing)))
         self.mapped |= self._mapped_now
@@ -157,12 +157,12 @@ class Activity:
         for path, appends in self.open.items():
             if appends and not is_weights(path):
                 self.growth.note_appending(path)
-        self.checked_at, were_saving = self._clock(), self.open_files.saving
+        now, were_saving = self._clock(), self.open_files.saving
         files = ((path, self._opened(path)) for path in self.open if not self.growth.is_log(path))
-        self.open_files.note(self.places.job.act(dict[bytes, Opened], files) if self.open else {}, self.checked_at)
+        self.open_files.note(self.places.job.act(dict[bytes, Opened], files) if self.open else {}, now)
         # Closing a file is a step of its save, though it changes no timestamp.
         closed = (were_saving.keys() - self.open.keys()) & self.listing.keys()
-        self.rhythm.touch((path for path in closed if self.listing[path].size == were_saving[path]), self.checked_at)
+        self.rhythm.touch((path for path in closed if self.listing[path].size == were_saving[path]), now)
 
     def _may_be_written(self, mapped: bytes) -> bool:
         """Programs often map a large data set for writing, and only read it."""
@@ -192,6 +192,7 @@ class Activity:
             rhythm=self.rhythm,
             growth=self.growth,
             open_files=self.open_files,
+            checked_scan_at=self.checked_at,
             temporary=self._temporary,
             steady=self._steady,
             scan_seconds=scan_seconds,

@@ -52,7 +52,10 @@ class OpenFiles:
         series = names.series_of(path)
         seconds, growth = now - self._since[series].at, file.size - self._since[series].size
         is_like_save = series in self._saved or _is_model(path) or growth > seconds * timing.SAVE_BYTES_PER_SECOND
-        limit = timing.LONGEST_SAVE_SECONDS if is_like_save and not file.is_mapped else timing.LONGEST_QUIET_SECONDS
+        if file.is_mapped:
+            limit = timing.LONGEST_QUIET_SECONDS if is_like_save else timing.SHORT_SAVE_SECONDS
+        else:
+            limit = timing.LONGEST_SAVE_SECONDS if is_like_save else timing.LONGEST_QUIET_SECONDS
         return file.stays_open or seconds >= limit
 
 

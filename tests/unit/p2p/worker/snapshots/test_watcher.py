@@ -283,6 +283,13 @@ def test_the_last_write_of_a_killed_process_counts_only_if_it_is_known_to_be_who
     assert job.end(was_killed=True).is_passed_over != is_kept
 
 
+def test_save_that_was_seen_closed_survives_a_kill(job):
+    saved(job, model=b"1")
+    job.write("model.pt", b"2")
+    job.run(1.5)
+    assert job.end(was_killed=True).interruption == ""
+
+
 @pytest.mark.parametrize(("data", "is_restored"), [(b"unknown", True), (zipped()[:50], False)], ids=["unknown", "cut"])
 def test_only_save_is_restored_despite_a_doubt_unless_it_is_certainly_unusable(job, data, is_restored):
     job.write("config.yaml", b"lr: 1")
