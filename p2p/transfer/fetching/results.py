@@ -13,6 +13,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
+from coordination.job_warnings import SAVE_INTERRUPTED
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord
 from coordination.jobs.states import FINISHED
@@ -133,11 +134,14 @@ def left_by(record: AnyRecord, into: Path, choice: Choice) -> Left | None:
     ]
     attempt = _attempt(record, choice, [row["attempt"] for row in published] + [snapshot["attempt"] for _ in taken])
     is_result = record["state"] == "completed" and attempt == record["attempt"]
+    is_apart = not is_result and (choice.failed or choice.attempt is not None)
+    skips_attempt = bool(taken) and not (is_result or is_apart) and _died_in_first_save(record, attempt, snapshot)
+    if skips_attempt:
+        attempt = snapshot["attempt"]
     rows = (row for row in published if row["attempt"] == attempt)
     parts = {row["rank"]: Part(row["rank"], row["ok"], *_tree(row), row.get("project")) for row in rows}
     if snapshot["attempt"] != attempt or (is_result and not choice.checkpoints):
         taken = []
-    is_apart = not is_result and (choice.failed or choice.attempt is not None)
     is_running = attempt == record["attempt"] and record["state"] in ("claimed", "running")
     # An attempt that ended without a final snapshot died during a save, so what it published may be half written.
     # An interactive job has its result however it ends.
@@ -160,7 +164,7 @@ def left_by(record: AnyRecord, into: Path, choice: Choice) -> Left | None:
         at=snapshot["at"] if taken else _ended_at(record, attempt),
         is_snapshot=bool(taken),
         is_partial=not (is_result or is_session) and (not is_apart or (is_running and bool(taken))),
-        skips_end=skips_end,
+        skips_end=skips_end or skips_attempt,
         rank_folders=record.get("nodes", 1) > 1 and not record.get("output_paths") and not choice.checkpoints,
         checkpoints=choice.checkpoints,
         is_replaced=bool(taken) and is_apart and attempt < record["attempt"],
@@ -171,6 +175,11 @@ def snapshot_of(record: AnyRecord, attempt: int | None) -> JobSnapshot | None:
     """The last snapshot of this earlier attempt if it is kept, or else the job's newest."""
     earlier = (one for one in record.get("earlier_snapshots", ()) if one["attempt"] == attempt)
     return next(earlier, record.get("snapshot"))
+
+
+def _died_in_first_save(record: AnyRecord, attempt: int | None, snapshot: JobSnapshot) -> bool:
+    interrupted = filter(SAVE_INTERRUPTED.matches, record.get("warning_details", ()))
+    return attempt != snapshot["attempt"] and any(found["fields"].get("attempt") == attempt for found in interrupted)
 
 
 def _tree(row: FileTree) -> tuple[str, int, int]:

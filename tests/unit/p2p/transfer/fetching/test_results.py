@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from coordination.job_warnings import SAVE_INTERRUPTED
 from p2p.cli.output import jobs as show_jobs
 from p2p.transfer.fetching.results import Choice, Nothing, folder_of, left_by, places, why_nothing
 
@@ -81,6 +82,13 @@ def test_only_outputs_of_the_completed_attempt_are_the_result() -> None:
 )
 def test_a_job_that_has_not_completed_gives_its_newest_files(job: dict[str, object], found: tuple[str, float]) -> None:
     assert chosen(job) == (found[0], "out", found[1], True)
+
+
+def test_attempt_that_died_in_its_first_save_gives_the_snapshot_from_which_it_started() -> None:
+    warnings = [SAVE_INTERRUPTED("'model.pt' is cut off", attempt=2)]
+    job = a_job("failed", (2, 0, False), (1, 0, False), snapshot=a_snapshot(1, 0), warning_details=warnings)
+    assert chosen(job) == ("outputs0", "out", 4.0, True)
+    assert chosen(job, failed=True) == ("20", "out/attempt-2", 5.0, False)
 
 
 def test_a_snapshot_stands_in_for_an_attempt_that_published_nothing() -> None:
