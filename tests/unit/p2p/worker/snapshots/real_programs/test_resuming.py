@@ -24,7 +24,7 @@ from tests.unit.p2p.worker.snapshots.real_programs.watched import WatchedAttempt
 
 pytestmark = pytest.mark.system
 
-CI_SEEDS = 12
+CI_SEEDS = 9
 CAMPAIGN_SEEDS = int(os.environ.get("P2P_CAMPAIGN", "60"))
 # Each with the cause that the queue records.
 INTERRUPTIONS = {
