@@ -45,8 +45,9 @@ WRITERS = (
     Writer("parquet", "to_parquet.py", packages.shard_writers, is_confined=True),
     Writer("webdataset", "to_webdataset.py", packages.shard_writers),
     Writer("mapped-tensor", "to_mapped_tensor.py", packages.frameworks, is_confined=True),
-    Writer("gang-with-one-file", f"from_ranks.py {GAMES}", packages.frameworks, is_gang=True),
-    Writer("gang-with-shards", "from_ranks.py 50", packages.frameworks, is_confined=True, is_gang=True),
+    # A file in append mode counts as a log, which never delays a snapshot. Any other open file may be a save.
+    Writer("gang-with-one-file", f"from_ranks.py {GAMES} ab", packages.frameworks, is_gang=True),
+    Writer("gang-with-shards", "from_ranks.py 50 wb", packages.frameworks, is_confined=True, is_gang=True),
 )
 each_writer = pytest.mark.parametrize("writer", WRITERS, ids=lambda writer: writer.name)
 

@@ -1,6 +1,6 @@
 """Each rank appends games to its own open shard. After a restart, all continue from the rank that has the fewest.
 
-Usage: torchrun ... from_ranks.py GAMES_PER_SHARD
+Usage: torchrun ... from_ranks.py GAMES_PER_SHARD MODE
 """
 
 import sys
@@ -11,6 +11,7 @@ import torch
 import torch.distributed as dist
 
 GAMES_PER_SHARD = int(sys.argv[1])
+MODE = sys.argv[2]  # in which a new shard is opened
 
 dist.init_process_group("gloo")
 rank = dist.get_rank()
@@ -27,7 +28,7 @@ for shard in reversed(remaining[1:]):
 
 for shard in remaining:
     kept = number % GAMES_PER_SHARD
-    with shard.open("ab") as stream:
+    with shard.open("ab" if kept else MODE) as stream:
         stream.truncate(kept * games.GAME_BYTES)
         for _ in range(kept, GAMES_PER_SHARD):
             stream.write(games.play(number, player=rank))
