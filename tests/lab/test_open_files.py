@@ -24,8 +24,8 @@ from tests.lab.users import ran_confined
 pytestmark = pytest.mark.campaign("power-cuts")
 
 SOURCES = {file.name: file.read_text() for file in Path(__file__).with_name("streaming_programs").glob("*.py")}
-GAMES = 1_800  # 90 MB, and so many that no program finishes before the cut
-GAMES_BEFORE_CUT = 800  # 40 MB in 200 s, which is more than three times the deadline of a snapshot
+GAMES = 2_000  # 100 MB, and so many that no program finishes before the cut
+GAMES_BEFORE_CUT = 1_200  # 300 s, which is well over twice the deadline of a snapshot of 100 MB
 VARIABLES = (f"GAMES={GAMES}", "OMP_NUM_THREADS=1")
 
 
