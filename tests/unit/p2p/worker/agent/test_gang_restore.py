@@ -8,6 +8,7 @@ import os
 import pytest
 
 from coordination.leader.snapshots.offers import FUTILE
+from coordination.leader.snapshots.recorder import SnapshotReceipt
 from p2p.filestore.copy_targets import ESTABLISHED, Copies
 from p2p.filestore.store import Store
 from p2p.transfer.download import Unavailable
@@ -154,7 +155,7 @@ async def test_survivor_reports_its_result_without_copies_that_no_snapshot_can_u
         await asyncio.Event().wait()
 
     async def futile(offers):
-        return [0], 0, [FUTILE]
+        return SnapshotReceipt([0], 0, [FUTILE])
 
     monkeypatch.setattr("p2p.worker.snapshots.job_snapshots.AGAIN_SECONDS", 0)
     monkeypatch.setattr("p2p.worker.snapshots.doubts.rhythm.LONGEST_QUIET_SECONDS", 0)
