@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
+from collections import defaultdict
 from collections.abc import Collection, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
@@ -96,11 +97,21 @@ class Files:
         times |= {path: stamp.mtime_ns for path, (stamp, _) in self.earlier.items()}
         lacking = {*self.drafts, *self.skipped} - links.keys() - self.earlier.keys()
         left_out = [path for path in lacking if parent_of(path) not in lacking]
-        added = {manifest.PATH: Manifest(times, links, self.paths, left_out).packed(), HISTORY: history}
+        added = {
+            manifest.PATH: Manifest(times, links, self.paths, left_out, self._hard_links()).packed(),
+            HISTORY: history,
+        }
         added[project_manifest.PATH] = b"" if self.project is None else self.project.packed()
         entries = [entry for _, entry in self.earlier.values()]
         entries += self.below(b"", set(map(parent_of, self.earlier)))
         return tree_of([*entries, *(self.entry(path, data) for path, data in added.items() if data)])
+
+    def _hard_links(self) -> list[list[bytes]]:
+        by_stamp = defaultdict[Stamp, list[bytes]](list)
+        for path, entry in self.entries.items():
+            if entry.is_file:
+                by_stamp[self.listing[path]].append(path)
+        return sorted(sorted(paths) for stamp, paths in by_stamp.items() if stamp.inode and len(paths) > 1)
 
     def project_tree(self, uploaded: Collection[Entry], *, is_complete: bool) -> Tree:
         """The project's manifest, and its files above the job's start that are not as they were `uploaded`."""

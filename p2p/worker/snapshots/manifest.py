@@ -1,10 +1,10 @@
-"""A snapshot's metadata: modification times, links that point outside their directory, its folder's paths, and the
-files that it leaves out.
+"""A snapshot's metadata: modification times, links that point outside their directory, its folder's paths, the
+files that it leaves out, and hard links.
 
 Programs find their newest checkpoint by its modification time, so that must be restored.
 
-The format is the msgpack array ``[1, times, links, paths, left_out]``. Older releases write and read only the first
-three or four items.
+The format is the msgpack array ``[1, times, links, paths, left_out, hard_links]``. Older releases write and read only
+the first three to five items.
 """
 
 from __future__ import annotations
@@ -29,11 +29,12 @@ class Manifest(NamedTuple):
     links: dict[bytes, bytes]
     paths: Sequence[str] = ()
     left_out: Sequence[bytes] = ()
+    hard_links: Sequence[Sequence[bytes]] = ()  # the paths of each file that has several
 
     def packed(self) -> bytes:
         paths = [*map(os.fsencode, self.paths)]
         items = [VERSION, sorted(self.times.items()), sorted(self.links.items()), paths, sorted(self.left_out)]
-        return bytes(msgpack.packb(items))
+        return bytes(msgpack.packb([*items, self.hard_links]))
 
     @classmethod
     def unpacked(cls, raw: bytes) -> Self:
@@ -42,7 +43,11 @@ class Manifest(NamedTuple):
             if version == VERSION:
                 paths = later[0] if later else ()
                 left_out = later[1] if len(later) > 1 else ()
-                return cls(dict(times), dict(links), folder_paths.valid(paths), [*map(os.fsencode, left_out)])
+                groups = later[2] if len(later) > 2 else ()
+                hard_links = [[*map(os.fsencode, group)] for group in groups]
+                return cls(
+                    dict(times), dict(links), folder_paths.valid(paths), [*map(os.fsencode, left_out)], hard_links
+                )
         except (ValueError, TypeError, msgpack.UnpackException) as error:
             raise BadTree(f"the manifest of the snapshot is corrupt: {type(error).__name__}") from None
         raise BadTree(f"the snapshot has version {version}; this build reads {VERSION}")

@@ -10,7 +10,7 @@ import os
 import secrets
 import stat
 import tempfile
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -49,6 +49,7 @@ class Contents:
     newest: dict[bytes, int] = field(default_factory=dict)
     history: bytes = b""
     left_out: set[bytes] = field(default_factory=set)
+    hard_links: Sequence[Sequence[bytes]] = ()  # of this member; see `Manifest`
     own_paths: list[str] = field(default_factory=list)  # at which this member has seen its folder
     other_paths: list[str] = field(default_factory=list)  # of the other members
     has_project: bool = False  # a node of an older release leaves out the place above the job's start
@@ -83,7 +84,8 @@ def contents_of(trees: Mapping[int, Tree], rank: int, store: Store) -> Contents:
         entries = {entry.path: entry for entry in trees[member].entries}
         listed = entries.pop(manifest.PATH, None)
         contents.has_project |= entries.pop(project_manifest.PATH, None) is not None
-        times, links, paths, left_out = Manifest.unpacked(read_object(listed, store)) if listed else Manifest({}, {})
+        described = Manifest.unpacked(read_object(listed, store)) if listed else Manifest({}, {})
+        times, links, paths, left_out, hard_links = described
         (contents.own_paths if member == rank else contents.other_paths).extend(paths)
         if (history := entries.pop(HISTORY, None)) is not None and member == rank:
             contents.history = read_object(history, store)
@@ -96,6 +98,7 @@ def contents_of(trees: Mapping[int, Tree], rank: int, store: Store) -> Contents:
             contents.times[path] = max(times[path], contents.times.get(path, times[path]))
         if member == rank:
             contents.own, contents.left_out = entries.keys() | contents.directories, set(left_out)
+            contents.hard_links = hard_links
     return contents
 
 
@@ -127,6 +130,7 @@ class Restore:
     def __init__(self, places: Places, store: Store, name: str, room: JobRoom | None = None) -> None:
         self._places, self._store, self._name, self._room = places, store, name, room
         self._large: list[Entry] = []  # restored, and not lent
+        self._first_names: dict[tuple[bytes, bytes], bytes] = {}  # of the restored files that have hard links
         self.moved_to: set[Path] = set()  # the directories in which files of the host were put aside
 
     def place(self, place: Place, contents: Contents, *, only_missing: bool = False) -> None:
@@ -151,8 +155,7 @@ class Restore:
                 delete(self._path(path))
         for path in directories:
             self._path(path).mkdir(exist_ok=True)
-        for path in filter(place.holds, contents.entries.keys() - present):
-            self._write(contents.entries[path], contents.times.get(path), aside)
+        self._write_all(set(filter(place.holds, contents.entries.keys() - present)), contents, aside)
         self._set_times([] if only_missing else directories, contents.times)
         for leftover in (aside, aside.parent) if aside is not None else ():
             with suppress(OSError):
@@ -185,6 +188,23 @@ class Restore:
         with suppress(FileNotFoundError):  # another member of a gang, on the same disk, was first
             job_moves.move(path, Path(f"{target}.{secrets.token_hex(4)}") if os.path.lexists(target) else target)
             self.moved_to.add(aside)
+
+    def _write_all(self, paths: Collection[bytes], contents: Contents, aside: Path | None) -> None:
+        """Hard links become copies only where the file system rejects them."""
+        groups = {path: group[0] for group in contents.hard_links for path in group}
+        for path in paths:
+            entry = contents.entries[path]
+            if path in groups and entry.is_file:
+                first = self._first_names.setdefault((groups[path], entry.content), path)
+                if first != path and self._link(first, path):
+                    continue
+            self._write(entry, contents.times.get(path), aside)
+
+    def _link(self, existing: bytes, new: bytes) -> bool:
+        with suppress(OSError):
+            os.link(self._path(existing), self._path(new), follow_symlinks=False)
+            return True
+        return False
 
     def _write(self, entry: Entry, mtime_ns: int | None, aside: Path | None) -> None:
         """In a directory of the host, a file appears only when it is complete."""

@@ -85,7 +85,9 @@ def _killed_while_writing(evidence: Evidence, end: End) -> Iterator[Doubt]:
     ignored, recent = rhythm.status_files() | evidence.open_files.streams, list[bytes]()
     stopped_at = -math.inf if stop is None else stop.at
     for series in rhythm.unsettled(end.at):
-        was_closed = series.last < evidence.checked_scan_at or series.last <= stopped_at or series.last > end.graceful_from
+        was_closed = (
+            series.last < evidence.checked_scan_at or series.last <= stopped_at or series.last > end.graceful_from
+        )
         if series.pattern not in ignored and not was_closed:
             recent += sorted(series.paths)
     for path in half_saves.not_known_whole(evidence, recent):

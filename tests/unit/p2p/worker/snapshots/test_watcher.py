@@ -378,6 +378,16 @@ def test_a_restore_has_times_links_modes_and_odd_names(job):
     assert ((out / odd).stat().st_mode & 0o777, (out / odd).stat().st_nlink) == (0o755, 1)
 
 
+def test_hard_links_are_restored_as_one_file_and_equal_files_as_two(job):
+    for name in ("step-1/games", "copy"):
+        job.write(name, b"1")
+    (job.out / "latest").hardlink_to(job.out / "step-1/games")
+    job.run(10)
+    after = job.next_attempt()
+    after.write("latest", b"2", "ab")
+    assert read(after.out) == {"step-1/games": b"12", "latest": b"12", "copy": b"1"}
+
+
 def test_a_restore_in_a_directory_of_the_host_deletes_nothing(tmp_path):
     (host := tmp_path / "host").mkdir()
     job = Attempt(tmp_path, cwd=str(host))
