@@ -39,7 +39,7 @@ FUTILE_SHARE = 0.05  # of the time is spent on trying again, while not enough ro
 
 
 class Tenant(Protocol):
-    """A running attempt (`p2p.worker.snapshots.own_copies`)."""
+    """A running attempt (`p2p.worker.snapshots.storing.own_copies`)."""
 
     @property
     def expected_bytes(self) -> int: ...

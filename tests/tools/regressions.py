@@ -337,21 +337,21 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/snapshots/restoring/member_trees.py",
         "if not large:",
         "if True:",
-        "tests/unit/p2p/worker/agent/test_gang_restore.py::test_survivor_does_not_download_the_files_in_its_earlier_folder",
+        "tests/unit/p2p/worker/snapshots/test_gang_restore.py::test_survivor_does_not_download_the_files_in_its_earlier_folder",
     ),
     "a restore of a rank's own files deletes the uploaded ones": Fault(
         "46077d78",
         "p2p/worker/snapshots/restoring/snapshot_restore.py",
         "writer.of_gang = source.of_gang",
         "pass",
-        "tests/unit/p2p/worker/agent/test_gang_restore.py::test_member_with_own_restore_gets_its_files_and_keeps_the_uploaded_ones",
+        "tests/unit/p2p/worker/snapshots/test_gang_restore.py::test_member_with_own_restore_gets_its_files_and_keeps_the_uploaded_ones",
     ),
     "a gang's restart waits for copies that nothing can use": Fault(
         "de2f3256",
         "p2p/worker/snapshots/job_snapshots.py",
         "if attempt.is_futile:",
         "if False:",
-        "tests/unit/p2p/worker/agent/test_gang_restore.py::test_survivor_reports_its_result_without_copies_that_no_snapshot_can_use",
+        "tests/unit/p2p/worker/snapshots/test_gang_restore.py::test_survivor_reports_its_result_without_copies_that_no_snapshot_can_use",
     ),
     "a GPU is idle while outputs are copied": Fault(
         "976ff4e9",
@@ -544,7 +544,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "snapshots take six checkpoints on the job's disk": Fault(
         "2d74abca",
-        "p2p/worker/snapshots/capture.py",
+        "p2p/worker/snapshots/storing/capture.py",
         "lent = lasting if has_keeper and self.saves.is_repeated else set()",
         "lent = set()",
         "tests/unit/p2p/worker/snapshots/test_disk_use.py::test_lending_changes_nothing_that_the_program_can_see",
@@ -602,7 +602,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "the old part of a growing file is not verified": Fault(
         "36abe977",
-        "p2p/worker/snapshots/capture.py",
+        "p2p/worker/snapshots/storing/capture.py",
         "staging.changed_in_place()",
         "[]",
         "tests/unit/p2p/worker/snapshots/test_instant.py::test_write_to_the_old_part_after_the_pause_is_noticed",
@@ -639,7 +639,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a first save is lent, and then rewritten": Fault(
         "f995a3b2",
-        "p2p/worker/snapshots/saves.py",
+        "p2p/worker/snapshots/storing/saves.py",
         "self.is_repeated |= self.size >= LARGE_BYTES",
         "self.is_repeated = True",
         "tests/unit/p2p/worker/snapshots/test_disk_use.py::test_first_save_survives_a_crash_in_the_second_before_it_is_sent",
@@ -678,7 +678,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/snapshots/project_manifest.py",
         "if not job.work.is_dir():",
         "if False:",
-        "tests/unit/p2p/worker/agent/test_project_trees.py::test_wiped_directory_deletes_nothing",
+        "tests/unit/p2p/worker/snapshots/test_project_trees.py::test_wiped_directory_deletes_nothing",
     ),
     "run repeats its opening": Fault(
         "93443277",
@@ -755,14 +755,14 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/snapshots/restoring/stored_paths.py",
         "    if manifest is None:",
         "    if True:",
-        "tests/unit/p2p/worker/agent/test_same_path_of_runs.py::test_concurrent_runs_each_write_into_their_own_folder",
+        "tests/unit/p2p/worker/snapshots/test_same_path_of_runs.py::test_concurrent_runs_each_write_into_their_own_folder",
     ),
     "a member's upload chooses where the node mounts": Fault(
         "3c82b230",
         "p2p/worker/snapshots/restoring/same_path.py",
         "return named == jobs or (",
         "return True or (",
-        "tests/unit/p2p/worker/agent/test_same_path_of_runs.py::test_submitter_of_a_confined_job_can_name_only_a_place_for_attempts",
+        "tests/unit/p2p/worker/snapshots/test_same_path_of_runs.py::test_submitter_of_a_confined_job_can_name_only_a_place_for_attempts",
     ),
     "fleet hangs if the ssh configuration forces a terminal": Fault(
         "99a83c30",

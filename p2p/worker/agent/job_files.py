@@ -1,6 +1,6 @@
 """Prepares an attempt's files before it starts, and stores them after it finishes.
 
-`work_folder` builds the working directory, and `job_snapshots` restores and protects what the job writes. Its outputs
+`work_folder` builds the working directory, and `JobSnapshots` restores and protects what the job writes. Its outputs
 (`job_outputs`) are published with its result once they are replicated. If other nodes reject their copies, the job
 completes with a warning. If this node cannot store the outputs, the attempt fails and its error gives their location.
 """
@@ -34,8 +34,8 @@ from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, output_flag
 from p2p.worker.hooks import CannotStart, Hooks
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.phases import Phase
-from p2p.worker.snapshots.files import Changed
 from p2p.worker.snapshots.job_snapshots import STOPPED_FOR, JobSnapshots
+from p2p.worker.snapshots.storing.files import Changed
 from p2p.worker.snapshots.taken import Final, summary
 
 log = logging.getLogger(__name__)

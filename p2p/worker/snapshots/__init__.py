@@ -11,12 +11,12 @@ Read `watcher` first, which takes the snapshots of one attempt:
 
 - It observes the files with `activity`, which uses `places`, `growth` and `writers`.
 - `instant` and `drafts` establish that a listing is a real state.
-- `capture` puts that state into the store, with `staging` and `lending`. `files` builds its trees.
+- `storing` puts that state into the store, and `trees` describes it for the queue.
 - `new_work` finds the saved work in it.
 
-Those modules block. `job_snapshots` schedules them, and `snapshot_copies` gets each snapshot to another node. `saves`,
-`own_copies` and `disk_guard` leave the job its disk space. `restoring` and `restore` bring a snapshot back, and
-`resume_check` observes whether the program uses it. docs/internals/snapshots.md explains the design.
+Those modules block. `job_snapshots` schedules them, and `snapshot_copies` gets each snapshot to another node.
+`restoring` and `restore` bring a snapshot back, and `resume_check` observes whether the program uses it.
+docs/internals/snapshots.md explains the design.
 
 Snapshots need journal level 8. While a voter lacks it, the worker records only rank 0's ``$P2P_CHECKPOINT_DIR``.
 """

@@ -14,9 +14,9 @@ from p2p.filestore.store import Store
 from p2p.transfer.tree import Entry, Tree, shown, tree_of
 from p2p.worker import image_layout
 from p2p.worker.local_job import LocalJob
-from p2p.worker.snapshots.files import Files
 from p2p.worker.snapshots.places import DECLARED
 from p2p.worker.snapshots.restore import read_object
+from p2p.worker.snapshots.storing.files import Files
 
 
 class Save(NamedTuple):

@@ -15,8 +15,8 @@ from p2p.worker.folder_scan import UNKNOWN, Stamp
 from p2p.worker.snapshots import timing
 from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.drafts import tick_ns
-from p2p.worker.snapshots.files import Changed
 from p2p.worker.snapshots.places import Listing, Places, user_path
+from p2p.worker.snapshots.storing.files import Changed
 
 LOG_TRIES = 10  # to find the same lengths twice in a row
 

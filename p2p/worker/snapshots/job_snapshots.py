@@ -35,19 +35,20 @@ from p2p.worker.gpu_faults import GpuFaults, trusted_until
 from p2p.worker.inspection import processes as job_processes
 from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.local_job import Key, LocalJob
-from p2p.worker.snapshots import disk_guard, formats, names
+from p2p.worker.snapshots import formats, names
 from p2p.worker.snapshots.activity import Activity
-from p2p.worker.snapshots.capture import STAGING, Capture
 from p2p.worker.snapshots.doubts.evidence import End
 from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.new_work import NewWork
-from p2p.worker.snapshots.own_copies import OwnCopies
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring import resuming, same_path, snapshot_restore
 from p2p.worker.snapshots.resume_check.checks import ResumeChecks
 from p2p.worker.snapshots.resume_check.first_access import FirstAccess
 from p2p.worker.snapshots.snapshot_copies import SnapshotCopies, Withdrawn
+from p2p.worker.snapshots.storing import disk_guard
+from p2p.worker.snapshots.storing.capture import STAGING, Capture
+from p2p.worker.snapshots.storing.own_copies import OwnCopies
 from p2p.worker.snapshots.taken import Final, Taken, large_objects
 from p2p.worker.snapshots.watcher import Watcher
 from p2p.worker.snapshots.writers import JobWriters, SessionWriters

@@ -15,11 +15,11 @@ from p2p.worker.folder_scan import Stamp
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.activity import Activity
-from p2p.worker.snapshots.files import Files
 from p2p.worker.snapshots.names import Role
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.results import Results
 from p2p.worker.snapshots.resume_check.first_access import Access, FirstAccess
+from p2p.worker.snapshots.storing.files import Files
 
 START_LAG_NS = 10**10  # an older file was copied with its times
 MOST_WATCHED = 500  # restored files of an attempt, the newest first

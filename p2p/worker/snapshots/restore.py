@@ -27,10 +27,10 @@ from p2p.worker import job_moves
 from p2p.worker.folder_scan import Stamp
 from p2p.worker.image_layout import DIRECTORY
 from p2p.worker.snapshots import manifest
-from p2p.worker.snapshots.lending import lend
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import CHECKPOINTS, HISTORY, Place, Places, list_place
+from p2p.worker.snapshots.storing.lending import lend
 
 ASIDE = ".p2p-replaced"  # beside an output in a directory of the host
 

@@ -11,14 +11,14 @@ from p2p.transfer.project_manifest import ABOVE
 from p2p.transfer.tree import Entry, Tree
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots import names
-from p2p.worker.snapshots.capture import Capture
 from p2p.worker.snapshots.doubts.evidence import Doubt
-from p2p.worker.snapshots.files import Files
 from p2p.worker.snapshots.followed import followed_tree
 from p2p.worker.snapshots.metrics import Metrics
 from p2p.worker.snapshots.new_work import Work
 from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, Listing
 from p2p.worker.snapshots.project_manifest import in_project
+from p2p.worker.snapshots.storing.capture import Capture
+from p2p.worker.snapshots.storing.files import Files
 from p2p.worker.snapshots.taken import summary
 
 FindWork = Callable[[Files, Collection[bytes]], Work]  # the new work among the files, without these paths

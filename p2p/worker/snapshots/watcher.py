@@ -17,10 +17,8 @@ from p2p.runner.confinement.behalf import thread_time
 from p2p.transfer.tree import BadTree
 from p2p.worker.snapshots import instant, timing, trees
 from p2p.worker.snapshots.activity import Activity, Period
-from p2p.worker.snapshots.capture import Capture
 from p2p.worker.snapshots.doubts import judge
 from p2p.worker.snapshots.doubts.evidence import Doubt, End
-from p2p.worker.snapshots.files import Changed, Files
 from p2p.worker.snapshots.growth import Mark
 from p2p.worker.snapshots.metrics import Metrics
 from p2p.worker.snapshots.new_work import Work
@@ -28,7 +26,9 @@ from p2p.worker.snapshots.pace import BUSY_SECONDS, BUSY_SHARE, IDLE_SECONDS, Bu
 from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, Listing, user_path
 from p2p.worker.snapshots.project_manifest import note_linking
 from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.staging import Plan
+from p2p.worker.snapshots.storing.capture import Capture
+from p2p.worker.snapshots.storing.files import Changed, Files
+from p2p.worker.snapshots.storing.staging import Plan
 from p2p.worker.snapshots.taken import Final, Taken, large_objects
 from p2p.worker.snapshots.trees import FindWork, SnapshotTrees
 from p2p.worker.snapshots.writers import JobWriters
@@ -223,7 +223,7 @@ class Watcher:
     @property
     def _is_last_resort(self) -> bool:
         """A try has failed despite a pause, so the job now stays paused until all is copied. Whatever changes even then
-        has a writer that the node cannot pause, and each file can only be checked by itself."""
+        has a writer that the node cannot pause, and each file can only be checked separately."""
         return self._failures > TRIES_UNPAUSED
 
     def _compare_mapped(self) -> None:

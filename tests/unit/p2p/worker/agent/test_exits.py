@@ -16,7 +16,7 @@ from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import Hooks
 from p2p.worker.phases import Phase
 from tests.unit.coordination.scheduling.virtual_cluster import box
-from tests.unit.p2p.worker.agent.test_job_snapshots import Node
+from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.hooks import Hooks
 from p2p.worker.job_folders import JobFolders
 from p2p.worker.phases import Phase
-from tests.unit.p2p.worker.agent.test_job_snapshots import Node
+from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
 
 COMPLETED = AttemptReport("a", 1, "exited", reason="exit", exit_code=0, started_ms=5)
 

@@ -25,11 +25,11 @@ from p2p.worker.folder_scan import Stamp
 from p2p.worker.hooks import Denied
 from p2p.worker.job_folders import JobFolders
 from p2p.worker.overlays import Mount
-from p2p.worker.snapshots.capture import Capture
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents, Restore
 from p2p.worker.snapshots.restoring import same_path, snapshot_restore
-from p2p.worker.snapshots.staging import Plan
+from p2p.worker.snapshots.storing.capture import Capture
+from p2p.worker.snapshots.storing.staging import Plan
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.behalf.host import TOKEN
 

@@ -12,12 +12,12 @@ from p2p.filestore.store import Store
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.activity import Activity
-from p2p.worker.snapshots.capture import Capture
 from p2p.worker.snapshots.doubts.evidence import End
 from p2p.worker.snapshots.new_work import NewWork
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Restore, contents_of
 from p2p.worker.snapshots.resume_check.first_access import FirstAccess
+from p2p.worker.snapshots.storing.capture import Capture
 from p2p.worker.snapshots.watcher import Watcher
 
 START = 4e9  # later than any real timestamp, so the times that `Attempt` gives its files count

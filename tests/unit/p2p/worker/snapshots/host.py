@@ -18,7 +18,7 @@ from p2p.filestore.keeper import Keeper
 from p2p.filestore.loans import LARGE_BYTES, can_lend
 from p2p.filestore.store import Store
 from p2p.transfer.parts import Parts
-from p2p.worker.snapshots.own_copies import OwnCopies
+from p2p.worker.snapshots.storing.own_copies import OwnCopies
 from tests.unit.p2p.worker.snapshots.attempt import Attempt
 
 SAVE = LARGE_BYTES + 1_000_000

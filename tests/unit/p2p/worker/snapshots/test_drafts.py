@@ -11,8 +11,8 @@ import pytest
 
 from coordination.queue.tables.snapshots import STOPPED
 from p2p.system.syscalls import birth_time_ns
-from p2p.worker.snapshots import staging
 from p2p.worker.snapshots.manifest import Manifest
+from p2p.worker.snapshots.storing import staging
 from p2p.worker.snapshots.timing import DEADLINE_SECONDS
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick, read
 from tests.unit.p2p.worker.snapshots.test_watcher import zipped

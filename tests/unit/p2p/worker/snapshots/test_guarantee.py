@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from coordination.queue.tables.snapshots import STOPPED
-from p2p.worker.snapshots import staging
+from p2p.worker.snapshots.storing import staging
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 
 pytestmark = pytest.mark.system

@@ -9,8 +9,8 @@ import pytest
 
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.worker.folder_scan import Stamp
-from p2p.worker.snapshots import staging
 from p2p.worker.snapshots.restore import Contents
+from p2p.worker.snapshots.storing import staging
 from p2p.worker.snapshots.writers import shows_first_mapped_write
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick, read
 from tests.unit.p2p.worker.snapshots.test_watcher import during_the_next_copy

@@ -16,11 +16,11 @@ import pytest
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
 from p2p.transfer.tree import Entry
 from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.snapshots import staging
 from p2p.worker.snapshots.doubts.rhythm import Change, Rhythm
-from p2p.worker.snapshots.files import Changed
 from p2p.worker.snapshots.formats import is_whole
 from p2p.worker.snapshots.restore import ASIDE, Contents
+from p2p.worker.snapshots.storing import staging
+from p2p.worker.snapshots.storing.files import Changed
 from p2p.worker.snapshots.timing import DEADLINE_SECONDS
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick, read
 

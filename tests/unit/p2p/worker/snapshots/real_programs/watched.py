@@ -19,11 +19,11 @@ from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots import timing
 from p2p.worker.snapshots.activity import Activity
-from p2p.worker.snapshots.capture import Capture
 from p2p.worker.snapshots.doubts.evidence import End
 from p2p.worker.snapshots.new_work import NewWork
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents, Restore, contents_of
+from p2p.worker.snapshots.storing.capture import Capture
 from p2p.worker.snapshots.watcher import LOGS_SECONDS, Watcher
 from p2p.worker.snapshots.writers import JobWriters
 from tests.support.nodes import wait_until

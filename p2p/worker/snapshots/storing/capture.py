@@ -24,13 +24,13 @@ from p2p.transfer.sending.scan import THREADS, scan
 from p2p.transfer.tree import BadTree, Entry, Tree
 from p2p.worker import job_folders
 from p2p.worker.folder_scan import Stamp, open_quietly
-from p2p.worker.snapshots import lending
-from p2p.worker.snapshots.files import Changed, Files
 from p2p.worker.snapshots.growth import Mark
 from p2p.worker.snapshots.places import Listing, Places, user_path
 from p2p.worker.snapshots.project_manifest import describe
-from p2p.worker.snapshots.saves import Saves
-from p2p.worker.snapshots.staging import Plan, Staging, is_as_listed
+from p2p.worker.snapshots.storing import lending
+from p2p.worker.snapshots.storing.files import Changed, Files
+from p2p.worker.snapshots.storing.saves import Saves
+from p2p.worker.snapshots.storing.staging import Plan, Staging, is_as_listed
 
 STAGING = "staging"  # in the store's folder
 DISTRUSTED = -1  # in place of a ctime, so that no listing matches the stamp

@@ -30,7 +30,7 @@ from p2p.worker.snapshots.restoring import same_path, stored_paths
 from p2p.worker.snapshots.writers import JobWriters
 from p2p.worker.start_specs import StartSpecs
 from tests.support.warning_texts import text_of
-from tests.unit.p2p.worker.agent.test_job_snapshots import Node
+from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
 
 pytestmark = pytest.mark.system
 

@@ -15,8 +15,8 @@ from p2p.worker.snapshots import project_manifest
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring import same_path
 from tests.support.warning_texts import text_of
-from tests.unit.p2p.worker.agent.test_same_path import hosts  # noqa: F401
 from tests.unit.p2p.worker.behalf.conftest import confining  # noqa: F401
+from tests.unit.p2p.worker.snapshots.test_same_path import hosts  # noqa: F401
 
 pytestmark = pytest.mark.system
 

@@ -13,7 +13,7 @@ from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.worker.snapshots import project_manifest
 from p2p.worker.snapshots.restore import read_object
-from tests.unit.p2p.worker.agent.test_job_snapshots import node  # noqa: F401 - a fixture
+from tests.unit.p2p.worker.snapshots.test_job_snapshots import node  # noqa: F401 - a fixture
 
 UPLOADED = ("src/train.py", "src/old", "data/kept", "data/gone")
 TIMES = dict.fromkeys((b"src", b"data", *map(str.encode, UPLOADED)), 10**18 + 1)

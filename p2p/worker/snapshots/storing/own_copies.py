@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from p2p.filestore.job_room import JobRoom
 from p2p.worker.local_job import LocalJob
-from p2p.worker.snapshots.capture import Capture
-from p2p.worker.snapshots.saves import ALIKE
+from p2p.worker.snapshots.storing.capture import Capture
+from p2p.worker.snapshots.storing.saves import ALIKE
 
 log = logging.getLogger(__name__)
 

@@ -17,8 +17,8 @@ from p2p.worker.snapshots import snapshot_copies
 from p2p.worker.snapshots.restoring import snapshot_restore
 from p2p.worker.snapshots.restoring.member_trees import LEAST_BYTES
 from tests.support.warning_texts import text_of
-from tests.unit.p2p.worker.agent.test_job_snapshots import Node
 from tests.unit.p2p.worker.snapshots.attempt import read
+from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
 
 SHARDS = [os.urandom(LEAST_BYTES), os.urandom(LEAST_BYTES)]
 

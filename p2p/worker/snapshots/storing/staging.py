@@ -22,10 +22,10 @@ from p2p.transfer.durable import write_behind
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import Entry
 from p2p.worker.folder_scan import Stamp, open_quietly
-from p2p.worker.snapshots.files import Changed, Files
 from p2p.worker.snapshots.growth import Mark
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Places, user_path
+from p2p.worker.snapshots.storing.files import Changed, Files
 
 PINNED = 100  # this many of the newest files are opened first, so the job can replace them during the copy
 
