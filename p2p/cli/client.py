@@ -30,6 +30,7 @@ PATIENCE_SECONDS = 30.0  # how long a write with an idempotency key is resent
 TRANSFER_SECONDS = 60.0  # extra time for a response that arrives slowly, unless the user gave a deadline
 SLACK_SECONDS = 2.0  # for the response to arrive after the node's deadline
 PAUSE_SECONDS = 0.5
+STATE_RESENDS = 3
 
 _LISTINGS = {
     "/jobs": "jobs",
@@ -104,6 +105,7 @@ class Client:
         except InvalidInput as error:
             raise Usage(f"--{error}" if error.field == "url" else str(error)) from None
         self._busy, self._say, self.quiet = busy, say, quiet
+        self._resends = STATE_RESENDS if seconds is None else 0
         self.streams_output = False  # a spinner would be drawn into the job's lines
         self._reads_copy = False  # there was no leader, so reads use the node's copy of the queue
         self.has_written = False  # a write was attempted
@@ -159,6 +161,18 @@ class Client:
         for warning in response.get("warnings", ()) if path == "/jobs" else ():
             self._warn_once(plain(f"p2pctl: {warning}"))
         return response
+
+    def post_state(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
+        """Send a write that only sets a state, such as a cordon. Unless the user gave a deadline, it is resent while
+        its outcome is unknown, as when the leader stalls or changes."""
+        try:
+            return self.post(path, body)
+        except Unknown:
+            for _ in range(self._resends):
+                time.sleep(PAUSE_SECONDS)
+                with suppress(Unknown, Unreachable, Failed):  # none of them shows that the first try had no effect
+                    return self.post(path, body)
+            raise
 
     def delete(self, path: str) -> dict[str, Any]:
         return self._request("DELETE", path, {})
@@ -262,6 +276,8 @@ def _where_to_look(path: str) -> str:
     """The commands that show whether a write took effect."""
     if path.startswith(("/admin/", "/peer/")):
         return "p2pctl cluster voters list, p2pctl cluster leader"
+    if path.startswith("/definition"):
+        return "p2pctl jobs apply --show"
     if path.startswith("/users"):
         return "p2pctl cluster users"
     return f"p2pctl {path.split('/')[1]}" if path.startswith(("/nodes", "/files")) else "p2pctl jobs, p2pctl jobs stats"

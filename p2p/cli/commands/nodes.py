@@ -74,7 +74,7 @@ def drain(
     if gone:
         _remove_dead_voter(client, node)
     try:
-        response = client.post(f"/nodes/{quote(node, safe='')}/drain", body)
+        response = client.post_state(f"/nodes/{quote(node, safe='')}/drain", body)
     except Failed as error:
         if error.field == "remove":
             raise Failed("the leader runs an older release without --remove", "finish the upgrade first") from None
@@ -208,5 +208,5 @@ def uncordon(call: Call, node: Node, reason: Reason = "operator") -> Answer:
 
 
 def _mark(call: Call, node: str, verb: str, reason: str) -> Answer:
-    response = call.client().post(f"/nodes/{quote(node, safe='')}/{verb}", {"reason": reason})
+    response = call.client().post_state(f"/nodes/{quote(node, safe='')}/{verb}", {"reason": reason})
     return Answer(response, [show_queue.marked(response)])

@@ -207,6 +207,17 @@ def test_unknown_outcome_is_exit_code_4() -> None:
         assert len(asked) == 1, "a request without an idempotency key is not resent"
 
 
+@pytest.mark.parametrize("verb", ["uncordon", "drain"])
+def test_mark_of_a_node_is_resent_while_its_outcome_is_unknown(verb: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client, "PAUSE_SECONDS", 0)
+    lost = http_answer(b'{"status": 504, "detail": "the leader gave no answer"}', "504 Gateway Timeout")
+    no_leader = http_answer(b'{"status": 503, "detail": "nothing was done"}', "503 Service Unavailable")
+    with answering(lost, no_leader, http_answer(b'{"node": "n"}')) as (url, _):
+        assert p2pctl("nodes", verb, "n", P2P_URL=url).code == DONE
+    with answering(lost, no_leader) as (url, _):
+        p2pctl("nodes", verb, "n", P2P_URL=url).refused(UNKNOWN, "check before you repeat it")
+
+
 def test_followed_events_resume_after_the_node_is_killed(start_node: Callable[..., NodeProcess]) -> None:
     node = start_node("--no-populate")
     job = p2pctl("submit", "--cpus", "0.1", "--", "sleep", "60", via=node).id
