@@ -56,6 +56,7 @@ nav:
       - How fleet uses ssh: concepts/ssh.md
   - Operating:
       - Install over ssh: operating/fleet.md
+      - Keep a fleet busy: operating/self-play.md
       - Join without ssh: operating/join.md
       - Run on Kubernetes: operating/kubernetes.md
       - Upgrade: operating/upgrade.md

@@ -47,7 +47,7 @@ def move_default_port(here: Path) -> None:
 def test_readme_commands_work(tmp_path: Path) -> None:
     """The tests are limited to one small file, because the whole suite would include this test."""
     with Page("README.md") as page, checkout(tmp_path) as here:
-        first, fleet = page.take("bash")
+        first, fleet, _by_hand = page.take("bash")
         assert "p2pctl fleet up" in fleet  # tests/lab/test_fleet_page.py runs it
         move_default_port(here)
         script = first.replace("scripts/test ", "scripts/test -n 0 tests/unit/p2p/raft/test_quorum.py ")
@@ -55,6 +55,17 @@ def test_readme_commands_work(tmp_path: Path) -> None:
     assert float(re.findall(r"accuracy ([\d.]+)", output)[-1]) > 0.95
     assert " passed" in output and "has stopped" in output
     assert (here / "examples/spirals/out/model.npz").exists()
+
+
+def test_readme_starts_a_node_with_nohup_and_asks_it_with_curl(tmp_path: Path) -> None:
+    """Its only peer is the node itself. The lab starts three in this way."""
+    script = re.sub(
+        r"--peers \S+", "--port 9101 --peers 127.0.0.1:9101 --no-populate", Page("README.md").take("bash")[2]
+    )
+    script = script.replace("8770", "9101").replace("config/token", "token").replace(" &\n", " > p2p.log 2>&1 &\n")
+    with checkout(tmp_path) as here:
+        output = run(f"(umask 077; echo {'s3cret' * 8} > token)\n{on_free_ports(script)}", here)
+    assert '"node_id"' in output
 
 
 def test_first_job_of_the_installation_page_brings_its_file_back(tmp_path: Path) -> None:
