@@ -1,6 +1,8 @@
 # The cluster's job kinds, and the jobs that the populator submits automatically.
+# After an edit, run `p2pctl jobs apply config/jobs.yaml`; docs/operating/self-play.md has the details.
 # A job that names a kind inherits its command and defaults, and can override them. `{name}` in a command is replaced by
-# the job's param. RINGRIFT_<KIND>_TIMEOUT (7200 or 2h) in the node's environment overrides a kind's timeout.
+# the job's param. RINGRIFT_<KIND>_TIMEOUT (7200 or 2h) in the node's environment overrides a kind's timeout,
+# unless the file was applied.
 # A kind may also have `no_retry_exit_codes: [2, 64-78]` and `preemptible: false`. Recurring jobs have their own
 # section, which docs/guides/schedules.md describes:
 #
@@ -8,7 +10,7 @@
 #     nightly-evaluation: {cron: "30 3 * * *", timezone: Europe/Berlin, job: {kind: evaluation}}
 #
 # A training loop repeats the same jobs, and each iteration starts from the state of the previous one. Uncomment this one
-# to train a connect-four player until either `until` value is reached (examples/README.md):
+# to train a connect-four player until either `until` value is reached:
 #
 # loops:
 #   connect-four:

@@ -68,7 +68,12 @@ class InvalidField(ValueError):
 def read(path: Path, model: type[Model]) -> tuple[Model, Document]:
     """Reads a YAML file into the model, and returns it with the document, which knows the lines. Raises OSError and
     Unreadable."""
-    document = documents.parse(documents.read(path))
+    return parse(documents.read(path), model)
+
+
+def parse(text: str, model: type[Model]) -> tuple[Model, Document]:
+    """Like `read`, for the text of a file. Raises Unreadable."""
+    document = documents.parse(text)
     try:
         return fit(model, document.value), document
     except InvalidField as error:

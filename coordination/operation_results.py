@@ -178,6 +178,7 @@ class DaemonDone(DaemonRecord):
     """A background loop after it was started, stopped or restarted."""
 
     daemon: str
+    warnings: Annotated[list[str], says("for the populator: why its jobs.yaml has not taken effect")]
 
 
 class AlertRaised(TypedDict):

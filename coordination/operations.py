@@ -19,7 +19,7 @@ from coordination.access.callers import CALLER
 from coordination.alert_catalogue import FAILURE_RATE
 from coordination.alerts import AlertBook
 from coordination.causes import RETRY, in_words, not_counted
-from coordination.daemon_manager import DaemonRecord, Supervisor
+from coordination.daemon_manager import Daemon, DaemonRecord, Supervisor
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
 from coordination.health import QueueFigures, judge, with_dead_nodes
@@ -48,6 +48,7 @@ from coordination.jobs.records import (
 from coordination.jobs.schedules import ScheduleRecord
 from coordination.jobs.states import JobState
 from coordination.leader.auto_submit.schedules import Scheduler
+from coordination.leader.definitions.applying import Applier
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.reports import missing_of_job, single_log_copies
 from coordination.leader.leases import Lease, Verdict
@@ -131,6 +132,7 @@ class Operations:
         self._limits, self._join_at = limits, join_at or ""
         self._node_status = node_status
         self._scheduler = scheduler
+        self.applier = Applier(dispatcher, scheduler, populator.warnings_about)
         self._queue_stats, self._leader_events = queue_stats, leader_events
         self._depth = Depth()
         self.stalls = Stalls(dispatcher, gpu_idle_seconds=gpu_idle_seconds)
@@ -419,7 +421,7 @@ class Operations:
                 raise InvalidInput(name, f"there is no such filter; known filters: {', '.join(columns)}, array, q")
         wanted = {columns[name]: check_text(name, value) for name, value in filters.items()}
         if "kind" in wanted:
-            wanted["kind"] = self._dispatcher.kinds.canonical(wanted["kind"])
+            wanted["kind"] = await self._dispatcher.definitions.kind_of_jobs(wanted["kind"])
         most = int(check_number("limit", limit, least=1, most=MAX_PAGE))
         return await self.jobs(
             filters=wanted, limit=most, before=int(cursor) if cursor is not None else None, array=array, text=q
@@ -579,7 +581,9 @@ class Operations:
         user, or by having the same error as `error`."""
         hours = check_number("max_age_hours", max_age_hours, most=1e6)
         retried = await self._dispatcher.operator.retry_failed(
-            kind=self._dispatcher.kinds.canonical(check_text("kind", kind)) if kind is not None else None,
+            kind=await self._dispatcher.definitions.kind_of_jobs(check_text("kind", kind))
+            if kind is not None
+            else None,
             group=check_text("group", group) if group is not None else None,
             array=check_text("array", array) if array is not None else None,
             error=check_text("error", error) if error is not None else None,
@@ -671,12 +675,9 @@ class Operations:
 
     async def populator(self) -> PopulatorHealth:
         daemon = self._supervisor.daemons.get(DaemonType.QUEUE_POPULATOR)
-        state = daemon.state if daemon is not None else DaemonState.STOPPED
-        health = await self._populator.health(state)
-        if health["details"]["enabled"] and state is not DaemonState.RUNNING:
-            why = f" after: {daemon.last_error}" if daemon is not None and daemon.last_error else ""
-            health["is_healthy"] = False
-            health["message"] = f"its daemon is not running ({state}){why}; restart {DaemonType.QUEUE_POPULATOR}"
+        state, error = (daemon.state, daemon.last_error) if daemon is not None else (DaemonState.STOPPED, None)
+        health = await self._populator.health(state, error)
+        health["details"]["problems"] += self._scheduler.problems
         return health
 
     async def populate(self, force: Any = False) -> results.Added:
@@ -687,8 +688,7 @@ class Operations:
 
     async def daemon_restart(self, type: str) -> results.DaemonDone:
         daemon = self._supervisor.get(type)
-        await self._supervisor.on_loop(lambda: self._supervisor.restart(daemon))
-        return {"daemon": str(daemon.type), **daemon.as_json()}
+        return await self._start_daemon(daemon, lambda: self._supervisor.restart(daemon))
 
     async def daemon_start(self, type: str) -> results.DaemonDone:
         daemon = self._supervisor.get(type)
@@ -696,13 +696,23 @@ class Operations:
         async def start() -> None:
             self._supervisor.start(daemon)
 
-        await self._supervisor.on_loop(start)
-        return {"daemon": str(daemon.type), **daemon.as_json()}
+        return await self._start_daemon(daemon, start)
+
+    async def _start_daemon(self, daemon: Daemon, start: Callable[[], Awaitable[None]]) -> results.DaemonDone:
+        warnings: list[str] = []
+
+        async def prepare_and_start() -> None:
+            if daemon.type is DaemonType.QUEUE_POPULATOR:
+                warnings.extend(await self.applier.read_file_again())
+            await start()
+
+        await self._supervisor.on_loop(prepare_and_start)
+        return {"daemon": str(daemon.type), **daemon.as_json(), "warnings": warnings}
 
     async def daemon_stop(self, type: str) -> results.DaemonDone:
         daemon = self._supervisor.get(type)
         await self._supervisor.on_loop(lambda: self._supervisor.stop(daemon))
-        return {"daemon": str(daemon.type), **daemon.as_json()}
+        return {"daemon": str(daemon.type), **daemon.as_json(), "warnings": []}
 
     async def raise_alert(self, name: Any, message: Any = "", severity: Any = "warning") -> results.AlertRaised:
         name = check_text("name", name, most=100)

@@ -24,7 +24,7 @@ class says:
 
 
 At = Annotated[float, says("unix seconds")]
-FilesRole = Literal["outputs", "snapshot", "logs", "inputs", "name", "schedule"]
+FilesRole = Literal["outputs", "snapshot", "logs", "inputs", "name", "schedule", "definition"]
 AbsenceState = Literal["lost", "away", "unknown"]
 Consistency = Literal["linearizable", "stale"]
 

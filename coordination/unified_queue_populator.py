@@ -1,4 +1,4 @@
-"""Keeps the queue stocked and training loops running, as configured in ``config/jobs.yaml``.
+"""Keeps the queue stocked and training loops running, as configured in the jobs.yaml that is in force.
 
 `coordination.leader.auto_submit.population` decides which jobs are missing, and this module submits them.
 `coordination.leader.auto_submit.training_loops` runs the loops. `Populator` runs inside a node, and
@@ -11,21 +11,28 @@ import asyncio
 import secrets
 import threading
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from http import HTTPStatus
 from typing import Annotated, Any
 
 from typing_extensions import TypedDict
 
 from coordination import live
 from coordination.answers import Answer, Count
-from coordination.daemon_types import DaemonState
-from coordination.leader.auto_submit.population import KindCounts, PopulatorTarget, targets, wanted
+from coordination.daemon_types import DaemonState, DaemonType
+from coordination.errors import InvalidInput, Refused
+from coordination.jobs.kinds import Kind, Kinds
+from coordination.jobs.training_loops import name_of
+from coordination.leader.auto_submit.population import KindCounts, PopulatorTarget, Wanted, targets, wanted
 from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
 from coordination.leader.dispatcher import Dispatcher
 from coordination.reads.reader import QueueReader
 from coordination.responses import At, says
 
 WAIT_SECONDS = 0.01
+EXAMPLE = ["python", "-m", "examples.selfplay"]
+NO_OPEN_SPIEL = "it runs the example, which needs OpenSpiel; run `scripts/setup examples`, and restart the node"
+SWITCHED_OFF = "the leader was started with --no-populate, or with populator.enabled: false"
 
 
 class PopulatorDetails(TypedDict):
@@ -33,6 +40,8 @@ class PopulatorDetails(TypedDict):
     items_added_hour: int
     enabled: bool
     kinds: Annotated[dict[str, str], says("why jobs were or were not added, by kind")]
+    problems: Annotated[list[str], says("what needs an operator, such as a kind whose jobs cannot be submitted")]
+    definition: Annotated[str, says("which jobs.yaml is in force")]
     targets: Annotated[dict[str, PopulatorTarget], says("by kind, for the kinds that the populator fills")]
     last_error: str | None
     daemon: DaemonState
@@ -53,12 +62,13 @@ class Populator:
         *,
         enabled: bool = True,
         totals: Mapping[str, int] | None = None,
-        stocks_kinds: bool = True,
+        can_run_example: bool = True,
     ) -> None:
-        """`stocks_kinds` is false where the kinds cannot run. Loops and manual calls of `populate` still work."""
+        """Unless it `can_run_example`, the example's kinds are populated only by hand."""
         self._dispatcher = dispatcher
         self.loops = TrainingLoopRunner(dispatcher)
-        self.enabled, self._stocks_kinds = enabled, stocks_kinds
+        self._is_switched_on = enabled
+        self._can_run_example = can_run_example
         self._totals = dict(totals or {})
         self._added_at: dict[str, int] = {}  # kind -> monotonic ms
         self._filling = threading.Lock()  # not an asyncio lock, because operators' calls run on their own event loops
@@ -66,48 +76,98 @@ class Populator:
         self.last_error: str | None = None
         self._added: list[tuple[int, int]] = []  # (unix ms, jobs), of the last hour
         self._why: dict[str, str] = {}
+        self._stalled: set[str] = set()  # the kinds whose `_why` needs an operator
+        self._failed_earlier: dict[str, int] | None = {}  # under earlier definitions, by kind; None: not counted yet
+        dispatcher.definitions.on_change.append(self._forget_failures)
 
     @property
     def leads(self) -> bool:
         """Only the leader fills the queue."""
         return self._dispatcher.leads
 
+    @property
+    def enabled(self) -> bool:
+        """Also false if all that it could submit lacks a package, as in a checkout without the example's."""
+        kinds = self._dispatcher.kinds
+        missing = [self._missing_package(kind) for kind in kinds.by_name.values() if kind.populate]
+        return self._is_switched_on and not (missing and all(missing) and not kinds.loops)
+
+    def _missing_package(self, kind: Kind) -> str:
+        return NO_OPEN_SPIEL if _is_example(kind) and not self._can_run_example else ""
+
+    def when_ready(self, callback: Callable[[], None]) -> None:
+        """Calls `callback` when there may be jobs to add before the next interval."""
+        self.loops.on_ready = callback
+        self._dispatcher.definitions.on_change.append(callback)
+
+    def _forget_failures(self) -> None:
+        """A new definition may be the fix for a paused kind, which must not wait for an hour."""
+        if self.leads:
+            self._failed_earlier = None
+
     async def populate_by_itself(self) -> int:
-        """The periodic form of `populate`, which respects `stocks_kinds`."""
-        return await self._one_by_one(force=False, kinds=self._stocks_kinds)
+        """The periodic form of `populate`. `health` reports the kinds that it cannot submit."""
+        return await self._one_by_one(force=False, by_hand=False)
 
     async def populate(self, *, force: bool = False) -> int:
         """Submits the missing jobs and returns their number. Errors of the submission propagate."""
-        return await self._one_by_one(force=force, kinds=True)
+        return await self._one_by_one(force=force, by_hand=True)
 
-    async def _one_by_one(self, *, force: bool, kinds: bool) -> int:
+    async def _one_by_one(self, *, force: bool, by_hand: bool) -> int:
         """Serializes calls, because two concurrent ones would fill the queue twice."""
         while not self._filling.acquire(blocking=False):  # noqa: ASYNC110 - the holder may be on another loop
             await asyncio.sleep(WAIT_SECONDS)
         try:
-            return await self._populate(force, kinds)
+            return await self._populate(force=force, by_hand=by_hand)
         finally:
             self._filling.release()
 
-    async def _populate(self, force: bool, kinds: bool) -> int:
+    async def _populate(self, *, force: bool, by_hand: bool) -> int:
         added = await self.loops.turn(force=force)
-        counts = await self._counts() if kinds else {}
-        for want in wanted(self._dispatcher.kinds, counts, force=force, totals=self._totals) if kinds else ():
-            self._why[want.kind] = want.why
-            if not want.jobs:
+        counts = await self._counts()
+        kinds = self._dispatcher.kinds
+        errors = []
+        for want in wanted(kinds, counts, force=force, totals=self._totals):
+            if kinds is not self._dispatcher.kinds:
+                break  # the next turn follows immediately
+            if not by_hand and self._missing_package(kinds.by_name[want.kind]):
                 continue
-            key = f"populator-{secrets.token_hex(12)}"
-            answer = await self._dispatcher.submitter.submit(
-                want.jobs, batch=True, key=key, digest="", user="populator"
-            )
-            added += sum(answer["created"])
-            self._added_at[want.kind] = self._dispatcher.mono_ms()
+            try:
+                added += await self._submit(want)
+            except (InvalidInput, Refused) as error:  # the other kinds continue
+                if error.status >= HTTPStatus.TOO_MANY_REQUESTS:
+                    raise  # the queue takes no job of any kind
+                self._note(want.kind, f"cannot be submitted: {error.detail}", is_stalled=True)
+                error.detail += f" (kind {want.kind})"
+                errors.append(error)
+            else:
+                self._note(want.kind, want.why, is_stalled=want.is_paused)
+        self._count_added(added)
+        if errors and by_hand:
+            raise errors[0]
+        return added
+
+    async def _submit(self, want: Wanted) -> int:
+        if not want.jobs:
+            return 0
+        key = f"populator-{secrets.token_hex(12)}"
+        answer = await self._dispatcher.submitter.submit(want.jobs, batch=True, key=key, digest="", user="populator")
+        self._added_at[want.kind] = self._dispatcher.mono_ms()
+        return sum(answer["created"])
+
+    def _note(self, kind: str, why: str, *, is_stalled: bool) -> None:
+        self._why[kind] = why
+        if is_stalled:
+            self._stalled.add(kind)
+        else:
+            self._stalled.discard(kind)
+
+    def _count_added(self, added: int) -> None:
         now = self._dispatcher.now_ms()
         self.last_populate_ms = now
         self._added = [(at, n) for at, n in self._added if at > now - 3_600_000]
         if added:
             self._added.append((now, added))
-        return added
 
     async def _counts(self) -> dict[str, KindCounts]:
         minute = self._dispatcher.now_ms() // 60_000 - 59
@@ -124,41 +184,97 @@ class Populator:
         for _minute, kind, what, n in ends:
             hour[(kind, what)] += n
         now = self._dispatcher.mono_ms()
+        failed_ever = {kind: n for (kind, what), n in totals.items() if what == "failed"}
+        if self._failed_earlier is None:
+            self._failed_earlier = failed_ever
+        failed_since = {kind: n - self._failed_earlier.get(kind, 0) for kind, n in failed_ever.items()}
         return {
             kind: KindCounts(
                 unfinished=unfinished[kind],
                 submitted_ever=totals.get((kind, "submitted"), 0),
                 completed_hour=hour[(kind, "completed")],
-                failed_hour=hour[(kind, "failed")],
+                failed_hour=min(hour[(kind, "failed")], failed_since.get(kind, 0)),
                 since_added=(now - self._added_at[kind]) / 1000 if kind in self._added_at else float("inf"),
             )
             for kind in self._dispatcher.kinds.by_name
         }
 
-    async def health(self, daemon: DaemonState) -> PopulatorHealth:
+    async def health(self, daemon: DaemonState, daemon_error: str | None = None) -> PopulatorHealth:
         last = self.last_populate_ms
         hour = self._dispatcher.now_ms() - 3_600_000
-        healthy = self.enabled and self.last_error is None and last is not None and not self.loops.paused
-        message = "populating" if self.enabled else "switched off; populate by hand with force"
-        if self.last_error:
-            message = f"the last attempt failed: {self.last_error}"
-        elif self.enabled and last is None:
-            message = "has not populated yet"
-        elif self.enabled and self.loops.paused:
-            message = "; ".join(self.loops.paused)
+        halt = self._halt(daemon, daemon_error)
+        problems = self._problems()
         return {
-            "is_healthy": healthy,
-            "message": message,
+            "is_healthy": not halt and not problems,
+            "message": halt or "; ".join(problems) or "populating",
             "details": {
                 "last_populate_time": last / 1000 if last is not None else None,
                 "items_added_hour": sum(n for at, n in self._added if at > hour),
                 "enabled": self.enabled,
-                "kinds": {**self._why, **self.loops.why},
+                "kinds": self._reasons(halt if self._is_switched_on else SWITCHED_OFF),
+                "problems": problems,
+                "definition": self._dispatcher.definitions.origin,
                 "targets": targets(self._dispatcher.kinds, await self._counts(), totals=self._totals),
                 "last_error": self.last_error,
                 "daemon": daemon,
             },
         }
+
+    def _halt(self, daemon: DaemonState, daemon_error: str | None) -> str:
+        """Why it adds no job of any kind, or ""."""
+        if not self._is_switched_on:
+            return "switched off; populate by hand with force"
+        if not self.enabled:
+            return "idle, because its only kinds are the example's, and OpenSpiel is not installed"
+        if daemon is not DaemonState.RUNNING:
+            after = f" after: {daemon_error}" if daemon_error else ""
+            return f"its daemon is not running ({daemon}){after}; restart {DaemonType.QUEUE_POPULATOR}"
+        if self.last_error:
+            return f"the last attempt failed: {self.last_error}"
+        return "has not populated yet" if self.last_populate_ms is None else ""
+
+    def _reasons(self, halt: str) -> dict[str, str]:
+        """For every loop, and every kind that has a command or is populated."""
+        kinds = self._dispatcher.kinds
+        unknown = "has not been considered yet"
+        reasons = {}
+        for name, kind in kinds.by_name.items():
+            if kind.populate is not None:
+                reasons[name] = self._missing_package(kind) or halt or self._why.get(name, unknown)
+            elif kind.command is not None:
+                reasons[name] = "has no `populate`, so only loops, schedules and users submit it"
+        for group in map(name_of, kinds.loops):
+            reasons[group] = "; ".join(filter(None, (self.loops.why.get(group), halt))) or unknown
+        return reasons
+
+    def _problems(self) -> list[str]:
+        if unreadable := self._dispatcher.definitions.unreadable:
+            return [f"the leader cannot read the applied definition: {unreadable}"]
+        kinds = self._dispatcher.kinds
+        populated = {name: kind for name, kind in kinds.by_name.items() if kind.populate}
+        if not self.enabled:
+            has_own_work = kinds.loops or not all(map(_is_example, populated.values()))
+            return [f"no kind is populated and no loop runs: {SWITCHED_OFF}"] if has_own_work else []
+        stalled = [f"kind {name}: {self._why[name]}" for name in sorted(self._stalled & populated.keys())]
+        failed = [f"the last attempt failed: {self.last_error}"] if self.last_error else []
+        return [*failed, *self.loops.paused, *stalled]
+
+    def warnings_about(self, kinds: Kinds) -> list[str]:
+        """What would keep it from doing as a new definition says."""
+        populated = {name: kind for name, kind in kinds.by_name.items() if kind.populate}
+        if not self._is_switched_on:
+            return [f"no kind is populated and no loop runs: {SWITCHED_OFF}"] if populated or kinds.loops else []
+        warnings = list(self.loops.paused) if kinds.loops else []
+        for name, kind in populated.items():
+            if reason := self._missing_package(kind):
+                warnings.append(f"kinds.{name} is not populated: {reason}")
+            if name in self._totals:
+                warnings.append(f"the leader's populator.totals limits kinds.{name} to {self._totals[name]} jobs")
+        return warnings
+
+
+def _is_example(kind: Kind) -> bool:
+    return kind.working_dir is None and (kind.command or [])[: len(EXAMPLE)] == EXAMPLE
 
 
 class QueuePopulator:
@@ -166,7 +282,7 @@ class QueuePopulator:
 
     def health_check(self) -> Answer:
         """The populator's health, as `is_healthy`, `message` and `details`. The details are ``daemon``, ``kinds``,
-        ``last_populate_time`` and ``items_added_hour``.
+        ``problems``, ``definition``, ``last_populate_time`` and ``items_added_hour``.
         """
         return live.backend().call("populator")
 

@@ -9,17 +9,18 @@ from __future__ import annotations
 import difflib
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from copy import copy
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
 from pydantic import Field, create_model
 
-from config import typed, units
+from config import documents, typed, units
 from config.documents import Unreadable
 from coordination.errors import InvalidInput
-from coordination.jobs import fields
-from coordination.jobs.field_types import Argument, Number, Scalar, ShortWord, StrictModel, Whole
+from coordination.jobs import fields, kind_programs
+from coordination.jobs.field_types import Argument, Number, Scalar, ShortWord, StrictModel, Text, Whole
 from coordination.jobs.grids import param_text
 from coordination.jobs.job import JobSpec
 from coordination.jobs.limits import MAX_SCHEDULES
@@ -28,9 +29,12 @@ from coordination.jobs.training_loops import LoopName, TrainingLoop
 from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.indexes import PLACEHOLDER
 
+FILE_NAME = "jobs.yaml"
+MAX_APPLIED_BYTES = 256 << 10  # an applied file is one entry of the journal
 MAX_TIMEOUT_SECONDS = 3650 * 86_400  # ten years: effectively unlimited, yet fits a database in ms
 RETRY_FIELDS = ("max_attempts", "retry_backoff_seconds")  # progress overrides their defaults, but no given value
 _PLACEHOLDER = re.compile(r"\{([A-Za-z_][A-Za-z0-9_]*)\}")
+_STEP = re.compile(r"\[([0-9]+)\]|([^.\[\]]+)")  # of a field such as jobs[1].kind
 
 
 class Populate(StrictModel):
@@ -49,7 +53,7 @@ _defaults: dict[str, Any] = {
     name: (fields.type_if_set(name), Field(default, description=JobSpec.model_fields[name].description))
     for name, default in fields.KIND_DEFAULTS.items()
 }
-_JobDefaults: Any = create_model("JobDefaults", __base__=StrictModel, **_defaults)
+_JobDefaults: Any = create_model("JobDefaults", __base__=StrictModel, **_defaults, **kind_programs.declarations())
 
 
 class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at run time
@@ -58,6 +62,9 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
     description: str = Field("", description="description of the kind, for display only")
     aliases: list[ShortWord] = Field(default_factory=list, description="alternative names of the kind")
     command: list[Argument] | None = Field(None, description="program and arguments; `{name}` is replaced by a param")
+    working_dir: Annotated[Text, Field(min_length=1, max_length=4096)] | None = Field(
+        None, description="folder with the program, relative to this file; applying the file uploads it"
+    )
     params: dict[ShortWord, Scalar] = Field(default_factory=dict, description="default values of the params")
     timeout_seconds: Annotated[Number, Field(gt=0, le=MAX_TIMEOUT_SECONDS)] | None = Field(
         None, description="time limit of one attempt; null: no limit"
@@ -70,6 +77,11 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
         None, description="fraction of total usage below which this kind has precedence within its group"
     )
     populate: Populate | None = Field(None, description="automatic submission of this kind; null: off")
+
+    @property
+    def placeholders(self) -> set[str]:
+        """The params that its command uses."""
+        return {name for part in self.command or () for name in _PLACEHOLDER.findall(part)}
 
 
 class Catalogue(StrictModel):
@@ -107,6 +119,14 @@ class Kinds:
                 self._names[alias] = name
         # Validate the overrides at start, and not when the first job is submitted.
         self._timeouts = {name: self._timeout_seconds(name) for name in self.by_name}
+        self.programs = {
+            name: program
+            for name, kind in self.by_name.items()
+            if (program := kind.model_dump(include={"working_dir", *kind_programs.FIELDS}, exclude_defaults=True))
+        }
+        self.text = ""  # of the file, as it was written
+        self.path: Path | None = None  # of the file, unless it was applied
+        self.folders: dict[str, Mapping[str, Any]] = {}  # the job fields of each uploaded `working_dir`
 
     @classmethod
     def load(cls, path: Path | None, environment: Mapping[str, str] | None = None) -> Kinds:
@@ -114,18 +134,78 @@ class Kinds:
         if path is None:
             return cls({}, environment)
         try:
-            catalogue, document = typed.read(path, Catalogue)
+            text = documents.read(path)
         except OSError as error:
             raise InvalidInput(str(path), f"cannot be read: {error.strerror}") from None
         except Unreadable as error:
             raise InvalidInput("", error.at(path)) from None
+        return cls.parse(text, path, os.environ if environment is None else environment)
+
+    @classmethod
+    def parse(cls, text: str, path: Path | None = None, environment: Mapping[str, str] | None = None) -> Kinds:
+        """Like `load`, but by default no variable overrides a timeout."""
+        name = path or FILE_NAME
         try:
-            return cls(catalogue.kinds, environment, catalogue.schedules, catalogue.loops)
+            catalogue, document = typed.parse(text, Catalogue)
+        except Unreadable as error:
+            raise InvalidInput("", error.at(name)) from None
+        try:
+            kinds = cls(catalogue.kinds, environment or {}, catalogue.schedules, catalogue.loops)
         except InvalidInput as error:
             where = error.field.split(".")
             if not document.has(where[0]):
                 raise  # the error is in an environment variable
-            raise InvalidInput(f"{path}:{document.line_of(*where)}: {error.field}", error.detail) from None
+            raise InvalidInput("", Unreadable(str(error), document.line_of(*where)).at(name)) from None
+        kinds.text = text
+        kinds.path = path
+        return kinds
+
+    def error_at(self, place: typed.Place, field: str, detail: str) -> InvalidInput:
+        """An error with the file's name and line. `field` is inside `place`, and may look like ``jobs[1].kind``."""
+        where = (*place, *(int(index) if index else key for index, key in _STEP.findall(field)))
+        located = Unreadable(f"{typed.join(*where)}: {detail}", documents.parse(self.text).line_of(*where))
+        return InvalidInput("", located.at(self.path or FILE_NAME))
+
+    @property
+    def catalogue(self) -> Catalogue:
+        return Catalogue.model_construct(kinds=self.by_name, schedules=self.schedules, loops=self.loops)
+
+    @property
+    def floors(self) -> dict[str, float]:
+        return {name: kind.floor for name, kind in self.by_name.items() if kind.floor is not None}
+
+    @property
+    def named_folders(self) -> dict[str, str]:
+        """Each `working_dir`, with the first kind that has it."""
+        found: dict[str, str] = {}
+        for name, kind in self.by_name.items():
+            if kind.working_dir is not None:
+                found.setdefault(kind.working_dir, name)
+        return found
+
+    def with_folders(self, folders: Mapping[str, Mapping[str, Any]]) -> Kinds:
+        kinds = copy(self)
+        kinds.folders = dict(folders)
+        return kinds
+
+    def with_program(self, body: Any, warn: Callable[[list[str]], None]) -> Any:
+        """An unvalidated job with the folder, environment and files of its kind. A rerun has those of its original.
+        Raises InvalidInput."""
+        if not self.programs or not isinstance(body, dict) or body.get("rerun_of") is not None:
+            return body
+        name = self._names.get(str(body.get("kind", "command")), "")
+        if (program := self.programs.get(name)) is None:
+            return body
+        withheld, own = kind_programs.withheld(body, program, kind_has_command=self.by_name[name].command is not None)
+        if lacking := sorted(withheld - body.keys()):
+            warn([f"kind: the job has its own {own}, so it does not get these of kind {name}: {', '.join(lacking)}"])
+        program = {field: value for field, value in program.items() if field not in withheld}
+        if (folder := program.get("working_dir")) is not None:
+            if folder not in self.folders:
+                remedy = f"an admin does that with p2pctl jobs apply {self.path or FILE_NAME}"
+                raise InvalidInput("kind", f"the folder {folder} of kind {name!r} has not been uploaded; {remedy}")
+            program = {**program, **self.folders[folder]}
+        return kind_programs.inherit(body, program)
 
     @property
     def names(self) -> list[str]:
@@ -173,7 +253,7 @@ class Kinds:
             return []  # the image's CMD
         if kind.command is None:
             raise InvalidInput("command", f"kind {name!r} has no command of its own, so the job must give one")
-        placeholders = {m for part in kind.command for m in _PLACEHOLDER.findall(part)}
+        placeholders = kind.placeholders
         known = placeholders | set(kind.params)
         for key in spec.params:
             if key not in known:
@@ -189,8 +269,11 @@ class Kinds:
         return [_PLACEHOLDER.sub(lambda m: param_text(values[m[1]]), part) for part in kind.command]
 
     def filled(self, words: list[str], spec: JobSpec, name: str) -> list[str]:
-        """Paths or arguments of a job, with ``{param}`` filled in from the same values as in its command."""
-        values = spec.params if spec.command is not None else {**self.by_name[name].params, **spec.params}
+        """Paths or arguments of a job, with ``{param}`` filled in from the same values as in its command. Those that
+        it has inherited always get the kind's defaults too."""
+        kind, program = self.by_name[name], self.programs.get(name, {})
+        are_of_kind = spec.command is None or words in (program.get("outputs"), program.get("resume_with"))
+        values = {**kind.params, **spec.params} if are_of_kind else spec.params
         texts = {key: param_text(value) for key, value in values.items()}
         return [_PLACEHOLDER.sub(lambda m: texts.get(m[1], m[0]), word) for word in words]
 

@@ -29,8 +29,9 @@ NumberName = Annotated[str, Field(max_length=40, pattern=r"^[A-Za-z0-9][A-Za-z0-
 
 
 class TrainingLoop(StrictModel):
-    """A set of jobs that is repeated. The last job's `$P2P_OUTPUT_DIR` becomes the loop's state, the named files
-    `loops/NAME`. The jobs of the next iteration receive it in their folder as `state`."""
+    """A set of jobs that is repeated. The last job's `$P2P_OUTPUT_DIR` and declared outputs become the loop's state,
+    the named files `loops/NAME`, of which five versions are kept. The jobs of the next iteration receive it in their
+    folder as `state`. Several loops share the cluster evenly, and one that has fallen behind gets a larger share."""
 
     jobs: Annotated[list[JobSpec], Field(min_length=1, max_length=MAX_JOBS)] = Field(
         description="the jobs of one iteration, as in a job file; `{iteration}` is replaced by its number"

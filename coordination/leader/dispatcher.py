@@ -34,6 +34,7 @@ from coordination.leader.placement import Placement, Seen
 from coordination.leader.results import Results
 from coordination.leader.retention import Retention
 from coordination.leader.snapshots.recorder import SnapshotRecorder
+from coordination.leader.submitting.definition_in_force import Definitions
 from coordination.leader.submitting.submitter import Submitter
 from coordination.leader.waiting_jobs import WaitingJobs
 from coordination.queue.tables.snapshots import Snapshot
@@ -57,6 +58,7 @@ class Dispatcher(LeaderCore):
         super().__post_init__()
         self.maintenance = NodeMaintenance(self, self.on_trouble)
         self.submitter = Submitter(self, self.max_unfinished)
+        self.definitions = Definitions(self, self.submitter.validator)
         self.placement = Placement(self, self.maintenance, self.policy, self.group_weights)
         self.waiting = WaitingJobs(self, self.maintenance, self.placement)
         self.attempts = Attempts(self)
@@ -69,6 +71,7 @@ class Dispatcher(LeaderCore):
         self.operator = OperatorCommands(self, self.maintenance, self.waiting)
         self.retention = Retention(self)
         self._unsubscribe: Callable[[], None] = lambda: None
+        self.terms_begun = 0
         self._loop: asyncio.AbstractEventLoop | None = None
         self._reset()
 
@@ -90,6 +93,7 @@ class Dispatcher(LeaderCore):
     async def begin_term(self) -> None:
         """Starts leading: subscribes to events and gives every attempt in progress a full lease."""
         self.end_term()
+        await self.definitions.refresh()
         self._loop = asyncio.get_running_loop()
         self.steady_offset = self.clock.now_ms() - self.clock.mono_ms()
         self.took_over_ms = self.state.now_ms
@@ -110,6 +114,7 @@ class Dispatcher(LeaderCore):
             self.attempts.restore(row)
         self.maintenance.take(marks)
         self.placement.restores.note(resuming)
+        self.terms_begun += 1
         self.leads = True
         self.job_waits()
 

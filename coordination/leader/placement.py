@@ -60,12 +60,11 @@ class Placement:
         leader = self._leader
         self._scoring, self.next_hosts = RoomScoring(), NextHosts(leader, self._maintenance)
         self.restores = Restores(leader)
-        floors = {name: kind.floor for name, kind in leader.kinds.by_name.items() if kind.floor is not None}
         candidates = Candidates(self._scoring)
         candidates.has_files = lambda node, root: leader.files.is_on(node, root)  # noqa: PLW0108 - it is replaced
         candidates.free_bytes = lambda node: leader.files.free_bytes.get(node)  # noqa: PLW0108 - as above
         return PlacementRounds(
-            Planner(candidates, FairShares(self._group_weights, floors), self._policy),
+            Planner(candidates, FairShares(self._group_weights, leader.kinds.floors), self._policy),
             leader.leases,
             lanes=partial(self.restores.lanes, self._changed_lanes),
             propose=leader.propose,

@@ -51,8 +51,9 @@ WARNINGS = 20  # `AttemptDone.details` and `NoteResume.details`
 PROJECTS = 21  # `Finish.projects`
 ORIGINS = 23  # `Claim.origins`
 RANKING = 25  # `KeepSnapshots.ranks` and `Ruling.switches_snapshot`
+DEFINITIONS = 26  # as leader, it uses an applied jobs.yaml (`tables.definition`)
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(RANKING, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(DEFINITIONS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},

@@ -20,6 +20,7 @@ from coordination.errors import Refused
 from coordination.jobs.names import shortened_list
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
+from coordination.queue.tables.definition import DEFINITION
 from coordination.reads.reader import QueueReader
 from p2p.cluster.leader_tracker import Deposed, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
@@ -28,7 +29,9 @@ from p2p.system.tasks import wait_for_event
 
 log = logging.getLogger(__name__)
 
-LEADER_ONLY = frozenset({"secret", "secret_key", "invite", "pool", "machine", "past_machine", "machine_counter"})
+LEADER_ONLY = frozenset(
+    {"secret", "secret_key", "invite", "pool", "machine", "past_machine", "machine_counter", DEFINITION}
+)
 REQUEST_SECONDS = 2.0
 MOST_DELETED = 1_024
 UNREACHED = (PeerUnreachable, PeerRefused, Deposed)

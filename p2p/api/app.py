@@ -29,7 +29,19 @@ from p2p.api.routes import (
 from p2p.api.routes.access import audit, authority, cluster_token, confinement, invites, quotas, removal, secrets, users
 from p2p.api.routes.files import directory, disk, downloads, job_space, outputs, trees, untrusted
 from p2p.api.routes.files import names as files
-from p2p.api.routes.jobs import graph, logs, ports, processes, queue, retention, schedules, specs, stacks, worker
+from p2p.api.routes.jobs import (
+    definition,
+    graph,
+    logs,
+    ports,
+    processes,
+    queue,
+    retention,
+    schedules,
+    specs,
+    stacks,
+    worker,
+)
 from p2p.api.routes.jobs import records as jobs
 from p2p.api.server import held_open
 from p2p.api.server.audit import record_write
@@ -159,7 +171,7 @@ def routes(of_features: Iterable[Routes]) -> list[web.RouteDef]:
         directory, files, graph, retention, removal, cluster_token, authority,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
         job_space, audit, quotas, confinement, users, invites, specs, dashboard, untrusted, package_settings,
-        withheld_variables,
+        withheld_variables, definition,
     )  # fmt: skip
     tables = [*(part.routes for part in parts), *of_features]
     return [route for table in tables for route in table]

@@ -96,7 +96,8 @@ _LISTED: dict[tuple[str, str], dict[str, Place]] = {
         "secrets": _in("access.secrets", "Manage the secrets that jobs get with --secret.", whole=True),
         "schedules": _in("commands.schedules", "Manage recurring jobs.", whole=True),
         "notify": _feature("notifications.commands", "Show or set where your notifications go."),
-        "populate": _in("jobs.queue", "Submit the jobs that config/jobs.yaml keeps in the queue."),
+        "apply": _in("commands.apply", "Apply a jobs.yaml with kinds, schedules and loops to the cluster."),
+        "populate": _in("jobs.queue", "Submit the jobs that jobs.yaml keeps in the queue."),
         "populator": _in("jobs.queue", "Show the status of the automatic queue filler."),
     },
     ("nodes", "Capacity"): {

@@ -29,7 +29,7 @@ from coordination.leader.files.lost import LOST, Absence
 from coordination.leader.files.reports import MissingFiles, all_missing
 from coordination.leader.monitoring.snapshot_warnings import unprotected
 from coordination.reads.files.names import Version
-from coordination.reads.files.owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
+from coordination.reads.files.owners import DEFINITION, INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
 from coordination.scheduling.space import shortage
 from coordination.wording import few
 from p2p.filestore.node_files import NodeFiles
@@ -48,6 +48,7 @@ REMEDIES = {  # by kind of owner, the most important first
     SNAPSHOT: "p2pctl retry JOB runs a job again",
     INPUTS: "a job without its inputs must be cancelled and submitted again",
     SCHEDULE: "a schedule must be added again",
+    DEFINITION: "p2pctl jobs apply FILE uploads the folders of kinds again",
     LOGS: "p2pctl jobs rm JOB deletes a job's files and logs",
 }
 

@@ -1,4 +1,4 @@
-"""Keeps the queue stocked and training loops running, as ``config/jobs.yaml`` specifies.
+"""Keeps the queue stocked and training loops running, as the jobs.yaml in force specifies.
 
 `coordination.leader.auto_submit.population` and `coordination.leader.auto_submit.iterations` decide which jobs are
 added.
@@ -17,7 +17,7 @@ class QueuePopulatorLoop(Loop):
     def __init__(self, populator: Populator, interval_seconds: float) -> None:
         super().__init__(interval_seconds)
         self._populator = populator
-        populator.loops.on_ready = self.poke
+        populator.when_ready(self.poke)
 
     async def turn(self) -> None:
         if not self._populator.enabled or not self._populator.leads:

@@ -34,7 +34,7 @@ from p2p.monitoring.alerting.detectors.no_leader import no_leader_text
 from p2p.monitoring.alerting.detectors.odd_nodes import OddNodes
 from p2p.monitoring.alerting.detectors.repair_lines import RepairLines
 from p2p.monitoring.alerting.health_monitor import HealthMonitorLoop
-from p2p.node.parts import NodeParts, log
+from p2p.node.parts import NodeParts
 from p2p.raft.recovery import state_path
 from p2p.worker import job_environment
 
@@ -91,11 +91,12 @@ def start(node: NodeParts) -> None:
 def _add_queue_loops(node: NodeParts) -> None:
     """Also builds `Operations`, through which the API controls the populator, the scheduler and the daemons."""
     settings, dispatcher = node.settings, node.dispatcher
-    stocks_kinds = job_environment.can_run(settings.jobs_file)
-    if settings.populator.enabled and not stocks_kinds:
-        log.info("the queue is not filled with games: OpenSpiel is not installed here (examples/README.md)")
-    enabled = settings.populator.enabled and (stocks_kinds or bool(dispatcher.kinds.loops))
-    populator = Populator(dispatcher, enabled=enabled, totals=settings.populator.totals, stocks_kinds=stocks_kinds)
+    populator = Populator(
+        dispatcher,
+        enabled=settings.populator.enabled,
+        totals=settings.populator.totals,
+        can_run_example=job_environment.can_run_example(settings.jobs_file),
+    )
     scheduler = Scheduler(dispatcher)
     node.operations = Operations(
         dispatcher,
@@ -115,7 +116,7 @@ def _add_queue_loops(node: NodeParts) -> None:
     node.add_daemon(DaemonType.QUEUE_POPULATOR, QueuePopulatorLoop(populator, settings.populator.interval_seconds))
     node.add_daemon(DaemonType.JOB_REAPER, JobReaperLoop(dispatcher, reaper))
     node.add_daemon(DaemonType.QUEUE_MAINTENANCE, QueueMaintenanceLoop(dispatcher, settings.queue))
-    node.add_daemon(DaemonType.SCHEDULER, SchedulerLoop(scheduler, dispatcher.kinds.schedules))
+    node.add_daemon(DaemonType.SCHEDULER, SchedulerLoop(scheduler))
 
 
 def _add_health_monitor(node: NodeParts, repair: RepairLines) -> None:

@@ -53,12 +53,20 @@ ENVIRONMENT = """The cluster token is never written in a settings file. It is re
 `--auth-token-file`, `RINGRIFT_CLUSTER_AUTH_TOKEN_FILE`, `RINGRIFT_CLUSTER_AUTH_TOKEN`, and `auth_token_file` in
 cluster.yaml. `P2P_NODE_ID` sets `node_id`. `RINGRIFT_<KIND>_TIMEOUT` (`7200` or `2h`) sets a kind's `timeout_seconds`.
 For the shipped kinds these are `RINGRIFT_SELFPLAY_TIMEOUT`, `RINGRIFT_TRAINING_TIMEOUT`, and
-`RINGRIFT_EVALUATION_TIMEOUT` with its alias `RINGRIFT_GAUNTLET_TIMEOUT`.
+`RINGRIFT_EVALUATION_TIMEOUT` with its alias `RINGRIFT_GAUNTLET_TIMEOUT`. They do not affect an applied jobs.yaml.
 """
 KINDS = """## jobs.yaml
 
 This file defines job kinds, schedules and training loops. A job that names a kind inherits its command and defaults,
 and can override them.
+
+A kind's program consists of `working_dir`, `environment`, `setup`, `image`, `inputs`, `outputs`, `publish`,
+`resume_with` and `secrets`. A job adds its own inputs and secrets to these, and can drop a field, as with
+`publish: null`. It inherits none of them if it is a rerun, or has a folder of its own, as under `p2pctl run`. A job
+that replaces the command does not inherit `publish`. An input gets the version that is the newest when the job is
+submitted. The jobs of schedules and loops get a folder by naming a kind.
+
+An applied file has at most 256 KiB.
 """
 CLIENTS = """## Clients
 

@@ -218,8 +218,9 @@ def venv_variables(setup: str, work: Path, env: Mapping[str, str]) -> dict[str, 
     return {"VIRTUAL_ENV": str(work / VENV), "PATH": f"{work / VENV}/bin{os.pathsep}{env['PATH']}"}
 
 
-def can_run(jobs_file: Path | None) -> bool:
-    """Whether the kinds in this file can run here. The bundled kinds need the optional OpenSpiel."""
+def can_run_example(jobs_file: Path | None) -> bool:
+    """Whether to populate the kinds that run `OWN_PROGRAM`, which needs the optional OpenSpiel. A node that was given
+    another `jobs_file` may do so for workers that have it."""
     shipped = jobs_file is not None and _real(jobs_file) == _real(ROOT / "config/jobs.yaml")
     return not shipped or importlib.util.find_spec("pyspiel") is not None
 

@@ -99,9 +99,9 @@ def next_step(loop: TrainingLoop, progress: Progress, last: LastJob | None, kept
     return Step.UNDER_WAY
 
 
-def keys_of(loop: TrainingLoop, batch: str) -> list[str]:
-    """The unique keys of an iteration's jobs."""
-    return [*(f"{batch}/{n}" for n in range(len(loop.jobs) - 1)), f"{batch}/{LAST}"]
+def keys_of(jobs: int, batch: str) -> list[str]:
+    """The unique keys of an iteration with this many jobs."""
+    return [*(f"{batch}/{n}" for n in range(jobs - 1)), f"{batch}/{LAST}"]
 
 
 def jobs_of(name: str, loop: TrainingLoop, batch: str, progress: Progress) -> list[dict[str, Any]]:
@@ -109,7 +109,7 @@ def jobs_of(name: str, loop: TrainingLoop, batch: str, progress: Progress) -> li
     number = progress.iteration + 1
     state = {STATE: f"{name_of(name)}@{progress.version}"} if progress.version else {}
     bodies = []
-    for job, key in zip(loop.jobs, keys_of(loop, batch), strict=True):
+    for job, key in zip(loop.jobs, keys_of(len(loop.jobs), batch), strict=True):
         body = {"name": f"{name} {number}", **_filled(job.model_dump(mode="json", exclude_unset=True), str(number))}
         inputs = {**body.get("inputs", {}), **state}
         bodies.append({**body, "group": name_of(name), "unique_key": key, "inputs": inputs})

@@ -33,6 +33,7 @@ class Wanted:
     kind: str
     jobs: list[dict[str, Any]]
     why: str
+    is_paused: bool = False
 
 
 def wanted(
@@ -53,11 +54,12 @@ def wanted(
             lacking = min(lacking, max(total - have.submitted_ever, 0))
         if have.since_added < kind.populate.every_seconds and not force:
             lacking, why = 0, f"{why}, next in {kind.populate.every_seconds - have.since_added:.0f} s"
-        if have.failed_hour >= PAUSE_AFTER_FAILURES and have.completed_hour == 0 and not force:
+        is_paused = have.failed_hour >= PAUSE_AFTER_FAILURES and have.completed_hour == 0 and not force
+        if is_paused:
             lacking, why = 0, f"paused: all {have.failed_hour} of the last hour failed"
         lacking = min(lacking, MAX_ADDED_AT_ONCE)
-        jobs = [_job(name, kind.populate, have.submitted_ever + n) for n in range(lacking)]
-        plan.append(Wanted(name, jobs, why))
+        jobs = [numbered_job(name, kind.populate, have.submitted_ever + n) for n in range(lacking)]
+        plan.append(Wanted(name, jobs, why, is_paused))
     return plan
 
 
@@ -89,7 +91,7 @@ def targets(
     return found
 
 
-def _job(kind: str, rule: Populate, number: int) -> dict[str, Any]:
+def numbered_job(kind: str, rule: Populate, number: int) -> dict[str, Any]:
     """Job number `number` of its kind: each varied param takes its next value, like the digits of a counter."""
     params: dict[str, Any] = {}
     rest = number

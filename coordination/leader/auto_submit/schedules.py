@@ -6,6 +6,7 @@ only if that time is current, so a run happens only once.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
 from collections.abc import Callable, Mapping
@@ -16,6 +17,7 @@ from pydantic import ValidationError
 
 from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, Refused
+from coordination.jobs.kinds import Kinds
 from coordination.jobs.schedules import Schedule, ScheduleRecord
 from coordination.jobs.validation import join, validated
 from coordination.leader import older_voters, quota_rules
@@ -40,10 +42,19 @@ class Scheduler:
 
     def __init__(self, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
+        self._followed: tuple[Kinds, int] | None = None  # the definition that the schedules match, and in which term
+        self._following = asyncio.Lock()
+        self._skipped: dict[str, str] = {}  # messages about the schedules of jobs.yaml that could not be stored
+        self._unsubmitted: dict[str, str] = {}  # likewise, about those whose last run could not be submitted
 
     @property
     def leads(self) -> bool:
         return self._dispatcher.leads
+
+    @property
+    def problems(self) -> list[str]:
+        """Why schedules of jobs.yaml do not run as written."""
+        return [*self._skipped.values(), *self._unsubmitted.values()]
 
     async def rows(self) -> list[ScheduleRecord]:
         """Every schedule with its next and its last run."""
@@ -130,10 +141,22 @@ class Scheduler:
             job = job._replace(unique_key=f"schedule:{name}")
         return job
 
+    async def follow_definition(self) -> None:
+        """Calls `sync` once for each definition and term. A follower only keeps its kinds up to date."""
+        dispatcher = self._dispatcher
+        async with self._following:
+            await dispatcher.definitions.refresh_if_changed()
+            current = (dispatcher.kinds, dispatcher.terms_begun)
+            if self.leads and current != self._followed and not dispatcher.definitions.unreadable:
+                await self.sync(dispatcher.kinds.schedules)
+                self._followed = current
+
     async def sync(self, from_file: Mapping[str, Schedule]) -> None:
-        """Synchronizes the queue's schedules of origin `FILE` with this node's jobs.yaml. A schedule whose timing is
+        """Synchronizes the queue's schedules of origin `FILE` with those of a jobs.yaml. A schedule whose timing is
         unchanged keeps its next due time."""
         existing = {row["name"]: row for row in await self.rows()}
+        self._skipped.clear()
+        self._unsubmitted.clear()
         for name, schedule in from_file.items():
             body = schedule.model_dump(mode="json", exclude_unset=True)
             known = existing.get(name)
@@ -143,7 +166,8 @@ class Scheduler:
                 except (InvalidInput, Refused) as error:
                     if isinstance(error, Refused) and error.status >= 500:
                         raise  # no leader accepted it; the next iteration retries
-                    log.error("schedule %s of jobs.yaml is skipped: %s", name, error)  # the others continue
+                    self._skipped[name] = f"schedule {name} of jobs.yaml is skipped: {error}"
+                    log.error("%s", self._skipped[name])  # the others continue
         for name, row in existing.items():
             if row["origin"] == FILE and name not in from_file:
                 await self.drop(name, origin=FILE)
@@ -170,11 +194,14 @@ class Scheduler:
                 note = f"missed by {span((now - due_ms) / 1000)} and not made up for (catch_up: false)"
             else:
                 jobs = (await self._job(name, schedule),)
+                self._unsubmitted.pop(name, None)
         except (InvalidInput, ValidationError) as error:
             # Its kind was removed or changed. The schedule stays active, so that it runs once that is fixed.
             note = f"cannot be submitted: {error}"
             next_ms = next_ms or now + LATE_MS
             log.error("schedule %s %s", name, note)
+            if name in self._dispatcher.kinds.schedules:
+                self._unsubmitted[name] = f"schedule {name} {note}"
         submitted = await self._dispatcher.propose(c.RunSchedule(now, name, due_ms, next_ms, jobs, note))
         return int(submitted)
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from coordination.causes import broken_dependency_in
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
-from coordination.jobs.training_loops import TrainingLoop, name_of
+from coordination.jobs.training_loops import MAX_JOBS, TrainingLoop, name_of
 from coordination.leader.auto_submit import iterations
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
@@ -138,7 +138,7 @@ class TrainingLoopRunner:
     ) -> int:
         """Submits the next iteration, after cancelling the rest of an abandoned one."""
         if last is not None and last.state != "completed":
-            keys = iterations.keys_of(loop, last.batch)
+            keys = iterations.keys_of(MAX_JOBS, last.batch)  # an earlier definition may have had more jobs
             left = await self._dispatcher.ask(lambda reader: reader.holders(keys))
             if left:
                 await self._dispatcher.operator.cancel([*left.values()], "its loop started another iteration", key="")

@@ -11,7 +11,7 @@ from coordination.jobs.records import ArrayRecord, JobRecord, MissingTree
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import LOST, Absence
 from coordination.queue.commands import KEEPING
-from coordination.reads.files.owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
+from coordination.reads.files.owners import DEFINITION, INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
 from coordination.reads.reader import QueueReader
 
 T = TypeVar("T")
@@ -100,5 +100,5 @@ async def surplus_on(leader: Leader, node: str, roots: Collection[str], *, named
     since a job may be running in them. `named`: whether named trees are included."""
     surplus = [root for root in roots if leader.files.is_surplus(root, node)]
     owners = await leader.ask(lambda reader: reader.files.owners.of_trees(surplus)) if surplus else []
-    staying = {INPUTS, SNAPSHOT, SCHEDULE} | (set() if named else {NAME})
+    staying = {INPUTS, SNAPSHOT, SCHEDULE, DEFINITION} | (set() if named else {NAME})
     return set(surplus) - {owner.root for owner in owners if owner.kind in staying}

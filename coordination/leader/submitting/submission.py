@@ -156,6 +156,10 @@ class Submission:
         n = len(self._jobs)
         if n >= MAX_BATCH_JOBS:
             raise InvalidInput("jobs", f"at most {MAX_BATCH_JOBS} jobs per batch")
+        try:
+            body = self._kinds.with_program(body, self._warn)
+        except InvalidInput as error:
+            raise InvalidInput(join(self._prefix(n), error.field), error.detail) from None
         if self._pattern is not None and type(body) is dict:
             alike = self._pattern.with_own(body, self._new_id)
             if alike is not None:

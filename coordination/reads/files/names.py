@@ -22,6 +22,7 @@ from coordination.jobs.records import (
 from coordination.queue.tables import attempt_snapshots, deleted_files
 from coordination.queue.tables import logs as log_table
 from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
+from coordination.queue.tables.definition import FOLDERS
 from coordination.queue.tables.files import owner_of
 from coordination.queue.tables.snapshots import SET_ASIDE, Recorded, recorded
 from coordination.reads.files import usage as file_usage
@@ -260,20 +261,20 @@ class FileReads:
         return fields
 
     def needed(self, roots: Iterable[str]) -> set[str]:
-        """Those of these trees that a name, a job, an array or a schedule needs."""
-        scheduled = self._scheduled()
-        return {root for root in roots if root in scheduled or self._run(_NEEDED, (root,)).fetchone() is not None}
+        """Those of these trees that a name, a job, an array, a schedule or a kind needs."""
+        for_later = self._for_later_jobs()
+        return {root for root in roots if root in for_later or self._run(_NEEDED, (root,)).fetchone() is not None}
 
-    def _scheduled(self) -> set[str]:
-        """The uploaded working directories of schedules."""
+    def _for_later_jobs(self) -> set[str]:
+        """The uploaded working directories of schedules and kinds."""
         rows = self._run("SELECT DISTINCT json_extract(body, '$.job.working_dir') FROM schedules", ())
-        return {root for (root,) in rows if root is not None}
+        return {root for (root,) in rows if root is not None} | {root for _, root in self._run(FOLDERS, ())}
 
     def wanted_copies(self, after: str, limit: int) -> list[tuple[str, int]]:
         """A page of (root, copies) for the needed trees, sorted by root. `copies` is -1 for every node, and 0 for the
         configured default."""
         rows = self._run(_WANTED, (after, limit))
-        wanted = {root: 0 for root in self._scheduled() if root > after}
+        wanted = {root: 0 for root in self._for_later_jobs() if root > after}
         wanted |= {root: -1 if least < 0 else most for root, least, most in rows}
         return sorted(wanted.items())[:limit]
 

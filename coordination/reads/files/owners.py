@@ -6,14 +6,16 @@ import json
 from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
 
+from coordination.queue.tables.definition import FOLDERS
 from coordination.responses import FilesRole
 
-_ROLES: tuple[FilesRole, ...] = ("outputs", "snapshot", "logs", "inputs", "name", "schedule")
-OUTPUTS, SNAPSHOT, LOGS, INPUTS, NAME, SCHEDULE = _ROLES
+_ROLES: tuple[FilesRole, ...] = ("outputs", "snapshot", "logs", "inputs", "name", "schedule", "definition")
+OUTPUTS, SNAPSHOT, LOGS, INPUTS, NAME, SCHEDULE, DEFINITION = _ROLES
 
 
 class Owner(NamedTuple):
-    """`id` names a job, an array or a schedule, or is ``name@version``. `kind` is the tree's role for that owner."""
+    """`id` names a job, an array, a schedule or a folder of the definition, or is ``name@version``. `kind` is the
+    tree's role for that owner."""
 
     kind: FilesRole
     id: str
@@ -27,6 +29,8 @@ class Owner(NamedTuple):
     def __str__(self) -> str:
         if self.kind == NAME:
             return self.id
+        if self.kind == DEFINITION:
+            return f"folder {self.id} of the applied jobs.yaml"
         return f"working directory of schedule {self.id}" if self.kind == SCHEDULE else f"{self.subject} of {self.id}"
 
 
@@ -65,6 +69,7 @@ _BY_ROOT = " UNION ".join(
         f"SELECT '{NAME}', name || '@' || version, root FROM files WHERE root {_AMONG}",  # noqa: S608
         f"SELECT '{SCHEDULE}', name, json_extract(body, '$.job.working_dir') AS root FROM schedules "  # noqa: S608
         f"WHERE root {_AMONG}",
+        f"SELECT '{DEFINITION}', folder, root FROM ({FOLDERS}) WHERE root {_AMONG}",  # noqa: S608
     ]
 )
 _BY_JOB = " UNION ".join([*_of_jobs("j.id = ?1"), f"{_ARRAYS} j.id = ?1"])

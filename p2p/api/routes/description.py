@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from aiohttp import web
 
+from coordination.queue.tables import definition
 from p2p.api.server.context import Context, context
 from p2p.api.server.operation import ETAG, IF_NONE_MATCH, JSON, UNCHANGED, DeclaredAnswer, Json, operation
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
@@ -26,25 +27,29 @@ class Description(NamedTuple):
 
 
 class Describer:
-    """Builds the description once, off the event loop."""
+    """Builds the description once for each list of kinds, off the event loop."""
 
     def __init__(self, routes: Sequence[web.RouteDef]) -> None:
         self._routes = routes
         self._made: asyncio.Future[Description] | None = None
+        self._kinds: list[str] = []
 
     async def description(self, node_context: Context) -> Description:
-        if self._made is None:
+        applied = node_context.access.get(definition.KIND_NAMES, definition.NAME)
+        kinds = applied["names"] if applied else node_context.dispatcher.definitions.from_file.names
+        if self._made is None or kinds != self._kinds:
+            self._kinds = kinds
             version = node_context.node_status()["version"]
-            self._made = asyncio.ensure_future(asyncio.to_thread(self._make, node_context, version))
+            self._made = asyncio.ensure_future(asyncio.to_thread(self._make, node_context, version, kinds))
         return await asyncio.shield(self._made)  # a disconnect must not cancel it for other clients
 
-    def _make(self, node_context: Context, version: str) -> Description:
+    def _make(self, node_context: Context, version: str, kinds: list[str]) -> Description:
         openapi = import_module("p2p.api.server.openapi")  # lazy, because the import is slow
         described = openapi.describe(
             self._routes,
             version=version,
             secured=node_context.settings.auth_token is not None,
-            kinds=node_context.dispatcher.kinds.names,
+            kinds=kinds,
         )
         body = json.dumps(described, separators=(",", ":")).encode("ascii")
         return Description(body, f'"{hashlib.sha256(body).hexdigest()[:32]}"')
@@ -60,7 +65,8 @@ def prepare(app: web.Application, routes: Sequence[web.RouteDef]) -> None:
 @routes.get("/openapi.json", Policy(VIEWER, LOCAL))
 @operation("openapi", {200: OPENAPI_ANSWER, 304: UNCHANGED}, headers=(IF_NONE_MATCH,))
 async def openapi(request: web.Request) -> Json[dict[str, Any]]:
-    """Returns the OpenAPI description. It changes only with the node's version, so clients can use If-None-Match."""
+    """Returns the OpenAPI description. It changes only with the node's version and the kinds, so clients can use
+    If-None-Match."""
     described = await request.app[DESCRIBER].description(context(request))
     known = request.headers.get("If-None-Match", "")
     if described.etag in known or known.strip() == "*":

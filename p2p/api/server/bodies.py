@@ -48,9 +48,11 @@ def check_content_type(request: web.Request, byte_paths: tuple[str, ...]) -> Non
     if request.path.startswith(byte_paths) and request.content_type == BYTES:
         return
     if request.content_type != JSON_TYPE and not is_msgpack(request):
+        for_files = f", or for a file {BYTES}" if request.path.startswith(byte_paths) else ""
         raise Problem(
             415,
-            f"writes need Content-Type: {JSON_TYPE} (or msgpack); with curl add -H 'Content-Type: {JSON_TYPE}'",
+            f"writes need Content-Type: {JSON_TYPE} (or msgpack); with curl add -H 'Content-Type: {JSON_TYPE}'"
+            + for_files,
             field="Content-Type",
         )
 

@@ -7,9 +7,10 @@ from urllib.parse import quote
 
 import typer
 
-from p2p.cli.call import Answer, Call, argument, command, listing
+from p2p.cli.call import Answer, Call, argument, command, listing, warn
 from p2p.cli.complete import a_daemon
 from p2p.cli.output import queue as show_queue
+from p2p.cli.output.terminal import plain
 
 app = typer.Typer(help="List, restart, start and stop a node's background loops.")
 Type = Annotated[str, argument("TYPE", "Name of the loop, such as queue_populator.", a_daemon)]
@@ -24,7 +25,7 @@ def daemons(call: Call) -> Answer:
 
 @command(app, "restart")
 def restart(call: Call, type: Type) -> Answer:
-    """Restart a background loop of the node at --url."""
+    """Restart a background loop of the node at --url. For queue_populator, the node reads its jobs.yaml again."""
     return _control(call, type, "restart")
 
 
@@ -42,4 +43,6 @@ def stop(call: Call, type: Type) -> Answer:
 
 def _control(call: Call, type: str, verb: str) -> Answer:
     response = call.client().post(f"/daemons/{quote(type, safe='')}/{verb}", {})
+    for warning in response.get("warnings", ()):
+        warn(plain(warning))
     return Answer(response, [f"{response['daemon']} is {response['state']}"])

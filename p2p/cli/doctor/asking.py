@@ -131,6 +131,7 @@ def ask_cluster(
         "/admin/archive",
         "/work_queue/slow_nodes",
         "/confinement",
+        "/populator",
     )
     say("querying the voters, the queue and the nodes")
     calls: list[Callable[[], Any]] = [partial(asker.get, address, path) for path in pages]

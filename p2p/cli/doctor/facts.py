@@ -154,6 +154,12 @@ class ConfinementFacts:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class PopulatorFacts:
+    reasons: dict[str, str]  # why jobs are or are not added, by kind and loop
+    problems: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterFacts:
     """All facts that were collected through one node. None: unknown."""
 
@@ -170,6 +176,7 @@ class ClusterFacts:
     alerts: tuple[AlertRow, ...] = ()
     archive: ArchiveFacts | None = None
     confinement: ConfinementFacts | None = None
+    populator: PopulatorFacts | None = None
     slow_nodes: dict[str, str] = field(default_factory=dict)  # the evidence, by node
     elections: int | None = None  # changes of leader in the last ten minutes
     term_later: int | None = None

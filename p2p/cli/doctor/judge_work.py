@@ -22,6 +22,7 @@ from p2p.cli.doctor.findings import (
     warning,
 )
 from p2p.cli.doctor.judge_cluster import Judge, has_leader, reports_by_member
+from p2p.cli.doctor.judge_populator import populator
 
 STUCK_TURNS, STUCK_SECONDS = 10.0, 120.0  # stuck after this many intervals without an iteration, and this long
 STARTING_SECONDS = 10.0
@@ -277,6 +278,7 @@ CHECKS: dict[str, tuple[Judge, str]] = {
     "gpus": (gpus, "no node reports a GPU problem"),
     "pending": (pending, "every sampled pending job fits on some node"),
     "queue": (queue, "the queue is healthy"),
+    "populator": (populator, "no kind or loop is configured to be submitted automatically"),
     "archive": (archive, "no archive is reported (the setting archive.url)"),
     "confinement": (confinement, "confinement is on"),
     "isolation": (confining_hosts, "every node confines members' jobs as well as Linux can"),

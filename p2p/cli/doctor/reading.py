@@ -14,6 +14,7 @@ from p2p.cli.doctor.facts import (
     LoopFacts,
     Member,
     PendingJob,
+    PopulatorFacts,
     QueueFacts,
     SelfReport,
     VoterFacts,
@@ -76,6 +77,7 @@ def cluster(asked: SelfReport, status: dict[str, Any], pages: Pages) -> ClusterF
         alerts=status_rows.alerts(pages.get("/alerts", queue)),  # the queue's status has only the leader's alerts
         archive=_archive(pages.get("/admin/archive", {})),
         confinement=_confinement(pages["/confinement"]) if "/confinement" in pages else None,
+        populator=_populator(table(pages["/populator"].get("details"))) if "/populator" in pages else None,
         slow_nodes={
             plain(row.get("node"), 80): plain(row.get("says"), 400)
             for row in rows(pages.get("/work_queue/slow_nodes", {}).get("nodes"))
@@ -94,6 +96,14 @@ def _archive(page: dict[str, Any]) -> ArchiveFacts | None:
 
 def _sentences(value: Any) -> tuple[str, ...]:
     return tuple(plain(one, 500) for one in value[:20]) if isinstance(value, list) else ()
+
+
+def _populator(details: dict[str, Any]) -> PopulatorFacts:
+    reasons = list(table(details.get("kinds")).items())[:MAX_ITEMS]
+    return PopulatorFacts(
+        reasons={plain(kind, 80): plain(reason, 500) for kind, reason in reasons},
+        problems=_sentences(details.get("problems")),
+    )
 
 
 def _confinement(page: dict[str, Any]) -> ConfinementFacts:

@@ -197,7 +197,10 @@ def populate(
         bool, flag("--force", "Run even if automatic filling of the queue is disabled or not due.")
     ] = False,
 ) -> Answer:
-    """Fill the queue to the targets in config/jobs.yaml now, and print how many jobs were added."""
+    """Fill the queue to its targets now, and print how many jobs were added.
+
+    This does not read jobs.yaml again. After an edit, use `p2pctl jobs apply`.
+    """
     response = call.client().post("/populator/populate", {"force": force})
     return Answer(response, [f"{count(response['added'], 'job')} added"])
 

@@ -91,6 +91,9 @@ def populator(data: JsonObject, now: float) -> Shown:
         plain(f"{'healthy: ' if data['is_healthy'] else 'unhealthy: ' * details['enabled']}{data['message']}"),
         f"last filled {age(now - last) if last else 'never'}; {details.get('items_added_hour', 0)} added in the hour",
     ]
+    shown = [*shown, *(plain(text) for text in details.get("problems", ()) if text not in data["message"])]
+    if definition := details.get("definition"):
+        shown = [*shown, plain(f"it follows {definition}")]
     rows = [[kind, str(why)] for kind, why in sorted((details.get("kinds") or {}).items())]
     return [*shown, "", Table(("KIND", "WHY"), rows)] if rows else shown
 

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import apsw
 
+from coordination.queue.tables.definition import FOLDERS
 from coordination.reads.files.names import FileReads
 from p2p.filestore.backup.save import STATE, TREE_LIST
 from p2p.raft.journal import snapshot
@@ -69,6 +70,7 @@ def _descriptions(db: apsw.Connection) -> dict[Any, Any]:
     )
     queries = [
         "SELECT json_extract(body, '$.job.working_dir'), 'working directory of schedule ' || name FROM schedules",
+        f"SELECT root, 'folder ' || folder || ' of the applied jobs.yaml' FROM ({FOLDERS})",  # noqa: S608
         *(f"SELECT root, '{what} of job ' || id FROM {table} JOIN jobs USING (seq)" for table, what in of_jobs),  # noqa: S608
         "SELECT root, name || '@' || version FROM files",
     ]

@@ -165,11 +165,11 @@ def _trace_of(request: web.Request) -> dict[str, str]:
     return {trace.VARIABLE: header.strip()} if trace.parse_traceparent(header) is not None else {}
 
 
-def _filters(request: web.Request) -> dict[str, str]:
+async def _filters(request: web.Request) -> dict[str, str]:
     """Returns the filter values by column."""
     wanted = {column: value for column, query in FILTERS.items() if (value := query.of(request)) is not None}
     if "kind" in wanted:
-        wanted["kind"] = context(request).dispatcher.kinds.canonical(wanted["kind"])
+        wanted["kind"] = await context(request).dispatcher.definitions.kind_of_jobs(wanted["kind"])
     if (user := owner_filter.of(request)) is not None:
         wanted["user"] = user
     return wanted
@@ -218,7 +218,7 @@ async def listing(request: web.Request) -> Json[JobPage]:
     if text is not None:
         check_text("q", text, most=MAX_TEXT)
     page = await context(request).operations.jobs(
-        filters=_filters(request),
+        filters=await _filters(request),
         limit=LIMIT.of(request),
         before=CURSOR.of(request),
         array=ARRAY.of(request),
@@ -231,7 +231,7 @@ async def _ended(request: web.Request) -> Json[JobPage]:
     for other in (ARRAY, CONTAINS, CURSOR):
         if other.name in request.query:
             raise InvalidInput("ended_after", f"cannot be combined with {other.name}")
-    node_context, limit, filters = context(request), LIMIT.of(request), _filters(request)
+    node_context, limit, filters = context(request), LIMIT.of(request), await _filters(request)
     ids = _ids(JOBS.of(request))
     try:
         after = mark_of(ENDED_AFTER.of(request) or "")
@@ -280,7 +280,7 @@ async def people_list(request: web.Request) -> Json[JobList]:
         after = place_of(cursor) if cursor is not None else FIRST
     except ValueError as error:
         raise InvalidInput("cursor", str(error)) from None
-    page = await context(request).operations.job_list(_filters(request), LIMIT.of(request), after)
+    page = await context(request).operations.job_list(await _filters(request), LIMIT.of(request), after)
     return answer(request, {**page, "as_of": as_of}, as_of=as_of)
 
 

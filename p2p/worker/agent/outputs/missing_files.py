@@ -212,7 +212,7 @@ def _why_missing(path: str, pattern: str, rule: str) -> str:
     by = f" by {_quoted(text)} (line {number} of {file})" if text else ""
     reasons = {
         omitted.CREDENTIAL: "contains credentials",
-        omitted.JOB_FILE: "is the job file of cached steps",
+        omitted.JOB_FILE: "is the job file of cached steps, or the applied jobs.yaml",
         omitted.STEP_OUTPUT: "is a declared output of a step",
     }
     reason = reasons.get(rule, f"is ignored{by}")

@@ -311,12 +311,14 @@ async def test_invalid_schedule_in_jobs_yaml_does_not_block_the_others(
     leader: LocalLeader, scheduler: Scheduler, caplog: pytest.LogCaptureFixture
 ) -> None:
     bad = {"cron": "0 * * * *", "job": {"kind": "nowhere"}}
-    loop = SchedulerLoop(scheduler, from_file(a=bad, b=HOURLY))
+    leader.dispatcher.kinds.schedules = from_file(a=bad, b=HOURLY)
+    loop = SchedulerLoop(scheduler)
     await loop.run_once()
     leader.clock.now = FIRST
     await loop.run_once()
     assert (loop.errors, loop.stats) == (0, {"jobs_submitted": 1})
     assert "schedule a of jobs.yaml is skipped" in caplog.text
+    assert [problem in caplog.text for problem in scheduler.problems] == [True]
 
 
 def test_schedules_are_loaded_from_jobs_yaml(tmp_path: Path) -> None:
@@ -356,7 +358,8 @@ def test_unsupported_cron_alias_error_lists_the_supported_ones() -> None:
 async def test_loop_syncs_the_file_once_per_term_and_runs_due_schedules(
     leader: LocalLeader, scheduler: Scheduler
 ) -> None:
-    loop = SchedulerLoop(scheduler, from_file(a=HOURLY))
+    leader.dispatcher.kinds.schedules = from_file(a=HOURLY)
+    loop = SchedulerLoop(scheduler)
     await loop.run_once()
     assert [row["name"] for row in await scheduler.rows()] == ["a"]
     leader.clock.now = FIRST

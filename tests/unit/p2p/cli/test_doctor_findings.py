@@ -21,6 +21,7 @@ from p2p.cli.doctor.facts import (
     Member,
     Outcome,
     PendingJob,
+    PopulatorFacts,
     QueueFacts,
     SelfReport,
     Visit,
@@ -85,6 +86,7 @@ def cluster(*members: Member, **more: Any) -> ClusterFacts:
         "queue": QueueFacts(active_workers=3),
         "pending": (),
         "confinement": ConfinementFacts(is_on=True, members=2),
+        "populator": PopulatorFacts(reasons={"selfplay": "8 of 8 in the queue"}),
         "elections": 1,
         "term_later": 4,
     }

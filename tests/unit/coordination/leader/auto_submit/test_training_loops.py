@@ -18,7 +18,7 @@ from coordination.leader.files.holders import FilesReport
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.reads.files.names import Version
-from coordination.unified_queue_populator import Populator
+from coordination.unified_queue_populator import EXAMPLE, Populator
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 
 LOOP: dict[str, Any] = {
@@ -397,10 +397,10 @@ async def test_populator_health_names_the_paused_loop(site: Site) -> None:
     assert (await populator.health(DaemonState.RUNNING))["is_healthy"]
 
 
-async def test_loops_run_when_automatic_stocking_of_kinds_is_off(site: Site) -> None:
-    games = Kind.model_validate({"command": ["play"], "populate": {"pending": 3}})
+async def test_loops_run_without_the_packages_of_the_example(site: Site) -> None:
+    games = Kind.model_validate({"command": EXAMPLE, "populate": {"pending": 3}})
     site.dispatcher.kinds = Kinds({"games": games}, {}, loops=site.loops)
-    populator = Populator(site.dispatcher, stocks_kinds=False)
+    populator = Populator(site.dispatcher, can_run_example=False)
     assert await populator.populate_by_itself() == 2
     assert await populator.populate() == 3  # an explicit request
 

@@ -1,0 +1,39 @@
+"""The fields with which a kind brings its own program, and how a job inherits them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from copy import copy
+from typing import Any
+
+from coordination.jobs.field_types import inputs_by_path, secrets_by_variable
+from coordination.jobs.job import JobSpec
+
+FIELDS = ("environment", "setup", "image", "inputs", "outputs", "publish", "resume_with", "secrets")
+_MERGED: dict[str, Callable[[Any], Any]] = {"inputs": inputs_by_path, "secrets": secrets_by_variable}
+
+
+def declarations() -> dict[str, Any]:
+    """`FIELDS` as a job declares them, for pydantic's ``create_model``."""
+    return {name: (JobSpec.model_fields[name].annotation, copy(JobSpec.model_fields[name])) for name in FIELDS}
+
+
+def withheld(body: Mapping[str, Any], program: Mapping[str, Any], *, kind_has_command: bool) -> tuple[set[str], str]:
+    """The fields that a job does not inherit, and what it has of its own. A trial must not publish the model."""
+    if body.get("working_dir") is not None or str(body.get("cwd")).startswith(("/", "~")):
+        return set(program), "folder"
+    if kind_has_command and body.get("command") is not None:
+        return program.keys() & {"publish"}, "command"
+    return set(), ""
+
+
+def inherit(body: dict[str, Any], program: Mapping[str, Any]) -> dict[str, Any]:
+    """An unvalidated job with the fields that it omits. Its inputs and secrets are added to those of the `program`."""
+    merged = {**program, **body}
+    if "working_dir" in program:
+        merged["working_dir"] = program["working_dir"]  # a job's null is no folder of its own
+    for name in _MERGED.keys() & program.keys():
+        with suppress(TypeError, ValueError):  # the job's validation reports that
+            merged[name] = program[name] | _MERGED[name](merged[name])
+    return merged

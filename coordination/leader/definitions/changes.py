@@ -1,0 +1,66 @@
+"""Compares two definitions by their effect, so that comments and layout do not count. Pure."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Annotated, Any, Literal, NotRequired
+
+from typing_extensions import TypedDict
+
+from config.typed import Place, join
+from coordination.jobs.kinds import RETRY_FIELDS, Kinds
+from coordination.responses import says
+
+ROOT_DIGITS = 12
+
+
+class DefinitionChange(TypedDict):
+    """One difference between two definitions. The values of environment variables are left out."""
+
+    action: Literal["add", "change", "remove"]
+    path: Annotated[str, says("such as kinds.selfplay.params.games")]
+    before: NotRequired[Any]
+    after: NotRequired[Any]
+
+
+def between(old: Kinds, new: Kinds) -> list[DefinitionChange]:
+    return list(_compare(_effect(old), _effect(new), ()))
+
+
+def _effect(kinds: Kinds) -> dict[str, Any]:
+    effect = kinds.catalogue.model_dump(mode="json")
+    for name, kind in effect["kinds"].items():
+        kind["timeout_seconds"] = kinds.timeout_seconds(name)
+        for field in set(RETRY_FIELDS) - kinds.by_name[name].model_fields_set:
+            kind[field] = None  # a value that is given is binding, even if it equals the default
+        if uploaded := kinds.folders.get(kind["working_dir"]):
+            kind["working_dir"] += f" (content {uploaded['working_dir'][:ROOT_DIGITS]})"
+            kind["links"] = uploaded.get("links", {})
+        else:
+            kind["links"] = {}
+    return effect
+
+
+def _compare(old: Any, new: Any, place: Place) -> Iterator[DefinitionChange]:
+    old_parts, new_parts = _parts(old), _parts(new)
+    if old_parts is None or new_parts is None:
+        if json.dumps(old) == json.dumps(new):  # unlike ==, this distinguishes 1 from true
+            return
+        change: DefinitionChange = {"action": "change", "path": join(*place)}
+        yield change if place[-2] == "env" else {**change, "before": old, "after": new}
+        return
+    for key in old_parts | new_parts:
+        if key not in old_parts:
+            yield {"action": "add", "path": join(*place, key)}
+        elif key not in new_parts:
+            yield {"action": "remove", "path": join(*place, key)}
+        else:
+            yield from _compare(old_parts[key], new_parts[key], (*place, key))
+
+
+def _parts(value: Any) -> dict[Any, Any] | None:
+    """The items of a mapping, or of a list of jobs. None for a value that is compared as a whole."""
+    if isinstance(value, list) and value and isinstance(value[0], dict):
+        return dict(enumerate(value))
+    return value if isinstance(value, dict) else None

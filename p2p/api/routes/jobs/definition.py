@@ -1,0 +1,156 @@
+"""``/definition``: the cluster's jobs.yaml, with the folders of its kinds (`coordination.leader.definitions`)."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from copy import copy
+from typing import Any
+
+from aiohttp import web
+from pydantic import Field, create_model
+
+from coordination.errors import InvalidInput, Refused
+from coordination.http.link import BYTES
+from coordination.jobs.field_types import Root, StrictModel, Text
+from coordination.jobs.job import JobSpec
+from coordination.jobs.kinds import MAX_APPLIED_BYTES, Kinds
+from coordination.jobs.names import shortened_list
+from coordination.leader.definitions.applying import DefinitionPlan
+from coordination.queue.commands import DEFINITIONS
+from p2p.api.routes.jobs.queue import Nothing
+from p2p.api.server.bodies import read_model, read_raw
+from p2p.api.server.context import Context, answer, context
+from p2p.api.server.errors import Problem
+from p2p.api.server.operation import TEXT, DeclaredAnswer, Header, Json, flag, operation
+from p2p.api.server.policy import ADMIN, Policy, Routes
+from p2p.cluster.releases import voters_below
+from p2p.transfer.download import Unavailable
+
+routes = Routes()
+
+DRY_RUN = flag("dry_run", "only validate, and show what would change")
+VERSION = Header("X-P2P-Definition", "version of the applied definition; 0: the leader's file", {"type": "integer"})
+UPLOAD_SECONDS = 60.0  # to pass an archive to the leader, and to copy its folders to another node
+
+_of_jobs: dict[str, Any] = {
+    name: (JobSpec.model_fields[name].annotation, copy(JobSpec.model_fields[name]))
+    for name in ("links", "not_sent", "git")
+}
+UploadedFolder: Any = create_model(
+    "UploadedFolder",
+    __base__=StrictModel,
+    __doc__="The fields of a job that runs in an uploaded folder.",
+    working_dir=(Root, Field(description="root of the uploaded tree")),
+    **_of_jobs,
+)
+
+
+class NewDefinition(StrictModel):
+    """A jobs.yaml whose folders have been uploaded."""
+
+    text: Text = Field(max_length=MAX_APPLIED_BYTES, description="the content of the file")
+    folders: dict[Text, UploadedFolder] = Field(
+        default_factory=dict,
+        description="by the `working_dir` of kinds; a folder that is left out stays as it was last applied",
+    )
+
+
+async def check_voters(request: web.Request) -> None:
+    """Raises Refused (409) during an upgrade. Also receives the body, so that a slow client keeps its deadline."""
+    await read_raw(request)
+    if older := voters_below(context(request).cluster, DEFINITIONS):
+        raise Refused(409, f"upgrade every voter first; these would use their own jobs.yaml: {shortened_list(older)}")
+
+
+@routes.get("/definition", Policy(ADMIN))
+@operation("getDefinition", DeclaredAnswer(about="the file as it was written", media=TEXT, headers=(VERSION,)))
+async def show(request: web.Request) -> web.Response:
+    """Returns the jobs.yaml that is in force: the applied one, or else the one that the leader last read."""
+    await context(request).read_point(request)
+    definitions = context(request).dispatcher.definitions
+    await definitions.refresh()
+    applied = definitions.applied
+    text, version = (applied.text, applied.version) if applied else (definitions.from_file.text, 0)
+    return web.Response(text=text, headers={VERSION.name: str(version), "X-Content-Type-Options": "nosniff"})
+
+
+@routes.post(
+    "/definition", Policy(ADMIN, extra_seconds=UPLOAD_SECONDS, check=check_voters, audit="response", accepts_bytes=True)
+)
+@operation(
+    "applyDefinition",
+    query=(DRY_RUN,),
+    reads=NewDefinition,
+    example={"text": "kinds: {hello: {command: [echo, hello]}}"},
+    problems=(409, 507),
+    beyond={"text": "it is a valid jobs.yaml", "folders": "they have been uploaded"},
+)
+async def apply(request: web.Request) -> Json[DefinitionPlan]:
+    """Validates a jobs.yaml, and makes it the cluster's definition of its kinds, schedules and loops. With
+    `Content-Type: application/octet-stream`, the body is the file itself, or a tar archive of `jobs.yaml` and the
+    folders that it names. An archive may use gzip, and has at most 16 MiB, or 128 MiB and 20,000 files unpacked.
+    Repeating a request changes nothing."""
+    node = context(request)
+    await node.read_point(request)  # a deposed leader must not respond that nothing changes
+    kinds, warnings = await _from_bytes(request) if request.content_type == BYTES else (await _from_json(request), [])
+    await _check_folders(node, kinds)
+    plan = await node.operations.applier.apply(kinds, dry_run=DRY_RUN.of(request))
+    plan["warnings"][:0] = warnings
+    await node.access.refresh()
+    return answer(request, plan)
+
+
+@routes.delete("/definition", Policy(ADMIN, check=check_voters, audit="response"))
+@operation("resetDefinition", query=(DRY_RUN,), body=Nothing, problems=(409,))
+async def reset(request: web.Request, body: Nothing) -> Json[DefinitionPlan]:
+    """Deletes the applied definition, so that the leader's own jobs.yaml is in force again."""
+    node = context(request)
+    await node.read_point(request)
+    plan = await node.operations.applier.return_to_files(dry_run=DRY_RUN.of(request))
+    await node.access.refresh()
+    return answer(request, plan)
+
+
+async def _from_bytes(request: web.Request) -> tuple[Kinds, list[str]]:
+    raw = await read_raw(request)
+    node = context(request)
+    warnings: list[str] = []
+
+    def read() -> Kinds:
+        from p2p.api.routes.jobs import definition_files  # a node needs the uploading code for nothing else
+        from p2p.transfer.sending.sender import Sender
+
+        sender = Sender(address=lambda: node.files.peers.own(), info=lambda text: None, warn=warnings.append)  # noqa: PLW0108
+        return definition_files.read(raw, sender)
+
+    return await asyncio.to_thread(read), warnings
+
+
+async def _from_json(request: web.Request) -> Kinds:
+    try:
+        body = await read_model(request, NewDefinition)
+    except Problem as problem:
+        hint = f"a file or an archive needs Content-Type: {BYTES}"
+        raise Problem(problem.status, f"{problem.detail}; {hint}", field=problem.field) from None
+    try:
+        kinds = await asyncio.to_thread(Kinds.parse, body.text)
+    except InvalidInput as error:
+        raise InvalidInput("text", error.detail) from None
+    return kinds.with_folders({name: one.model_dump(exclude_unset=True) for name, one in body.folders.items()})
+
+
+async def _check_folders(node: Context, kinds: Kinds) -> None:
+    """Raises InvalidInput unless the cluster has each folder, with the file of its kind's environment."""
+    folders = node.dispatcher.kinds.folders | kinds.folders
+    for name, kind in kinds.by_name.items():
+        if kind.working_dir is None or kind.working_dir not in folders:
+            continue
+        try:
+            tree = await node.files.listed_anywhere(folders[kind.working_dir]["working_dir"])
+        except Unavailable:
+            raise kinds.error_at(("kinds", name), "working_dir", "no node has this folder; send it again") from None
+        environment = kinds.programs[name].get("environment")
+        if environment and os.fsencode(environment) not in await asyncio.to_thread(tree.by_path):
+            detail = f"{environment} is not among the uploaded files of {kind.working_dir}"
+            raise kinds.error_at(("kinds", name), "environment", detail)
