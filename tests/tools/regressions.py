@@ -19,6 +19,56 @@ class Fault(NamedTuple):
 
 
 FAULTS: dict[str, Fault] = {
+    # The operator's fleet
+    "a new leader submits jobs of its own file": Fault(
+        "569780bc",
+        "coordination/leader/dispatcher.py",
+        "await self.definitions.refresh()",
+        "pass",
+        "tests/unit/coordination/leader/definitions/test_applying.py::test_every_job_has_the_definition_in_force_and_a_schedule_runs_once_a_minute",
+    ),
+    "the code of a kind is deleted as unused": Fault(
+        "569780bc",
+        "coordination/reads/files/names.py",
+        " | {root for _, root in self._run(FOLDERS, ())}",
+        "",
+        "tests/unit/coordination/leader/definitions/test_applying.py::test_folder_is_kept_and_copied_while_the_definition_names_it",
+    ),
+    "own kinds need the example's packages": Fault(
+        "569780bc",
+        "coordination/unified_queue_populator.py",
+        "if _is_example(kind) and not",
+        "if not",
+        "tests/unit/coordination/leader/definitions/test_populator_reasons.py::test_only_the_kinds_of_the_example_need_its_packages",
+    ),
+    "a fixed kind stays paused": Fault(
+        "569780bc",
+        "coordination/unified_queue_populator.py",
+        "self._failed_earlier = None",
+        "pass",
+        "tests/unit/coordination/leader/definitions/test_populator_reasons.py::test_failing_kind_pauses_until_another_definition_is_applied",
+    ),
+    "a trial publishes the fleet's model": Fault(
+        "569780bc",
+        "coordination/jobs/kind_programs.py",
+        'program.keys() & {"publish"}',
+        "set()",
+        "tests/unit/coordination/leader/definitions/test_programs.py::test_job_with_its_own_command_does_not_publish_and_is_told",
+    ),
+    "a restarted populator ignores its edited file": Fault(
+        "569780bc",
+        "coordination/operations.py",
+        "warnings.extend(await self.applier.read_file_again())",
+        "pass",
+        "tests/cluster/jobs/test_definition.py::test_restart_of_the_populator_reads_the_file_again_unless_it_is_invalid",
+    ),
+    "a cordon is not resent": Fault(
+        "527f18d3",
+        "p2p/cli/client.py",
+        "STATE_RESENDS = 3",
+        "STATE_RESENDS = 0",
+        "tests/cluster/cli/test_errors.py::test_mark_of_a_node_is_resent_while_its_outcome_is_unknown",
+    ),
     # Messages and publishing
     "a launcher's last line hides the program's exception": Fault(
         "5b46aeb1",

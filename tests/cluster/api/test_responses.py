@@ -242,6 +242,15 @@ def test_queue_status_and_recovery_operations(api: Described) -> None:
     no_more_games(api)
 
 
+def test_definition(api: Described) -> None:
+    text = api.ask("GET", "/definition")
+    assert api.ask("POST", "/definition?dry_run=1", {"text": "kinds: {selfplay: {}}"})["changes"]
+    assert api.ask("POST", "/definition", {"text": text})["version"] == 1
+    api.ask("POST", "/definition", {"text": "kinds: 7"}, status=422)
+    assert api.ask("DELETE", "/definition")["version"] == 0
+    no_more_games(api)
+
+
 def test_daemons_and_alerts(api: Described) -> None:
     for daemon in api.ask("GET", "/daemons"):
         api.ask("POST", f"/daemons/{daemon}/stop")
