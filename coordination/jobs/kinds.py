@@ -197,8 +197,9 @@ class Kinds:
         if (program := self.programs.get(name)) is None:
             return body
         withheld, own = kind_programs.withheld(body, program, kind_has_command=self.by_name[name].command is not None)
-        if lacking := sorted(withheld - body.keys()):
-            warn([f"kind: the job has its own {own}, so it does not get these of kind {name}: {', '.join(lacking)}"])
+        if lacking := ", ".join(sorted(withheld - (body.keys() - {"working_dir"}))):
+            remedy = f"to run the kind as it is: p2pctl submit --kind {name}"
+            warn([f"kind: the job has its own {own}, so it does not get the kind's {lacking}; {remedy}"])
         program = {field: value for field, value in program.items() if field not in withheld}
         if (folder := program.get("working_dir")) is not None:
             if folder not in self.folders:

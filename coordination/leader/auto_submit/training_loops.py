@@ -20,6 +20,7 @@ from coordination.reads.reader import QueueReader
 
 KEPT_VERSIONS = 5
 REPORTED_SECONDS = 60.0  # by this time in a term, the nodes have reported their files
+REMEDY = "retry it unchanged, or repeat the iteration with the present definition: p2pctl jobs populate --force"
 _ENDED = {"failed": "failed", "cancelled": "been cancelled"}
 
 
@@ -131,7 +132,7 @@ class TrainingLoopRunner:
             except Refused as refused:
                 return f"{found['id']} cannot be retried: {refused}"
         why = (found.get("error") or found["reason"] or "no reason is known").strip().splitlines()[-1]
-        return f"{found['id']} has {_ENDED[found['state']]}: {why[:200]}; retry it, or populate with force"
+        return f"{found['id']} has {_ENDED[found['state']]}: {why[:200]}; {REMEDY}"
 
     async def _start(
         self, name: str, loop: TrainingLoop, progress: iterations.Progress, last: iterations.LastJob | None

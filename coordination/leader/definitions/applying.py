@@ -57,7 +57,7 @@ class Applier:
             plan = await self._plan(kinds, dry_run=dry_run)
             plan["warnings"][:0] = about_folders
             earlier = self._definitions.applied
-            if dry_run or (earlier is not None and (earlier.text, earlier.folders) == (kinds.text, kinds.folders)):
+            if dry_run or (earlier is not None and earlier.text == kinds.text and not plan["changes"]):
                 return plan
             version = plan["version"] + 1
             applied = Applied(version, self._dispatcher.now_ms(), CALLER.get().name, kinds.text, kinds.folders)
@@ -133,6 +133,7 @@ class Applier:
             "changes": await self._dispatcher.submitter.validator.run(compare),
             "warnings": [
                 *required.warnings,
+                *checks.likely_mistakes(self._dispatcher.kinds, kinds, required),
                 *await self._unmet(required),
                 *await self._affected_schedules(kinds),
                 *self._populator_warnings(kinds),

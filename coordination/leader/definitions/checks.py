@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -9,7 +10,7 @@ from typing import Any, NamedTuple
 from config.typed import Place, join
 from coordination.errors import InvalidInput
 from coordination.jobs.kinds import Kind, Kinds
-from coordination.jobs.training_loops import name_of
+from coordination.jobs.training_loops import ITERATION, name_of
 from coordination.leader.auto_submit import iterations, population
 from coordination.leader.submitting.submission import Submission
 
@@ -50,6 +51,22 @@ def check(kinds: Kinds, now_ms: int) -> Requirements:
         for secret in submission.secrets:
             required.secrets.setdefault(secret, join(*sample.place))
     return required
+
+
+def likely_mistakes(old: Kinds, new: Kinds, required: Requirements) -> Iterator[str]:
+    """Warnings about valid definitions under which the fleet would stay busy in vain."""
+    for name in sorted((_published(old) - _published(new)) & required.files.keys()):
+        yield f"{required.files[name]} uses the files {name!r}, which no job of this definition publishes any more"
+    for name, loop in new.loops.items():
+        for key in difflib.get_close_matches(ITERATION, loop.until.keys() - {ITERATION}, cutoff=0.8):
+            yield f"loops.{name}.until.{key} must be in the last job's result; did you mean `{ITERATION}`?"
+
+
+def _published(kinds: Kinds) -> set[str]:
+    jobs = [schedule.job for schedule in kinds.schedules.values()]
+    jobs += [job for loop in kinds.loops.values() for job in loop.jobs]
+    of_kinds = {program["publish"] for program in kinds.programs.values() if "publish" in program}
+    return of_kinds | {job.publish for job in jobs if job.publish}
 
 
 def _samples(kinds: Kinds) -> Iterator[_Sample]:

@@ -12,7 +12,7 @@ import typer
 from config import documents
 from config.documents import Unreadable
 from coordination.errors import InvalidInput
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, warn
+from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag
 from p2p.cli.client import Client
 from p2p.cli.output.terminal import plain
 from p2p.system.errors import Failed, Usage
@@ -50,9 +50,8 @@ def apply(
         if error.status == 404:
             raise Failed("the cluster runs an older release without definitions", "upgrade every voter") from None
         raise
-    for warning in plan["warnings"]:
-        warn(plain(warning))
-    return Answer(plan, [*(plain(_change(change)) for change in plan["changes"]), _outcome(plan)])
+    lines = [*map(_change, plan["changes"]), *(f"warning: {text}" for text in plan["warnings"]), _outcome(plan)]
+    return Answer(plan, [plain(line) for line in lines])
 
 
 def _show(client: Client, *, as_json: bool) -> Answer | None:

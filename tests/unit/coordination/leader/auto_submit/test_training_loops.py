@@ -13,7 +13,7 @@ from coordination.daemon_types import DaemonState
 from coordination.errors import OutcomeUnknown
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.training_loops import TrainingLoop
-from coordination.leader.auto_submit.training_loops import KEPT_VERSIONS, REPORTED_SECONDS, TrainingLoopRunner
+from coordination.leader.auto_submit.training_loops import KEPT_VERSIONS, REMEDY, REPORTED_SECONDS, TrainingLoopRunner
 from coordination.leader.files.holders import FilesReport
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
@@ -236,7 +236,7 @@ async def test_a_failed_iteration_pauses_until_it_is_forced(site: Site) -> None:
     failed = site.run_one(ok=False)
     for _ in range(3):
         assert await site.keeper.turn() == 0
-    sentence = f"loop x is paused in iteration 1: {failed} has failed: boom; retry it, or populate with force"
+    sentence = f"loop x is paused in iteration 1: {failed} has failed: boom; {REMEDY}"
     assert site.keeper.paused == [sentence]
     await site.lead()
     assert await site.keeper.turn() == 0

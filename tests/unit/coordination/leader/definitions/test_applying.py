@@ -160,6 +160,14 @@ async def test_plan_warns_of_all_that_would_keep_jobs_from_running(fleet):
         assert cause in warning
 
 
+async def test_plan_warns_of_typos_that_would_keep_the_fleet_busy_in_vain(fleet):
+    fleet.publish("model", OLD)
+    text = "kinds: {k: {command: [x], inputs: model, publish: %s}}\nloops: {a: {jobs: [kind: k], until: {%s: 5}}}"
+    assert (await fleet.define(text % ("model", "iteration")))["warnings"] == []
+    frozen, endless = (await fleet.define(text % ("modle", "iterations")))["warnings"]
+    assert "publishes any more" in frozen and "did you mean `iteration`" in endless
+
+
 async def test_nothing_is_applied_while_a_voter_might_ignore_it(fleet):
     fleet.dispatcher.level = lambda: c.DEFINITIONS - 1
     with pytest.raises(Refused):

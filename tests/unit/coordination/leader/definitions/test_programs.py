@@ -47,7 +47,7 @@ async def test_job_with_its_own_command_does_not_publish_and_is_told(fleet):
     body = {"kind": "train", "command": ["try"]}
     assert program(await fleet.submit(**body)) == (CODE, "requirements.txt", {"model": 1}, ["go.db"], None)
     (warning,) = (await fleet.define(f"{TRAIN}loops: {{a: {{jobs: [{body}]}}}}", game=CODE))["warnings"]
-    assert warning.startswith("loops.a.jobs[0].kind: the job has its own command") and warning.endswith("publish")
+    assert warning.startswith("loops.a.jobs[0].kind: the job has its own command") and "kind's publish" in warning
 
 
 @pytest.mark.parametrize("earlier", [TRAIN, "kinds: {train: {command: [train]}}"])
