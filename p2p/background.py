@@ -22,8 +22,9 @@ from config import contexts
 from config.access import SettingsError
 from config.settings import ROOT, Settings, load, log_file
 from coordination.http.endpoint import Endpoint, tls_context
+from p2p.startup import start_folder
 from p2p.startup.import_path import isolated_command
-from p2p.startup.start_warnings import new_cluster_warning, unencrypted_warning
+from p2p.startup.start_warnings import founding_note, new_cluster_warning, unencrypted_warning
 
 START_SECONDS = 60.0
 READY_SECONDS = 5.0  # the longest that a node without peers needs, apart from replaying its journal
@@ -39,18 +40,23 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Returns 0 if the node runs, 1 if it exited or another program has its port, and 2 if a setting is invalid."""
     flags = list(sys.argv[1:] if arguments is None else arguments)
     try:
-        settings = load(flags)
+        start = start_folder.enter(flags)
     except SettingsError as error:
         return _fail(2, str(error))
+    except start_folder.AmbiguousStart as error:
+        with suppress(SettingsError):
+            if (code := _report_running(load(flags))) is not None:
+                return code
+        return _fail(1, str(error))
+    settings, flags = start.settings, start.flags
     if settings.port == 0:
         return _fail(2, "--port 0 picks an unknown port, so the node could not be reached; specify a port")
     host = settings.host_here
-    health = _ask(settings, "/health")
-    if health is not None:
-        node_id = (_ask(settings, "/status?brief=1") or (0, {}))[1].get("node_id")
-        who = f"node {node_id}" if node_id else "something"
-        print(f"{who} already responds on {host}:{settings.port}; stop it before starting it again")  # noqa: T201
-        return 0 if health[0] == 200 else 1
+    if (code := _report_running(settings)) is not None:
+        return code
+    if start.warning:
+        print(start.warning, file=sys.stderr)  # noqa: T201
+    founding = founding_note(settings)
     log = log_file(settings, flags)
     for warning in filter(
         None, (new_cluster_warning(settings.data_dir, settings.peers), unencrypted_warning(settings))
@@ -61,11 +67,25 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except OSError as error:
         return _fail(1, f"{error.filename or log}: {error.strerror}; name another folder: --log-dir")
     try:
-        return _wait(node, flags, settings, host, log)
+        code = _wait(node, flags, settings, host, log)
     except KeyboardInterrupt:
         return _fail(
             130, f"interrupted; the node keeps running; log {log}  process {node.pid}; to stop it: kill {node.pid}"
         )
+    if founding and code == 0:
+        print(f"  {founding}")  # noqa: T201
+    return code
+
+
+def _report_running(settings: Settings) -> int | None:
+    """Returns the exit code if something responds on the node's port."""
+    health = _ask(settings, "/health")
+    if health is None:
+        return None
+    node_id = (_ask(settings, "/status?brief=1") or (0, {}))[1].get("node_id")
+    who = f"node {node_id}" if node_id else "something"
+    print(f"{who} already responds on {settings.host_here}:{settings.port}; stop it before starting it again")  # noqa: T201
+    return 0 if health[0] == 200 else 1
 
 
 def _wait(node: subprocess.Popen[bytes], flags: Sequence[str], settings: Settings, host: str, log: Path) -> int:

@@ -9,19 +9,20 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
+import os
 import sys
 from collections.abc import Sequence
 from typing import TextIO
 
 from config.access import SettingsError
-from config.settings import Settings, load
+from config.settings import ROOT, Settings
 from coordination.errors import CoordinationError
 from p2p.features.on_node import FEATURES
 from p2p.node import ClusterLost, Node, StartError, version
 from p2p.raft.storage import StorageError
 from p2p.raft.storage.room import is_full
-from p2p.startup import allocator
-from p2p.startup.start_warnings import new_cluster_warning, unencrypted_warning
+from p2p.startup import allocator, start_folder, stored_node
+from p2p.startup.start_warnings import founding_note, new_cluster_warning, unencrypted_warning
 from p2p.system.patient_loop import PatientLoop
 from p2p.worker.resources import ResourcesError
 
@@ -40,13 +41,20 @@ def main(arguments: Sequence[str] | None = None) -> int:
     gc.set_threshold(OBJECTS_A_COLLECTION)
     allocator.share_arenas()
     try:
-        settings = load(sys.argv[1:] if arguments is None else arguments)
+        start = start_folder.enter(sys.argv[1:] if arguments is None else arguments)
     except SettingsError as error:
         print(f"p2p_orchestrator: {error}", file=sys.stderr)  # noqa: T201 - a person's terminal
         return 2
+    except start_folder.AmbiguousStart as error:
+        print(f"p2p_orchestrator: cannot start: {error}", file=sys.stderr)  # noqa: T201 - a person's terminal
+        return 1
+    if start.folder is not None:
+        sys.argv[1:] = start.flags  # for `own_start_line`
+    if start.warning:
+        log.warning("%s", start.warning)
     try:
         with asyncio.Runner(loop_factory=PatientLoop) as runner:
-            runner.run(_run(settings))
+            runner.run(_run(start.settings, start.flags))
     except (StartError, StorageError, CoordinationError, ResourcesError) as error:
         print(f"p2p_orchestrator: cannot start: {error}", file=sys.stderr)  # noqa: T201 - a person's terminal
         return 1
@@ -71,8 +79,10 @@ def log_handler(stream: TextIO) -> logging.Handler:
     return handler
 
 
-async def _run(settings: Settings) -> None:
+async def _run(settings: Settings, flags: Sequence[str] = ()) -> None:
     def ready(node: Node) -> None:
+        # `asyncio.Runner` waits for this thread.
+        asyncio.get_running_loop().run_in_executor(None, stored_node.record_start, settings, flags, os.environ, ROOT)
         log.info(
             "node %s (version %s) listens on %s:%d; curl %s/status",
             settings.node_id,
@@ -88,6 +98,8 @@ async def _run(settings: Settings) -> None:
         log.warning("%s", warning)
     if warning := new_cluster_warning(settings.data_dir, settings.peers):
         log.warning("%s", warning)
+    if note := founding_note(settings):
+        log.info("%s", note)
     reported = False
     while True:
         node = Node(settings, FEATURES)

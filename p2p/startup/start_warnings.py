@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from pathlib import Path
 
 from config.settings import Settings, is_loopback
+from p2p.startup import stored_node
 
 
 def unencrypted_warning(settings: Settings) -> str | None:
@@ -18,25 +18,24 @@ def unencrypted_warning(settings: Settings) -> str | None:
     )
 
 
+def founding_note(settings: Settings) -> str | None:
+    """Names the folder, because the operator may have expected the data of another one. Blocks."""
+    if settings.peers or stored_node.has_journal(settings.data_dir):
+        return None
+    return f"this is a new cluster, because the node had no peers and no data in {settings.data_dir}"
+
+
 def new_cluster_warning(data_dir: Path, peers: Sequence[str]) -> str | None:
     """A warning if this start founds a cluster beside the data folder of an existing member, else None. That
     happens when a node starts without its usual flags, and its old jobs then seem gone. Blocks."""
-    if peers or (data_dir / "raft.db").exists() or not data_dir.parent.is_dir():
+    if peers or stored_node.has_journal(data_dir):
         return None
-    for other in sorted(data_dir.parent.iterdir()):
-        members = _members(other)
-        if len(members) > 1 and other != data_dir:
-            rest = ", ".join(sorted(members.keys() - {other.name})[:5])
+    for other in stored_node.all_in(data_dir.parent):
+        if len(other.addresses) > 1:
+            rest = ", ".join(other.others[:5])
             return (
-                f"{other} is the data of node {other.name}, which is in a cluster with {rest}; this start makes a new "
-                f"node and a new cluster. To have that one back: --node-id {other.name}, with the flags it had"
+                f"{other.data_dir} is the data of node {other.node_id}, which is in a cluster with {rest}; this start "
+                f"makes a new node and a new cluster. To have that one back: --node-id {other.node_id}, with the flags "
+                "it had"
             )
     return None
-
-
-def _members(folder: Path) -> dict[str, object]:
-    try:
-        members = json.loads((folder / "members.json").read_text(encoding="utf-8"))
-    except (OSError, ValueError):
-        return {}
-    return members if isinstance(members, dict) and (folder / "raft.db").exists() else {}

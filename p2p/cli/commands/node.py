@@ -10,6 +10,7 @@ import os
 import signal
 import subprocess
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Annotated
 
 import typer
@@ -19,6 +20,7 @@ from config.settings import Settings, load, log_file, parser
 from coordination.http.endpoint import Endpoint
 from p2p.cli import local_node
 from p2p.cli.call import Answer, Call, argument, command, flag, option
+from p2p.startup import start_folder
 from p2p.startup.import_path import isolated_command
 from p2p.startup.start_line import FLEET_HINT, FROM_INVENTORY, is_fleet_node
 from p2p.system.errors import CliError, Usage
@@ -43,7 +45,7 @@ def start(call: Call, flags: Flags = None) -> Answer:
 
     Without flags, this starts a one-node cluster on 127.0.0.1:8770 with its data and logs in the current directory. The
     node is restarted if its process dies. Stop it with `p2pctl node stop`; its jobs keep running, and are adopted when
-    the node starts again.
+    the node starts again. If the checkout has this node's data, the node starts there instead.
     """
     if flags == ["--flags"]:
         return Answer({"flags": parser().format_help()}, [parser().format_help()])
@@ -119,14 +121,22 @@ def logs(
 
 def _or_local(flags: list[str] | None) -> list[str] | None:
     """The flags of the node that ``p2pctl run`` has started, if it runs or the current folder has had no node."""
-    if flags or not local_node.folder().exists() or is_fleet_node() or _running(_settings(None)):
+    if flags or not local_node.folder().exists() or is_fleet_node() or _running(_settings_here(None)):
         return flags
-    is_meant = _running(_settings(local_node.flags())) or not _settings(None).data_dir.exists()
+    has_other = _settings_here(None).data_dir.exists() or _running(_settings(None))
+    is_meant = _running(_settings_here(local_node.flags())) or not has_other
     return local_node.flags() if is_meant else flags
 
 
 def _settings(flags: Sequence[str] | None) -> Settings:
-    """The settings of a node with these flags. Raises Usage."""
+    """The settings of a node with these flags, in the folder where `start` would run it. Raises Usage."""
+    with suppress(SettingsError, start_folder.AmbiguousStart):
+        return start_folder.choose(flags or [], os.environ).settings
+    return _settings_here(flags)
+
+
+def _settings_here(flags: Sequence[str] | None) -> Settings:
+    """The settings of a node with these flags in the current folder. Raises Usage."""
     try:
         return load(list(flags or []))
     except SettingsError as error:
