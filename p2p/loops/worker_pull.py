@@ -264,6 +264,8 @@ class WorkerPullLoop(Loop):
             log.info("replacing the idle runner of version %s", self.runner.runner_version)
             await self.runner.shutdown()
             reports = await self.runner.connect()
+        if differences := "; ".join(self.runner.differences):
+            log.warning("until this node is idle and replaces its runner, new jobs get %s", differences)
         self._set_features()
         return reports
 

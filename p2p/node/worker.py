@@ -130,7 +130,7 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
     if (provider := settings.spot_notices.provider) or settings.work.drain_on_sigterm or settings.work.ends_at:
         leader.notice_seconds = PROVIDERS[provider].usual_seconds if provider else settings.work.notice_seconds
     if node.job_site.confinement is not None:
-        node.job_site.confinement.is_runner_current = lambda: not worker.runner.outdated
+        node.job_site.confinement.is_runner_current = lambda: not worker.runner.is_other_build
         watch = ConfinementWatch(node.job_site.confinement, lambda: worker.runner.start_fields, worker.report_features)
         worker.confinement = watch
         worker.hooks.attempts.append(watch)

@@ -17,6 +17,8 @@ from typing import Any, cast
 from p2p.runner.address import connect_to
 from p2p.runner.environment import NOTHING, as_text, layers
 from p2p.runner.launch import launch
+from p2p.runner.linux import inherited
+from p2p.runner.linux.processes import peer_of
 from p2p.runner.protocol import (
     MAX_START_BYTES_PER_FRAME,
     OWN_FIELDS,
@@ -79,9 +81,18 @@ class RunnerClient:
         return self._link.start_fields if self._link else frozenset()
 
     @property
+    def differences(self) -> Sequence[str]:
+        """How the limits, umask and groups of new jobs differ from those that a new runner would give them."""
+        return self._link.differences if self._link and not self._launched else ()
+
+    @property
     def outdated(self) -> bool:
-        """Whether the connected runner is from another build. A runner that this client started never counts as
-        outdated, because its replacement would be identical."""
+        """Whether the connected runner should be replaced once it is idle."""
+        return self.is_other_build or bool(self.differences)
+
+    @property
+    def is_other_build(self) -> bool:
+        """A runner that this client started never counts, because its replacement would be identical."""
         link = self._link
         if link is None or self._launched:
             return False
@@ -174,12 +185,17 @@ class RunnerClient:
             await link.gone.wait()
 
     async def _connect_once(self) -> list[AttemptReport]:
-        link = _Link()
+        link, wanted = _Link(), inherited.own()
         connection = connect_to(self._directory)
         await asyncio.get_running_loop().create_unix_connection(lambda: link, sock=connection)
         try:
-            await link.send("hello", protocol=PROTOCOL, rows=True)
+            pid = peer_of(connection).pid  # 0 for a runner in another pid namespace
+            await link.send("hello", protocol=PROTOCOL, rows=True, inherited=wanted._asdict())
             known = await link.greeting()
+            if link.inherited is None and pid:  # an older release: only its limits can be changed from outside
+                inherited.set_limits(pid, wanted.limits)
+                link.inherited = inherited.of_process(pid)
+            link.differences = inherited.differences(link.inherited or wanted, wanted)
         except BaseException:
             link.close()
             raise
@@ -208,6 +224,8 @@ class _Link(asyncio.Protocol):
         self.version: str | None = None
         self.shares_env = self.reads_rows = self.enters = False
         self.start_fields: frozenset[str] = frozenset()
+        self.inherited: inherited.Inherited | None = None
+        self.differences: Sequence[str] = ()
         self.shared_env = NOTHING  # as last sent to the runner
         self.lost_reason: str | None = None
         self.gone = asyncio.Event()
@@ -303,6 +321,8 @@ class _Link(asyncio.Protocol):
             self.pid, self.version = message["pid"], message["version"]
             self.shares_env, self.reads_rows = message.get("shares_env", False), message.get("rows", False)
             self.start_fields, self.enters = start_fields(message), message.get("enters", False)
+            if "inherited" in message:
+                self.inherited = inherited.Inherited.from_wire(message["inherited"])
         elif kind == "displaced":
             self.lost_reason = "a newer orchestrator took over the runner"
         elif kind == "error":

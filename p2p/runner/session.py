@@ -8,7 +8,9 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Protocol, cast
 
 from p2p.runner import protocol
+from p2p.runner.confinement.start import discard_spare
 from p2p.runner.environment import NOTHING
+from p2p.runner.linux import inherited
 from p2p.runner.linux.processes import peer_of
 
 MAX_UNSENT_BYTES = 256 * 1024 * 1024  # twice the reports of 20,000 failed attempts; then the client is dropped
@@ -87,6 +89,8 @@ class Session(asyncio.Protocol):
 
     def _on_hello(self, message: dict[str, Any]) -> None:
         supported = {"shares_env": True, "rows": True, "enters": True, "fields": protocol.StartSpec._fields}
+        if "inherited" in message and message.get("protocol") == protocol.PROTOCOL:
+            supported["inherited"] = self._inherit(message["inherited"])._asdict()
         self._send("hello", protocol=protocol.PROTOCOL, version=protocol.VERSION, pid=os.getpid(), **supported)
         if message.get("protocol") != protocol.PROTOCOL:
             raise protocol.ProtocolError(
@@ -95,6 +99,15 @@ class Session(asyncio.Protocol):
         self._greeted, self._reads_rows = True, message.get("rows") is True
         self.send_reports("known", self._host.on_hello(self))
         self._send("known", items=[], last=True)
+
+    def _inherit(self, item: Any) -> inherited.Inherited:
+        try:
+            wanted = inherited.Inherited.from_wire(item)
+        except ValueError as error:
+            raise protocol.ProtocolError(str(error)) from None
+        inherited.take_over(wanted)
+        discard_spare()
+        return inherited.own()
 
     def _on_start(self, message: dict[str, Any]) -> None:
         if "env" in message:

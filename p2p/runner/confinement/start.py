@@ -69,7 +69,8 @@ class ConfinedProcess(NamedTuple):
 class _Fork:
     """A child that waits to become a job, and exits when it is closed. Raises OSError."""
 
-    def __init__(self) -> None:
+    def __init__(self, generation: int) -> None:
+        self.generation = generation
         self._socket, theirs = socket.socketpair()
         with theirs:
             try:
@@ -99,15 +100,16 @@ class _Spares:
     """The thread that forks never ends, or the runner would take its children for orphans."""
 
     def __init__(self) -> None:
+        self.generation = 0  # a fork of an earlier one is not used, even if it was still being made
         self._ready: list[_Fork] = []
         self._is_wanted, self._unstarted = threading.Event(), threading.Lock()
 
     def take(self) -> _Fork:
         with suppress(IndexError):
-            if (fork := self._ready.pop()).is_alive:
+            if (fork := self._ready.pop()).is_alive and fork.generation == self.generation:
                 return fork
             fork.close()
-        return _Fork()
+        return _Fork(self.generation)
 
     def refill(self) -> None:
         if self._unstarted.acquire(blocking=False):
@@ -123,10 +125,15 @@ class _Spares:
             self._is_wanted.clear()
             if not self._ready:
                 with suppress(OSError):
-                    self._ready.append(_Fork())
+                    self._ready.append(_Fork(self.generation))
 
 
 _spares = _Spares()
+
+
+def discard_spare() -> None:
+    """Call it after a change of the runner's limits or umask, which an existing fork does not get."""
+    _spares.generation += 1
 
 
 def _wait_and_become(runner: socket.socket) -> NoReturn:

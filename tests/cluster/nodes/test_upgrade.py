@@ -84,7 +84,7 @@ def test_cluster_of_the_second_and_third_release_is_upgraded_node_by_node(
 
         check_files_between(cluster, third, new, project)
         check_job_operations(cluster, leader=third)
-        with upgraded_while_busy(cluster, third, keeps_runner=True):
+        with upgraded_while_busy(cluster, third):
             assert new.request("GET", f"/jobs/{secret}/logs") == (200, "***\n")
         assert secret in cluster.wait_equal()
 
@@ -93,9 +93,9 @@ def test_cluster_of_the_second_and_third_release_is_upgraded_node_by_node(
 
 
 @contextmanager
-def upgraded_while_busy(cluster: ClusterProcesses, node: NodeProcess, *, keeps_runner: bool = False) -> Iterator[None]:
+def upgraded_while_busy(cluster: ClusterProcesses, node: NodeProcess) -> Iterator[None]:
     """Upgrades a node with two jobs. One finishes while the node is down, and the other after the block. Until then,
-    the old runner also serves new jobs. It is then replaced, unless it is the same as this build's."""
+    the old runner also serves new jobs. It is then replaced."""
     gates = [node.folder / "short", node.folder / "long"]
     jobs = [node.submit(command=until_exists(gate, n), requires=on(node)) for n, gate in enumerate(gates)]
     for job in jobs:
@@ -112,7 +112,7 @@ def upgraded_while_busy(cluster: ClusterProcesses, node: NodeProcess, *, keeps_r
     gates[1].touch()
     records = [node.wait_for(job, "completed", "failed") for job in jobs]
     assert [(record["result"], record["attempt"]) for record in records] == [(0, 1), (1, 1)]
-    wait_until(lambda: (now := runners(node)) and (keeps_runner or old not in now))
+    wait_until(lambda: (now := runners(node)) and old not in now)
 
 
 def check_job_operations(cluster: ClusterProcesses, *, leader: NodeProcess) -> None:

@@ -42,6 +42,7 @@ class FakeRunner:
     runner_version = VERSION
     start_fields = frozenset(StartSpec._fields)
     outdated = False
+    differences = ()
 
     def __init__(self, loop: WorkerPullLoop) -> None:
         self._loop = loop
