@@ -47,6 +47,7 @@ class Resources(TypedDict):
     pid: NotRequired[Annotated[int, says("process id of the node")]]
     start: NotRequired[Annotated[str, says("shell command that restarts the node; empty if there is none")]]
     confinement: NotRequired[ConfinementReport]
+    runner_differences: NotRequired[Annotated[list[str], says("limits, umask or groups left from an earlier start")]]
 
 
 class NodeInfo:
@@ -113,6 +114,8 @@ class NodeInfo:
         }
         if worker is not None and worker.confinement is not None:
             described["confinement"] = worker.confinement.report()
+        if worker is not None and worker.runner.differences:
+            described["runner_differences"] = list(worker.runner.differences)
         return described
 
     def own_resources(self) -> Resources | None:
