@@ -90,6 +90,7 @@ class Member:
     cannot_confine: str = ""  # why
     confinement_gaps: tuple[str, ...] = ()  # what a member's job can still do there
     confinement_problems: tuple[str, ...] = ()
+    runner_differences: tuple[str, ...] = ()
     draining: bool = False
     spot: bool = False
     in_pool: bool = False

@@ -263,6 +263,20 @@ def confining_hosts(c: ClusterFacts) -> list[Finding] | None:
     ]
 
 
+def job_limits(c: ClusterFacts) -> list[Finding]:
+    """A node replaces such a runner as soon as it is idle, but a busy node may never be."""
+    return [
+        warning(
+            "job_limits",
+            f"its runner is from an earlier start, so new jobs get {'; '.join(m.runner_differences)}",
+            f"let its jobs finish: p2pctl nodes drain {m.node} --wait && p2pctl nodes undrain {m.node}",
+            m.node,
+        )
+        for m in c.members
+        if m.state == "alive" and m.runner_differences
+    ]
+
+
 def unanswered(c: ClusterFacts) -> list[Finding]:
     if not c.unanswered or not has_leader(c):
         return []  # some endpoints need a leader
@@ -275,6 +289,7 @@ CHECKS: dict[str, tuple[Judge, str]] = {
     "daemons": (daemons, "every background loop runs"),
     "disk": (disk, "every node that responded has enough free disk space"),
     "workers": (workers, "workers take jobs"),
+    "job_limits": (job_limits, "no node reports that new jobs get the limits, umask or groups of an earlier start"),
     "gpus": (gpus, "no node reports a GPU problem"),
     "pending": (pending, "every sampled pending job fits on some node"),
     "queue": (queue, "the queue is healthy"),

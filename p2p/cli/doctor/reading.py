@@ -143,6 +143,7 @@ def _member(node: str, row: dict[str, Any], mark: dict[str, Any]) -> Member:
         cannot_confine=plain(confines.get("obstacle"), 500),
         confinement_gaps=_sentences(confines.get("gaps")),
         confinement_problems=_sentences(confines.get("problems")),
+        runner_differences=_sentences(resources.get("runner_differences")),
         draining=bool(row.get("draining") or mark.get("draining")),
         spot=row.get("spot") is True,
         in_pool=bool(row.get("pool")),
