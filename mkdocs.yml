@@ -88,6 +88,7 @@ nav:
       - Alerts: reference/alerts.md
       - Warnings: reference/warnings.md
       - Prometheus metrics: reference/metrics.md
+      - Restarts: reference/restarts.md
       - Limits: reference/limits.md
       - Benchmarks: reference/benchmarks.md
       - Comparison: reference/comparison.md

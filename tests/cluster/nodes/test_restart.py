@@ -1,4 +1,4 @@
-"""Restarts from another folder, and with other limits (docs/operating/restart.md)."""
+"""Restarts from another folder, and with other limits (docs/reference/restarts.md)."""
 
 from __future__ import annotations
 
