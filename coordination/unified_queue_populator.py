@@ -93,7 +93,7 @@ class Populator:
         return self._is_switched_on and not (missing and all(missing) and not kinds.loops)
 
     def _missing_package(self, kind: Kind) -> str:
-        return NO_OPEN_SPIEL if _is_example(kind) and not self._can_run_example else ""
+        return NO_OPEN_SPIEL if is_example(kind) and not self._can_run_example else ""
 
     def when_ready(self, callback: Callable[[], None]) -> None:
         """Calls `callback` when there may be jobs to add before the next interval."""
@@ -253,7 +253,7 @@ class Populator:
         kinds = self._dispatcher.kinds
         populated = {name: kind for name, kind in kinds.by_name.items() if kind.populate}
         if not self.enabled:
-            has_own_work = kinds.loops or not all(map(_is_example, populated.values()))
+            has_own_work = kinds.loops or not all(map(is_example, populated.values()))
             return [f"no kind is populated and no loop runs: {SWITCHED_OFF}"] if has_own_work else []
         stalled = [f"kind {name}: {self._why[name]}" for name in sorted(self._stalled & populated.keys())]
         failed = [f"the last attempt failed: {self.last_error}"] if self.last_error else []
@@ -273,7 +273,7 @@ class Populator:
         return warnings
 
 
-def _is_example(kind: Kind) -> bool:
+def is_example(kind: Kind) -> bool:
     return kind.working_dir is None and (kind.command or [])[: len(EXAMPLE)] == EXAMPLE
 
 

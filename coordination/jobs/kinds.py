@@ -228,8 +228,7 @@ class Kinds:
         return self._timeouts[name]
 
     def _timeout_seconds(self, name: str) -> float | None:
-        names = (name, *self.by_name[name].aliases)
-        variables = [f"RINGRIFT_{re.sub(r'[^A-Za-z0-9]', '_', each).upper()}_TIMEOUT" for each in names]
+        variables = timeout_variables(name, self.by_name[name])
         variable = next((each for each in variables if each in self._environment), None)
         if variable is None:
             return self.by_name[name].timeout_seconds
@@ -277,6 +276,11 @@ class Kinds:
         values = {**kind.params, **spec.params} if are_of_kind else spec.params
         texts = {key: param_text(value) for key, value in values.items()}
         return [_PLACEHOLDER.sub(lambda m: texts.get(m[1], m[0]), word) for word in words]
+
+
+def timeout_variables(name: str, kind: Kind) -> list[str]:
+    """The variables that override a kind's timeout. The first that is set counts."""
+    return [f"RINGRIFT_{re.sub(r'[^A-Za-z0-9]', '_', each).upper()}_TIMEOUT" for each in (name, *kind.aliases)]
 
 
 def _seconds(text: str) -> float:
