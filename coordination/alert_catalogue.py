@@ -66,6 +66,20 @@ NODE_CORDONED = AlertType("node_cordoned:NODE", "cordon", 6, CRITICAL, None,
     "Repair the node, then run `p2pctl nodes uncordon`.")
 OTHER_CODE = AlertType("other_code", "other_code", 7, INFO, 600,
     "Nodes with the same version run different code.", "Install the same code, or run `p2pctl fleet upgrade`.")
+JOBS_FILE_INVALID = AlertType("jobs_file_invalid", "members", 7, WARNING, None,
+    "A node's jobs.yaml has become invalid or unreadable. The message has the line. The node keeps what it has read.",
+    "Correct the file before the node restarts.")
+JOBS_FILE_DIFFERS = AlertType("jobs_file_differs", "members", 7, INFO, 600,
+    "An edit of a node's jobs.yaml is not in force: the node has not read it, the node does not vote, or a definition "
+    "was applied before the edit. Comments, descriptions and layout do not count.",
+    "Run `p2pctl jobs apply`. Without an applied definition, you can instead copy the file to the voters and restart "
+    "their `queue_populator`.")
+VOTERS_DIFFER = AlertType("voters_differ", "members", 7, INFO, 600,
+    "A voter's jobs.yaml, `RINGRIFT_<KIND>_TIMEOUT` or [cluster-wide setting](#cluster-wide-settings) differs from the "
+    "leader's, and would take effect after a change of leader.", "Give every voter the same configuration.")
+TIMEOUT_IGNORED = AlertType("timeout_ignored", "members", 7, INFO, 600,
+    "A node's `RINGRIFT_<KIND>_TIMEOUT` has no effect, because the applied definition has another timeout.",
+    "Apply a file with that `timeout_seconds`, or restart the node without the variable.")
 CONFINEMENT_OPEN = AlertType("confinement_open", "members", 15, WARNING, None,
     "On some nodes, a member's job can reach a program that would run commands outside its confinement.",
     "[Close the socket](../concepts/confinement.md#what-stays-open), or accept the risk with "

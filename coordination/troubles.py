@@ -15,6 +15,7 @@ _CHECKS = {  # the checks of `p2pctl cluster doctor` rank with the corresponding
     "disk": alerts.DISK_LOW, "clock": alerts.CLOCK_OFF, "token": alerts.NODE_REFUSED, "cluster": alerts.NODE_REFUSED,
     "alive": alerts.NODE_DEAD, "workers": alerts.NODE_CORDONED, "version": alerts.OTHER_CODE, "gpus": alerts.GPU_ERROR,
     "daemons": alerts.DAEMON_FAILED, "pending": alerts.FITS_NOWHERE, "queue": alerts.QUEUE_DEPTH,
+    "configuration": alerts.VOTERS_DIFFER,
 }  # fmt: skip
 _ENTRIES = {entry.name.rstrip(":"): entry for entry in alerts.CATALOGUE} | _CHECKS
 WORST_FIRST = alerts.SEVERITIES[::-1]

@@ -17,6 +17,7 @@ from p2p.api.routes import (
     alerts,
     backup,
     description,
+    drift,
     events,
     gpu_times,
     gpus,
@@ -169,7 +170,7 @@ def routes(of_features: Iterable[Routes]) -> list[web.RouteDef]:
     parts = (
         node, history, gpus, gpu_times, events, jobs, logs, processes, ports, stacks, outputs,
         directory, files, graph, retention, removal, cluster_token, authority,
-        worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
+        worker, queue, alerts, drift, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
         job_space, audit, quotas, confinement, users, invites, specs, dashboard, untrusted, package_settings,
         withheld_variables, definition,
     )  # fmt: skip

@@ -34,6 +34,7 @@ from p2p.monitoring.alerting.detectors.no_leader import no_leader_text
 from p2p.monitoring.alerting.detectors.odd_nodes import OddNodes
 from p2p.monitoring.alerting.detectors.repair_lines import RepairLines
 from p2p.monitoring.alerting.health_monitor import HealthMonitorLoop
+from p2p.monitoring.drift.watch import DriftWatch
 from p2p.node.parts import NodeParts
 from p2p.raft.recovery import state_path
 from p2p.worker import job_environment
@@ -121,13 +122,14 @@ def _add_queue_loops(node: NodeParts) -> None:
 
 def _add_health_monitor(node: NodeParts, repair: RepairLines) -> None:
     settings, alerts = node.settings, node.alerts
+    node.drift = DriftWatch(settings, node.cluster, node.dispatcher, node.peers, node.status.is_untrusted)
     health = HealthMonitorLoop(
         node.operations,
         node.dispatcher,
         alerts,
         node.bus,
         DeadNodes(node.cluster, node.dispatcher, alerts, repair, missed_after_seconds=settings.queue.lease_seconds),
-        OddNodes(node.cluster, node.dispatcher, node.peers, alerts, repair),
+        OddNodes(node.cluster, node.dispatcher, node.peers, alerts, repair, node.drift),
         DeadNodeProbe(node.peers),
         settings,
     )

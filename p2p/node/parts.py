@@ -34,6 +34,7 @@ from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.base import Loop
 from p2p.loops.departure import DepartureLoop
 from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
+from p2p.monitoring.drift.watch import DriftWatch
 from p2p.monitoring.prometheus.parts import Parts
 from p2p.monitoring.status.node_info import NodeInfo
 from p2p.monitoring.status.node_status import NodeStatus
@@ -85,6 +86,7 @@ class NodeParts:
     job_site: JobSite
     job_credentials: JobCredentials | None = None  # worker; only with a token
     operations: Operations  # daemons
+    drift: DriftWatch
     departure: DepartureLoop
     audit: AuditLogLoop
 

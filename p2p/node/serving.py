@@ -61,6 +61,7 @@ async def serve_http(node: NodeParts, listener: socket.socket, features: Sequenc
         applied_index=lambda: node.driver.applied_index,
         history=node.history,
         alerts=node.alerts.standing,
+        drift=node.drift,
         leader_events=node.leader_events,
         node_status=node.status.summary,
         whole_status=node.status.whole_status,

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from coordination.alert_catalogue import CATALOGUE, SEVERITIES, SHARED, AlertType
+from p2p.monitoring.drift import scopes
 from p2p.reference.fields import table
 
 HEAD = """# Alerts
@@ -10,6 +13,16 @@ HEAD = """# Alerts
 This page is generated from `coordination/alert_catalogue.py` (`python -m p2p.reference`). The thresholds of the queue's
 alerts are the defaults of the `health:` [settings](settings.md). [The guide](../operating/alerts.md) explains how to
 receive alerts and how to raise your own.
+"""
+COMPARED = """
+## Cluster-wide settings
+
+The leader's value of these settings applies to the whole cluster, so `voters_differ` compares them. Other settings,
+proxies and cloud logins may differ between nodes. Nodes of release 0.4.0 and earlier are not compared.
+
+An alert about a setting or a jobs.yaml appears within two `health.interval_seconds`, also in `GET /status` of any node.
+`p2pctl cluster doctor` and `GET /config_drift` list every difference with its remedy. They also mention unused files
+that were not edited, which raise no alert.
 """
 NOTIFICATIONS = """## Notifications
 
@@ -47,7 +60,22 @@ DELIVERY = """## Delivery
 def page() -> str:
     alerts = table(("alert", "severity", "raised by", "meaning", "remedy"), map(_row, CATALOGUE))
     fields = ([f"`P2P_ALERT_{name.upper()}`", f"`{name}`", meaning] for name, meaning in FIELDS.items())
-    return "\n".join([HEAD, *alerts, NOTIFICATIONS, *table(("variable", "JSON", "value"), fields), DELIVERY])
+    return "\n".join(
+        [HEAD, *alerts, _compared_settings(), NOTIFICATIONS, *table(("variable", "JSON", "value"), fields), DELIVERY]
+    )
+
+
+def _compared_settings() -> str:
+    def listed(names: Iterable[str]) -> str:
+        return ", ".join(f"`{name}`" for name in sorted(names))
+
+    rows = [
+        ("with their values", listed(scopes.LEADER_SETTINGS - scopes.SECRET_SETTINGS)),
+        ("without showing their values", listed(scopes.SECRET_SETTINGS)),
+        ("while a pool has nodes, which inherit them", listed(scopes.POOL_SETTINGS)),
+        ("while tracing is on, without showing their values", listed(scopes.TRACING_VARIABLES)),
+    ]
+    return "\n".join([COMPARED, *table(("compared", "settings and variables"), rows)])
 
 
 def _row(entry: AlertType) -> list[str]:

@@ -132,6 +132,7 @@ def ask_cluster(
         "/work_queue/slow_nodes",
         "/confinement",
         "/populator",
+        "/config_drift",
     )
     say("querying the voters, the queue and the nodes")
     calls: list[Callable[[], Any]] = [partial(asker.get, address, path) for path in pages]

@@ -161,6 +161,19 @@ class PopulatorFacts:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Difference:
+    says: str
+    fix: str
+    alert: str | None = None  # None: it is only for information
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DriftFacts:
+    differences: tuple[Difference, ...] = ()
+    not_compared: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterFacts:
     """All facts that were collected through one node. None: unknown."""
 
@@ -178,6 +191,7 @@ class ClusterFacts:
     archive: ArchiveFacts | None = None
     confinement: ConfinementFacts | None = None
     populator: PopulatorFacts | None = None
+    drift: DriftFacts | None = None
     slow_nodes: dict[str, str] = field(default_factory=dict)  # the evidence, by node
     elections: int | None = None  # changes of leader in the last ten minutes
     term_later: int | None = None

@@ -8,6 +8,7 @@ from collections import Counter
 
 from coordination.alert_catalogue import CONFINEMENT_OPEN, DISK_LOW, GPU_ERROR, NODE_DEAD
 from coordination.wording import few, span
+from p2p.cli.doctor import judge_drift
 from p2p.cli.doctor.facts import ClusterFacts, LoopFacts, Member, SelfReport
 from p2p.cli.doctor.findings import (
     DAEMONS,
@@ -204,6 +205,7 @@ def alerts(c: ClusterFacts) -> list[Finding] | None:
     if c.queue is None and not c.alerts:
         return None
     reported_elsewhere = set(c.queue.breaches) if c.queue is not None else set()
+    reported_elsewhere |= {one.alert for one in c.drift.differences if one.alert} if c.drift is not None else set()
     found = []
     for alert in c.alerts:
         if alert.name in reported_elsewhere or alert.name in (DISK_LOW.name, GPU_ERROR.name, CONFINEMENT_OPEN.name):
@@ -294,6 +296,7 @@ CHECKS: dict[str, tuple[Judge, str]] = {
     "pending": (pending, "every sampled pending job fits on some node"),
     "queue": (queue, "the queue is healthy"),
     "populator": (populator, "no kind or loop is configured to be submitted automatically"),
+    "configuration": (judge_drift.configuration, "the voters agree, and no edit of a jobs.yaml is waiting"),
     "archive": (archive, "no archive is reported (the setting archive.url)"),
     "confinement": (confinement, "confinement is on"),
     "isolation": (confining_hosts, "every node confines members' jobs as well as Linux can"),

@@ -11,6 +11,8 @@ from p2p.cli.doctor.facts import (
     ClusterFacts,
     ConfinementFacts,
     DaemonFacts,
+    Difference,
+    DriftFacts,
     LoopFacts,
     Member,
     PendingJob,
@@ -78,6 +80,7 @@ def cluster(asked: SelfReport, status: dict[str, Any], pages: Pages) -> ClusterF
         archive=_archive(pages.get("/admin/archive", {})),
         confinement=_confinement(pages["/confinement"]) if "/confinement" in pages else None,
         populator=_populator(table(pages["/populator"].get("details"))) if "/populator" in pages else None,
+        drift=_drift(pages["/config_drift"]) if "/config_drift" in pages else None,
         slow_nodes={
             plain(row.get("node"), 80): plain(row.get("says"), 400)
             for row in rows(pages.get("/work_queue/slow_nodes", {}).get("nodes"))
@@ -92,6 +95,14 @@ def _archive(page: dict[str, Any]) -> ArchiveFacts | None:
         if description
         else None
     )
+
+
+def _drift(page: dict[str, Any]) -> DriftFacts:
+    differences = (
+        Difference(says=plain(row.get("says"), 1_000), fix=plain(row.get("fix"), 400), alert=name(row.get("alert")))
+        for row in rows(page.get("differences"))
+    )
+    return DriftFacts(differences=tuple(differences), not_compared=names(page.get("not_compared")))
 
 
 def _sentences(value: Any) -> tuple[str, ...]:

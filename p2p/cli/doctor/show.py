@@ -44,19 +44,19 @@ def lines(result: JsonObject) -> list[str]:
 
 def in_colour(result: JsonObject, *, in_full: bool = False) -> None:
     """Print the findings for a terminal, the worst last so that they stay visible. Passed checks are only named,
-    unless `in_full` is set."""
+    unless they have advice or `in_full` is set."""
     from rich.table import Table
     from rich.text import Text
 
     console = terminal.console(sys.stdout)
-    well = [row["check"] for row in result["findings"] if row["level"] == Level.OK]
+    well = [row["check"] for row in result["findings"] if row["level"] == Level.OK and not row["fix"]]
     grid = Table.grid(padding=(0, 1))
     grid.add_column(no_wrap=True, width=_INDENT - 1)
     grid.add_column(overflow="fold")
     if well and not in_full:
         grid.add_row(Text(WORDS[Level.OK], _COLOURS[Level.OK]), Text(", ".join(well), "dim"))
     for level, says, fix in reversed(_rows(result)):
-        if level is Level.OK and not in_full:
+        if level is Level.OK and not (in_full or fix):
             continue
         grid.add_row(Text(WORDS[level], _COLOURS[level]), Text(says))
         if fix:

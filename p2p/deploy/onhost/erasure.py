@@ -25,6 +25,7 @@ DATA = (
     "members.json",
     "voter_levels.json",
     "voter.wish",
+    "jobs_file.json",
 )
 # Both folders may be shared with other programs, so only these names are deleted.
 USER_DATA = ("files", "jobs", "jobs.earlier*", "setup", "uv-cache", "runner", "gpus.db*", "alerts.json")

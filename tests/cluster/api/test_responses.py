@@ -131,6 +131,7 @@ def test_jobs_in_every_state(api: Described) -> None:
     found = api.ask("GET", "/work_queue/failed_attempts?node=n1&hours=1")
     assert {one["job"] for one in found["attempts"]} >= {failed, retried}
     assert found["nodes"][0]["node"] == "n1"
+    assert api.ask("GET", "/config_drift")["not_compared"] == []
     assert api.ask("GET", "/work_queue/slow_nodes")["nodes"] == []
     reasons = api.ask("GET", "/work_queue/reasons")
     assert reasons["failed"]

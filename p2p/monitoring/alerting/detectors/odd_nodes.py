@@ -1,4 +1,4 @@
-"""Alerts about nodes that run different code, have a wrong clock or `open_hosts`, or were rejected as they joined.
+"""Alerts about nodes that differ in code or configuration, have a wrong clock or `open_hosts`, or cannot join.
 
 The leader raises them, and followers report their rejections to it. Different code is normal during an upgrade, so that
 alert starts as `info` and escalates if it lasts.
@@ -21,23 +21,34 @@ from p2p.cluster.membership.member import Member, State
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.cluster.refused_nodes import SET_CLOCK
 from p2p.monitoring.alerting.detectors.repair_lines import RepairLines
+from p2p.monitoring.drift.watch import DriftWatch
 
 TELL_SECONDS = 2.0
 
 
 class OddNodes:
     def __init__(
-        self, cluster: Cluster, dispatcher: Dispatcher, peers: PeerClient, alerts: AlertBook, repair: RepairLines
+        self,
+        cluster: Cluster,
+        dispatcher: Dispatcher,
+        peers: PeerClient,
+        alerts: AlertBook,
+        repair: RepairLines,
+        drift: DriftWatch,
     ) -> None:
-        self._dispatcher = dispatcher
+        self._dispatcher, self._drift = dispatcher, drift
         self._cluster, self._peers, self._alerts, self._repair = cluster, peers, alerts, repair
 
     async def look(self, now_ms: int, *, leads: bool) -> None:
         refused = self._cluster.refused.standing()
         if not leads:
             await self._tell_leader(refused)
+            await self._drift.report_to_leader()
             return
-        breaches = {NODE_REFUSED.about(node): f"node {node} cannot join: {why}" for node, why in refused.items()}
+        breaches = await self._drift.alerts()
+        if not self._dispatcher.leads:  # leadership may have been lost during the await
+            return
+        breaches |= {NODE_REFUSED.about(node): f"node {node} cannot join: {why}" for node, why in refused.items()}
         breaches |= self._wrong_clocks() | open_hosts(self._dispatcher, self._cluster.capabilities_of)
         self._alerts.reconcile(NODE_REFUSED.source, breaches, now_ms)
         code = {OTHER_CODE.name: says} if (says := other_code(self._cluster.members(), self._repair.restart)) else {}

@@ -54,6 +54,7 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Store
 from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.process_watch import JobView
+from p2p.monitoring.drift.watch import DriftWatch
 from p2p.raft.effects import Config
 from p2p.system.ids import DiskId, NodeId, Term, voter_id
 from p2p.worker.inspection import python_stack
@@ -240,6 +241,7 @@ class Box:
             applied_index=lambda: queue.state.applied_index,
             history=UsageHistory(),
             alerts=alerts.standing,
+            drift=DriftWatch(settings, self.cluster, self.dispatcher, self.peers, lambda node: False),  # type: ignore[arg-type]
             leader_events=self.leader_events,
             node_status=lambda: {"not_ready": None},
             whole_status=self.operations.status,

@@ -17,6 +17,7 @@ from p2p.cli.doctor.facts import (
     ClusterFacts,
     ConfinementFacts,
     DaemonFacts,
+    DriftFacts,
     LoopFacts,
     Member,
     Outcome,
@@ -87,6 +88,7 @@ def cluster(*members: Member, **more: Any) -> ClusterFacts:
         "pending": (),
         "confinement": ConfinementFacts(is_on=True, members=2),
         "populator": PopulatorFacts(reasons={"selfplay": "8 of 8 in the queue"}),
+        "drift": DriftFacts(),
         "elections": 1,
         "term_later": 4,
     }
@@ -127,6 +129,18 @@ def test_healthy_cluster_gets_an_ok_finding_for_every_check() -> None:
         *judge_machine.UNREACHABLE_CHECKS,
     }
     assert all(finding.says for finding in findings)
+
+
+def test_difference_in_configuration_is_one_warning_and_a_stale_file_is_information() -> None:
+    differences = [
+        {"alert": "voters_differ", "says": "on n2, files.copies is 3", "fix": "align them"},
+        {"alert": None, "says": "on n3, jobs.yaml is not used", "fix": "none is needed"},
+    ]
+    alert = AlertRow(name="voters_differ", severity="warning", message="on n2, files.copies is 3", node="n1", age=1.0)
+    drift = reading._drift({"differences": differences, "not_compared": ["n4"]})
+    findings = judged(machine(), cluster(drift=drift, alerts=(alert,)))
+    assert [finding.says for finding in only(findings, "configuration")] == [alert.message]
+    assert [finding.level for finding in findings if finding.check == "configuration"] == [WARNING, OK, OK]
 
 
 SICK = (GpuRow(uuid="GPU-9", model="H100", healthy=False, why="Xid 79: it has fallen off the bus"),)

@@ -1,0 +1,23 @@
+"""The check of the nodes' configurations, which the leader compares. See `judge_cluster` for the conventions."""
+
+from __future__ import annotations
+
+from coordination.wording import few
+from p2p.cli.doctor.facts import ClusterFacts
+from p2p.cli.doctor.findings import Finding, Level, warning
+
+CHECK = "configuration"
+
+
+def configuration(c: ClusterFacts) -> list[Finding] | None:
+    """Reports no problems, because a cluster whose nodes differ still works. Information counts as passed."""
+    if c.drift is None:
+        return None
+    found = [
+        warning(CHECK, one.says, one.fix) if one.alert else Finding(CHECK, Level.OK, one.says, one.fix)
+        for one in c.drift.differences
+    ]
+    if c.drift.not_compared:
+        says = f"not compared, because they have just started or run an older release: {few(c.drift.not_compared)}"
+        found.append(Finding(CHECK, Level.OK, says))
+    return found
