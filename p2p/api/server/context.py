@@ -41,6 +41,7 @@ from p2p.filestore.shared_work import SharedWork
 from p2p.loops.archive import ArchiveStatus
 from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.process_watch import JobView
+from p2p.monitoring.drift.watch import DriftWatch
 from p2p.monitoring.status.gpu_table import LocalGpu
 from p2p.monitoring.status.node_status import NodeRecord, NodeSummary, WholeStatus
 from p2p.raft.driver import View
@@ -67,6 +68,7 @@ class Context:
     bus: EventBus
     history: UsageHistory
     alerts: Callable[[], list[StandingAlert]]  # this node's active alerts
+    drift: DriftWatch
     leader_events: LeaderEvents
     node_status: Callable[[], NodeSummary]
     whole_status: Callable[[], Awaitable[WholeStatus]]
