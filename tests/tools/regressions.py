@@ -69,6 +69,34 @@ FAULTS: dict[str, Fault] = {
         "STATE_RESENDS = 0",
         "tests/cluster/cli/test_errors.py::test_mark_of_a_node_is_resent_while_its_outcome_is_unknown",
     ),
+    "a start from the home folder founds a cluster": Fault(
+        "f0162e13",
+        "p2p/startup/start_folder.py",
+        "if there is None:",
+        "if True:",
+        "tests/cluster/nodes/test_restart.py::test_killed_node_returns_to_its_checkout_from_the_home",
+    ),
+    "a raised limit does not reach jobs": Fault(
+        "c41617e9",
+        "p2p/runner/session.py",
+        "inherited.take_over(wanted)",
+        "pass",
+        "tests/cluster/nodes/test_restart.py::test_new_jobs_get_raised_limits_and_the_doctors_remedy_applies_the_rest",
+    ),
+    "an unused jobs.yaml raises an alert forever": Fault(
+        "4be6bc6d",
+        "p2p/monitoring/drift/differences.py",
+        "report.file.edited_ms > applied_ms",
+        "True",
+        "tests/unit/p2p/monitoring/drift/test_differences.py::test_stale_file_is_only_information_even_if_it_is_new_or_gets_a_comment",
+    ),
+    "an alert shows a secret setting": Fault(
+        "4be6bc6d",
+        "p2p/monitoring/drift/values.py",
+        "None if is_secret else shown",
+        "shown",
+        "tests/unit/p2p/monitoring/drift/test_differences.py::test_secrets_and_their_digests_are_not_shown",
+    ),
     # Messages and publishing
     "a launcher's last line hides the program's exception": Fault(
         "5b46aeb1",

@@ -24,6 +24,7 @@ BODIES: dict[str, list[dict[str, Any]]] = {
     "/worker/complete": [ATTEMPT, {"items": [ATTEMPT]}],
     "/worker/fail": [{**ATTEMPT, "error": "failed"}, {"items": [{**ATTEMPT, "error": "failed"}]}],
     "/confinement": [{"allow": "n9"}],
+    "/definition": [{"text": "kinds: {}"}],
     "/alerts": [{"name": "backup"}],
     "/alerts/clear": [{"name": "backup"}],
     "/schedules": [{"name": "yearly", "cron": "@yearly", "job": JOB}],
