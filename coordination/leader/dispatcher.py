@@ -93,7 +93,6 @@ class Dispatcher(LeaderCore):
     async def begin_term(self) -> None:
         """Starts leading: subscribes to events and gives every attempt in progress a full lease."""
         self.end_term()
-        await self.definitions.refresh()
         self._loop = asyncio.get_running_loop()
         self.steady_offset = self.clock.now_ms() - self.clock.mono_ms()
         self.took_over_ms = self.state.now_ms
@@ -114,6 +113,7 @@ class Dispatcher(LeaderCore):
             self.attempts.restore(row)
         self.maintenance.take(marks)
         self.placement.restores.note(resuming)
+        await self.definitions.refresh()
         self.terms_begun += 1
         self.leads = True
         self.job_waits()
