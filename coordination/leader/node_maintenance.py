@@ -22,7 +22,7 @@ from coordination.queue import commands as c
 from coordination.reads.error_groups import FailedJob, error_groups
 from coordination.reads.reader import NodeMark, QueueReader
 from coordination.reads.tries import TriedJob
-from coordination.scheduling.blame import MOST_DONE, MOST_LOOKED_AT, Elsewhere, is_the_nodes_fault, lacking
+from coordination.scheduling.blame import MOST_DONE, MOST_LOOKED_AT, Comparison, Evidence, is_the_nodes_fault, lacking
 from coordination.scheduling.failing_nodes import WINDOW_MS, FailingNodes
 from coordination.scheduling.fit import Need
 
@@ -225,13 +225,18 @@ class NodeMaintenance:
 
     async def _fault_of(self, node: str) -> str | None:
         """The most common error on the node, or None if the node is not to blame (`coordination.scheduling.blame`)."""
-        jobs, now_ms = self._failing.failed_last(node, MOST_LOOKED_AT), self._clock.now_ms()
+        jobs = dict.fromkeys([*self._failing.failed_last(node, MOST_LOOKED_AT), *self._failing.failed_first(node)])
+        others_fail, now_ms = self._failing.others_fail(node), self._clock.now_ms()
         made_of_kinds = {name for name, kind in self._leader.kinds.by_name.items() if kind.command is not None}
 
-        def read(reader: QueueReader) -> tuple[list[TriedJob], Elsewhere]:
-            return reader.tried(jobs), Elsewhere(node, reader.done_since(now_ms - WINDOW_MS, MOST_DONE), made_of_kinds)
+        def read(reader: QueueReader) -> tuple[list[TriedJob], list[Evidence]]:
+            tried, runs = reader.tried(jobs), reader.runs_since(now_ms - WINDOW_MS, MOST_DONE)
+            # The queue's time never decreases, so it is ahead of this leader's clock if the previous leader's was.
+            at_ms = max([now_ms, *(run.completed_ms or 0 for run in runs)])
+            comparison = Comparison(node, tried, made_of_kinds=made_of_kinds, others_fail=others_fail, now_ms=at_ms)
+            return tried, list(comparison.evidence(runs))
 
-        tried, elsewhere = await self._leader.ask(read)
+        tried, evidence = await self._leader.ask(read)
         candidates = self._leader.rounds.planner.candidates
         others = [other for name, other in candidates.nodes.items() if name != node]
 
@@ -239,9 +244,9 @@ class NodeMaintenance:
             need = candidates.could(need) or need
             return any(other.admits(need) is not None for other in others)
 
-        if not is_the_nodes_fault(node, tried, elsewhere, fits_another=fits_another, now_ms=now_ms):
+        if not is_the_nodes_fault(evidence, fits_another):
             return None
-        groups = error_groups(FailedJob(job.id, job.kind, node, job.error, 0) for job in tried if job.error)
+        groups = error_groups(FailedJob(job.id, job.work.kind, node, job.error, 0) for job in tried if job.error)
         return groups[0].error if groups else ""
 
     async def _cordon(self, node: str, error: str) -> None:

@@ -328,15 +328,19 @@ SELECT id FROM jobs WHERE grp = ? AND grp >= 'loops/' AND grp < 'loops0' AND uni
 ORDER BY seq DESC LIMIT 1
 
 -- name: tried | a failed job, for deciding whether the node is at fault
-SELECT seq, id, kind, created_ms, iif(length(spec) < 65536, json_extract(CAST(spec AS TEXT), '$.command'), id),
+SELECT seq, id, kind, created_ms, iif(length(spec) < 65536, spec, NULL),
        substr(coalesce(error, ''), -1500), coalesce(asked, (SELECT requires FROM shapes s WHERE s.shape = j.shape))
 FROM jobs j WHERE id = ?
 
--- name: done_since | the newest completed jobs
-SELECT id, worker, kind, iif(length(spec) < 65536, json_extract(CAST(spec AS TEXT), '$.command'), id)
+-- name: done_since | the newest completed jobs that were claimed since a time
+SELECT id, worker, kind, iif(length(spec) < 65536, spec, NULL), claimed_ms, started_ms, finished_ms
 FROM jobs INDEXED BY jobs_done
-WHERE state = 'completed' AND state IN ('completed', 'failed', 'cancelled') AND finished_ms >= ?
-ORDER BY finished_ms DESC, seq DESC LIMIT ?
+WHERE state = 'completed' AND state IN ('completed', 'failed', 'cancelled') AND finished_ms >= ?1 AND claimed_ms >= ?1
+ORDER BY finished_ms DESC, seq DESC LIMIT ?2
+
+-- name: running_since | the oldest running jobs that were claimed since a time
+SELECT id, worker, kind, iif(length(spec) < 65536, spec, NULL), claimed_ms, started_ms, NULL
+FROM jobs INDEXED BY jobs_by_state WHERE state = 'running' AND claimed_ms >= ?1 ORDER BY seq LIMIT ?2
 
 -- name: recent_failures | newest first
 SELECT id, kind, worker, attempt, error, exit_code, finished_ms, spec FROM jobs INDEXED BY jobs_done

@@ -78,7 +78,7 @@ from coordination.reads.saved_work import standings
 from coordination.reads.sources import SourceReads, shown_pipeline
 from coordination.reads.specs import StoredJobs
 from coordination.reads.timeline.stored import TimelineReads
-from coordination.reads.tries import CompletedJob, HistoryStep, TriedJob
+from coordination.reads.tries import HistoryStep, Run, TriedJob, Work
 
 MAX_PAGE = 1_000
 PAGE_BYTES = 2 << 20  # of specs and results per page, because serializing a page blocks other responses
@@ -714,13 +714,15 @@ class QueueReader:
         for job_id in job_ids:
             row = self._one("tried", (job_id,))
             if row is not None:
-                steps = tuple(HistoryStep(*step[1:]) for step in self._all("job_history", (row[0],)))
-                found.append(TriedJob._make((*row[1:], steps)))
+                seq, id, kind, created_ms, spec, error, requires = row
+                steps = tuple(HistoryStep(*step[1:]) for step in self._all("job_history", (seq,)))
+                found.append(TriedJob(id, Work.of(id, kind, spec), created_ms, error, requires, steps))
         return found
 
-    def done_since(self, since_ms: int, limit: int) -> list[CompletedJob]:
-        """The newest completed jobs, newest first."""
-        return [CompletedJob(*row) for row in self._all("done_since", (since_ms, limit))]
+    def runs_since(self, since_ms: int, limit: int) -> list[Run]:
+        """The attempts that were claimed since then and have completed or are running, at most `limit` of each."""
+        rows = [*self._all("done_since", (since_ms, limit)), *self._all("running_since", (since_ms, limit))]
+        return [Run(id, worker, Work.of(id, kind, spec), *times) for id, worker, kind, spec, *times in rows]
 
     def next_in_line(self, shapes: int) -> list[tuple[int, JobRecord]]:
         """The shapes with the most pending jobs: for each (how many, the record of the one that is next)."""

@@ -1,81 +1,149 @@
 """Decides whether a node or its jobs are to blame for the failures on that node. Pure.
 
-Only work that succeeds elsewhere counts against a node, and related jobs count as one *piece* of work: an array, jobs
-submitted together, or commands that differ only in numbers. A failure does not count if the job also failed elsewhere
-or could run only there. `failing_nodes` finds the suspects, and `node_maintenance` acts on the verdict.
+A failure counts against a node only if *the same work* succeeded on another node *while it failed on this one*:
 
-Five pieces that fail in a row are enough, and so are twenty related jobs if others like them succeed elsewhere.
+- The same work is the job itself, or a job with the same code and data and an equal command. The command may differ in
+  arguments such as a seed, which no two of the failed jobs share, if the job has no retry left or the retry of a
+  related job has succeeded.
+- The success must have begun after that work first failed here, because something that we cannot see, such as a shared
+  folder, may have broken in between. If other nodes have had failures too, it may also have been repaired, so the node
+  must have failed again after the success.
+
+Related jobs count as one *piece* of work: an array, jobs submitted together, or commands that differ only in numbers.
+Five pieces that fail in a row are enough, and so are twenty related jobs. A job that could run only on this node never
+counts. `failing_nodes` finds the suspects, and `node_maintenance` acts on the verdict.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+import re
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import cache
+from typing import NamedTuple
 
 from coordination.causes import RETRY
 from coordination.reads.error_groups import error_key, without_numbers
-from coordination.reads.tries import CompletedJob, HistoryStep, TriedJob
+from coordination.reads.tries import HistoryStep, Run, TriedJob, Work
 from coordination.scheduling.failing_nodes import JOBS
 from coordination.scheduling.fit import Need, need_of
 
 MOST_LOOKED_AT = 40  # jobs that failed on a node
 MOST_DONE = 1_000  # recently completed jobs, on any node
 JOBS_OF_ONE = 20  # this many failures of a single piece of work are enough to blame the node
-WELL_MS = 10_000  # an attempt counts as a success after this long, and three times as long as it ran when it failed
+# A running attempt counts as a success after this long, and three times as long as it ran when it failed. It leaves
+# time for a program to start with cold caches and to reach the same error.
+WELL_MS = 60_000
 FAULTS = ("exit", "spawn_failed")  # causes that may be the node's fault
+_WORD = re.compile(r"[\w.+-]+")
+
+Piece = tuple[str | int | Work, ...]
 
 
-class Elsewhere:
-    """The work that has succeeded on nodes other than the given one."""
+class Evidence(NamedTuple):
+    """A job that failed on a node, and would have succeeded on another."""
 
-    def __init__(self, node: str, done: Iterable[CompletedJob], made_of_kinds: Collection[str]) -> None:
-        """`made_of_kinds` are the kinds that define their command. Two jobs of any other kind may run different
-        commands, so the success of one proves nothing about the other."""
-        others = [job for job in done if job.worker != node]
-        self.arrays = {job.id.rpartition(".")[0] for job in others} - {""}
-        self.commands = {job.command for job in others}
-        self.sweeps = {without_numbers(command) for command in self.commands}
-        self.kinds = {job.kind for job in others if job.kind in made_of_kinds}
+    job: TriedJob
+    piece: Piece
+    counts_individually: bool
 
 
-def is_the_nodes_fault(
-    node: str, tried: Sequence[TriedJob], elsewhere: Elsewhere, *, fits_another: Callable[[Need], bool], now_ms: int
-) -> bool:
-    """Whether the jobs that failed consecutively on a node would have succeeded on another."""
-    pieces: set[Piece] = set()
-    jobs = 0
-    for job in tried:
-        well, need = _goes_well_elsewhere(node, job, now_ms), need_of(job.requires)
-        if (not well and _failed_elsewhere(node, job)) or need.node is not None or not fits_another(need):
-            continue
-        found = _piece(job, elsewhere, well=well, lacks=bool(_not_found(node, job)))
-        if found is not None:
-            pieces.add(found[0])
-            jobs += found[1]
-    return len(pieces) >= JOBS or jobs >= JOBS_OF_ONE
+def is_the_nodes_fault(evidence: Iterable[Evidence], fits_another: Callable[[Need], bool]) -> bool:
+    """Whether there is enough evidence from jobs that could run on another node."""
+    counted = [one for one in evidence if (need := need_of(one.job.requires)).node is None and fits_another(need)]
+    return len({one.piece for one in counted}) >= JOBS or sum(one.counts_individually for one in counted) >= JOBS_OF_ONE
 
 
-Piece = tuple[str | int, ...]
+class Comparison:
+    """Compares the jobs that failed consecutively on a node with the attempts on other nodes."""
+
+    def __init__(
+        self, node: str, tried: Sequence[TriedJob], *, made_of_kinds: Collection[str], others_fail: bool, now_ms: int
+    ) -> None:
+        """`made_of_kinds` are the kinds that define their command. `others_fail` is whether any attempt has recently
+        failed on another node."""
+        self._node, self._made_of_kinds, self._now_ms = node, made_of_kinds, now_ms
+        self._tried = [job for job in tried if _faults_on(node, job)]
+        self._others_fail = others_fail or any(_failed_elsewhere(node, job) for job in tried)
+        self._words = cache(_words)
+
+    def evidence(self, runs: Iterable[Run]) -> Iterator[Evidence]:
+        failed: defaultdict[Piece, list[TriedJob]] = defaultdict(list)
+        elsewhere: defaultdict[Piece, list[Run]] = defaultdict(list)
+        for job in self._tried:
+            failed[self._family(job.id, job.work)].append(job)
+        for run in runs:
+            if run.worker != self._node:
+                elsewhere[self._family(run.id, run.work)].append(run)
+        for family, jobs in failed.items():
+            yield from self._evidence_of(family, jobs, self._successes(jobs, elsewhere[family]))
+
+    def _evidence_of(self, family: Piece, jobs: Sequence[TriedJob], successes: set[str]) -> Iterator[Evidence]:
+        deadline_ms = self._deadline_ms(self._tried)
+        recovered = {job.id for job in jobs if _goes_well_elsewhere(self._node, job, deadline_ms)}
+        uses = Counter(word for job in jobs for word in self._words(job.work.command))
+        for job in jobs:
+            if job.id not in recovered and _failed_elsewhere(self._node, job):
+                continue
+            lacks = bool(_not_found(self._node, job))
+            if job.id in recovered and not lacks:
+                yield Evidence(job, ("job", job.id), True)
+            elif job.id in recovered or job.work.command in successes:
+                together = ("together", job.created_ms, job.work, error_key(job.error))
+                yield Evidence(job, family if job.array else together, not lacks)
+            elif (recovered or job.steps[-1].state == "failed") and self._resembles(job, uses, successes):
+                is_of_kind = job.work.kind in self._made_of_kinds and not job.array
+                yield Evidence(job, ("command", job.work) if is_of_kind else family, not lacks)
+
+    def _family(self, id: str, work: Work) -> Piece:
+        """Equal for jobs that run one program, with the same code and data."""
+        if array := id.rpartition(".")[0]:
+            return ("array", array)
+        if work.kind in self._made_of_kinds:
+            return ("kind", work.kind, work.sources)
+        return ("sweep", without_numbers(work.command), work.sources)
+
+    def _successes(self, jobs: Sequence[TriedJob], runs: Iterable[Run]) -> set[str]:
+        """The commands of the runs that succeeded while these jobs failed."""
+        first_ms = min(step.at_ms for job in jobs for step in _faults_on(self._node, job))
+        deadline_ms, long_ms = self._deadline_ms(jobs), max(_long_ms(self._node, job) for job in jobs)
+        return {
+            run.work.command
+            for run in runs
+            if run.claimed_ms >= first_ms
+            and (run.completed_ms or (run.started_ms or run.claimed_ms) + long_ms) <= deadline_ms
+        }
+
+    def _deadline_ms(self, jobs: Iterable[TriedJob]) -> int:
+        """The time after which a success elsewhere may be due to a repair that would have helped these jobs too."""
+        if not self._others_fail:
+            return self._now_ms
+        return max((_claimed_ms(job, _faults_on(self._node, job)[-1]) for job in jobs), default=0)
+
+    def _resembles(self, job: TriedJob, uses: Counter[tuple[int, str]], commands: Iterable[str]) -> bool:
+        """Whether a command has every word that the job shares with another failed job, and so might be the cause."""
+        shared = {word for word in self._words(job.work.command) if uses[word] > 1}
+        return any(shared <= self._words(command) for command in commands)
 
 
-def _piece(job: TriedJob, elsewhere: Elsewhere, *, well: bool, lacks: bool) -> tuple[Piece, bool] | None:
-    """The piece of work that a job belongs to, and whether its jobs count individually. Returns None if no similar job
-    is known to succeed elsewhere."""
-    if well and not lacks:
-        return ("job", job.id), True
-    if job.array and (well or job.array in elsewhere.arrays):
-        return ("array", job.array), not lacks
-    if not job.array and (well or job.command in elsewhere.commands):
-        return ("together", job.created_ms, job.command, error_key(job.error)), not lacks
-    if job.kind in elsewhere.kinds:
-        return ("array", job.array) if job.array else ("command", job.command), False
-    sweep = without_numbers(job.command)
-    return (("sweep", sweep), not lacks) if not job.array and sweep in elsewhere.sweeps else None
+def _words(command: str) -> frozenset[tuple[int, str]]:
+    """The words with their positions. An empty word marks the end, so that an added argument is a difference."""
+    return frozenset(enumerate([*_WORD.findall(command), ""]))
+
+
+def _faults_on(node: str, job: TriedJob) -> list[HistoryStep]:
+    return [step for step in job.steps if step.worker == node and _is_fault(step)]
+
+
+def _claimed_ms(job: TriedJob, end: HistoryStep) -> int:
+    """When the attempt with this last step was claimed."""
+    return next(step.at_ms for step in job.steps if step.attempt == end.attempt)
 
 
 def _not_found(node: str, job: TriedJob) -> list[str]:
     """The programs and modules that the job did not find on the node (see `retry_decision`). Their absence may be
     intended, so such jobs do not count individually."""
-    causes = (_cause(step) for step in job.steps if step.worker == node and _is_fault(step))
+    causes = (_cause(step) for step in _faults_on(node, job))
     return [cause.partition(": ")[2] for cause in causes if ": " in cause]
 
 
@@ -99,14 +167,19 @@ def _cause(step: HistoryStep) -> str:
     return (step.reason or "").removeprefix(RETRY)
 
 
-def _goes_well_elsewhere(node: str, job: TriedJob, now_ms: int) -> bool:
-    """Whether the job completed on another node, or has run there much longer than here (it may take days)."""
+def _goes_well_elsewhere(node: str, job: TriedJob, at_ms: int) -> bool:
+    """Whether by then the job had completed on another node, or run there much longer than here (it may take days)."""
     last = job.steps[-1] if job.steps else None
     if last is None or last.worker in (node, None):
         return False
     if last.state == "completed":
-        return True
-    return last.state == "running" and now_ms - last.at_ms >= max(WELL_MS, 3 * _lasted(node, job))
+        return last.at_ms <= at_ms
+    return last.state == "running" and at_ms - last.at_ms >= _long_ms(node, job)
+
+
+def _long_ms(node: str, job: TriedJob) -> int:
+    """How long an attempt must run to have passed the point at which the job failed on the node."""
+    return max(WELL_MS, 3 * _lasted(node, job))
 
 
 def _lasted(node: str, job: TriedJob) -> int:

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 JOBS = 5  # consecutive failures of different jobs that make a node suspect
 WINDOW_MS = 600_000
 REMEMBERED = 200  # results per node
+FIRST_KEPT = 20  # failures at the start of a series, whose jobs are the first to be retried elsewhere
 OTHERS_FAIL_AT_MOST = 0.5  # maximum failure rate of the other nodes in the window
 
 
@@ -22,12 +23,17 @@ class _Ends:
 
     ends: deque[tuple[int, str, bool]] = field(default_factory=deque)
     bad: int = 0  # failures in `ends`
+    first: deque[tuple[int, str]] = field(default_factory=deque)  # the first failures since the last success
 
     def add(self, at: int, job: str, ok: bool) -> None:
         if len(self.ends) == REMEMBERED:
             self._drop()
         self.ends.append((at, job, ok))
         self.bad += not ok
+        if ok:
+            self.first.clear()
+        elif len(self.first) < FIRST_KEPT:
+            self.first.append((at, job))
 
     def _drop(self) -> None:
         self.bad -= not self.ends.popleft()[2]
@@ -35,6 +41,8 @@ class _Ends:
     def forget_before(self, at: int) -> None:
         while self.ends and self.ends[0][0] < at:
             self._drop()
+        while self.first and self.first[0][0] < at:
+            self.first.popleft()
 
     def failed_last(self, most: int) -> list[str]:
         """The different jobs that failed since the last one that succeeded, the newest first."""
@@ -80,6 +88,15 @@ class FailingNodes:
         """The different jobs that failed there since the last one that succeeded, the newest first."""
         ends = self._nodes.get(node)
         return ends.failed_last(most) if ends is not None else []
+
+    def failed_first(self, node: str) -> list[str]:
+        """The first jobs that failed there since the last one that succeeded, however many have followed."""
+        ends = self._nodes.get(node)
+        return [job for _, job in ends.first] if ends is not None else []
+
+    def others_fail(self, node: str) -> bool:
+        """Whether an attempt has recently failed on any other node."""
+        return any(ends.bad for name, ends in self._nodes.items() if name != node)
 
     def forget(self, node: str) -> None:
         """Forgets the failures of a node, to give it another chance."""

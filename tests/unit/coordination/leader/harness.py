@@ -22,6 +22,7 @@ class LeaderWithWorkers(LocalLeader):
         super().__init__(path)
         self.seqs: dict[str, int] = {}
         self.attempts: dict[str, int] = {}
+        self.healthy = ""  # a node that completes a job with the default command after each failure
 
     def successor(self, **more: Any) -> Dispatcher:
         """Return the dispatcher of another node, on the same queue."""
@@ -76,6 +77,9 @@ class LeaderWithWorkers(LocalLeader):
         code = 0 if ok else 1
         done = c.AttemptDone(job, self.attempts[job], worker, ok, None, None if ok else "boom", code, True, 0, cause)
         assert self.apply(c.Finish(self.clock.now, (done,))) == [None]
+        if self.healthy and not ok:
+            self.give(other := f"healthy{len(self.seqs)}", self.healthy)
+            self.end(other, self.healthy, ok=True)
 
     async def run(self, worker: str, *jobs: str, ok: bool, cause: str = "exit") -> None:
         """Run one attempt of each job on the worker with the given outcome, then tick the leader."""

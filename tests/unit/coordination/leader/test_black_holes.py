@@ -20,11 +20,12 @@ WHY = f"several jobs in a row failed on it and succeed on other nodes, mostly wi
 
 @pytest.fixture
 async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
-    """Six workers, one of which has completed two jobs."""
+    """Six workers, one of which keeps completing jobs."""
     leader = LeaderWithWorkers(str(tmp_path / "state.db"))
     await leader.dispatcher.begin_term()
     leader.add_workers("bad", "good", "n3", "n4", "n5", "n6")
     await leader.run("good", "g1", "g2", ok=True)
+    leader.healthy = "good"
     yield leader
     leader.close()
 
@@ -48,6 +49,7 @@ async def test_repeated_failures_of_one_job_cordon_no_node(leader: LeaderWithWor
 
 
 async def test_jobs_that_fail_everywhere_cordon_no_node(leader: LeaderWithWorkers) -> None:
+    leader.healthy = ""
     await leader.run("n3", "x1", "x2", "x3", ok=False)
     await leader.run("bad", *"abcde", ok=False)
     assert leader.dispatcher.maintenance.marks == {}
@@ -93,7 +95,7 @@ async def test_of_two_nodes_neither_is_cordoned(tmp_path: Path) -> None:
     leader = LeaderWithWorkers(str(tmp_path / "state.db"))
     await leader.dispatcher.begin_term()
     leader.add_workers("bad", "good")
-    await leader.run("good", "g1", "g2", ok=True)
+    leader.healthy = "good"
     await leader.run("bad", *"abcdefgh", ok=False)
     assert leader.dispatcher.maintenance.marks == {}
     leader.close()

@@ -10,8 +10,8 @@ import pytest
 from coordination.leader.node_maintenance import AUTOMATIC, FIRST_PAUSE_MS, LACKING_MS
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
-from coordination.reads.tries import CompletedJob, TriedJob
-from coordination.scheduling.blame import JOBS_OF_ONE, WELL_MS, Elsewhere, is_the_nodes_fault
+from coordination.reads.tries import HistoryStep, Run, TriedJob, Work
+from coordination.scheduling.blame import JOBS_OF_ONE, WELL_MS, Comparison, is_the_nodes_fault
 from coordination.scheduling.fit import GpuOffer, Offer
 from tests.unit.coordination.drive import T0
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
@@ -21,11 +21,12 @@ TYPO = b'{"command":["cat","/no/such/file"]}'
 
 @pytest.fixture
 async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
-    """Six workers, with 30 jobs completed on n2."""
+    """Six workers, with 30 jobs completed on n2, and more to come."""
     leader = LeaderWithWorkers(str(tmp_path / "state.db"))
     await leader.dispatcher.begin_term()
     leader.add_workers("n1", "n2", "n3", "n4", "n5", "n6")
     await leader.run("n2", *(f"g{n}" for n in range(30)), ok=True)
+    leader.healthy = "n2"
     yield leader
     leader.close()
 
@@ -60,8 +61,8 @@ async def test_array_with_a_typo_cordons_no_node(leader: LeaderWithWorkers) -> N
 async def test_partly_failing_array_counts_once(leader: LeaderWithWorkers) -> None:
     """The faulty members are consecutive, and a node on which one fails quickly is free for the next."""
     members = leader.submit_array("half", 20, spec=TYPO, max_attempts=1)
-    await leader.run("n2", *members[:10], ok=True)
     await leader.run("n1", *members[10:], ok=False)
+    await leader.run("n2", *members[:10], ok=True)
     assert cordoned(leader) == set()
 
 
@@ -117,8 +118,8 @@ async def test_jobs_that_fit_no_other_node_do_not_count_against_it(leader: Leade
 
 async def test_node_that_fails_many_members_of_one_array_is_cordoned(leader: LeaderWithWorkers) -> None:
     members = leader.submit_array("fine", 2 * JOBS_OF_ONE, spec=b'{"command":["./mine"]}', max_attempts=1)
-    await leader.run("n2", *members[:5], ok=True)
     await leader.run("n1", *members[5 : 4 + JOBS_OF_ONE], ok=False)
+    await leader.run("n2", *members[:5], ok=True)
     assert cordoned(leader) == set()
     await leader.run("n1", members[-1], ok=False)
     assert cordoned(leader) == {"n1"}
@@ -128,8 +129,8 @@ async def test_failing_parameter_sweep_is_counted_like_an_array(leader: LeaderWi
     """The commands differ only in numbers, and one bad value does not implicate the node."""
     for n in range(JOBS_OF_ONE + 1):
         leader.submit(f"s{n}", spec=b'{"command":["train","--seed","%d"]}' % n, max_attempts=1)
-    await leader.run("n2", "s0", ok=True)
     await leader.run("n1", *(f"s{n}" for n in range(1, JOBS_OF_ONE)), ok=False)
+    await leader.run("n2", "s0", ok=True)
     assert cordoned(leader) == set()
     await leader.run("n1", f"s{JOBS_OF_ONE}", ok=False)
     assert cordoned(leader) == {"n1"}
@@ -163,10 +164,13 @@ async def test_failed_jobs_that_run_longer_elsewhere_count_against_the_node(lead
 
 
 @pytest.mark.parametrize(("kinds", "found"), [({"selfplay"}, True), (set[str](), False)])
-def test_success_of_a_kind_with_its_own_command_is_evidence_for_all_its_jobs(kinds: set[str], found: bool) -> None:
-    tried = [TriedJob(f"j{n}", "selfplay", n, f'["play","{n}"]', "boom", "{}") for n in range(5)]
-    elsewhere = Elsewhere("n1", [CompletedJob("j9", "n2", "selfplay", '["play","9"]')], kinds)
-    assert is_the_nodes_fault("n1", tried, elsewhere, fits_another=lambda need: True, now_ms=T0) is found
+def test_success_of_a_kind_with_its_own_command_is_evidence_for_other_seeds(kinds: set[str], found: bool) -> None:
+    good, *bad = (Work("selfplay", "", f'["play","{n}"]') for n in range(6))
+    steps = (HistoryStep(T0, "failed", 1, "n1", "exit"),)
+    tried = [TriedJob(f"j{n}", work, n, "boom", "{}", steps) for n, work in enumerate(bad)]
+    comparison = Comparison("n1", tried, made_of_kinds=kinds, others_fail=False, now_ms=T0 + 3)
+    evidence = comparison.evidence([Run("j9", "n2", good, T0 + 1, T0 + 1, T0 + 2)])
+    assert is_the_nodes_fault(evidence, lambda need: True) is found
 
 
 # -- automatic uncordoning ---------------------------------------------------------------------------------------------
@@ -189,13 +193,11 @@ async def test_cordon_duration_doubles_until_a_job_succeeds(leader: LeaderWithWo
     pauses = []
     for some in ("abcde", "fghij", "klmno"):
         leader.clock.advance(1)
-        await leader.run("n2", f"before-{some}", ok=True)
         await leader.run("n1", *some, ok=False)
         pauses.append(pause())
         await later(leader, pause() + 1_000)
     assert [round(one / FIRST_PAUSE_MS) for one in pauses] == [1, 2, 4]
     await leader.run("n1", "well", ok=True)
-    await leader.run("n2", "before-pqrst", ok=True)
     await leader.run("n1", *"pqrst", ok=False)
     assert round(pause() / FIRST_PAUSE_MS) == 1
 
