@@ -88,6 +88,14 @@ NODE_LACKS = AlertType("node_lacks:NODE", "work", 8, INFO, 600,
     "Jobs run elsewhere because a node lacks a program or module.", "Install it, or cordon the node.")
 DAEMON_FAILED = AlertType("daemon_failed:DAEMON", "daemon", 9, CRITICAL, None,
     "A background loop crashed five times in a row.", "Fix the cause, then run `p2pctl nodes daemons start`.")
+DAEMON_STOPPED = AlertType("daemon_stopped:DAEMON", "stopped_daemon", 9, INFO, 600,
+    "A background loop that jobs depend on was stopped by hand.", "Run `p2pctl nodes daemons start` on that node.")
+POPULATOR_STALLED = AlertType("populator_stalled", "work", 14, INFO, 600,
+    "The leader's populator is enabled but stopped, or a kind, loop or schedule is paused or cannot be submitted.",
+    "See [the runbook](../runbooks/WORK_QUEUE_STALLS.md#pattern-4-the-populator-does-not-run).")
+KIND_FAILING = AlertType("kind_failing:KIND", "work", 13, INFO, 600,
+    "Within an hour, five jobs in a row have failed of a kind that defines its command. The message has their error.",
+    "See [the runbook](../runbooks/WORK_QUEUE_STALLS.md#pattern-3-every-job-fails).")
 GPU_ERROR = AlertType("gpu_error", "gpu", 10, WARNING, None,
     "The node cannot read its GPUs, or new processes cannot use them. It offers none.",
     "See the [GPU runbook](../runbooks/CLUSTER_GPU_STUCK.md).")
