@@ -22,6 +22,7 @@ from coordination.wording import count, span
 NEVER_FITS = "even when idle"  # marks the reason of a job that no current node can ever run
 NO_ROUTE = "that can connect to each other"  # marks the reason of a gang that waits for a route
 NO_WORKER = "no worker has asked for work yet"
+ALL_MARKED = "every node that asks for work is cordoned or draining"
 ABSENT_MS = 3_600_000  # a node that has not responded for longer is not expected back
 MOST_NAMED = 3
 
@@ -29,7 +30,7 @@ MOST_NAMED = 3
 def nobody_asks(marked: Sequence[NodeMark], known: int, any_there: bool) -> str:
     """The reason when no node accepts any job, because the workers are `marked` or unresponsive."""
     if marked:
-        return f"every node that asks for work is cordoned or draining: {', '.join(m.node for m in marked[:5])}"
+        return f"{ALL_MARKED}: {', '.join(m.node for m in marked[:5])}"
     if known and not any_there:
         return f"all {known} known workers have been silent for longer than a lease: restart them"
     return NO_WORKER

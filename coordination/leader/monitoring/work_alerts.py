@@ -21,7 +21,7 @@ from coordination.alert_catalogue import (
 )
 from coordination.leader.leases import Lease, Verdict
 from coordination.leader.monitoring.stalls import GPUS_IDLE
-from coordination.scheduling.pending_reasons import NEVER_FITS
+from coordination.scheduling.pending_reasons import ALL_MARKED, NEVER_FITS
 from coordination.scheduling.quotas import OVER_QUOTA
 from coordination.scheduling.reasons import UPGRADE
 from coordination.scheduling.safety_net import OVERDUE_MS, SlowPlacements
@@ -46,7 +46,7 @@ def work_alerts(
     what jobs miss there, and `slow` has the recent placements of the slow path."""
     found = {}
     never = [row for row in pending if NEVER_FITS in row["why"]]
-    if pending and not workers:
+    if pending and (not workers or ALL_MARKED in pending[0]["why"]):
         jobs = _jobs_wait(sum(row["jobs"] for row in pending))
         found[NO_WORKER.name] = f"{jobs} and no node accepts work: {pending[0]['why']}. List the nodes: p2pctl nodes"
     elif never:

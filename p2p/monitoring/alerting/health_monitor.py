@@ -6,7 +6,7 @@ import asyncio
 import shutil
 
 from config.settings import Settings
-from coordination.alert_catalogue import DISK_LOW, FITS_NOWHERE, NODE_DEAD, QUEUE_DEPTH
+from coordination.alert_catalogue import DAEMON_STOPPED, DISK_LOW, FITS_NOWHERE, NODE_DEAD, QUEUE_DEPTH, AlertName
 from coordination.alerts import AlertBook
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
@@ -15,7 +15,9 @@ from coordination.leader.leases import Verdict
 from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.operation_results import QueueFigures
 from coordination.operations import Operations
+from coordination.reads.reader import QueueReader
 from p2p.loops.base import Loop
+from p2p.monitoring.alerting.detectors import idle_fleet
 from p2p.monitoring.alerting.detectors.dead_nodes import DeadNodeProbe, DeadNodes
 from p2p.monitoring.alerting.detectors.odd_nodes import OddNodes
 
@@ -68,6 +70,8 @@ class HealthMonitorLoop(Loop):
             self._dead_nodes.how_gone = self._probe.how
         self._dead_nodes.look(now_ms)
         await self._odd_nodes.look(now_ms, leads=self._dispatcher.leads)
+        stopped = idle_fleet.stopped_daemons(self._node, await self._operations.daemons(), now_ms)
+        self._alerts.reconcile(DAEMON_STOPPED.source, stopped, now_ms)
         free_mb = (await asyncio.to_thread(shutil.disk_usage, self._data_dir)).free >> 20
         self._dispatcher.submitter.disk_low = free_mb < self._min_free_disk_mb
         low = (
@@ -82,9 +86,11 @@ class HealthMonitorLoop(Loop):
         )
 
     async def _look_at_jobs(self, status: QueueFigures, now_ms: int) -> None:
-        """Raises the alerts about individual jobs, and reports stalled ones."""
+        """Raises the alerts about individual jobs, kinds and the populator, and reports stalled jobs."""
         stalled = await self._operations.stalls.now(int(self._stuck_seconds * 1000))
         waiting = await self._operations.pending_reasons() if status["pending"] else []
+        failing = await self._failing_kinds(now_ms) if status["failed_hour"] else {}
+        populator = idle_fleet.stalled_populator(self._node, await self._operations.populator())
         if self._dispatcher.leads:
             name = await self._name_of(stalled[0].lease.job) if stalled else ""
             slow = self._dispatcher.rounds.planner.safety_net.recent(self._dispatcher.mono_ms())
@@ -92,8 +98,18 @@ class HealthMonitorLoop(Loop):
             breaches = work_alerts(
                 waiting, stalled, workers=workers, name=name, lacking=self._lacking(), slow=slow, hung=hung
             )
-            self._alerts.reconcile(FITS_NOWHERE.source, breaches, now_ms)
+            self._alerts.reconcile(FITS_NOWHERE.source, breaches | failing | populator, now_ms)
         self._report(stalled, now_ms)
+
+    async def _failing_kinds(self, now_ms: int) -> dict[AlertName, str]:
+        kinds = {name for name, kind in self._dispatcher.kinds.by_name.items() if kind.command is not None}
+        minute = now_ms // 60_000 - 59
+
+        def read(reader: QueueReader) -> dict[AlertName, str]:
+            failed = reader.failed_since(minute * 60_000, idle_fleet.FAILURES_LOOKED_AT)
+            return idle_fleet.failing_kinds(kinds, failed, reader.ends_since(minute))
+
+        return await self._dispatcher.ask(read)
 
     async def _name_of(self, job: str) -> str:
         record = await self._dispatcher.ask(lambda reader: reader.job(job, history=False))
