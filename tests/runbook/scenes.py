@@ -260,7 +260,7 @@ def from_the_logs(d: Deployment) -> Steps:
     assert "alive" in done.output
 
 
-# -- the four patterns ------------------------------------------------------------------------------------------------
+# -- the five patterns ------------------------------------------------------------------------------------------------
 
 
 @scene("Pattern 1: no worker claims", queue={"lease_seconds": 1.5})
@@ -349,6 +349,7 @@ def populator_does_not_run(d: Deployment) -> Steps:
     d.order("/daemons/queue_populator/stop")
     d.order("/work_queue/clear", include_running=True)
     wait_until(lambda: not d.queue()["pending"] and not d.queue()["in_progress"])
+    wait_until(lambda: "populator_stalled" in {alert["alert"] for alert in d.queue()["alerts"]})
     done = yield RELEASED
     assert done.output.startswith("False its daemon is not running (stopped)")
     done = yield RELEASED
@@ -364,6 +365,15 @@ def populator_does_not_run(d: Deployment) -> Steps:
     d.order("/daemons/queue_populator/stop")
     yield
     wait_until(lambda: loops(d)["QueuePopulatorLoop"]["running"])
+
+
+@scene("Pattern 5: wrong configuration")
+def wrong_configuration(d: Deployment) -> Steps:
+    d.start()
+    applied = "kinds: {hello: {command: [echo, hello]}}"
+    d.order("/definition", text=applied)
+    done = yield
+    assert applied in done.output
 
 
 def submitted(d: Deployment) -> int:
