@@ -40,6 +40,7 @@ PARTS = {
     "cpython": "CPython's tests of sockets, processes and files, confined and unconfined",
     "qemu": "a member's jobs on Debian's real Linux 6.1, in a virtual machine",
     "churn": "in the lab: machines are replaced at a fixed pace, and upgrades from the older releases",
+    "unattended": "in the lab: a self-play fleet gets a new definition, loses its leader, and stalls in five ways",
     "power-cuts": "in the lab: power cuts under training frameworks, and under programs with open files",
     "trainers": "in the lab: eight public trainers continue on another host after a power cut",
     "components": "in the lab: Optuna, Flower and a gang run as components, and each component loses its host",

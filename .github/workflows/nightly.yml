@@ -27,6 +27,7 @@ jobs:
           - cpython
           - qemu
           - churn
+          - unattended
           - power-cuts
           - trainers
           - components

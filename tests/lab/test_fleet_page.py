@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import subprocess
 import time
 from collections.abc import Iterator
 
@@ -13,12 +12,11 @@ import pytest
 
 from config.access import WORKER_PREFIX
 from tests.lab import packages, programs, training
+from tests.lab.checkouts import clone
 from tests.lab.lab import Lab, eventually
 from tests.lab.spec import Spec
-from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
 from tests.support.platforms.fake_driver import H100
-from tests.support.repository import GIT
 from tests.support.sources.documents import Page
 
 RENTED = (
@@ -32,16 +30,10 @@ INVENTORY = ".config/p2p/fleet/hosts.yaml"
 SHELL = "cd checkout; . .venv/bin/activate"
 
 
-def clone(lab: Lab) -> None:
-    listed = subprocess.check_output([*GIT, "ls-files", "-z", "--cached", "--others", "--exclude-standard"])
-    names = [name for name in listed.decode().split("\0") if (ROOT / name).is_file()]
-    lab.laptop.write({f"checkout/{name}": (ROOT / name).read_bytes() for name in names})
-
-
 @pytest.mark.campaign("workloads")
 def test_training_page():
     with Lab(RENTED[:2]) as lab:
-        clone(lab)
+        clone(lab.laptop, "checkout")
         lab.laptop.run("checkout/scripts/setup examples")
         lab.inventory["defaults"] = {"extras": ["examples"]}
         lab.write_inventory()
@@ -56,7 +48,7 @@ def test_runs_survive_a_power_cut_and_their_models_come_home():
     trainers, python = (programs.LIGHTNING, programs.TRANSFORMERS), f"{packages.frameworks()}/bin/python"
     variables = ("SAVES=50", *training.VARIABLES)
     with Lab(RENTED[:3]) as lab:
-        clone(lab)
+        clone(lab.laptop, "checkout")
         lab.laptop.write({".profile": "PATH=~/.local/bin:$PATH\n"})
         (block,) = [block for block in Page("README.md").take("bash") if "fleet up" in block]
         lab.laptop.run(
@@ -99,7 +91,7 @@ def test_runs_survive_a_power_cut_and_their_models_come_home():
 def rented() -> Iterator[Lab]:
     """Empty hosts, and a laptop with uv and a fresh clone."""
     with Lab(RENTED) as lab:
-        clone(lab)
+        clone(lab.laptop, "checkout")
         lab.laptop.write({".profile": "PATH=~/.local/bin:$PATH\n"})  # as uv's installer does
         yield lab
 
