@@ -7,9 +7,11 @@ import socket
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from config.settings import Settings, is_address
+from config.settings import Settings, is_address, is_loopback
 from p2p.system.disk import write_atomically
 from p2p.system.ids import NodeId
+
+LOOPBACK, ANY_REMOTE_HOST = "127.0.0.1", "192.0.2.1"
 
 
 class AddressBook:
@@ -52,11 +54,22 @@ def own_address(settings: Settings, port: int) -> str | None:
 
 
 def _outward_address(peers: tuple[str, ...]) -> str:
-    """The source address that packets to the first peer would have. Nothing is sent."""
-    target = urlsplit(f"//{peers[0]}").hostname if peers else None
+    """The source address of packets to the first peer on another machine, or else that of the default route.
+
+    The peers may include this machine's own name, which Debian and Ubuntu resolve to a loopback address.
+    """
+    hosts = [urlsplit(f"//{peer}").hostname or "" for peer in peers]
+    if hosts and all(map(is_loopback, hosts)):
+        return LOOPBACK
+    sources = map(_source_address, [*hosts, ANY_REMOTE_HOST])
+    return next((source for source in sources if not is_loopback(source)), LOOPBACK)
+
+
+def _source_address(target: str) -> str:
+    """Loopback if there is no route. Nothing is sent."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            probe.connect((target or "192.0.2.1", 9))
+            probe.connect((target, 9))
             return str(probe.getsockname()[0])
         except OSError:
-            return "127.0.0.1"
+            return LOOPBACK
