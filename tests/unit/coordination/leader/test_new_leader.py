@@ -7,16 +7,20 @@ from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Future
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import pytest
 
+from coordination.daemon_manager import Supervisor
 from coordination.events import EventBus
 from coordination.jobs.kinds import Kinds
+from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.dispatcher import Dispatcher
+from coordination.operations import Operations
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
+from coordination.unified_queue_populator import Populator
 from tests.unit.coordination.drive import T0, new_job
 
 LEASE = 30_000
@@ -76,6 +80,12 @@ class LocalLeader:
         answer = done(lambda: question(self.reader))
         self.before_reading()
         return answer
+
+    def operations(self) -> Operations:
+        """Enough for queries about jobs and the populator."""
+        dispatcher, unused = self.dispatcher, cast(Any, None)
+        populator, supervisor = Populator(dispatcher, enabled=False), Supervisor(self.clock, self.bus)
+        return Operations(dispatcher, populator, supervisor, *[unused] * 3, Scheduler(dispatcher), queue_stats=unused)
 
     def apply(self, command: c.Command) -> Any:
         return self.propose(c.encode(command)).result()

@@ -9,7 +9,6 @@ import pytest
 
 from config.settings import build
 from coordination.alerts import AlertBook
-from coordination.operations import Operations
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.safety_net import OVERDUE_MS, REPORTED_MS
 from coordination.scheduling.shelves import Shelf
@@ -85,14 +84,14 @@ async def test_slow_placement_raises_an_alert_for_an_hour(tmp_path: Path) -> Non
     async with leading(Workers(str(tmp_path / "state.db"))) as leader:
         dispatcher, book = leader.dispatcher, AlertBook(leader.bus)
         unused: Any = None
-        operations = Operations(dispatcher, *[unused] * 6, queue_stats=unused)
+        operations = leader.operations()
         settings = build(
             {"node_id": "n", "host": "127.0.0.1", "data_dir": "d", "reaper": {"stuck_job_threshold_seconds": 9_999}}
         )
         health = HealthMonitorLoop(operations, dispatcher, book, leader.bus, *[unused] * 3, settings)
 
         async def alerts() -> list[dict[str, Any]]:
-            await health._look_at_jobs({"pending": 0, "active_workers": 1}, leader.clock.now)
+            await health._look_at_jobs({"pending": 0, "active_workers": 1, "failed_hour": 0}, leader.clock.now)
             return book.standing()
 
         leader.submit("hidden")

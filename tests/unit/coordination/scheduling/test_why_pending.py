@@ -13,7 +13,6 @@ import pytest
 from coordination.leader.files.departures import FOR_REMOVAL
 from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.leader.rounds import WorkerCapacity
-from coordination.operations import Operations
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer, need_of
 from coordination.scheduling.pending_reasons import ABSENT_MS
@@ -61,8 +60,7 @@ async def test_new_worker_is_not_reported_as_silent(leader: LeaderWithWorkers) -
 async def test_jobs_with_the_same_reason_are_grouped_under_the_oldest(leader: LeaderWithWorkers) -> None:
     later = tuple(new_job(job, requires='{"cpus":2.0}') for job in ("b", "c"))
     leader.apply(c.Submit(T0 + 5_000, later, "", ""))
-    missing: Any = None
-    asked = Operations(leader.dispatcher, *[missing] * 6, queue_stats=missing)
+    asked = leader.operations()
     assert (await asked.reasons())["pending"] == [
         {"why": "no worker has asked for work yet", "jobs": 3, "next": "a", "since": T0 / 1000}
     ]
@@ -161,8 +159,7 @@ async def frozen_beside_a_small_node(leader: LeaderWithWorkers) -> None:
 
 
 async def alerts(leader: LeaderWithWorkers) -> set[str]:
-    missing: Any = None
-    operations = Operations(leader.dispatcher, *[missing] * 6, queue_stats=missing)
+    operations = leader.operations()
     return set(work_alerts(await operations.pending_reasons(), [], workers=1))
 
 

@@ -14,7 +14,6 @@ from coordination.job_warnings import WORK_AT_RISK, Trait
 from coordination.jobs.features import FEATURES
 from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import ActivityReport
-from coordination.operations import Operations
 from tests.unit.coordination.jobs.test_features import Leader
 from tests.unit.coordination.leader.test_new_leader import leading
 
@@ -34,8 +33,7 @@ async def report(leader: Leader, worker: str, job: str, progress: Any) -> None:
 
 
 async def warnings(leader: Leader, job: str) -> list[str]:
-    missing: Any = None
-    return list((await Operations(leader.dispatcher, *[missing] * 6, queue_stats=missing).job(job))["warnings"])
+    return list((await leader.operations().job(job))["warnings"])
 
 
 @pytest.mark.parametrize("solved", [{"step": 2}, "checkpoint_error", {"checkpoint_error": 0.5}, None])

@@ -11,7 +11,6 @@ import pytest
 
 from coordination.job_warnings import WORK_AT_RISK
 from coordination.leader.files.holders import FilesReport
-from coordination.operations import Operations
 from coordination.queue import commands as c
 from p2p.cli import follow
 from p2p.cli.output import jobs as show_jobs
@@ -41,8 +40,7 @@ class Leader(test_rulings.Leader):
         for host, one in of_hosts.items():
             report = one.report("a", self.attempts["a"], 30.0 if host == "spot" else 0.0)
             await self.dispatcher.heartbeats.receive(host, [], first=False, saves=[report] if report else [])
-        missing: Any = None
-        return dict(await Operations(self.dispatcher, *[missing] * 6, queue_stats=missing).job("a"))
+        return dict(await self.operations().job("a"))
 
     async def codes(self, **of_hosts: Protection) -> list[str]:
         return [warning["code"] for warning in (await self.shown(**of_hosts))["warning_details"]]
