@@ -6,7 +6,14 @@ from __future__ import annotations
 import re
 from collections import Counter
 
-from coordination.alert_catalogue import CONFINEMENT_OPEN, DISK_LOW, GPU_ERROR, NODE_DEAD
+from coordination.alert_catalogue import (
+    CONFINEMENT_OPEN,
+    DAEMON_STOPPED,
+    DISK_LOW,
+    GPU_ERROR,
+    NODE_DEAD,
+    POPULATOR_STALLED,
+)
 from coordination.wording import few, span
 from p2p.cli.doctor import judge_drift
 from p2p.cli.doctor.facts import ClusterFacts, LoopFacts, Member, SelfReport
@@ -210,6 +217,8 @@ def alerts(c: ClusterFacts) -> list[Finding] | None:
     for alert in c.alerts:
         if alert.name in reported_elsewhere or alert.name in (DISK_LOW.name, GPU_ERROR.name, CONFINEMENT_OPEN.name):
             continue
+        if alert.name.startswith((DAEMON_STOPPED.name, POPULATOR_STALLED.name)):
+            continue  # the checks of the daemons and the populator report them
         since = f", for {span(alert.age)}" if alert.age is not None else ""
         says = f"alert {alert.name} is active{since}: {alert.message}"
         fix = f"fix the cause, or clear a manual alert: p2pctl cluster alerts clear NAME; {see(STALLS, 'Monitoring')}"
