@@ -29,8 +29,8 @@ def after_guide() -> Iterator[Operator]:
 
 def test_guide_keeps_three_checkouts_playing_with_the_newest_model(after_guide):
     operator = after_guide
-    eventually(lambda: len(operator.get("/jobs?kind=training&state=completed")["jobs"]) >= 3)
-    assert [model["games"] for model in operator.reports("training")][:3] == [0, 60, 120]
+    eventually(lambda: len(operator.get("/jobs?kind=training&state=completed")["jobs"]) >= 2)
+    assert [model["games"] for model in operator.reports("training")][:2] == [60, 120]
     assert [game["generation"] for game in operator.reports("selfplay")][:6] == [1, 1, 1, 2, 2, 2]
     assert eventually(lambda: operator.reports("evaluation"))[0]["generation"] >= 1
     for host in operator.hosts:

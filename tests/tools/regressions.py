@@ -37,7 +37,7 @@ FAULTS: dict[str, Fault] = {
     "own kinds need the example's packages": Fault(
         "569780bc",
         "coordination/unified_queue_populator.py",
-        "if _is_example(kind) and not",
+        "if is_example(kind) and not",
         "if not",
         "tests/unit/coordination/leader/definitions/test_populator_reasons.py::test_only_the_kinds_of_the_example_need_its_packages",
     ),
@@ -96,6 +96,20 @@ FAULTS: dict[str, Fault] = {
         "None if is_secret else shown",
         "shown",
         "tests/unit/p2p/monitoring/drift/test_differences.py::test_secrets_and_their_digests_are_not_shown",
+    ),
+    "an outage of all nodes cordons one": Fault(
+        "7e363ff7",
+        "coordination/scheduling/blame.py",
+        "run.claimed_ms >= first_ms",
+        "True",
+        "tests/unit/coordination/scheduling/test_blame_simulated.py::test_outage_of_all_nodes_and_its_repair_cordon_no_node",
+    ),
+    "the first peer advertises loopback": Fault(
+        "70df4cb5",
+        "p2p/cluster/address_book.py",
+        "[*hosts, ANY_REMOTE_HOST]",
+        "hosts[:1]",
+        "tests/unit/p2p/cluster/test_own_address.py::test_own_name_among_the_peers_does_not_make_a_node_advertise_loopback",
     ),
     # Messages and publishing
     "a launcher's last line hides the program's exception": Fault(
@@ -1947,7 +1961,7 @@ FAULTS: dict[str, Fault] = {
     "one user's typo cordons the only GPU node": Fault(
         "41a2b0d",
         "coordination/leader/node_maintenance.py",
-        "if not is_the_nodes_fault(node, tried, elsewhere, fits_another=fits_another, now_ms=now_ms):",
+        "if not is_the_nodes_fault(evidence, fits_another):",
         "if False:",
         "tests/unit/coordination/scheduling/test_blame.py::test_jobs_with_a_typo_cordon_no_node",
     ),

@@ -213,11 +213,12 @@ def alerts(c: ClusterFacts) -> list[Finding] | None:
         return None
     reported_elsewhere = set(c.queue.breaches) if c.queue is not None else set()
     reported_elsewhere |= {one.alert for one in c.drift.differences if one.alert} if c.drift is not None else set()
+    reaches_all = {m.node for m in c.members if m.state == "alive"} <= {report.node for report in _reports(c)}
     found = []
     for alert in c.alerts:
         if alert.name in reported_elsewhere or alert.name in (DISK_LOW.name, GPU_ERROR.name, CONFINEMENT_OPEN.name):
             continue
-        if alert.name.startswith((DAEMON_STOPPED.name, POPULATOR_STALLED.name)):
+        if alert.name.startswith((DAEMON_STOPPED.name, POPULATOR_STALLED.name)) and reaches_all:
             continue  # the checks of the daemons and the populator report them
         since = f", for {span(alert.age)}" if alert.age is not None else ""
         says = f"alert {alert.name} is active{since}: {alert.message}"
