@@ -225,7 +225,7 @@ class NodeMaintenance:
 
     async def _fault_of(self, node: str) -> str | None:
         """The most common error on the node, or None if the node is not to blame (`coordination.scheduling.blame`)."""
-        jobs = dict.fromkeys([*self._failing.failed_last(node, MOST_LOOKED_AT), *self._failing.failed_first(node)])
+        jobs = dict.fromkeys([*self._failing.failed_last(node, MOST_LOOKED_AT), *self._failing.failed_earlier(node)])
         others_fail, now_ms = self._failing.others_fail(node), self._clock.now_ms()
         made_of_kinds = {name for name, kind in self._leader.kinds.by_name.items() if kind.command is not None}
 

@@ -79,7 +79,7 @@ class Comparison:
             yield from self._evidence_of(family, jobs, self._successes(jobs, elsewhere[family]))
 
     def _evidence_of(self, family: Piece, jobs: Sequence[TriedJob], successes: set[str]) -> Iterator[Evidence]:
-        deadline_ms = self._deadline_ms(self._tried)
+        deadline_ms = self._deadline_ms()
         recovered = {job.id for job in jobs if _goes_well_elsewhere(self._node, job, deadline_ms)}
         uses = Counter(word for job in jobs for word in self._words(job.work.command))
         for job in jobs:
@@ -104,9 +104,9 @@ class Comparison:
         return ("sweep", without_numbers(work.command), work.sources)
 
     def _successes(self, jobs: Sequence[TriedJob], runs: Iterable[Run]) -> set[str]:
-        """The commands of the runs that succeeded while these jobs failed."""
+        """The commands of the runs that began after the first of these jobs failed, and succeeded in time."""
         first_ms = min(step.at_ms for job in jobs for step in _faults_on(self._node, job))
-        deadline_ms, long_ms = self._deadline_ms(jobs), max(_long_ms(self._node, job) for job in jobs)
+        deadline_ms, long_ms = self._deadline_ms(), max(_long_ms(self._node, job) for job in jobs)
         return {
             run.work.command
             for run in runs
@@ -114,11 +114,11 @@ class Comparison:
             and (run.completed_ms or (run.started_ms or run.claimed_ms) + long_ms) <= deadline_ms
         }
 
-    def _deadline_ms(self, jobs: Iterable[TriedJob]) -> int:
-        """The time after which a success elsewhere may be due to a repair that would have helped these jobs too."""
+    def _deadline_ms(self) -> int:
+        """The time after which a success elsewhere may be due to a repair that would have helped this node too."""
         if not self._others_fail:
             return self._now_ms
-        return max((_claimed_ms(job, _faults_on(self._node, job)[-1]) for job in jobs), default=0)
+        return max((_claimed_ms(job, _faults_on(self._node, job)[-1]) for job in self._tried), default=0)
 
     def _resembles(self, job: TriedJob, uses: Counter[tuple[int, str]], commands: Iterable[str]) -> bool:
         """Whether a command has every word that the job shares with another failed job, and so might be the cause."""

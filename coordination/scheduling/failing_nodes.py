@@ -14,6 +14,7 @@ JOBS = 5  # consecutive failures of different jobs that make a node suspect
 WINDOW_MS = 600_000
 REMEMBERED = 200  # results per node
 FIRST_KEPT = 20  # failures at the start of a series, whose jobs are the first to be retried elsewhere
+SAMPLE_MS = 10_000  # between later ones that are kept, because their work may succeed elsewhere only minutes later
 OTHERS_FAIL_AT_MOST = 0.5  # maximum failure rate of the other nodes in the window
 
 
@@ -23,7 +24,7 @@ class _Ends:
 
     ends: deque[tuple[int, str, bool]] = field(default_factory=deque)
     bad: int = 0  # failures in `ends`
-    first: deque[tuple[int, str]] = field(default_factory=deque)  # the first failures since the last success
+    sample: deque[tuple[int, str]] = field(default_factory=deque)  # of the failures since the last success
 
     def add(self, at: int, job: str, ok: bool) -> None:
         if len(self.ends) == REMEMBERED:
@@ -31,9 +32,9 @@ class _Ends:
         self.ends.append((at, job, ok))
         self.bad += not ok
         if ok:
-            self.first.clear()
-        elif len(self.first) < FIRST_KEPT:
-            self.first.append((at, job))
+            self.sample.clear()
+        elif len(self.sample) < FIRST_KEPT or at - self.sample[-1][0] >= SAMPLE_MS:
+            self.sample.append((at, job))
 
     def _drop(self) -> None:
         self.bad -= not self.ends.popleft()[2]
@@ -41,8 +42,8 @@ class _Ends:
     def forget_before(self, at: int) -> None:
         while self.ends and self.ends[0][0] < at:
             self._drop()
-        while self.first and self.first[0][0] < at:
-            self.first.popleft()
+        while self.sample and self.sample[0][0] < at:
+            self.sample.popleft()
 
     def failed_last(self, most: int) -> list[str]:
         """The different jobs that failed since the last one that succeeded, the newest first."""
@@ -89,10 +90,10 @@ class FailingNodes:
         ends = self._nodes.get(node)
         return ends.failed_last(most) if ends is not None else []
 
-    def failed_first(self, node: str) -> list[str]:
-        """The first jobs that failed there since the last one that succeeded, however many have followed."""
+    def failed_earlier(self, node: str) -> list[str]:
+        """A sample of the jobs that failed there since the last one that succeeded, however many have followed."""
         ends = self._nodes.get(node)
-        return [job for _, job in ends.first] if ends is not None else []
+        return [job for _, job in ends.sample] if ends is not None else []
 
     def others_fail(self, node: str) -> bool:
         """Whether an attempt has recently failed on any other node."""

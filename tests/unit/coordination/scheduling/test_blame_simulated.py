@@ -36,6 +36,7 @@ class Fleet:
         self.leader, self.random = leader, random.Random(seed)
         self.max_attempts = 3 if seed % 2 else 1
         self.steps_per_job = (2, 5)
+        self.has_new_models = False  # one a minute
         self.change: dict[str, Any] = {}  # of the definition, which makes new jobs fail everywhere
         self.failing: set[str] = set()  # the nodes on which every attempt fails
         self._bad: set[str] = set()
@@ -65,6 +66,8 @@ class Fleet:
     def _populate(self) -> None:
         while len(self._pending) < QUEUED:
             seed, spec = len(self._failed_on), GOOD | self.change
+            if self.has_new_models:
+                spec["inputs"] = {"model": {"url": f"file:///models/{self.leader.clock.now // 60_000}"}}
             job, spec["command"] = f"j{seed}", [*spec["command"], "--seed", str(seed)]
             self.leader.submit(job, kind="selfplay", spec=json.dumps(spec).encode(), max_attempts=self.max_attempts)
             self._pending.append(job)
@@ -131,6 +134,14 @@ async def test_broken_node_is_cordoned(fleet: Fleet, after_outage: bool) -> None
         assert not await fleet.run(8)
     fleet.failing = {"n1"}
     assert await fleet.run(40) == {"n1"}
+
+
+async def test_broken_node_is_cordoned_although_a_job_outlasts_its_model_and_others_have_failed(fleet: Fleet) -> None:
+    fleet.has_new_models, fleet.steps_per_job = True, (14, 18)
+    fleet.crash("n2")
+    await fleet.run(1)
+    fleet.crash("n1")
+    assert await fleet.run(60) == {"n1"}
 
 
 async def test_broken_node_is_cordoned_before_any_long_job_completes(fleet: Fleet) -> None:
