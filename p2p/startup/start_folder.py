@@ -80,6 +80,8 @@ class _Choice:
             self._check_other_names(there.settings.port)
             if node is None and self._founds_here() and self._is_configured_member(there.settings):
                 return there._replace(warning=f"starting in {self._checkout}, whose {CLUSTER_FILE} names the peers")
+        elif node is not None and node.others and node.last_start is None:  # which does not say what its file was
+            self._check_replaces(node, there.settings.port)
         return self._here()
 
     def _here(self) -> Start:
@@ -128,10 +130,12 @@ class _Choice:
         """Whether this start, which has `settings` in the checkout, describes the stored node."""
         if self._given.node_id not in (None, node.node_id):
             return False
-        if (own := self._own_settings()) is not None:
-            earlier = parser().parse_known_args(node.last_start.flags)[0].config if node.last_start else None
-            if earlier is None or _real(self._checkout / earlier) != own:
-                return False
+        earlier = parser().parse_known_args(node.last_start.flags if node.last_start else [])[0]
+        if self._given.peers and not (node.others or earlier.peers):
+            return False  # it joins a cluster, and the data is that of a trial
+        own = self._own_settings()
+        if own is not None and (earlier.config is None or _real(self._checkout / earlier.config) != own):
+            return False
         if self._given.port is None and "port" in settings.model_fields_set:
             return True  # even if the file's port was edited
         if node.port is None:
@@ -165,7 +169,7 @@ class _Choice:
             return here
         both = f"both {local.data_dir} and {node.data_dir} have the data of a node"
         command = self._command(there.flags, {})
-        is_stray = node.used_ns > local.used_ns or (node.others and not local.others)
+        is_stray = (bool(node.others), node.used_ns) > (bool(local.others), local.used_ns)
         if is_stray and here.settings.port == there.settings.port and not self._given.data_dir:
             raise AmbiguousStart(
                 f"{both} with port {here.settings.port}.\nTo start the checkout's node, run: {command}\n"
@@ -179,13 +183,17 @@ class _Choice:
         if self._given.node_id or self._given.config or self._env.get("P2P_NODE_ID"):
             return
         for node in stored_node.all_in(self._checkout / "data"):
-            if node.port == port and not node.runs_on_another_machine() and self._founds_here():
-                data_dir = shlex.quote(str(self._here().settings.data_dir))
-                raise AmbiguousStart(
-                    f"this start would found a new cluster, but {node.data_dir} has the data of node {node.node_id}, "
-                    f"which used port {port}.\n{self._restart_advice(node)}\n"
-                    f"For a separate cluster, add --data-dir {data_dir}"
-                )
+            self._check_replaces(node, port)
+
+    def _check_replaces(self, node: StoredNode, port: int) -> None:
+        """Stops a start that would found a cluster on this node's port."""
+        if node.port == port and not node.runs_on_another_machine() and self._founds_here():
+            data_dir = shlex.quote(str(self._here().settings.data_dir))
+            raise AmbiguousStart(
+                f"this start would found a new cluster, but {node.data_dir} has the data of node {node.node_id}, "
+                f"which used port {port}.\n{self._restart_advice(node)}\n"
+                f"For a separate cluster, add --data-dir {data_dir}"
+            )
 
     def _restart_advice(self, node: StoredNode) -> str:
         last = node.last_start

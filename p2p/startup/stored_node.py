@@ -64,10 +64,10 @@ class StoredNode:
 
 def read(data_dir: Path, node_id: str) -> StoredNode | None:
     """None if no node has used the directory, or if it cannot be read. `node_id` applies if none is recorded."""
-    try:
-        used_ns = (data_dir / "node.lock").stat().st_mtime_ns
-    except OSError:
-        used_ns = 0  # operators delete lock files after a crash
+    used_ns = 0
+    for name in ("node.lock", "raft.db"):  # operators delete lock files after a crash
+        with suppress(OSError):
+            used_ns = used_ns or (data_dir / name).stat().st_mtime_ns
     addresses, last_start = None, None
     with suppress(OSError, ValueError):
         addresses = json.loads((data_dir / "members.json").read_bytes())

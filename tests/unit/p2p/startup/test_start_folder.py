@@ -110,7 +110,7 @@ def test_paths_that_were_written_for_the_home_keep_their_meaning(checkout, flags
 @pytest.mark.parametrize("flags", ["--port 9002", "--port 0", "--data-dir own", "--node-id own", "--config own.yaml"])
 def test_deliberate_second_cluster_starts_as_typed(checkout, flags, is_recorded):
     write(Path("own.yaml"), "")
-    ran(checkout, is_recorded=is_recorded)
+    ran(checkout, is_recorded=is_recorded, others=())
     start = choose(flags.split(), {}, checkout)
     assert (start.settings, start.folder, start.warning) == (load(flags.split(), {}), None, None)
 
@@ -178,6 +178,23 @@ def test_node_that_lives_in_the_home_is_not_displaced_by_an_old_trial(checkout):
     trial, own = ran(checkout, others=()), ran(Path.cwd(), is_recorded=False, others=(), at=2)
     start = choose([], {}, checkout)
     assert start.settings == own and str(trial.data_dir) in start.warning
+
+
+def test_member_that_lives_in_the_home_is_not_displaced_by_a_later_trial(checkout):
+    own, _ = ran(Path.cwd(), is_recorded=False), ran(checkout, others=(), at=2)
+    assert choose([], {}, checkout).settings == own
+
+
+@any_release
+def test_start_that_joins_a_cluster_does_not_open_a_trial(checkout, is_recorded):
+    ran(checkout, is_recorded=is_recorded, others=())
+    assert choose(["--peers", "b:8770"], {}, checkout).folder is None
+
+
+def test_founder_of_an_earlier_release_with_settings_elsewhere_founds_no_second_cluster(checkout):
+    write(file := Path("etc.yaml").absolute(), "")
+    before = ran(checkout, f"--config {file}", is_recorded=False)
+    assert advised(f"--config {file}", checkout) == before
 
 
 def test_running_node_counts_unless_it_is_on_another_machine(checkout, monkeypatch):
