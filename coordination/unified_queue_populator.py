@@ -33,6 +33,7 @@ WAIT_SECONDS = 0.01
 EXAMPLE = ["python", "-m", "examples.selfplay"]
 NO_OPEN_SPIEL = "it runs the example, which needs OpenSpiel; run `scripts/setup examples`, and restart the node"
 SWITCHED_OFF = "the leader was started with --no-populate, or with populator.enabled: false"
+NOTHING_RUNS = f"no kind is populated and no loop runs: {SWITCHED_OFF}"
 
 
 class PopulatorDetails(TypedDict):
@@ -254,7 +255,7 @@ class Populator:
         populated = {name: kind for name, kind in kinds.by_name.items() if kind.populate}
         if not self.enabled:
             has_own_work = kinds.loops or not all(map(is_example, populated.values()))
-            return [f"no kind is populated and no loop runs: {SWITCHED_OFF}"] if has_own_work else []
+            return [NOTHING_RUNS] if has_own_work else []
         stalled = [f"kind {name}: {self._why[name]}" for name in sorted(self._stalled & populated.keys())]
         failed = [f"the last attempt failed: {self.last_error}"] if self.last_error else []
         return [*failed, *self.loops.paused, *stalled]
@@ -263,7 +264,7 @@ class Populator:
         """What would keep it from doing as a new definition says."""
         populated = {name: kind for name, kind in kinds.by_name.items() if kind.populate}
         if not self._is_switched_on:
-            return [f"no kind is populated and no loop runs: {SWITCHED_OFF}"] if populated or kinds.loops else []
+            return [NOTHING_RUNS] if populated or kinds.loops else []
         warnings = list(self.loops.paused) if kinds.loops else []
         for name, kind in populated.items():
             if reason := self._missing_package(kind):

@@ -85,6 +85,7 @@ def test_changed_definition_survives_a_killed_leader_and_its_restart_from_the_ho
     before = len(ticks())
     eventually(lambda: len(ticks()) > before)
     operator.wait_for_completion("selfplay")
+    operator.wait_for_completion("evaluation")
 
     games = operator.reports("selfplay", after=applied)
     assert {(game["games"], game["rules"]) for game in games} == {(35, "second")}

@@ -21,7 +21,7 @@ from p2p.monitoring.drift import scopes
 MAX_VALUES = 2_000  # a larger jobs.yaml is compared only as a whole
 MAX_SHOWN = 60
 DEFINED = "defined"
-_PUBLIC_TEXT = frozenset({"params", "populate", "requires", "cron", "timezone", "prefer", "aliases", "kind"})
+_PUBLIC_TEXT = frozenset({"requires", "cron", "timezone", "prefer", "aliases", "kind"})
 _WORDS = re.compile(r"[\w .,*/+\"\[\]-]*")  # excludes URLs and assignments
 
 

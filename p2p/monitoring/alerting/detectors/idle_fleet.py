@@ -14,7 +14,7 @@ from coordination.daemon_manager import DaemonRecord
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.job_warnings import first_of
 from coordination.reads.error_groups import FailedJob, error_groups
-from coordination.unified_queue_populator import PopulatorHealth
+from coordination.unified_queue_populator import NOTHING_RUNS, PopulatorHealth
 
 FAILURES_IN_A_ROW = 5
 FAILURES_LOOKED_AT = 200
@@ -40,12 +40,14 @@ def stopped_daemons(node: str, daemons: Mapping[str, DaemonRecord], now_ms: int)
     return found
 
 
-def stalled_populator(node: str, health: PopulatorHealth) -> dict[AlertName, str]:
-    """The alert about the populator of the leader `node`, unless it is switched off."""
+def stalled_populator(node: str, health: PopulatorHealth, *, is_applied: bool) -> dict[AlertName, str]:
+    """The alert about the populator of the leader `node`. It may be switched off, unless an applied definition needs
+    it."""
     details = health["details"]
-    is_down = details["daemon"] in (DaemonState.STOPPED, DaemonState.FAILED)
+    is_down = details["enabled"] and details["daemon"] in (DaemonState.STOPPED, DaemonState.FAILED)
     problems = [health["message"]] if is_down else details["problems"]
-    if not problems or not details["enabled"]:
+    problems = [problem for problem in problems if is_applied or problem != NOTHING_RUNS]
+    if not problems:
         return {}
     more = f"; and {len(problems) - MOST_PROBLEMS} more" if len(problems) > MOST_PROBLEMS else ""
     named = "; ".join(problems[:MOST_PROBLEMS]) + more

@@ -11,6 +11,7 @@ from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.reads.error_groups import FailedJob
 from coordination.reads.reader import NodeMark
 from coordination.scheduling.pending_reasons import nobody_asks
+from coordination.unified_queue_populator import NOTHING_RUNS
 from p2p.monitoring.alerting.detectors.idle_fleet import failing_kinds, stalled_populator, stopped_daemons
 
 
@@ -29,14 +30,20 @@ def test_stopped_daemon_is_reported_unless_it_may_be_restarting() -> None:
         ({}, None),
         ({"problems": ["kind play: paused"]}, "kind play: paused"),
         ({"daemon": DaemonState.STOPPED}, "its message"),
-        ({"daemon": DaemonState.STOPPED, "enabled": False, "problems": ["switched off"]}, None),
+        ({"daemon": DaemonState.STOPPED, "enabled": False, "problems": [NOTHING_RUNS]}, None),
+        ({"enabled": False, "problems": [NOTHING_RUNS, "schedule a is skipped"]}, "schedule a is skipped"),
     ],
 )
 def test_populator_is_reported_unless_it_works_or_is_switched_off(details: dict[str, Any], named: str | None) -> None:
     working = {"enabled": True, "daemon": DaemonState.RUNNING, "problems": []}
     health: Any = {"message": "its message", "details": working | details}
-    found = list(stalled_populator("n1", health).values())
+    found = list(stalled_populator("n1", health, is_applied=False).values())
     assert (named in found[0]) if named else not found
+
+
+def test_populator_that_is_switched_off_is_reported_if_an_applied_definition_needs_it() -> None:
+    health: Any = {"details": {"enabled": False, "daemon": DaemonState.RUNNING, "problems": [NOTHING_RUNS]}}
+    assert "--no-populate" in stalled_populator("n1", health, is_applied=True)["populator_stalled"]
 
 
 def test_failing_kind_is_reported_despite_earlier_completions_and_those_of_other_kinds() -> None:

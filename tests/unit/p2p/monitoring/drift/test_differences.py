@@ -215,7 +215,14 @@ def test_location_of_the_checkout_and_order_of_webhooks_are_no_difference(node, 
 
 
 @pytest.mark.parametrize(
-    "field", ["env: {PIN: '%s'}", "command: [a, '%s']", "params: {api_key: %s}", "params: {to: 'https://a.example/%s'}"]
+    "field",
+    [
+        "env: {PIN: '%s'}",
+        "command: [a, '%s']",
+        "params: {api_key: %s}",
+        "params: {licence: a%s}",
+        "params: {to: 'https://a.example/%s'}",
+    ],
 )
 def test_secrets_and_their_digests_are_not_shown(node, field):
     def with_secret(name, secret):
