@@ -34,7 +34,7 @@ from coordination.leader.placement import Placement, Seen
 from coordination.leader.results import Results
 from coordination.leader.retention import Retention
 from coordination.leader.snapshots.recorder import SnapshotRecorder
-from coordination.leader.submitting.definition_in_force import Definitions
+from coordination.leader.submitting.definition_in_force import Definitions, stored_definition
 from coordination.leader.submitting.submitter import Submitter
 from coordination.leader.waiting_jobs import WaitingJobs
 from coordination.queue.tables.snapshots import Snapshot
@@ -97,15 +97,17 @@ class Dispatcher(LeaderCore):
         self.steady_offset = self.clock.now_ms() - self.clock.mono_ms()
         self.took_over_ms = self.state.now_ms
         self._unsubscribe = self.bus.subscribe(self.on_events, joined=True)
-        rows, marks, quotas, trust, resuming = await self.ask(
+        rows, marks, quotas, trust, resuming, definition = await self.ask(
             lambda reader: (
                 reader.held(),
                 reader.nodes(),
                 quota_rules.stored(reader),
                 trust_rules.stored(reader),
                 reader.next_attempts(None),
+                stored_definition(reader),
             )
         )
+        await self.definitions.catch_up(definition)  # no placement round may run between the steps below
         self.rounds.set_trust(*trust)
         self.placement.set_quotas(*quotas)
         self._began_at = self.clock.mono_ms()
@@ -113,7 +115,6 @@ class Dispatcher(LeaderCore):
             self.attempts.restore(row)
         self.maintenance.take(marks)
         self.placement.restores.note(resuming)
-        await self.definitions.refresh()
         self.terms_begun += 1
         self.leads = True
         self.job_waits()

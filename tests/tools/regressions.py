@@ -23,7 +23,7 @@ FAULTS: dict[str, Fault] = {
     "a new leader submits jobs of its own file": Fault(
         "569780bc",
         "coordination/leader/dispatcher.py",
-        "await self.definitions.refresh()",
+        "await self.definitions.catch_up(definition)",
         "pass",
         "tests/unit/coordination/leader/definitions/test_applying.py::test_every_job_has_the_definition_in_force_and_a_schedule_runs_once_a_minute",
     ),

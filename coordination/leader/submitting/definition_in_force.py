@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 
 
 class Definitions:
-    """Used only on the event loop. A new leader calls `refresh` before it submits anything."""
+    """Used only on the event loop. A new leader calls `catch_up` before it submits anything."""
 
     def __init__(self, leader: LeaderCore, validator: Validator) -> None:
         self._leader = leader
@@ -62,12 +62,16 @@ class Definitions:
 
     async def refresh_if_changed(self) -> None:
         """For periodic calls, by which a follower learns of a change, and a leader of one that was committed late."""
-        if await self._leader.ask_again(_stored) != self._body:
+        await self.catch_up(await self._leader.ask_again(stored_definition))
+
+    async def catch_up(self, stored: str) -> None:
+        """Refreshes if this result of `stored_definition` is not the definition in force."""
+        if stored != self._body:
             await self.refresh()
 
     async def refresh(self) -> None:
         async with self._refreshing:
-            body = await self._leader.ask(_stored)
+            body = await self._leader.ask(stored_definition)
             if body == self._body:
                 return
             applied = Applied.of(body) if body else None
@@ -92,5 +96,5 @@ class Definitions:
             callback()
 
 
-def _stored(reader: QueueReader) -> str:
+def stored_definition(reader: QueueReader) -> str:
     return reader.access.body(DEFINITION, NAME)

@@ -169,7 +169,7 @@ async def test_attempt_that_finishes_during_begin_term_is_expired_once(slow: Slo
     reading, slow.reading = slow.reading, None
     slow.apply(c.Cancel(T0, ("a",), "why"))
     await asyncio.sleep(0)
-    reading.set_result((*rows, []))
+    reading.set_result((*rows, [], ""))
     await beginning
     leases = slow.dispatcher.leases
     if "a" in leases.by_job:
