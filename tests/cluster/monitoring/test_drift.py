@@ -16,6 +16,11 @@ def alert(node, name):
     return next((row["message"] for row in queue.get("alerts", ()) if row["alert"] == name), "")
 
 
+def findings(node, words):
+    found = json.loads(p2pctl("cluster", "doctor", "--json", via=node).out)["findings"]
+    return [(one["check"], one["level"]) for one in found if words in one["says"]]
+
+
 def test_edits_and_variables_are_named_until_they_are_in_force(tmp_path):
     with ClusterProcesses(tmp_path, settings=SETTINGS) as cluster:
         voters = cluster.all
@@ -31,13 +36,10 @@ def test_edits_and_variables_are_named_until_they_are_in_force(tmp_path):
         for file in files.values():
             file.write_text(JOBS % 800)
         wait_until(lambda: all("on n1, n2, n3, w1, " in alert(node, "jobs_file_differs") for node in cluster.all))
-        status = p2pctl("status", via=worker)
-        assert status.code == 0
-        assert "kinds.selfplay.params.sims is 800 (100 before)" in status.out
-        findings = json.loads(p2pctl("cluster", "doctor", "--json", via=worker).out)["findings"]
-        assert [(one["check"], one["level"]) for one in findings if "sims is 800" in one["says"]] == [
-            ("configuration", "warning")
-        ]
+        # The worker learns by gossip which nodes have alerts.
+        wait_until(lambda: "kinds.selfplay.params.sims is 800 (100 before)" in p2pctl("status", via=worker).out)
+        assert p2pctl("status", via=worker).code == 0
+        wait_until(lambda: findings(worker, "sims is 800") == [("configuration", "warning")])
 
         for node in voters:
             assert p2pctl("nodes", "daemons", "restart", "queue_populator", via=node).code == 0
