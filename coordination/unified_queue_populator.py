@@ -77,7 +77,8 @@ class Populator:
         self.last_error: str | None = None
         self._added: list[tuple[int, int]] = []  # (unix ms, jobs), of the last hour
         self._why: dict[str, str] = {}
-        self._stalled: set[str] = set()  # the kinds whose `_why` needs an operator
+        self._rejected: set[str] = set()  # the kinds whose jobs cannot be submitted
+        self._paused: set[str] = set()  # the kinds whose jobs all fail
         self._failed_earlier: dict[str, int] | None = {}  # under earlier definitions, by kind; None: not counted yet
         dispatcher.definitions.on_change.append(self._forget_failures)
 
@@ -138,11 +139,11 @@ class Populator:
             except (InvalidInput, Refused) as error:  # the other kinds continue
                 if error.status >= HTTPStatus.TOO_MANY_REQUESTS:
                     raise  # the queue takes no job of any kind
-                self._note(want.kind, f"cannot be submitted: {error.detail}", is_stalled=True)
+                self._note(want.kind, f"cannot be submitted: {error.detail}", is_rejected=True)
                 error.detail += f" (kind {want.kind})"
                 errors.append(error)
             else:
-                self._note(want.kind, want.why, is_stalled=want.is_paused)
+                self._note(want.kind, want.why, is_paused=want.is_paused)
         self._count_added(added)
         if errors and by_hand:
             raise errors[0]
@@ -156,12 +157,14 @@ class Populator:
         self._added_at[want.kind] = self._dispatcher.mono_ms()
         return sum(answer["created"])
 
-    def _note(self, kind: str, why: str, *, is_stalled: bool) -> None:
+    def _note(self, kind: str, why: str, *, is_rejected: bool = False, is_paused: bool = False) -> None:
         self._why[kind] = why
-        if is_stalled:
-            self._stalled.add(kind)
-        else:
-            self._stalled.discard(kind)
+        self._rejected.discard(kind)
+        self._paused.discard(kind)
+        if is_rejected:
+            self._rejected.add(kind)
+        if is_paused:
+            self._paused.add(kind)
 
     def _count_added(self, added: int) -> None:
         now = self._dispatcher.now_ms()
@@ -200,22 +203,30 @@ class Populator:
             for kind in self._dispatcher.kinds.by_name
         }
 
-    async def health(self, daemon: DaemonState, daemon_error: str | None = None) -> PopulatorHealth:
+    async def health(
+        self, daemon: DaemonState, daemon_error: str | None = None, *, with_targets: bool = True
+    ) -> PopulatorHealth:
+        """A paused kind is among the problems, but leaves the populator healthy, because the fault is in its jobs.
+        Only the targets need a read of the queue."""
+        kind_targets: dict[str, PopulatorTarget] = {}
+        if with_targets:
+            counts = await self._counts()
+            kind_targets = targets(self._dispatcher.kinds, counts, totals=self._totals)
         last = self.last_populate_ms
         hour = self._dispatcher.now_ms() - 3_600_000
         halt = self._halt(daemon, daemon_error)
-        problems = self._problems()
+        faults = self._problems(self._rejected)
         return {
-            "is_healthy": not halt and not problems,
-            "message": halt or "; ".join(problems) or "populating",
+            "is_healthy": not halt and not faults,
+            "message": halt or "; ".join(faults) or "populating",
             "details": {
                 "last_populate_time": last / 1000 if last is not None else None,
                 "items_added_hour": sum(n for at, n in self._added if at > hour),
                 "enabled": self.enabled,
                 "kinds": self._reasons(halt if self._is_switched_on else SWITCHED_OFF),
-                "problems": problems,
+                "problems": self._problems(self._rejected | self._paused),
                 "definition": self._dispatcher.definitions.origin,
-                "targets": targets(self._dispatcher.kinds, await self._counts(), totals=self._totals),
+                "targets": kind_targets,
                 "last_error": self.last_error,
                 "daemon": daemon,
             },
@@ -248,7 +259,7 @@ class Populator:
             reasons[group] = "; ".join(filter(None, (self.loops.why.get(group), halt))) or unknown
         return reasons
 
-    def _problems(self) -> list[str]:
+    def _problems(self, stalled_kinds: set[str]) -> list[str]:
         if unreadable := self._dispatcher.definitions.unreadable:
             return [f"the leader cannot read the applied definition: {unreadable}"]
         kinds = self._dispatcher.kinds
@@ -256,7 +267,7 @@ class Populator:
         if not self.enabled:
             has_own_work = kinds.loops or not all(map(is_example, populated.values()))
             return [NOTHING_RUNS] if has_own_work else []
-        stalled = [f"kind {name}: {self._why[name]}" for name in sorted(self._stalled & populated.keys())]
+        stalled = [f"kind {name}: {self._why[name]}" for name in sorted(stalled_kinds & populated.keys())]
         failed = [f"the last attempt failed: {self.last_error}"] if self.last_error else []
         return [*failed, *self.loops.paused, *stalled]
 

@@ -4,6 +4,7 @@ import pytest
 
 from coordination.daemon_types import DaemonState
 from coordination.errors import InvalidInput
+from coordination.reads.reader import QueueReader
 
 EXAMPLE = "  example: {command: [python, -m, examples.selfplay], populate: {pending: 1}}\n"
 OWN = "  own: {command: [play], populate: {pending: 10}}\n"
@@ -41,6 +42,23 @@ async def test_kind_starts_when_its_model_is_published(fleet):
     fleet.publish("model", "1" * 64)
     assert await fleet.turn() == 1
     assert (await fleet.health())["is_healthy"]
+
+
+async def test_populator_stays_healthy_while_a_kind_is_paused(fleet):
+    await fleet.define(f"kinds:\n{OWN}")
+    await fleet.turn()
+    fleet.finish_all(ok=False)
+    await fleet.turn()
+    health = await fleet.health()
+    assert (health["is_healthy"], health["message"]) == (True, "populating")
+    assert health["details"]["problems"] == ["kind own: paused: all 10 of the last hour failed"]
+
+
+async def test_health_without_targets_does_not_read_the_queue(fleet, monkeypatch):
+    await fleet.define(f"kinds:\n{OWN}")
+    await fleet.turn()
+    monkeypatch.delattr(QueueReader, "counts")
+    assert (await fleet.populator.health(DaemonState.RUNNING, with_targets=False))["is_healthy"]
 
 
 async def test_failing_kind_pauses_until_another_definition_is_applied(fleet):
