@@ -9,6 +9,9 @@ A failure counts against a node only if *the same work* succeeded on another nod
   folder, may have broken in between. If other nodes have had failures too, it may also have been repaired, so the node
   must have failed again after the success.
 
+Which arguments are like a seed is a guess, so it can only excuse a node. The jobs that it is asked about would count
+without it: their array, kind or sweep has *completed* a job on another node.
+
 Related jobs count as one *piece* of work: an array, jobs submitted together, or commands that differ only in numbers.
 Five pieces that fail in a row are enough, and so are twenty related jobs. A job that could run only on this node never
 counts. `failing_nodes` finds the suspects, and `node_maintenance` acts on the verdict.
@@ -16,9 +19,10 @@ counts. `failing_nodes` finds the suspects, and `node_maintenance` acts on the v
 
 from __future__ import annotations
 
+import json
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence, Set
 from functools import cache
 from typing import NamedTuple
 
@@ -50,8 +54,15 @@ class Evidence(NamedTuple):
 
 def is_the_nodes_fault(evidence: Iterable[Evidence], fits_another: Callable[[Need], bool]) -> bool:
     """Whether there is enough evidence from jobs that could run on another node."""
-    counted = [one for one in evidence if (need := need_of(one.job.requires)).node is None and fits_another(need)]
-    return len({one.piece for one in counted}) >= JOBS or sum(one.counts_individually for one in counted) >= JOBS_OF_ONE
+    pieces: set[Piece] = set()
+    individual_jobs = 0
+    for failure in evidence:
+        need = need_of(failure.job.requires)
+        if need.node is None and fits_another(need):
+            pieces.add(failure.piece)
+            if failure.counts_individually:
+                individual_jobs += 1
+    return len(pieces) >= JOBS or individual_jobs >= JOBS_OF_ONE
 
 
 class Comparison:
@@ -62,7 +73,9 @@ class Comparison:
     ) -> None:
         """`made_of_kinds` are the kinds that define their command. `others_fail` is whether any attempt has recently
         failed on another node."""
-        self._node, self._made_of_kinds, self._now_ms = node, made_of_kinds, now_ms
+        self._node = node
+        self._made_of_kinds = made_of_kinds
+        self._now_ms = now_ms
         self._tried = [job for job in tried if _faults_on(node, job)]
         self._others_fail = others_fail or any(_failed_elsewhere(node, job) for job in tried)
         self._words = cache(_words)
@@ -70,15 +83,21 @@ class Comparison:
     def evidence(self, runs: Iterable[Run]) -> Iterator[Evidence]:
         failed: defaultdict[Piece, list[TriedJob]] = defaultdict(list)
         elsewhere: defaultdict[Piece, list[Run]] = defaultdict(list)
+        completed: set[Piece] = set()
         for job in self._tried:
             failed[self._family(job.id, job.work)].append(job)
         for run in runs:
             if run.worker != self._node:
                 elsewhere[self._family(run.id, run.work)].append(run)
+                if run.completed_ms is not None:
+                    completed.add(self._piece(run.id, run.work))
+                    completed.add(("kind", run.work.kind))
         for family, jobs in failed.items():
-            yield from self._evidence_of(family, jobs, self._successes(jobs, elsewhere[family]))
+            yield from self._evidence_of(family, jobs, self._successes(jobs, elsewhere[family]), completed)
 
-    def _evidence_of(self, family: Piece, jobs: Sequence[TriedJob], successes: set[str]) -> Iterator[Evidence]:
+    def _evidence_of(
+        self, family: Piece, jobs: Sequence[TriedJob], successes: Set[str], completed: Set[Piece]
+    ) -> Iterator[Evidence]:
         deadline_ms = self._deadline_ms()
         recovered = {job.id for job in jobs if _goes_well_elsewhere(self._node, job, deadline_ms)}
         uses = Counter(word for job in jobs for word in self._words(job.work.command))
@@ -92,8 +111,19 @@ class Comparison:
                 together = ("together", job.created_ms, job.work, error_key(job.error))
                 yield Evidence(job, family if job.array else together, not lacks)
             elif (recovered or job.steps[-1].state == "failed") and self._resembles(job, uses, successes):
-                is_of_kind = job.work.kind in self._made_of_kinds and not job.array
-                yield Evidence(job, ("command", job.work) if is_of_kind else family, not lacks)
+                piece = self._piece(job.id, job.work)
+                if piece in completed:
+                    yield Evidence(job, piece, not lacks)
+                elif job.work.kind in self._made_of_kinds and ("kind", job.work.kind) in completed:
+                    yield Evidence(job, piece, False)
+
+    def _piece(self, id: str, work: Work) -> Piece:
+        """The piece of a job that only resembles a success. A bad argument counts once, in however many folders."""
+        if array := id.rpartition(".")[0]:
+            return ("array", array)
+        if work.kind in self._made_of_kinds:
+            return ("command", _arguments(work))
+        return ("sweep", without_numbers(_arguments(work)))
 
     def _family(self, id: str, work: Work) -> Piece:
         """Equal for jobs that run one program, with the same code and data."""
@@ -106,13 +136,15 @@ class Comparison:
     def _successes(self, jobs: Sequence[TriedJob], runs: Iterable[Run]) -> set[str]:
         """The commands of the runs that began after the first of these jobs failed, and succeeded in time."""
         first_ms = min(step.at_ms for job in jobs for step in _faults_on(self._node, job))
-        deadline_ms, long_ms = self._deadline_ms(), max(_long_ms(self._node, job) for job in jobs)
-        return {
-            run.work.command
-            for run in runs
-            if run.claimed_ms >= first_ms
-            and (run.completed_ms or (run.started_ms or run.claimed_ms) + long_ms) <= deadline_ms
-        }
+        deadline_ms = self._deadline_ms()
+        long_ms = max(_long_ms(self._node, job) for job in jobs)
+        commands = set()
+        for run in runs:
+            started_ms = run.started_ms or run.claimed_ms
+            succeeded_ms = run.completed_ms or started_ms + long_ms
+            if run.claimed_ms >= first_ms and succeeded_ms <= deadline_ms:
+                commands.add(run.work.command)
+        return commands
 
     def _deadline_ms(self) -> int:
         """The time after which a success elsewhere may be due to a repair that would have helped this node too."""
@@ -124,6 +156,13 @@ class Comparison:
         """Whether a command has every word that the job shares with another failed job, and so might be the cause."""
         shared = {word for word in self._words(job.work.command) if uses[word] > 1}
         return any(shared <= self._words(command) for command in commands)
+
+
+def _arguments(work: Work) -> str:
+    """The command without its variables and standard input."""
+    if not work.command.startswith("["):
+        return work.command  # the id of a job that is too large to compare
+    return json.dumps(json.loads(work.command)[0])
 
 
 def _words(command: str) -> frozenset[tuple[int, str]]:
@@ -151,7 +190,9 @@ def lacking(node: str, tried: Sequence[TriedJob], *, now_ms: int) -> str:
     """The program or module that many jobs lacked on this node before they succeeded elsewhere, or "". It causes an
     alert but no cordon, because its absence may be intended."""
     lacks = [what for job in tried if _goes_well_elsewhere(node, job, now_ms) for what in _not_found(node, job)]
-    return max(set(lacks), key=lambda one: (lacks.count(one), one)) if len(lacks) >= JOBS else ""
+    if len(lacks) < JOBS:
+        return ""
+    return max(set(lacks), key=lambda name: (lacks.count(name), name))
 
 
 def _failed_elsewhere(node: str, job: TriedJob) -> bool:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
+from coordination.jobs.kinds import Kind
 from coordination.leader.node_maintenance import AUTOMATIC, FIRST_PAUSE_MS, LACKING_MS
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
@@ -113,6 +115,38 @@ async def test_jobs_that_fit_no_other_node_do_not_count_against_it(leader: Leade
     assert cordoned(leader) == set()
 
 
+async def test_similar_job_that_is_only_running_elsewhere_cordons_no_node(leader: LeaderWithWorkers) -> None:
+    """Each size is too large for every node, but no two jobs share one, so it looks like a seed."""
+    leader.dispatcher.kinds.by_name["train"] = Kind(command=["train"])
+    for size in range(6):
+        leader.submit(f"s{size}", kind="train", spec=b'{"command":["train","--size","%d"]}' % size, max_attempts=1)
+    await leader.run("n1", "s1", "s2", "s3", "s4", "s5", ok=False)
+    leader.give("s0", "n2")
+    leader.apply(c.Begin(T0, "n2", (c.Began("s0", 1, T0),)))
+    await later(leader, 2 * WELL_MS)
+    assert cordoned(leader) == set()
+
+
+async def test_sweep_over_several_folders_counts_once(leader: LeaderWithWorkers) -> None:
+    for folder in "abcde":
+        for size in (1, 999):
+            spec = json.dumps({"command": ["train", str(size)], "cwd": f"/{folder}"})
+            leader.submit(f"{folder}{size}", spec=spec.encode(), max_attempts=1)
+    await leader.run("n1", *(f"{folder}999" for folder in "abcde"), ok=False)
+    await leader.run("n2", *(f"{folder}1" for folder in "abcde"), ok=True)
+    assert cordoned(leader) == set()
+
+
+async def test_jobs_of_a_kind_that_differ_only_in_a_variable_count_once(leader: LeaderWithWorkers) -> None:
+    leader.dispatcher.kinds.by_name["train"] = Kind(command=["train"])
+    for size in range(6):
+        spec = json.dumps({"command": ["train"], "env": {"SIZE": str(size)}})
+        leader.submit(f"s{size}", kind="train", spec=spec.encode(), max_attempts=1)
+    await leader.run("n1", "s1", "s2", "s3", "s4", "s5", ok=False)
+    await leader.run("n2", "s0", ok=True)
+    assert cordoned(leader) == set()
+
+
 # -- detecting a faulty node -------------------------------------------------------------------------------------------
 
 
@@ -165,7 +199,7 @@ async def test_failed_jobs_that_run_longer_elsewhere_count_against_the_node(lead
 
 @pytest.mark.parametrize(("kinds", "found"), [({"selfplay"}, True), (set[str](), False)])
 def test_success_of_a_kind_with_its_own_command_is_evidence_for_other_seeds(kinds: set[str], found: bool) -> None:
-    good, *bad = (Work("selfplay", "", f'["play","{n}"]') for n in range(6))
+    good, *bad = (Work.of(f"j{n}", "selfplay", b'{"command":["play","%d"]}' % n) for n in range(6))
     steps = (HistoryStep(T0, "failed", 1, "n1", "exit"),)
     tried = [TriedJob(f"j{n}", work, n, "boom", "{}", steps) for n, work in enumerate(bad)]
     comparison = Comparison("n1", tried, made_of_kinds=kinds, others_fail=False, now_ms=T0 + 3)
