@@ -2,26 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from copy import copy
 from typing import Any
 
 from coordination.jobs.field_types import inputs_by_path, secrets_by_variable
 from coordination.jobs.job import JobSpec
+from coordination.jobs.values.output_paths import is_on_host
 
 FIELDS = ("environment", "setup", "image", "inputs", "outputs", "publish", "resume_with", "secrets")
 _MERGED: dict[str, Callable[[Any], Any]] = {"inputs": inputs_by_path, "secrets": secrets_by_variable}
 
 
-def declarations() -> dict[str, Any]:
-    """`FIELDS` as a job declares them, for pydantic's ``create_model``."""
-    return {name: (JobSpec.model_fields[name].annotation, copy(JobSpec.model_fields[name])) for name in FIELDS}
+def declarations(names: Iterable[str] = FIELDS) -> dict[str, Any]:
+    """These fields as a job declares them, for pydantic's ``create_model``."""
+    return {name: (JobSpec.model_fields[name].annotation, copy(JobSpec.model_fields[name])) for name in names}
 
 
 def withheld(body: Mapping[str, Any], program: Mapping[str, Any], *, kind_has_command: bool) -> tuple[set[str], str]:
     """The fields that a job does not inherit, and what it has of its own. A trial must not publish the model."""
-    if body.get("working_dir") is not None or str(body.get("cwd")).startswith(("/", "~")):
+    if body.get("working_dir") is not None or is_on_host(str(body.get("cwd"))):
         return set(program), "folder"
     if kind_has_command and body.get("command") is not None:
         return program.keys() & {"publish"}, "command"

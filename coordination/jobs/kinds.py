@@ -34,7 +34,7 @@ MAX_APPLIED_BYTES = 256 << 10  # an applied file is one entry of the journal
 MAX_TIMEOUT_SECONDS = 3650 * 86_400  # ten years: effectively unlimited, yet fits a database in ms
 RETRY_FIELDS = ("max_attempts", "retry_backoff_seconds")  # progress overrides their defaults, but no given value
 _PLACEHOLDER = re.compile(r"\{([A-Za-z_][A-Za-z0-9_]*)\}")
-_STEP = re.compile(r"\[([0-9]+)\]|([^.\[\]]+)")  # of a field such as jobs[1].kind
+_STEP = re.compile(r"\[([0-9]+)\]|([^.\[\]]+)")
 
 
 class Populate(StrictModel):
@@ -155,14 +155,14 @@ class Kinds:
             where = error.field.split(".")
             if not document.has(where[0]):
                 raise  # the error is in an environment variable
-            raise InvalidInput("", Unreadable(str(error), document.line_of(*where)).at(name)) from None
+            raise InvalidInput(f"{name}:{document.line_of(*where)}: {error.field}", error.detail) from None
         kinds.text = text
         kinds.path = path
         return kinds
 
     def error_at(self, place: typed.Place, field: str, detail: str) -> InvalidInput:
         """An error with the file's name and line. `field` is inside `place`, and may look like ``jobs[1].kind``."""
-        where = (*place, *(int(index) if index else key for index, key in _STEP.findall(field)))
+        where = (*place, *field_steps(field))
         located = Unreadable(f"{typed.join(*where)}: {detail}", documents.parse(self.text).line_of(*where))
         return InvalidInput("", located.at(self.path or FILE_NAME))
 
@@ -276,6 +276,11 @@ class Kinds:
         values = {**kind.params, **spec.params} if are_of_kind else spec.params
         texts = {key: param_text(value) for key, value in values.items()}
         return [_PLACEHOLDER.sub(lambda m: texts.get(m[1], m[0]), word) for word in words]
+
+
+def field_steps(field: str) -> list[str | int]:
+    """The keys and indexes of a field such as ``jobs[1].kind``."""
+    return [int(index) if index else key for index, key in _STEP.findall(field)]
 
 
 def timeout_variables(name: str, kind: Kind) -> list[str]:

@@ -40,7 +40,6 @@ MOST_BYTES = 256 << 20  # of a file: about a million jobs
 BATCH_JOBS = 10_000
 BATCH_BYTES = 8 << 20  # half of a node's request size limit
 OF_COMMANDS = ("", ".txt", ".cmds", ".commands", ".jobs", ".list", ".lst")  # files with one command per line
-_STEP = re.compile(r"\[([0-9]+)\]|([^.\[\]]+)")
 _KEY = re.compile(r"""["']?[\w.-]+["']?\s*:(\s|$)|[-?](\s|$)|---|[%&!*<{\[]""")  # the start of a YAML document
 _JOB = re.compile(r"""(?:-\s+)?["']?(?:command|kind|jobs|components)["']?\s*:""")
 _JSON = re.compile(r'[\[{\s]+"')
@@ -165,13 +164,15 @@ def problem_of(job: FileJob, number: int, of: int, field: str, sentence: str) ->
 
 def _steps(body: Any, field: str) -> list[str | int]:
     """Split a field path such as ``inputs.data/train.csv`` into keys, which may contain dots."""
+    from coordination.jobs.kinds import field_steps  # the models of jobs are slow to import
+
     steps: list[str | int] = []
     while field:
         names = (
             [name for name in body if f"{field}.".startswith((f"{name}.", f"{name}["))] if type(body) is dict else []
         )
         if not names:
-            return [*steps, *(int(index) if index else name for index, name in _STEP.findall(field))]
+            return [*steps, *field_steps(field)]
         steps.append(name := max(names, key=len))
         body, field = body[name], field[len(name) :].removeprefix(".")
     return steps

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-from copy import copy
 from typing import Any
 
 from aiohttp import web
@@ -12,8 +11,8 @@ from pydantic import Field, create_model
 
 from coordination.errors import InvalidInput, Refused
 from coordination.http.link import BYTES
+from coordination.jobs import kind_programs
 from coordination.jobs.field_types import Root, StrictModel, Text
-from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import MAX_APPLIED_BYTES, Kinds
 from coordination.jobs.names import shortened_list
 from coordination.leader.definitions.applying import DefinitionPlan
@@ -33,16 +32,12 @@ DRY_RUN = flag("dry_run", "only validate, and show what would change")
 VERSION = Header("X-P2P-Definition", "version of the applied definition; 0: the leader's file", {"type": "integer"})
 UPLOAD_SECONDS = 60.0  # to pass an archive to the leader, and to copy its folders to another node
 
-_of_jobs: dict[str, Any] = {
-    name: (JobSpec.model_fields[name].annotation, copy(JobSpec.model_fields[name]))
-    for name in ("links", "not_sent", "git")
-}
 UploadedFolder: Any = create_model(
     "UploadedFolder",
     __base__=StrictModel,
     __doc__="The fields of a job that runs in an uploaded folder.",
     working_dir=(Root, Field(description="root of the uploaded tree")),
-    **_of_jobs,
+    **kind_programs.declarations(("links", "not_sent", "git")),
 )
 
 
@@ -136,7 +131,7 @@ async def _from_json(request: web.Request) -> Kinds:
     try:
         kinds = await asyncio.to_thread(Kinds.parse, body.text)
     except InvalidInput as error:
-        raise InvalidInput("text", error.detail) from None
+        raise InvalidInput("text", str(error)) from None
     return kinds.with_folders({name: one.model_dump(exclude_unset=True) for name, one in body.folders.items()})
 
 

@@ -84,6 +84,15 @@ def test_alias_that_is_another_kinds_name_is_rejected(alias: str) -> None:
     assert refused.value.field == "kinds.play.aliases"
 
 
+def test_alias_clash_in_a_file_has_its_location_as_the_field(tmp_path: Path) -> None:
+    path = tmp_path / "jobs.yaml"
+    path.write_text("kinds:\n  a: {}\n  b:\n    aliases: [a]")
+    with pytest.raises(InvalidInput) as refused:
+        Kinds.load(path, {})
+    assert refused.value.field == f"{path}:4: kinds.b.aliases"
+    assert str(refused.value) == f"{path}:4: kinds.b.aliases: 'a' is already the name of a kind"
+
+
 # -- RINGRIFT_<KIND>_TIMEOUT -----------------------------------------------------------------------------------------
 
 
