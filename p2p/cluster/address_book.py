@@ -11,7 +11,8 @@ from config.settings import Settings, is_address, is_loopback
 from p2p.system.disk import write_atomically
 from p2p.system.ids import NodeId
 
-LOOPBACK, ANY_REMOTE_HOST = "127.0.0.1", "192.0.2.1"
+LOOPBACK = "127.0.0.1"
+ANY_REMOTE_HOST = "192.0.2.1"
 
 
 class AddressBook:

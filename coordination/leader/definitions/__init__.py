@@ -1,8 +1,8 @@
 """The cluster's definition of its kinds, schedules and loops.
 
-What the leader submits depends on one definition: the jobs.yaml that was applied to the journal, or else the file that
-the leader last read. A definition replaces another as a whole, and only if it is valid. A job is complete when it is
-submitted, so no later definition changes it. `submitting.definition_in_force` holds the present one.
+The leader submits jobs from one definition: the jobs.yaml that was applied to the journal, or else the file that the
+leader last read. A definition replaces another as a whole, and only if it is valid. A job gets all its fields at
+submission, so no later definition changes it. `submitting.definition_in_force` holds the current definition.
 
     applying.py     applies a definition, returns to the files, and reads a file again
     checks.py       builds the jobs that a definition would submit

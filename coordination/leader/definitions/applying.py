@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 
 
 class DefinitionPlan(TypedDict):
-    """What a definition changes. Existing jobs are never changed."""
+    """The changes that a definition makes. Existing jobs are never changed."""
 
     version: Annotated[int, says("version of the applied definition that is now in force; 0: the leader's file")]
     dry_run: bool

@@ -9,8 +9,13 @@ from typing import Any, NamedTuple
 from coordination.queue.tables.definition import FOLDERS
 from coordination.responses import FilesRole
 
-_ROLES: tuple[FilesRole, ...] = ("outputs", "snapshot", "logs", "inputs", "name", "schedule", "definition")
-OUTPUTS, SNAPSHOT, LOGS, INPUTS, NAME, SCHEDULE, DEFINITION = _ROLES
+OUTPUTS: FilesRole = "outputs"
+SNAPSHOT: FilesRole = "snapshot"
+LOGS: FilesRole = "logs"
+INPUTS: FilesRole = "inputs"
+NAME: FilesRole = "name"
+SCHEDULE: FilesRole = "schedule"
+DEFINITION: FilesRole = "definition"
 
 
 class Owner(NamedTuple):
@@ -31,7 +36,9 @@ class Owner(NamedTuple):
             return self.id
         if self.kind == DEFINITION:
             return f"folder {self.id} of the applied jobs.yaml"
-        return f"working directory of schedule {self.id}" if self.kind == SCHEDULE else f"{self.subject} of {self.id}"
+        if self.kind == SCHEDULE:
+            return f"working directory of schedule {self.id}"
+        return f"{self.subject} of {self.id}"
 
 
 # Tables with rows (seq, root), and which of the rows matter to a user: the inputs of a finished job do not, nor does a

@@ -13,10 +13,12 @@ def configuration(c: ClusterFacts) -> list[Finding] | None:
     """Reports no problems, because a cluster whose nodes differ still works. Information counts as passed."""
     if c.drift is None:
         return None
-    found = [
-        warning(CHECK, one.says, one.fix) if one.alert else Finding(CHECK, Level.OK, one.says, one.fix)
-        for one in c.drift.differences
-    ]
+    found = []
+    for difference in c.drift.differences:
+        if difference.alert:
+            found.append(warning(CHECK, difference.says, difference.fix))
+        else:
+            found.append(Finding(CHECK, Level.OK, difference.says, difference.fix))
     if c.drift.not_compared:
         says = f"not compared, because they have just started or run an older release: {few(c.drift.not_compared)}"
         found.append(Finding(CHECK, Level.OK, says))

@@ -212,8 +212,10 @@ def alerts(c: ClusterFacts) -> list[Finding] | None:
     if c.queue is None and not c.alerts:
         return None
     reported_elsewhere = set(c.queue.breaches) if c.queue is not None else set()
-    reported_elsewhere |= {one.alert for one in c.drift.differences if one.alert} if c.drift is not None else set()
-    reaches_all = {m.node for m in c.members if m.state == "alive"} <= {report.node for report in _reports(c)}
+    if c.drift is not None:
+        reported_elsewhere.update(difference.alert for difference in c.drift.differences if difference.alert)
+    alive = {member.node for member in c.members if member.state == "alive"}
+    reaches_all = alive <= {report.node for report in _reports(c)}
     found = []
     for alert in c.alerts:
         if alert.name in reported_elsewhere or alert.name in (DISK_LOW.name, GPU_ERROR.name, CONFINEMENT_OPEN.name):
