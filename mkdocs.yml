@@ -105,6 +105,7 @@ nav:
           - internals/files.md
           - internals/snapshots.md
           - internals/components.md
+          - internals/followed-folders.md
           - internals/logs.md
           - internals/environments.md
           - internals/interactive.md

@@ -150,6 +150,15 @@ NOT_DEPOSITED = _kind("not_deposited", "", "The newest files are only on an untr
 GPU_FAILED = _kind("gpu_failed", "", "The GPU of an interactive job has failed.")
 NOT_DELIVERED = _kind("not_delivered", "followed files are missing ", "`path` is not up to date.", Trait.URGENT)
 FOLLOWED_CONFLICT = _kind("followed_conflict", "in a followed folder, ", "Files in `path` clash.", Trait.URGENT)
+FOLLOWED_REPLACED = _kind(
+    "followed_replaced",
+    "its source replaced a file that it has open: ",
+    "A reader in `path` is outdated.",
+    Trait.URGENT,
+)
+FOLLOWED_WENT_BACK = _kind(
+    "followed_went_back", "its source resumed from an earlier state of ", "`path` had newer files.", Trait.URGENT
+)
 FOLLOWED_NOT_KEPT = _kind("followed_not_kept", FILES_NOT_KEPT.prefix, "The job wrote into `path`.", _FILES)
 MORE_MEMBERS = _kind("more_members", "", "More ranks or runs have warnings than are listed.")
 OTHER = _kind("other", "", "An earlier release reported a text that has no code.")

@@ -44,8 +44,10 @@ from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.probe import probe
 from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.hooks import Hooks
+from p2p.worker.local_job import LocalJob
 from p2p.worker.resources import detect
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
+from p2p.worker.snapshots.received import Received
 from p2p.worker.start_specs import StartSpecs
 
 
@@ -181,7 +183,11 @@ def _make_job_files(node: NodeParts, allocations: Allocations, hooks: Hooks) -> 
     folders = WorkFolders(files, TreeCache(files), allocations, hooks)
     limit_bytes = settings.files.undeclared_outputs_mb << 20
     undeclared = UndeclaredFiles(node=name, limit_bytes=limit_bytes, keep_hours=work.keep_folders_hours)
-    snapshots = JobSnapshots(files, name, lambda: hooks.metrics, partial(places_of, undeclared))
+
+    def received(job: LocalJob) -> Received:
+        return hooks.received(job)
+
+    snapshots = JobSnapshots(files, name, lambda: hooks.metrics, partial(places_of, undeclared), received)
     job_files = JobFiles(files, folders, snapshots, hooks, undeclared)
     node.on_stop.append(job_files.stop)
     return job_files

@@ -19,7 +19,7 @@ The methods here do nothing, which is what a node without the feature needs.
 from __future__ import annotations
 
 import threading
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
@@ -31,6 +31,7 @@ from coordination.reads.experiments.metrics import result_numbers
 from p2p.transfer.tree import Tree
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.snapshots.metrics import SnapshotMetrics
+from p2p.worker.snapshots.received import Received
 
 
 class CannotStart(Exception):
@@ -88,6 +89,9 @@ class AttemptHook:
 
     def watch(self, job: LocalJob) -> None:
         """The attempt has started, or has been adopted."""
+
+    async def after_completion(self, job: LocalJob) -> None:
+        """Called only for a component that has exited with 0, before its files are stored."""
 
     async def run(self) -> None:
         """Runs while the worker is connected to the runner, and again after each reconnect."""
@@ -158,3 +162,4 @@ class Hooks:
     attempts: list[AttemptHook] = field(default_factory=list)
     setup: Setup = field(default_factory=Setup)
     metrics: MetricReader = field(default_factory=MetricReader)
+    received: Callable[[LocalJob], Received] = field(default=lambda job: Received())

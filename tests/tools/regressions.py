@@ -159,10 +159,10 @@ FAULTS: dict[str, Fault] = {
     ),
     "a follower sees two saves mixed": Fault(
         "16dec324",
-        "p2p/features/components/followed_folder.py",
-        "if len(moved) + len(gone) > 1:",
-        "if False:",
-        "tests/unit/p2p/features/components/test_followed_folder.py::test_running_reader_never_sees_two_saves_mixed",
+        "p2p/features/components/delivery/file_updates.py",
+        "return appends or len(self._writes) + len(self._plan.removals) > 1",
+        "return appends",
+        "tests/unit/p2p/features/components/delivery/test_followed_folder.py::test_running_reader_never_sees_two_saves_mixed",
     ),
     "follow drops the learner's undeclared model": Fault(
         "905ba3c8",

@@ -18,7 +18,7 @@ from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.components import readiness
-from coordination.leader.components.following import Source
+from coordination.leader.components.following import Announcement, News, Poll, Receipt, Source
 from coordination.leader.hangs import HangAnswer
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
@@ -40,7 +40,7 @@ OPEN = frozenset({
     "heartbeat", "keep", "finish", "describe", "secrets", "leave", "probes", "routes", "hangs", "metrics", "logs",
     "rungs", "resume", "image", "resume_checks", "notes", "snapshots",
     "files", "cache", "cache_turn", "holders", "missing_files", "needed_files", "surplus_files", "old_snapshots",
-    "hints", "departure", "components", "followed",
+    "hints", "departure", "components", "followed", "edition", "editions",
 })  # fmt: skip
 NOT_DEPOSITED = job_warnings.NOT_DEPOSITED(
     "its newest files are only on an untrusted node, until a trusted one has room: see p2pctl files usage"
@@ -136,6 +136,19 @@ class UntrustedCalls(FileCalls):
     async def followed(self, worker: str, job: str, attempt: int, path: str) -> list[Source]:
         self.check_own(worker)
         return await self.leader.following.sources(worker, job, attempt, path)
+
+    async def edition(self, worker: str, announcement: Announcement) -> Receipt:
+        self.check_own(worker)
+        place = (await self._given([announcement])).get(announcement[:2])
+        if place is None or place.rank != announcement.rank:
+            raise Refused(409, "the attempt is over")
+        if lacking := self._lacking(announcement, announcement.roots):
+            raise NotDeposited(lacking)
+        return await self.leader.following.announce(worker, announcement)
+
+    async def editions(self, worker: str, poll: Poll) -> News:
+        self.check_own(worker)
+        return await self.leader.following.news(worker, poll)
 
     async def hangs(self, worker: str, reports: Sequence[HangReport]) -> list[HangAnswer]:
         self.check_own(worker)

@@ -2,8 +2,8 @@
 
 The guide is docs/guides/components.md, and docs/internals/components.md has the design.
 
-    followers.py            polls for the folders that an attempt follows, and downloads them
-    followed_folder.py      writes their files
+    delivery/               followed folders
+    sqlite/                 reads and updates the databases in them
     node.py                 what components add to a node
     gate.py                 holds an attempt until it may start, and checks its ports
     forwards.py             listens on a needed port

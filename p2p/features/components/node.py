@@ -8,7 +8,8 @@ from aiohttp import web
 
 from p2p.api.server.context import Context
 from p2p.features.components import routes
-from p2p.features.components.followers import Followers
+from p2p.features.components.delivery.followers import Followers
+from p2p.features.components.delivery.publishers import Publishers
 from p2p.features.components.gate import StartGate
 from p2p.loops.process_watch import ProcessWatchLoop
 from p2p.loops.worker_pull import WorkerPullLoop
@@ -25,7 +26,10 @@ def _register_worker(node: NodeParts, worker: WorkerPullLoop) -> None:
     watch = node.loops[ProcessWatchLoop.name]
     assert isinstance(watch, ProcessWatchLoop) and worker.files is not None
     worker.hooks.attempts.append(gate := StartGate(worker, watch.pids, partial(routes.open_stream, node)))
-    worker.hooks.attempts.append(Followers(node.files, worker.dispatcher, worker.files.snapshots))  # after the wait
+    followers = Followers(node.files, worker.dispatcher, worker.files.snapshots)
+    publishers = Publishers(node.files, worker.dispatcher, worker.files.snapshots)
+    worker.hooks.attempts += [followers, publishers]  # after the wait
+    worker.hooks.received = followers.received
     node.on_stop.append(gate.stop)
 
 

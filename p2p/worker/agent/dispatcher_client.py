@@ -21,8 +21,7 @@ from coordination.jobs.features import FIRST_RELEASE, SECOND_RELEASE
 from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
-from coordination.leader.components import readiness
-from coordination.leader.components.following import Source
+from coordination.leader.components import following, readiness
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.cached_trees import CacheOffer, CacheReport, Listing, Request, Turn
 from coordination.leader.files.departures import DepartureOrder, Remaining
@@ -303,6 +302,16 @@ _ABSENCES = _listed(
 )
 
 
+_SERIAL = _row(following.Serial, int, int, int)
+_TICKET = _row(following.Ticket, int, int)
+_ANNOUNCEMENT = _row(following.Announcement, str, int, int, str, str, int, _each(str), str, int, int, _TICKET)
+_EDITION = _row(following.Offer, str, int, _SERIAL, list, str, str)
+
+
+def _decode_serials(serials: Body) -> dict[str, following.Serial]:
+    return {name: _SERIAL(serial) for name, serial in serials.items()}
+
+
 class DispatcherClient:
     """Not thread-safe. Raises Refused (503) while no leader is known."""
 
@@ -423,11 +432,23 @@ class DispatcherClient:
         _fields(node=str, items=_each(_row(SpareSnapshot, str, int, int))),
     )
 
+    announce_edition = Call(
+        "edition",
+        lambda d: d.following.announce,
+        _fields(worker=str, announcement=_ANNOUNCEMENT),
+        _record(following.Receipt, number=int, ticket=_TICKET),
+    )
+    editions = Call(
+        "editions",
+        lambda d: d.following.news,
+        _fields(worker=str, poll=_row(following.Poll, str, int, str, _decode_serials, _each(str))),
+        _record(following.News, "offers", offers=_each(_EDITION), newer=list, late=list, must_wait=bool),
+    )
     followed = Call(
         "followed",
         lambda d: d.following.sources,
         _fields(worker=str, job=str, attempt=int, path=str),
-        _listed("sources", list, _each(_row(Source))),
+        _listed("sources", list, _each(_row(following.Source))),
     )
 
     report_files = Call(

@@ -142,6 +142,9 @@ class JobFiles:
 
     async def _save(self, job: LocalJob, report: AttemptReport, saved: Callable[[], None]) -> None:
         await self._await_upgrade(job)
+        if job.spec.component and ran_to_end(report):
+            for hook in self._hooks.attempts:
+                await hook.after_completion(job)
         try:
             outputs, warnings = await self._take_patiently(job, report)
         except Exception as error:  # the job must not stay running

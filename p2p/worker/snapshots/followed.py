@@ -1,69 +1,121 @@
-"""The tree that a snapshot has for a folder that other components follow: ``files/…``, and then ``notes``."""
+"""What snapshots have to do with a folder that other components follow (docs/internals/followed-folders.md).
+
+A snapshot has a tree for each such folder: ``files/…``, and then ``notes``. Followers get it when there is no edition.
+"""
 
 from __future__ import annotations
 
 import os
 import posixpath
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping
+from contextlib import suppress
 from typing import NamedTuple
 
 import msgpack
 
-from coordination.leader.components.following import Source
-from p2p.filestore.store import Store
 from p2p.transfer.tree import Entry, Tree, shown, tree_of
 from p2p.worker import image_layout
+from p2p.worker.folder_layout import FOLLOW
+from p2p.worker.folder_scan import read_manifest
 from p2p.worker.local_job import LocalJob
-from p2p.worker.snapshots.places import DECLARED
-from p2p.worker.snapshots.restore import read_object
+from p2p.worker.reports.small_files import write_new
+from p2p.worker.snapshots.places import DECLARED, Listing
+from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.storing.files import Files
 
+_INHERITED = f"{FOLLOW}/.inherited"  # in the attempt's folder, so that it outlasts a restart of the node
 
-class Save(NamedTuple):
-    """Such a tree, with paths that are relative to the folder."""
 
-    job: str
-    source: str
-    version: tuple[int, int]
-    files: dict[bytes, tuple[Entry, int]]  # each with the time of its last write
-    unfinished: Sequence[bytes]  # being written; a follower keeps the version that it has
-    deleted: Sequence[bytes]  # of the uploaded files
-    skipped: Sequence[str]  # messages
+class Inherited(NamedTuple):
+    """What a source has restored. `open` has the files that an earlier attempt was writing, each with its time, its
+    size, and whether it was open for appending. `newest_ns` has the last write in each folder."""
+
+    open: Mapping[bytes, tuple[int, int, bool]] = {}
+    newest_ns: Mapping[str, int] = {}
 
     @classmethod
-    def read(cls, source: Source, tree: Tree, store: Store) -> Save:
-        """Raises BadTree if a path or a link leads out of the folder, as in the tree of an untrusted node."""
-        times, *notes = msgpack.unpackb(read_object(tree.entries[-1], store))
-        inside = tree_of(one._replace(path=one.path.partition(b"/")[2] or b".") for one in tree.entries[:-1])
-        files = {one.path: (one, at) for one, at in zip(inside.entries, times, strict=True)}
-        return cls(source.job, source.name, (source.attempt, source.number), files, *notes)
+    def of(cls, job: LocalJob, contents: Contents, listing: Listing) -> Inherited:
+        open = {
+            path: (*listing[path].last_write, appends) for path, appends in contents.open.items() if path in listing
+        }
+        newest_ns = {}
+        for folder in job.spec.followed:
+            top = top_of(folder)
+            newest_ns[folder] = max((at for path, at in contents.newest.items() if path.startswith(top)), default=0)
+        return cls(open, newest_ns)
+
+    def write(self, job: LocalJob) -> None:
+        job.act(lambda: (job.folder / FOLLOW).mkdir(exist_ok=True))
+        job.act(write_new, job.folder / _INHERITED, msgpack.packb(self))
+
+    @classmethod
+    def read(cls, job: LocalJob) -> Inherited:
+        with suppress(TypeError, ValueError, AttributeError):
+            open, newest_ns = job.act(read_manifest, job.folder / _INHERITED)
+            return cls({path: (at, size, appends) for path, (at, size, appends) in open.items()}, dict(newest_ns))
+        return cls()
+
+    def unclosed(self, listing: Listing) -> dict[bytes, bool]:
+        """The files that count as still open, because this attempt has not written to them."""
+        unclosed = {}
+        for path, (mtime_ns, size, appends) in self.open.items():
+            if path in listing and listing[path].is_file and listing[path].last_write == (mtime_ns, size):
+                unclosed[path] = appends
+        return unclosed
 
 
-def followed_tree(
-    job: LocalJob,
-    folder: str,
-    files: Files,
-    writing: Collection[bytes],
-    uploaded: set[Entry],
-) -> Tree:
-    """`writing` are the files that may be unfinished. Only the first copy or member passes on uploaded files, or
-    the others' would come back beside those that it has replaced."""
-    top, kept, unfinished = DECLARED + b"/" + os.fsencode(folder) + b"/", [], []
-    is_blocked = any(top.startswith(path + b"/") and not one.is_directory for path, one in files.listing.items())
-    skipped = [f"{folder!r} is not a folder"] if is_blocked else []
+def top_of(folder: str) -> bytes:
+    """The start of the paths that a listing has for the folder's files."""
+    return DECLARED + b"/" + os.fsencode(folder) + b"/"
+
+
+def uploaded_in(job: LocalJob, folder: str, uploaded: Collection[Entry]) -> dict[bytes, Entry]:
+    """Those entries of the job's working directory that are in the folder, by the path of a listing."""
     start = os.fsencode(os.path.relpath(job.cwd / folder, job.work)) + b"/"
-    seeds = {one.path[len(start) :]: one.content for one in uploaded if one.path.startswith(start)}
-    is_first = not (job.rank or (job.spec.array and job.spec.array["index"]))
+    top = top_of(folder)
+    return {top + entry.path.removeprefix(start): entry for entry in uploaded if entry.path.startswith(start)}
+
+
+def passes_on_uploads(job: LocalJob) -> bool:
+    """Only the first copy or member does, or the others' would come back beside those that it has replaced."""
+    return not (job.rank or (job.spec.array and job.spec.array["index"]))
+
+
+def entry_of(job: LocalJob, folder: str, files: Files, path: bytes) -> Entry | None:
+    """A file or link as followers get it. None for a directory, and for one that is `unreadable`."""
+    entry = files.entries.get(path)
+    target = entry.content if entry is not None and entry.is_link else files.outside_links.get(path)
+    if target is None:
+        return entry
+    inside = _inside(job, folder, path.removeprefix(top_of(folder)), target)
+    return Entry(path, files.listing[path].mode, 0, inside) if inside else None
+
+
+def unreadable(name: bytes) -> str:
+    return f"{shown(name)} is unreadable, or leads out of the folder"
+
+
+def followed_tree(job: LocalJob, folder: str, files: Files, writing: Collection[bytes], uploaded: set[Entry]) -> Tree:
+    """`writing` are the files that may be unfinished."""
+    top = top_of(folder)
+    is_blocked = any(top.startswith(path + b"/") and not stamp.is_directory for path, stamp in files.listing.items())
+    skipped = [f"{folder!r} is not a folder"] if is_blocked else []
+    uploads = {path: entry.content for path, entry in uploaded_in(job, folder, uploaded).items()}
+    kept = []
+    unfinished = []
     for path in sorted(path for path in files.listing if path.startswith(top)):
-        entry, name, stamp = files.entries.get(path), path[len(top) :], files.listing[path]
-        if target := files.outside_links.get(path) or (entry and entry.is_link and entry.content):
-            entry = Entry(path, stamp.mode, 0, inside) if (inside := _inside(job, folder, name, target)) else None
-        if path in writing or path in files.grown or (entry is None and not stamp.is_directory):
+        name = path.removeprefix(top)
+        stamp = files.listing[path]
+        entry = entry_of(job, folder, files, path)
+        if stamp.is_directory:
+            continue
+        if entry is None:
+            skipped.append(unreadable(name))
+        if entry is None or path in writing or path in files.grown or path in files.open:
             unfinished.append(name)
-            skipped += [] if entry else [f"{shown(name)} is unreadable, or leads out of the folder"]
-        elif entry is not None and (is_first or seeds.get(name) != entry.content):
+        elif passes_on_uploads(job) or uploads.get(path) != entry.content:
             kept.append((entry._replace(path=b"files/" + name), stamp.mtime_ns))
-    deleted = sorted(name for name in seeds if top + name not in files.listing)
+    deleted = sorted(path.removeprefix(top) for path in uploads.keys() - files.listing.keys())
     notes = [[at for _, at in kept], unfinished, deleted, skipped]
     described = files.entry(b"notes-%d" % job.spec.followed.index(folder), msgpack.packb(notes))
     return tree_of([*(entry for entry, _ in kept), described._replace(path=b"notes")])

@@ -26,8 +26,8 @@ from p2p.filestore.keeper import NO_ROOM
 from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.node_files import NodeFiles
 from p2p.runner.client import AttemptReport
-from p2p.runner.linux.processes import Stat
-from p2p.system.tasks import cancel_all, spawn
+from p2p.runner.linux.processes import Stat, read_stat
+from p2p.system.tasks import cancel_all, spawn, wait_for_event
 from p2p.transfer.download import Unavailable
 from p2p.transfer.durable import delete
 from p2p.worker.folder_layout import CHECKPOINTS, OUTPUTS
@@ -40,7 +40,8 @@ from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.doubts.evidence import End
 from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.new_work import NewWork
-from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.places import OneFolder, Places
+from p2p.worker.snapshots.received import Received
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring import resuming, same_path, snapshot_restore
 from p2p.worker.snapshots.resume_check.checks import ResumeChecks
@@ -58,6 +59,7 @@ log = logging.getLogger(__name__)
 TURN_SECONDS = 1.0
 SLOT_SECONDS = 8.0  # a job has at most one snapshot in each; the members of a gang have the same slots
 FOLLOWED_SLOT_SECONDS = 4.0
+CATCH_UP_SECONDS = 0.1  # between two checks
 AGAIN_SECONDS = 1.0
 STOP_SECONDS = 1.0  # the longest that checking a job's files may delay its stop
 GANG_OFFERS_PER_SECOND = 50  # of all members together
@@ -75,9 +77,11 @@ class _Attempt:
     copies: SnapshotCopies
     new_work: NewWork
     own: OwnCopies | None
+    is_hurried: asyncio.Event = field(default_factory=asyncio.Event)  # see `catch_up`
     watching: asyncio.Task[None] | None = None
     copying: asyncio.Task[None] | None = None
     due_at: float = -math.inf
+    asked_at: float = -math.inf  # by `catch_up`
     offered_at: float = -math.inf
     held_until: float = -math.inf  # by the leader, for the other members of its gang
     signalled_at: float = math.inf  # when it was signalled to stop
@@ -97,8 +101,10 @@ class JobSnapshots:
         node: str,
         metrics: Callable[[], SnapshotMetrics] = SnapshotMetrics,
         places_of: Callable[[LocalJob], Places] = Places,
+        received: Callable[[LocalJob], Received] = lambda job: Received(),
     ) -> None:
         """`metrics` is a function, because features are added to the node later."""
+        self._received = received
         self._files, self._node, self._metrics, self._places_of = files, node, metrics, places_of
         self._attempts: dict[Key, _Attempt] = {}
         self._running: Collection[LocalJob] = ()
@@ -116,12 +122,8 @@ class JobSnapshots:
 
     async def _attempt(self, job: LocalJob) -> _Attempt:
         if job.key not in self._attempts:
-            borrowed = await self._files.run(snapshot_restore.read_borrowed, job) if job.nodes > 1 else {}
             places = self._places_of(job)
-            writers = (SessionWriters if job.spec.interactive else JobWriters)(lambda: self.processes(job), job.pausing)
-            started = time.monotonic() if job.started_ms is None else _monotonic(job.started_ms)
-            is_adopted = started < self._created_at
-            activity = Activity(places, writers, started=started, borrowed=borrowed, is_adopted=is_adopted)
+            activity, writers = await self._activity(places)
             capture = Capture(places, self._files.store, partial(self._make_room, job))
             own = None if self._files.room is None else OwnCopies(job, capture, self._files.room)
             new_work = NewWork(job, activity, self._reads)
@@ -133,14 +135,23 @@ class JobSnapshots:
                 metrics=partial(self._metrics().for_snapshot, job),
                 work=new_work.in_snapshot,
                 on_exit=new_work.close,
+                received=self._received(job) if job.spec.follows else None,
             )
             copies = SnapshotCopies(self._files, job, own)
             self._attempts.setdefault(job.key, _Attempt(job, watcher, copies, new_work, own))
         return self._attempts[job.key]
 
+    async def _activity(self, places: Places) -> tuple[Activity, JobWriters]:
+        job = places.job
+        borrowed = await self._files.run(snapshot_restore.read_borrowed, job) if job.nodes > 1 else {}
+        writers = (SessionWriters if job.spec.interactive else JobWriters)(lambda: self.processes(job), job.pausing)
+        started = time.monotonic() if job.started_ms is None else _monotonic(job.started_ms)
+        is_adopted = started < self._created_at
+        return Activity(places, writers, started=started, borrowed=borrowed, is_adopted=is_adopted), writers
+
     def _make_room(self, job: LocalJob, size: int) -> None:
         """For a copy of the job's files. Blocks."""
-        if (own := self._attempts[job.key].own) is not None and size >= LARGE_BYTES and not job.ended:
+        if size >= LARGE_BYTES and not job.ended and (own := self._attempts[job.key].own) is not None:
             own.trim(coming=size)
         self._files.make_room(size)
 
@@ -167,7 +178,8 @@ class JobSnapshots:
         if job.spec.may_be_restored:
             others = [other for other in self._running if other.id != job.id and not other.ended]
             initial = await self._files.run(resuming.initial_files, job) if resuming.may_resume(job) else None
-            contents = await snapshot_restore.restore(self._files, job, others)
+            received = self._received(job) if job.spec.follows else Received()
+            contents = await snapshot_restore.restore(self._files, job, others, received)
             if initial is not None:
                 await self._files.run(resuming.set_arguments, job, contents, initial)
             await self._files.run(self._metrics().record_start, job, contents)
@@ -253,7 +265,7 @@ class JobSnapshots:
         while not attempt.job.ended:
             due_at = max(attempt.due_at, attempt.held_until)
             due_in = max(due_at - time.monotonic(), TURN_SECONDS if attempt.is_copying else 0.0)
-            attempt.watcher.capture.other_nodes = self._other_nodes()
+            attempt.watcher.capture.other_nodes = self.other_nodes()
             if attempt.own is not None and attempt.own.lacks_newest and not attempt.is_copying:
                 attempt.watcher.is_wanted = True
             delay, taken = await self._files.run(attempt.watcher.step, due_in)
@@ -264,9 +276,10 @@ class JobSnapshots:
                 attempt.copying = self._spawn(self._copy(attempt, taken), attempt.job)
             elif attempt.job.gpus:
                 self.gpu_faults.note_save(attempt.watcher.saved_at)
-            await asyncio.sleep(delay)
+            await wait_for_event(attempt.is_hurried, delay)
+            attempt.is_hurried.clear()
 
-    def _other_nodes(self) -> int:
+    def other_nodes(self) -> int:
         """How many could keep a snapshot."""
         return len(self._files.others()) if self._files.settings.copies > 1 else 0
 
@@ -317,6 +330,41 @@ class JobSnapshots:
         if items:
             await self._files.leader.keep(self._node, tuple(items))
 
+    # -- for the folders that other components follow ------------------------------------------------------------------
+
+    async def observe(self, job: LocalJob, folder: str) -> tuple[Activity, Capture, JobWriters]:
+        """The means to watch and store one folder, independently of the job's snapshots."""
+        saves = (await self._attempt(job)).watcher.capture.saves
+        places = OneFolder(job, folder)
+        activity, writers = await self._activity(places)
+        return activity, Capture(places, self._files.store, partial(self._make_room, job), saves), writers
+
+    def is_watching(self, job: LocalJob) -> bool:
+        """Whether the attempt has started, and its result has not been reported."""
+        return job.started_ms is not None and job.key in self._attempts
+
+    def is_alive(self, job: LocalJob) -> bool:
+        """Whether its main process still runs, which the runner reports only later. Blocks."""
+        stat = None if job.pid is None or job.ended else read_stat(job.pid)
+        return stat is not None and stat.alive
+
+    async def catch_up(self, job: LocalJob, at: float, seconds: float) -> None:
+        """Waits up to `seconds` until the leader has recorded a snapshot from this time or later. Returns at once if
+        that is unlikely."""
+        attempt = self._attempts.get(job.key)
+        if attempt is None or job.nodes > 1 or not job.is_running or attempt.copy_problem:
+            return
+        is_far_behind = attempt.copies.recorded_at < attempt.asked_at <= time.monotonic() - seconds
+        if is_far_behind or attempt.copies.recorded_at >= at or not await self._files.run(attempt.watcher.is_cheap):
+            return
+        attempt.asked_at = at
+        attempt.due_at = -math.inf
+        attempt.watcher.wanted_from = at
+        attempt.is_hurried.set()
+        until = time.monotonic() + seconds
+        while attempt.copies.recorded_at < at and time.monotonic() < until and not job.ended:  # noqa: ASYNC110 - phases have no event
+            await asyncio.sleep(CATCH_UP_SECONDS)
+
     # -- when it finishes ----------------------------------------------------------------------------------------------
 
     async def before_stop(self, jobs: Collection[LocalJob]) -> None:
@@ -355,7 +403,7 @@ class JobSnapshots:
             is_preempted=report.reason in UNSPENT and not job.is_session,
         )
         ending = COMPLETED if completed else STOPPED if report.reason in STOPPED_FOR else FAILED
-        attempt.watcher.capture.other_nodes = self._other_nodes()
+        attempt.watcher.capture.other_nodes = self.other_nodes()
         try:
             final = await self._files.run(attempt.watcher.finish, end, ending)
             attempt.results = {final.outputs.root, final.checkpoints.root, (final.project or final.outputs).root}

@@ -1,16 +1,16 @@
 """A snapshot's metadata: modification times, links that point outside their directory, its folder's paths, the
-files that it leaves out, and hard links.
+files that it leaves out, hard links, and the open files in folders that others follow.
 
 Programs find their newest checkpoint by its modification time, so that must be restored.
 
-The format is the msgpack array ``[1, times, links, paths, left_out, hard_links]``. Older releases write and read only
-the first three to five items.
+The format is the msgpack array ``[1, times, links, paths, left_out, hard_links, open]``. Older releases write and read
+only the first three to five items.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple, Self
 
 import msgpack
@@ -30,11 +30,12 @@ class Manifest(NamedTuple):
     paths: Sequence[str] = ()
     left_out: Sequence[bytes] = ()
     hard_links: Sequence[Sequence[bytes]] = ()  # the paths of each file that has several
+    open: Mapping[bytes, bool] = {}  # each with whether only for appending
 
     def packed(self) -> bytes:
         paths = [*map(os.fsencode, self.paths)]
         items = [VERSION, sorted(self.times.items()), sorted(self.links.items()), paths, sorted(self.left_out)]
-        return bytes(msgpack.packb([*items, self.hard_links]))
+        return bytes(msgpack.packb([*items, self.hard_links, sorted(self.open.items())]))
 
     @classmethod
     def unpacked(cls, raw: bytes) -> Self:
@@ -45,9 +46,9 @@ class Manifest(NamedTuple):
                 left_out = later[1] if len(later) > 1 else ()
                 groups = later[2] if len(later) > 2 else ()
                 hard_links = [[*map(os.fsencode, group)] for group in groups]
-                return cls(
-                    dict(times), dict(links), folder_paths.valid(paths), [*map(os.fsencode, left_out)], hard_links
-                )
+                open = dict(later[3]) if len(later) > 3 else {}
+                left_out = [*map(os.fsencode, left_out)]
+                return cls(dict(times), dict(links), folder_paths.valid(paths), left_out, hard_links, open)
         except (ValueError, TypeError, msgpack.UnpackException) as error:
             raise BadTree(f"the manifest of the snapshot is corrupt: {type(error).__name__}") from None
         raise BadTree(f"the snapshot has version {version}; this build reads {VERSION}")

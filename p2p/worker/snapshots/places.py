@@ -26,6 +26,7 @@ from p2p.worker.snapshots.names import parent_of
 
 OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
 HISTORY = b"metrics"  # beside them in the tree of a snapshot: `p2p.features.experiments.metrics.history`
+RECEIVED = b"received/"  # likewise, the start of the paths of `received`
 _NOT_SOURCE = frozenset(map(os.fsencode, NEVER_SENT))
 _FOLLOW = os.fsencode(FOLLOW)
 OF_VARIABLE = {
@@ -52,11 +53,15 @@ class Place(NamedTuple):
 
 
 class Places:
+    is_whole_job = True
+
     def __init__(self, job: LocalJob) -> None:
         self.job, self.folder, self.is_in_image = job, job.folder, bool(job.spec.image_start)
         others = [job.folder.parent, *(job.work / path for path in (*job.spec.inputs, *job.spec.links))]
         others += [job.work / image_layout.USER_BASE] if job.spec.setup and follows_docker(job.spec.image_mode) else []
         paths = outermost(job.spec.output_paths)  # a placeholder may have nested them
+        self._others = tuple(others)
+        self.returned = [_declared(job, path, others) for path in returned_folders(job)]
         others += [job.cwd / path for path in job.spec.follows]
         paths = [path for path in paths if not any(contains(folder, path) for folder in job.spec.follows)]
         self.declared = [_declared(job, path, others) for path in paths]
@@ -83,7 +88,7 @@ class Places:
         return any(steps[-1:] == tuple(names[-1:]) and resume_arguments.covers(steps, names) for steps in starts)
 
     def of(self, path: bytes) -> Place | None:
-        return next((place for place in self.all if place.holds(path)), None)
+        return next((place for place in (*self.all, *self.returned) if place.holds(path)), None)
 
     def locate(self, path: bytes) -> bytes:
         """Where a path of the listing is on the disk. A place that is itself a link is followed."""
@@ -129,6 +134,25 @@ class Places:
 
     def _denial(self, place: Place) -> str:
         return "" if self.job.reach is None else self.job.reach.denial(place.path)
+
+
+class OneFolder(Places):
+    """Only one of the job's folders, whose files have the same paths as in a listing of all places."""
+
+    is_whole_job = False
+
+    def __init__(self, job: LocalJob, path: str) -> None:
+        super().__init__(job)
+        self.all = self.declared = [_declared(job, path, self._others)]
+
+
+def returned_folders(job: LocalJob) -> list[str]:
+    """The followed folders that come back with the project, as they would be in it after a run in a shell. They are
+    listed only after the job's exit."""
+    field = job.spec.component
+    if field is None or not job.spec.project or job.id.partition(".")[0] != field["job"]:
+        return []
+    return [path for path in field["follow"] if any(contains(output, path) for output in job.spec.output_paths)]
 
 
 def keeps_project(job: LocalJob) -> bool:

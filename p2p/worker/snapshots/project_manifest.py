@@ -89,7 +89,7 @@ def describe(places: Places, listing: Listing, outside_links: Collection[bytes])
         },
         start=start,
         links={entry.path: entry.content for entry in inside if stat.S_ISLNK(entry.mode)},
-        deleted=sorted(_deleted(places, uploaded.times, present)),
+        deleted=sorted(_deleted(places, uploaded.times, present, listing)),
         has_modes=not (job.folder / LINKED).exists(),
         skipped=sorted(_skipped(job, [b"", *(modes.keys() & times.keys())], present)) if job.ended else (),
         umask=umask,
@@ -113,15 +113,19 @@ def _from_top(job: LocalJob, path: Path) -> bytes:
     return b"" if path == job.work else os.fsencode(path.relative_to(job.work))
 
 
-def _deleted(places: Places, uploaded: Mapping[bytes, int], present: Collection[bytes]) -> Iterator[bytes]:
+def _deleted(
+    places: Places, uploaded: Mapping[bytes, int], present: Collection[bytes], listed: Listing
+) -> Iterator[bytes]:
     """The uploaded paths among the job's outputs that are observed to be gone. A listing lacks others too, such as
     unreadable ones. An input may have replaced a path, and a missing directory may have been wiped by the host."""
     job = places.job
     if not job.work.is_dir():
         return
-    kept = [_from_top(job, place.path) for place in places.declared if place.path.is_relative_to(job.work)]
+    returned = [place.path for place in places.returned if place.prefix in listed]
+    outputs = [*(place.path for place in places.declared), *returned]
+    kept = [_from_top(job, path) for path in outputs if path.is_relative_to(job.work)]
     inputs = [os.fsencode(posixpath.normpath(path)) for path in job.spec.inputs]
-    inputs += [_from_top(job, job.cwd / path) for path in job.spec.follows]
+    inputs += [_from_top(job, job.cwd / path) for path in job.spec.follows if job.cwd / path not in returned]
     for path in uploaded:
         if path not in present and _is_within(path, kept) and not _is_within(path, inputs):
             try:

@@ -29,7 +29,7 @@ from p2p.worker.image_layout import DIRECTORY
 from p2p.worker.snapshots import manifest
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.names import parent_of
-from p2p.worker.snapshots.places import CHECKPOINTS, HISTORY, Place, Places, list_place
+from p2p.worker.snapshots.places import CHECKPOINTS, HISTORY, RECEIVED, Place, Places, list_place
 from p2p.worker.snapshots.storing.lending import lend
 
 ASIDE = ".p2p-replaced"  # beside an output in a directory of the host
@@ -50,6 +50,8 @@ class Contents:
     history: bytes = b""
     left_out: set[bytes] = field(default_factory=set)
     hard_links: Sequence[Sequence[bytes]] = ()  # of this member; see `Manifest`
+    open: Mapping[bytes, bool] = field(default_factory=dict)  # likewise
+    received: dict[bytes, Entry] = field(default_factory=dict)  # of this member; see `Received`
     own_paths: list[str] = field(default_factory=list)  # at which this member has seen its folder
     other_paths: list[str] = field(default_factory=list)  # of the other members
     has_project: bool = False  # a node of an older release leaves out the place above the job's start
@@ -85,7 +87,8 @@ def contents_of(trees: Mapping[int, Tree], rank: int, store: Store) -> Contents:
         listed = entries.pop(manifest.PATH, None)
         contents.has_project |= entries.pop(project_manifest.PATH, None) is not None
         described = Manifest.unpacked(read_object(listed, store)) if listed else Manifest({}, {})
-        times, links, paths, left_out, hard_links = described
+        times, links, paths, left_out, hard_links, open = described
+        received = {path.removeprefix(RECEIVED): entries.pop(path) for path in [*entries] if path.startswith(RECEIVED)}
         (contents.own_paths if member == rank else contents.other_paths).extend(paths)
         if (history := entries.pop(HISTORY, None)) is not None and member == rank:
             contents.history = read_object(history, store)
@@ -99,6 +102,8 @@ def contents_of(trees: Mapping[int, Tree], rank: int, store: Store) -> Contents:
         if member == rank:
             contents.own, contents.left_out = entries.keys() | contents.directories, set(left_out)
             contents.hard_links = hard_links
+            contents.open = open
+            contents.received = received
     return contents
 
 

@@ -50,6 +50,7 @@ class SnapshotCopies:
         self._copied: list[_Copied] = []  # starting with the newest recorded one
         self._newest: Snapshot | None = None  # the next capture reuses its files
         self._recorded = 0
+        self.recorded_at = -math.inf  # when the newest recorded snapshot was taken
         self.nodes: list[str] = []  # that have the newest copy
         self._made = {saved["root"] for saved in job.spec.checkpoints}
         for snapshot in job.spec.snapshots:
@@ -156,6 +157,7 @@ class SnapshotCopies:
             return False
         self._recorded = serial
         self._copied = [one for one in self._copied if one.serial >= serial]
+        self.recorded_at = self._copied[0].taken.at
         self._job.protection.note_recorded(self._copied[0].taken.saved_at)
         self.waits_since = next((one.taken.at for one in self._copied if one.serial > serial), math.inf)
         return True

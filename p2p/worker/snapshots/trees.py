@@ -39,7 +39,7 @@ class SnapshotTrees:
     ) -> Snapshot | None:
         """Followers do not get the `unfinished` files. Returns None for a member of a gang that has no files."""
         job = self._job
-        if not files.listing and job.nodes > 1 and not job.spec.followed:
+        if not files.listing and job.nodes > 1 and not (job.spec.followed or job.spec.follows):
             return None
         metrics = self._metrics(files.listing)
         whole, outputs, checkpoints = files.whole(metrics.history), files.outputs, files.checkpoints
@@ -103,7 +103,8 @@ def not_kept(files: Files) -> tuple[list[str], list[str]]:
 
 def _is_unreadable(files: Files) -> bool:
     """Whether a file or directory was skipped. The job may have moved a deleted file there."""
-    return any(files.listing[path].is_file or files.listing[path].is_directory for path in files.skipped)
+    listing = files.listing | files.returned
+    return any(listing[path].is_file or listing[path].is_directory for path in files.skipped)
 
 
 def resumes(files: Files) -> bool:

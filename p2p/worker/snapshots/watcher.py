@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Callable, Iterator, Set
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterator, Mapping, Set
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from time import monotonic
 from typing import NamedTuple
 
@@ -15,7 +15,7 @@ from coordination.queue.tables.snapshots import COMPLETED, RUNNING, Recorded, Sn
 from p2p.filestore.store import BadPart
 from p2p.runner.confinement.behalf import thread_time
 from p2p.transfer.tree import BadTree
-from p2p.worker.snapshots import instant, timing, trees
+from p2p.worker.snapshots import followed, instant, names, timing, trees
 from p2p.worker.snapshots.activity import Activity, Period
 from p2p.worker.snapshots.doubts import judge
 from p2p.worker.snapshots.doubts.evidence import Doubt, End
@@ -23,8 +23,9 @@ from p2p.worker.snapshots.growth import Mark
 from p2p.worker.snapshots.metrics import Metrics
 from p2p.worker.snapshots.new_work import Work
 from p2p.worker.snapshots.pace import BUSY_SECONDS, BUSY_SHARE, IDLE_SECONDS, Budget, ScanPace
-from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, Listing, user_path
+from p2p.worker.snapshots.places import CHECKPOINTS, Listing, user_path
 from p2p.worker.snapshots.project_manifest import note_linking
+from p2p.worker.snapshots.received import Received
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.storing.capture import Capture
 from p2p.worker.snapshots.storing.files import Changed, Files
@@ -39,6 +40,8 @@ PAUSE_AGAIN_SECONDS = 0.2
 PAUSE_SHARE = 0.05
 TRIES_UNPAUSED = 2
 ERROR_SECONDS = 10.0
+CHEAP_BYTES = 16 << 20  # of the changed files of a snapshot
+CHEAP_FILES = 5_000  # of all its files
 
 
 class Step(NamedTuple):
@@ -76,7 +79,12 @@ class Watcher:
         metrics: Callable[[Listing], Metrics] = lambda listing: Metrics(),
         work: FindWork = lambda files, without: Work(),
         on_exit: Callable[[], None] = lambda: None,
+        received: Received | None = None,
     ) -> None:
+        self._received = received or Received()
+        self._consumption = Budget(LOGS_SHARE, LOGS_SECONDS)
+        self.wanted_from = -math.inf  # take a snapshot unless one is from this time or later
+        self._taken_at = -math.inf
         self._activity, self.capture, self._writers, self._clock = activity, capture, writers, clock
         self._job, self._on_exit, self._lock = activity.places.job, on_exit, threading.Lock()
         self._trees = SnapshotTrees(self._job, capture, metrics, work)
@@ -104,8 +112,9 @@ class Watcher:
         listing = self._activity.at_start = self._activity.listing
         self._trees.given = {} if contents.entries else listing
         self._trees.note_restored(contents.entries.values())
-        followed = tuple(b"%s/%s/" % (DECLARED, path.encode()) for path in self._job.spec.followed)
-        self.is_wanted |= any(path.startswith(followed) for path in self._trees.given)  # such as an initial model
+        self.is_wanted |= any(map(self._is_followed, self._trees.given))  # such as an initial model
+        if self._job.spec.followed and contents.entries:
+            followed.Inherited.of(self._job, contents, listing).write(self._job)
         self.capture.saves.start_from(listing, is_restored=bool(contents.entries))
         restored = (entry for path, entry in contents.entries.items() if entry.is_file and path in listing)
         self.capture.known = {
@@ -113,6 +122,17 @@ class Watcher:
             for entry in restored
             if (listing[entry.path].size, listing[entry.path].mtime_ns) == (entry.size, contents.times.get(entry.path))
         }
+
+    def _is_followed(self, path: bytes) -> bool:
+        return any(path.startswith(followed.top_of(folder)) for folder in self._job.spec.followed)
+
+    def is_cheap(self) -> bool:
+        """Whether a further snapshot would cost little, according to the last scan."""
+        activity = self._activity
+        return len(activity.listing) <= CHEAP_FILES and self._changed_bytes() <= CHEAP_BYTES
+
+    def _changed_bytes(self) -> int:
+        return sum(stamp.size for stamp in self._activity.changed_files().values())
 
     def note_new_metrics(self) -> None:
         """Asks for a snapshot, as rarely as for a log that has grown."""
@@ -156,6 +176,7 @@ class Watcher:
                 return Step(self._pace.waiting())
             self._waits_since, self._failures, self._obstacle, self.error = math.inf, 0, "", ""
             self.is_wanted = self._is_as_restored = False
+            self._taken_at = taken.at
             return Step(self._pace.idle(), taken)
 
     def _observe(self, *, is_due: bool) -> None:
@@ -177,8 +198,11 @@ class Watcher:
     def _has_news(self) -> bool:
         """Whether the files differ from the last snapshot. Only reading shows that for mapped ones."""
         activity = self._activity
-        if activity.rhythm.changed or self.is_wanted:
+        if activity.rhythm.changed or self.is_wanted or self._taken_at < self.wanted_from:
             return True
+        if self._job.spec.follows and activity.looked >= self._consumption.next_at:
+            activity.has_minor_changes |= self._received.has_consumed()
+            self._consumption.spend(activity.looked, self._clock(), timing.DEADLINE_SECONDS)
         if activity.mapped and not activity.has_minor_changes and activity.looked >= self._logs.next_at:
             if self.capture.differing(activity.mapped):
                 activity.has_minor_changes = True
@@ -188,7 +212,7 @@ class Watcher:
         return activity.has_minor_changes and activity.looked >= self._logs.next_at
 
     def _deadline_seconds(self) -> float:
-        return timing.deadline_seconds(sum(stamp.size for stamp in self._activity.changed_files().values()))
+        return timing.deadline_seconds(self._changed_bytes())
 
     def _is_overdue(self, at: float) -> bool:
         waited = at - self._waits_since
@@ -203,22 +227,43 @@ class Watcher:
             raise _Postponed("its files change faster than they can be copied")
         self._compare_mapped()
         lent = self.capture.reserve(state.listing, lambda path: path in activity.open or activity.growth.is_log(path))
-        with ExitStack() as pause:
+        with self._scratch() as scratch, ExitStack() as pause:
             if pauses:
                 pause.enter_context(self._paused())
                 state = self._choose()
                 self._compare_mapped()
             listing = {path: stamp for path, stamp in activity.listing.items() if path not in state.drafts}
             plan = self._plan(listing, lent)
+            self._received.look(scratch)
             if self._is_last_resort:
                 instant.outlast_tick(listing, ())
             else:
                 listing = instant.confirmed(activity, listing, plan.growing, state.drafts)
             with self.capture.of(listing) as files:
                 self.capture.copy(files, plan, resume=pause.close)
+                self._add_received(files, scratch)
+                self._note_open(files, activity.open)
                 deadline_seconds, taken = self._deadline_seconds(), self._store_running(files, state)
+        self._received.note_stored()
         self._logs.spend(began, self._clock(), deadline_seconds)
         return taken
+
+    def _scratch(self) -> AbstractContextManager[Files]:
+        """For `Received`. A job that follows nothing needs no folder for it."""
+        return self.capture.of({}) if self._job.spec.follows else nullcontext(Files({}, self._job.folder))
+
+    def _add_received(self, files: Files, scratch: Files) -> None:
+        files.received = self._received.entries(scratch)
+        files.sources |= scratch.sources
+
+    def _note_open(self, files: Files, open: Mapping[bytes, bool]) -> None:
+        """The next attempt must not give followers a file that this one was writing."""
+        if self._job.spec.followed:
+            is_whole = self._activity.growth.is_whole
+            files.open = followed.Inherited.read(self._job).unclosed(files.listing)
+            files.open |= {
+                path: appends for path, appends in open.items() if self._is_followed(path) and not is_whole(path)
+            }
 
     @property
     def _is_last_resort(self) -> bool:
@@ -319,8 +364,7 @@ class Watcher:
             self._look_last(end, is_judged=self._in_gang or not ran_to_end)
             state = _State(activity.listing) if ran_to_end else self._last_state(end, ending)
             damage = "" if ran_to_end else self._damage(end)
-            with self.capture.of(activity.listing) as files:
-                self.capture.link(files, self._marks(set(filter(activity.growth.is_log, activity.listing))))
+            with self._scratch() as scratch, self._last_files(end, scratch) as files:
                 if files.project is not None:
                     self._job.act(note_linking, self._job)
                 is_stored = self._needs_last_snapshot(files, ending) and (ending == COMPLETED or not damage)
@@ -340,6 +384,18 @@ class Watcher:
                 project,
                 is_passed_over=bool(damage) or (last is not None and _is_passed_over(last, had_state)),
             )
+
+    @contextmanager
+    def _last_files(self, end: End, scratch: Files) -> Iterator[Files]:
+        activity, places = self._activity, self._activity.places
+        self._received.look(scratch)
+        returned = self._job.act(places.list_of, places.returned) if places.returned and not end.is_preempted else {}
+        with self.capture.of(activity.listing | returned) as files:
+            self._add_received(files, scratch)
+            self.capture.link(files, self._marks(set(filter(activity.growth.is_log, activity.listing))))
+            files.listing = activity.listing
+            files.returned = returned
+            yield files
 
     def _look_last(self, end: End, *, is_judged: bool) -> None:
         activity = self._activity
@@ -378,11 +434,26 @@ class Watcher:
         unfinished = set() if doubt is None else {doubt.path, *self._withheld, *activity.rhythm.paths()}
         if ending != COMPLETED and end.was_killed:
             unfinished.update(filter(activity.open_files.is_stream, {*activity.open, *activity.rhythm.paths()}))
+        self._note_open(files, self._left_open(end, doubt))
         snapshot = self._trees.store(files, ending, doubt, is_overdue=self._is_overdue(end.at), unfinished=unfinished)
         is_last_word = ending == COMPLETED or judge.stopped_between_saves(activity.evidence(end=end), end)
         since = activity.taken(files.listing, is_doubtful=doubt is not None).since
         period = Period(end.at, math.inf) if doubt else Period(since, math.inf if is_last_word else end.at)
         return Taken(snapshot, end.at, period, self.saved_at)
+
+    def _left_open(self, end: End, doubt: Doubt | None) -> dict[bytes, bool]:
+        """The files that the job was writing when it died. The last check of its open files is a moment older."""
+        activity = self._activity
+        left = {doubt.path: False} if doubt is not None and doubt.is_certain else {}
+        if end.was_killed and self._job.spec.followed:
+            by_age = sorted(activity.listing, key=lambda path: activity.listing[path].mtime_ns)
+            newest = {names.series_of(path): path for path in by_age}
+            for path, appends in activity.open.items():
+                if appends:
+                    left[path] = True
+                elif doubt is not None or path not in activity.open_files.saving:
+                    left[newest.get(names.series_of(path), path)] = False
+        return left
 
     def _needs_last_snapshot(self, files: Files, ending: str) -> bool:
         """A completed job has its outputs instead. A directory that is found empty may have been wiped, so it replaces
@@ -393,6 +464,7 @@ class Watcher:
         if ending == COMPLETED:
             return any(path.startswith(CHECKPOINTS) for path in files.listing)
         has_changed = bool(activity.rhythm.changed or activity.has_minor_changes or activity.mapped)
+        has_changed = has_changed or self._received.has_consumed()
         return has_changed or (bool(files.listing) and not (self._is_as_restored and trees.resumes(files)))
 
 

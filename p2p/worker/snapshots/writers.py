@@ -56,6 +56,16 @@ class JobWriters:
                         found[path] = found.get(path, True) and _appends(process.pid, descriptor)
         return found
 
+    def has_open(self, file: os.stat_result) -> bool:
+        """Whether a process has this file open, in any mode."""
+        for process in self._members():
+            with suppress(OSError), os.scandir(f"/proc/{process.pid}/fd") as entries:
+                for entry in entries:
+                    with suppress(OSError):
+                        if os.path.samestat(entry.stat(), file):
+                            return True
+        return False
+
     def mapped_files(self, listing: Listing) -> set[bytes]:
         """The files of a listing that a process can write to through a shared memory map.
 

@@ -6,6 +6,8 @@ from contextlib import ExitStack
 
 import pytest
 
+from p2p.transfer.content import digest_of
+from p2p.transfer.tree import decode
 from tests.cluster.access import test_job_user
 from tests.cluster.access.test_job_user import needs_root, public
 from tests.cluster.features.test_containers import registries, site
@@ -32,9 +34,34 @@ for step in 1 2 3 4; do
     echo $(cat models/*/weights) > games/$step
 done
 """
+# The learner deletes the rows that it has used, and the player never closes its files.
+OPEN_LEARNER = """/usr/bin/python3 -c '
+import os, sqlite3, time
+os.mkdir("models")
+while not (os.path.exists("games/db") and os.path.exists("games/lines")):
+    time.sleep(0.1)
+games, lines = sqlite3.connect("games/db", isolation_level=None), open("games/lines")
+for step in "123":
+    while not (line := lines.read()):
+        time.sleep(0.1)
+    print(*(row for (row,) in games.execute("select * from games")), line)
+    games.execute("delete from games")
+    print(step, file=open("models/" + step, "w"), flush=True)
+'"""
+OPEN_PLAYER = """/usr/bin/python3 -c '
+import os, sqlite3, time
+os.mkdir("games")
+games, lines = sqlite3.connect("games/db", isolation_level=None), open("games/lines", "a")
+games.executescript("pragma journal_mode=wal; create table games(moves)")
+for step in "123":
+    games.execute("insert into games values(?)", step)
+    print(step, file=lines, flush=True)
+    while not os.path.exists("models/" + step):
+        time.sleep(0.1)
+'"""
 
 
-def play(node, learner=(), player=(), scripts=(LEARNER, PLAYER), **shared):
+def play(node, learner=(), player=(), scripts=(LEARNER, PLAYER), warnings=(), **shared):
     fields = (
         {"name": "learner", "follow": {"games": "player"}},
         {"name": "player", "follow": {"models": "learner"}, "of": "#0"},
@@ -52,7 +79,7 @@ def play(node, learner=(), player=(), scripts=(LEARNER, PLAYER), **shared):
         one
         for id in response["ids"]
         for one in node.job(id)["warning_details"]
-        if one["code"] not in ("confined", "image")
+        if one["code"] not in ("confined", "image", *warnings)
     ]
     return log_of(node, record["id"]).split()
 
@@ -70,6 +97,14 @@ def test_in_an_image_with_a_working_directory_of_the_host(site, tmp_path):
 @pytest.mark.parametrize("confine", [False, True])
 def test_as_another_user(as_other_user, confine):
     assert play(as_other_user, confine=confine) == list("1234")
+
+
+@needs_root
+@pytest.mark.parametrize("confine", [False, True])
+def test_open_files_of_another_user(as_other_user, confine):
+    scripts = OPEN_LEARNER, OPEN_PLAYER
+    warnings = "followed_conflict", "followed_not_kept"
+    assert play(as_other_user, scripts=scripts, warnings=warnings, confine=confine) == list("112233")
 
 
 def test_confined_and_in_directories_of_the_host(tmp_path):
@@ -91,7 +126,10 @@ def test_on_untrusted_nodes_which_drop_old_trees(tmp_path):
         assert play(site.own, learner, player) == list("1234")
         files = (tree for node in nodes[1:] for tree in (node.data / "files/trees").iterdir())
         assert trees_on(nodes[1])
-        assert sum(b"files/config" in tree.read_bytes() for tree in files) <= 2
+        first_model = [digest_of(b"1\n")] * 2  # its weights and its config
+        assert first_model not in [
+            [entry.content for entry in decode(tree.read_bytes()).entries[:-1]] for tree in files
+        ]
 
 
 def test_every_rank_of_a_gang_follows_and_is_followed(tmp_path):

@@ -28,12 +28,17 @@ _SHADOW_SUFFIXES = (*_FTS_SUFFIXES, "node", "parent", "rowid")
 
 def main() -> int:
     location, newer = map(os.fsencode, sys.argv[1:])
-    after = json.load(sys.stdin)
+    request = json.load(sys.stdin)
+    if request["user"] is not None:  # a process does not inherit the file permissions of the node's thread
+        uid, gid, groups = request["user"]
+        os.setgroups(groups)
+        os.setgid(gid)
+        os.setuid(uid)
     try:
         with closing(connect(location, "mode=rw")) as database:
             database.execute(f"PRAGMA hard_heap_limit = {MOST_HEAP_BYTES}")
             database.execute("ATTACH ? AS newer", (_uri(newer, IMMUTABLE),))
-            json.dump(_add_rows(database, after), sys.stdout)
+            json.dump(_add_rows(database, request["after"]), sys.stdout)
     except FAILURES as error:
         sys.stderr.write(str(error)[:MOST_MESSAGE_CHARACTERS])
         return os.EX_TEMPFAIL if _code(error) in _BUSY_CODES else 1

@@ -17,6 +17,7 @@ from time import monotonic
 from p2p.features.components.sqlite import files, row_program
 from p2p.features.components.sqlite.committed import SIDE_SUFFIXES, Busy
 from p2p.features.components.sqlite.side_files import JOURNAL_MAGIC
+from p2p.system import job_user
 from p2p.transfer.content import read_fully
 
 MOST_READ_SECONDS = 10.0
@@ -47,14 +48,18 @@ def add_rows(location: bytes, newer: bytes, after: Mapping[str, int]) -> list[st
     A table that `after` does not list gets all rows. Returns the tables that could not be brought up to date. Raises
     Busy instead of waiting for a lock, so it cannot be called within `locked`."""
     _check_files(location, newer)
+    user = job_user.current()
+    request = {"after": dict(after), "user": user and [user.uid, user.gid, user.groups]}
     try:
-        process = subprocess.run(
-            [sys.executable, "-I", "-S", row_program.__file__, location, newer],
-            input=json.dumps(dict(after)).encode(),
-            capture_output=True,
-            timeout=MOST_ADD_SECONDS,
-            check=False,
-        )
+        with job_user.as_node():  # the job's user may have no access to the node's Python
+            process = subprocess.run(
+                [sys.executable, "-I", "-S", row_program.__file__, location, newer],
+                input=json.dumps(request).encode(),
+                env={name: value for name, value in os.environ.items() if name == "LD_LIBRARY_PATH"},
+                capture_output=True,
+                timeout=MOST_ADD_SECONDS,
+                check=False,
+            )
     except subprocess.TimeoutExpired:
         raise TimeoutError(f"Adding rows to the database took more than {MOST_ADD_SECONDS:g} s") from None
     if process.returncode == os.EX_TEMPFAIL:

@@ -51,7 +51,7 @@ class OpenFiles:
     def _stays(self, path: bytes, file: Opened, now: float) -> bool:
         series = names.series_of(path)
         seconds, growth = now - self._since[series].at, file.size - self._since[series].size
-        is_like_save = series in self._saved or _is_model(path) or growth > seconds * timing.SAVE_BYTES_PER_SECOND
+        is_like_save = series in self._saved or is_model(path) or growth > seconds * timing.SAVE_BYTES_PER_SECOND
         if file.is_mapped:
             limit = timing.LONGEST_QUIET_SECONDS if is_like_save else timing.SHORT_SAVE_SECONDS
         else:
@@ -59,7 +59,7 @@ class OpenFiles:
         return file.stays_open or seconds >= limit
 
 
-def _is_model(path: bytes) -> bool:
+def is_model(path: bytes) -> bool:
     name = names.name_of(path)
     if names.has_temporary_suffix(name):
         name = name.rpartition(b".")[0]

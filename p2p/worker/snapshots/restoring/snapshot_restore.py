@@ -30,6 +30,7 @@ from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.activity import Borrowed
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Place, Places, plain_path, user_path
+from p2p.worker.snapshots.received import Received
 from p2p.worker.snapshots.restore import Contents, Restore, checkpoint_contents, contents_of
 from p2p.worker.snapshots.restoring import member_trees
 
@@ -54,7 +55,7 @@ def _sources(job: LocalJob) -> Iterator[_Source]:
         yield _Source({0: saved["root"]}, is_checkpoint=True)
 
 
-async def restore(files: NodeFiles, job: LocalJob, others: Collection[LocalJob]) -> Contents:
+async def restore(files: NodeFiles, job: LocalJob, others: Collection[LocalJob], received: Received) -> Contents:
     """Returns what was restored, and sets the job's `restore_warnings`. `others` are the jobs that run on this node.
     Waits for nodes that are away for a moment. Raises OSError, and Unavailable if a gang's members could differ."""
     contents, sources = Contents(), list(_sources(job))
@@ -65,7 +66,7 @@ async def restore(files: NodeFiles, job: LocalJob, others: Collection[LocalJob])
             if job.nodes > 1 and job.spec.restore == "own" and not source.is_checkpoint:
                 of_gang = await paths_in(files, source.roots.values())
                 own = _Source({rank: root for rank, root in source.roots.items() if rank == job.rank}, of_gang=of_gang)
-            contents, warnings = await _bring(files, job, own or source, others)
+            contents, warnings = await _bring(files, job, own or source, others, received)
         except (Unavailable, Missing, BadTree) as error:
             log.warning("job %s, attempt %d: a snapshot cannot be restored: %s", *job.key, error)
             if job.nodes > 1 and (own or await _is_held(files, source)):
@@ -99,20 +100,20 @@ async def _is_held(files: NodeFiles, source: _Source) -> bool:
 
 
 async def _bring(
-    files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob]
+    files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob], received: Received
 ) -> tuple[Contents, list[JobWarning]]:
     await member_trees.for_each(source.roots.values(), partial(member_trees.bring, files, job))
     with suppress(Missing):
-        return await files.run(_lay_out, files, job, source, others)
+        return await files.run(_lay_out, files, job, source, others, received)
     for root in source.roots.values():
         with suppress(Missing):
             await files.verify(root)  # corrupt objects are fetched again
         await files.ensure(root)
-    return await files.run(_lay_out, files, job, source, others)
+    return await files.run(_lay_out, files, job, source, others, received)
 
 
 def _lay_out(
-    files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob]
+    files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob], received: Received
 ) -> tuple[Contents, list[JobWarning]]:
     places, warnings = Places(job), []
     in_use = [place for other in others for place in Places(other).declared]
@@ -134,6 +135,7 @@ def _lay_out(
             job.act(partial(writer.place, only_missing=is_shared), place, contents)
             if is_shared:
                 warnings.append(f"only where files were missing in {place.path}, which another job is using")
+        received.restore(contents.received)
     if job.spec.image_start and not job.is_restricted and os.geteuid() == 0:
         _inherit_owners(places, contents)
     warnings += [f"over other files, which were moved to {aside}" for aside in sorted(writer.moved_to)]

@@ -40,11 +40,13 @@ class Capture:
     """The captures of one attempt. `make_room` raises OSError if the store lacks the space. The caller sets
     `other_nodes`: how many there are that could keep a snapshot."""
 
-    def __init__(self, places: Places, store: Store, make_room: Callable[[int], None]) -> None:
-        self._places, self.store, self._make_room = places, store, make_room
+    def __init__(
+        self, places: Places, store: Store, make_room: Callable[[int], None], saves: Saves | None = None
+    ) -> None:
+        self._places, self.store, self.make_room = places, store, make_room
         self.known: dict[bytes, tuple[Stamp, Entry]] = {}  # files whose content is in the store
         self.reusable: Iterable[Entry] = ()  # those of them that the next snapshot will have too
-        self.saves = Saves(places.job.protection.note_save)
+        self.saves = saves or Saves(places.job.protection.note_save)
         self._in_place: set[bytes] = set()  # files whose old part has changed
         self.other_nodes = 0
         self.is_aborted = False
@@ -96,7 +98,7 @@ class Capture:
     def _make_room_for(self, listing: Listing, lent: set[bytes], lent_if_full: set[bytes]) -> set[bytes]:
         """Returns the files to lend."""
         try:
-            self._make_room(sum(stamp.size for path, stamp in listing.items() if path not in lent))
+            self.make_room(sum(stamp.size for path, stamp in listing.items() if path not in lent))
         except OSError:
             if lent == lent_if_full:
                 raise
@@ -207,7 +209,7 @@ class Capture:
                 list[bytes], (path for path in absent if self._is_unreadable(files, path))
             )
             files.earlier = {path: self.known[path] for path in unreadable}
-        if self._places.job.spec.project:
+        if self._places.job.spec.project and self._places.is_whole_job:
             files.project = self._places.job.act(describe, self._places, files.listing, files.outside_links)
 
     def _lend(self, files: Files, path: bytes) -> Entry:
@@ -220,7 +222,7 @@ class Capture:
             raise Changed(f"{user_path(path)} changed while it was read")
         loan = lending.loan_of(self._places, entry, stamp, handle)
         if not (self.store.content.size(entry.object) or self.store.loans.add(loan, files.staging.name)):
-            self._make_room(entry.size)
+            self.make_room(entry.size)
             with suppress(Missing):  # the next try lends this job's file
                 self.store.own(entry)
         return entry
@@ -251,5 +253,5 @@ class Capture:
         except KeyError:
             self.known = {}
             raise Changed("an earlier snapshot is not on this node any more") from None
-        stored = {path: entry for path, entry in files.entries.items() if entry.is_file}
+        stored = {path: entry for path, entry in files.entries.items() if entry.is_file and path in files.listing}
         self.known = {path: (files.listing[path], entry) for path, entry in stored.items()} | files.earlier

@@ -21,7 +21,7 @@ from p2p.worker.folder_scan import Stamp
 from p2p.worker.snapshots import manifest
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.names import parent_of
-from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, HISTORY, OUTPUTS, Listing
+from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, HISTORY, OUTPUTS, RECEIVED, Listing
 
 
 class Changed(Exception):
@@ -47,11 +47,15 @@ class Files:
     sources: dict[str, Path] = field(default_factory=dict)  # by object id
     project: ProjectManifest | None = None
     drafts: Collection[bytes] = ()  # created after the state that the listing shows
+    open: dict[bytes, bool] = field(default_factory=dict)  # see `Manifest`
+    received: Sequence[Entry] = ()  # see `Received`
+    returned: Listing = field(default_factory=dict)  # only for `outputs`; see `places.returned_folders`
 
     def before(self, drafts: Collection[bytes], listing: Listing) -> Files:
         """The contents of the earlier `listing`, which lacks the `drafts` and may have shorter logs."""
-        entries = {path: entry for path, entry in self.entries.items() if path in listing}
-        longer = [path for path, entry in entries.items() if entry.is_file and entry.size > listing[path].size]
+        entries = {path: entry for path, entry in self.entries.items() if path in listing or path in self.returned}
+        sizes = {path: entry.size for path, entry in entries.items() if path in listing and entry.is_file}
+        longer = [path for path, size in sizes.items() if size > listing[path].size]
         for number, path in enumerate(longer):
             entries[path] = self._shortened(entries[path], listing[path].size, self.staging / f"shortened-{number}")
         skipped = {path: text for path, text in self.skipped.items() if path in listing}
@@ -84,7 +88,8 @@ class Files:
     @cached_property
     def outputs(self) -> Tree:
         """$P2P_OUTPUT_DIR at the top, and each declared output at its own path."""
-        return merged(self.below(DECLARED), self.below(OUTPUTS), b"P2P_OUTPUT_DIR")
+        files = replace(self, listing=self.listing | self.returned)
+        return merged(files.below(DECLARED), self.below(OUTPUTS), b"P2P_OUTPUT_DIR")
 
     @cached_property
     def checkpoints(self) -> Tree:
@@ -98,18 +103,19 @@ class Files:
         lacking = {*self.drafts, *self.skipped} - links.keys() - self.earlier.keys()
         left_out = [path for path in lacking if parent_of(path) not in lacking]
         added = {
-            manifest.PATH: Manifest(times, links, self.paths, left_out, self._hard_links()).packed(),
+            manifest.PATH: Manifest(times, links, self.paths, left_out, self._hard_links(), self.open).packed(),
             HISTORY: history,
         }
         added[project_manifest.PATH] = b"" if self.project is None else self.project.packed()
         entries = [entry for _, entry in self.earlier.values()]
         entries += self.below(b"", set(map(parent_of, self.earlier)))
+        entries += [entry._replace(path=RECEIVED + entry.path) for entry in self.received]
         return tree_of([*entries, *(self.entry(path, data) for path, data in added.items() if data)])
 
     def _hard_links(self) -> list[list[bytes]]:
         by_stamp = defaultdict[Stamp, list[bytes]](list)
         for path, entry in self.entries.items():
-            if entry.is_file:
+            if entry.is_file and path in self.listing:
                 by_stamp[self.listing[path]].append(path)
         return sorted(sorted(paths) for stamp, paths in by_stamp.items() if stamp.inode and len(paths) > 1)
 

@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from coordination.jobs.features import CONFINE
+from coordination.leader.components.following import FINAL, Announcement, Poll
 from coordination.leader.files.lost import Absence
 from coordination.queue import commands as c
 from coordination.queue import origins
@@ -112,6 +113,70 @@ async def test_node_may_read_only_the_folders_that_its_attempts_follow(cluster):
     assert await leader.following.sources(node, learner, 1, "games") == []
     assert [await told(cluster, player, path) for path in ("games", "models")] == [[], [1]]
     assert await leader.grants.readable(node) == {root(1)}
+
+
+async def announce(cluster, id, path, number, node=None, rank=0, **fields):
+    """Announces the edition whose only tree has this number."""
+    record = cluster.record(id)
+    announcement = Announcement(id, record["attempt"], rank, path, number=number, roots=[root(number)])
+    return await cluster.dispatcher.following.announce(node or record["worker"], announcement._replace(**fields))
+
+
+async def news(cluster, id, path, has=(), busy=()):
+    record = cluster.record(id)
+    poll = Poll(id, record["attempt"], path, {offer.name: offer.serial for offer in has}, busy)
+    return await cluster.dispatcher.following.news(record["worker"], poll)
+
+
+def offered(news):
+    return [int(offer.roots[0], 16) for offer in news.offers]
+
+
+async def test_edition_outranks_a_snapshot_and_is_kept_while_a_follower_receives_it(cluster):
+    learner, players = await started(cluster, LEARNER, PLAYERS)
+    save(cluster, learner, "models", 9)
+    await announce(cluster, learner, "models", 1)
+    first = await news(cluster, f"{players}.0", "models")
+    for number in (2, 3):
+        await announce(cluster, learner, "models", number)
+    busy = await news(cluster, f"{players}.0", "models", first.offers, [learner])
+    assert (offered(first), offered(busy), busy.newer, await needed(cluster, 1, 2, 3)) == ([1], [], [learner], [1, 3])
+    assert offered(await news(cluster, f"{players}.0", "models", first.offers)) == [3]
+    assert await needed(cluster, 1, 2, 3) == [3]
+
+
+@pytest.mark.parametrize(("number", "expected"), [(1, [9]), (FINAL, [])])
+async def test_result_of_a_completed_copy_is_offered_unless_its_final_edition_has_arrived(cluster, number, expected):
+    learner, players = await started(cluster, LEARNER, PLAYERS)
+    await announce(cluster, f"{players}.0", "games", number)
+    first = await news(cluster, learner, "games")
+    save(cluster, f"{players}.0", "games", 9, ending=COMPLETED)
+    await cluster.exit(f"{players}.0", 0)
+    await cluster.change_leader()
+    assert offered(await news(cluster, learner, "games", first.offers)) == expected
+
+
+async def test_follower_that_needs_its_source_waits_for_a_scan_after_its_first_poll(cluster):
+    learner, players = await started(cluster, LEARNER, component("players", needs=["learner"], follow={"m": "learner"}))
+    early = await announce(cluster, learner, "m", 1)
+    await cluster.step(1)
+    assert (await news(cluster, players, "m")).must_wait
+    later = await announce(cluster, learner, "m", 1, ticket=early.ticket)
+    assert (await news(cluster, players, "m")).must_wait
+    await announce(cluster, learner, "m", 2, ticket=later.ticket)
+    last = await news(cluster, players, "m")
+    assert (last.must_wait, offered(last)) == (False, [2])
+
+
+async def test_editions_of_a_gang_are_offered_once_they_share_a_moment(cluster):
+    gang = LEARNER | {"nodes": 2, "requires": {"routes": "ignore", "cpus": 1}}
+    learner, players = await started(cluster, gang, PLAYERS)
+    await announce(cluster, learner, "models", 1, "a", settled_ms=1_000)
+    await announce(cluster, learner, "models", 2, "b", 1, settled_ms=9_000, unchanged_ms=2_000, late="'x' is open")
+    waiting = await news(cluster, f"{players}.0", "models")
+    assert (offered(waiting), waiting.late) == ([], ["at learner, 'x' is open"])
+    await announce(cluster, learner, "models", 3, "b", 1)
+    assert offered(await news(cluster, f"{players}.0", "models")) == [1, 3]
 
 
 async def put(cluster, kind, name, **body):

@@ -48,6 +48,8 @@ def next_tick(folder):
 class Attempt:
     """A job with ``--output out``. Its program is a generator that writes through this object and yields pauses."""
 
+    received = None
+
     def __init__(self, folder, number=1, store=None, start=START, **description):
         description = {"output_paths": ["out"], **description}
         self.job = LocalJob(
@@ -68,7 +70,13 @@ class Attempt:
         activity = Activity(self.places, self, started=self._start, borrowed={}, is_adopted=is_adopted, **clocks)
         capture, self.new_work = Capture(self.places, self.store, lambda size: None), NewWork(self.job, activity, READS)
         self.watcher = Watcher(
-            activity, capture, self, clock=clocks["clock"], work=self.new_work.in_snapshot, on_exit=self.new_work.close
+            activity,
+            capture,
+            self,
+            clock=clocks["clock"],
+            work=self.new_work.in_snapshot,
+            on_exit=self.new_work.close,
+            received=self.received,
         )
 
     # -- as `JobWriters` -----------------------------------------------------------------------------------------------

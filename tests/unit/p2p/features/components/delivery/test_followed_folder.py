@@ -8,98 +8,32 @@ import shutil
 import subprocess
 import sys
 import uuid
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 
 import pytest
 
-from coordination.leader.components import following
 from coordination.queue.tables.snapshots import COMPLETED
-from p2p.features.components import followed_folder
-from p2p.features.components.followed_folder import FollowedFolder
-from p2p.filestore.store import Store
+from p2p.features.components.delivery.cutting import Cutter
+from p2p.features.components.delivery.editions import Notes, Version
+from p2p.features.components.delivery.followed_folder import FollowedFolder
+from p2p.features.components.delivery.volumes import Volumes
 from p2p.runner.confinement import landlock
 from p2p.runner.linux.processes import read_stat
 from p2p.system.reach import Reach
-from p2p.transfer.sending.scan import scan
-from p2p.transfer.tree import BadTree, Entry, Tree
+from p2p.transfer.tree import BadTree, Entry
 from p2p.worker import job_moves
 from p2p.worker.agent.outputs import changes
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
-from p2p.worker.snapshots.followed import Save
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import contents_of
 from p2p.worker.snapshots.writers import JobWriters
-from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
-from tests.unit.p2p.worker.snapshots.conftest import _simulated_costs  # noqa: F401 - a fixture
+from tests.unit.p2p.features.components.delivery.folders import Follower, Source, uploaded
+from tests.unit.p2p.worker.snapshots.attempt import read
 from tests.unit.p2p.worker.snapshots.test_guarantee import CHATTER, LOGS, PATTERNS, Program, saved_in
 
 pytestmark = pytest.mark.system
 SEEDS = int(os.environ.get("P2P_SNAPSHOT_SEEDS", "7"))
-
-
-class Source(Attempt):
-    """A copy whose folder ``out`` is followed."""
-
-    def __init__(self, folder, index=0, store=None, **description):
-        component = {"job": "a", "follow": {}, "followed": ["out"]}
-        super().__init__(folder / f"source{index}", store=store, component=component, **description)
-        self.index = index
-
-    def save(self, n=-1):
-        tree = self.store.tree(self.snapshots[n].snapshot.followed["out"].root)
-        source = following.Source(f"a.{self.index}", 0, 1, n % len(self.snapshots), tree.root)
-        return [Save.read(source, tree, self.store)]
-
-    def saved(self, files=(), deleted=()):
-        for name in deleted:
-            self.delete(name)
-        for name, data in dict(files).items():
-            self.now += 0.01
-            self.write(name, data)
-        self.run(60)
-        return self.save()
-
-
-class Follower:
-    def __init__(self, folder, store, uploaded=(), name="b.1", paused=nullcontext, **description):
-        spec = ClaimedSpec({"component": {"job": "a", "follow": {"out": "a"}}, **description})
-        self.job, self.store, self._paused = (
-            LocalJob(id="b", attempt=1, spec=spec, directory=str(folder / name)),
-            store,
-            paused,
-        )
-        self.out = self.job.cwd / "out"
-        for path, data in dict(uploaded).items():
-            self.out.mkdir(parents=True, exist_ok=True)
-            (self.out / path).write_bytes(data)
-        self.restart_node()
-        self.folder.prepare()
-
-    def restart_node(self):
-        self.folder = FollowedFolder(self.job, "out", self._paused)
-
-    def get(self, saves, make_room=lambda size: None):
-        self.job.act(self.folder.deliver, saves, self.store, make_room)
-        return read(self.out)
-
-    def mtimes(self):
-        return {name: (self.out / name).lstat().st_mtime for name in read(self.out)}
-
-    def codes(self):
-        return [warning["code"] for warning in (*self.folder.warnings(), *self.folder.not_kept())]
-
-
-@pytest.fixture
-def source(tmp_path):
-    return Source(tmp_path)
-
-
-@pytest.fixture
-def follower(tmp_path, source):
-    return Follower(tmp_path, source.store)
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
@@ -128,11 +62,11 @@ def test_follower_sees_only_what_a_shared_disk_had_between_two_saves(tmp_path, m
     follower = Follower(tmp_path, source.store, paused=paused)
     monkeypatch.setattr(job_moves, "rename", rename)
     source.start(program.run())
-    source.run(program.startup + max(6 * program.period, 45))
-    for n in range(len(source.snapshots)):
+    source.publish(program.startup + max(6 * program.period, 45))
+    for n in range(len(source.editions)):
         if dice.random() < 0.3:
             follower.restart_node()
-        if dice.random() < 0.7 or n == len(source.snapshots) - 1:
+        if dice.random() < 0.7 or n == len(source.editions) - 1:
             before, times = read(follower.out), follower.mtimes()
             after = follower.get(source.save(n) if dice.random() < 0.8 else source.save(dice.randrange(n + 1)))
             look()
@@ -145,7 +79,6 @@ def test_follower_sees_only_what_a_shared_disk_had_between_two_saves(tmp_path, m
     look()
     assert seen == sorted(seen)
     assert seen[-1] >= len(program.states) - 1 - max(2, 20 / program.period)
-    assert not read(follower.out).keys() & set(LOGS)  # they are still open
     assert follower.codes() == []
 
 
@@ -195,12 +128,12 @@ def test_files_appear_in_the_order_of_their_save_and_a_new_directory_whole(monke
 @pytest.mark.parametrize(("period", "gap", "most"), [(600, 0.1, [9.1, 3.1, 3.1]), (600, 3, [9.1, 7.1, 7.1])])
 def test_save_after_a_long_pause_is_taken_within_seconds(source, period, gap, most):
     for step, seconds in enumerate(most):
-        source.run(period)
+        source.publish(period)
         source.write("model.pt", b"%d" % step)
-        source.run(gap)
+        source.publish(gap)
         source.write("config.json", b"%d" % step)
-        source.run(seconds)
-        assert len(source.snapshots) == step + 1
+        source.publish(seconds)
+        assert len(source.editions) == step + 2  # the first is empty
 
 
 @pytest.mark.parametrize(
@@ -218,34 +151,15 @@ def test_player_that_is_never_quiet_is_delivered(source, name, most_seconds):
 
     source.advance(600)
     source.start(play(Random(0)))
-    source.run(15)
+    source.publish(15)
     for _ in range(2):
-        before = len(source.snapshots)
-        source.run(most_seconds)
-        assert len(source.snapshots) > before
-
-
-def test_text_that_is_being_written_arrives_once_it_is_closed(source, follower):
-    source.opened.add("game.jsonl")
-    assert follower.get(source.saved({"game.jsonl": b"move\n", "other": b"1"})) == {"other": b"1"}
-    source.opened.clear()
-    assert follower.get(source.saved())["game.jsonl"] == b"move\n"
-    source.opened.add("game.jsonl")
-    source.write("game.jsonl", b"mo", "ab")
-    assert follower.get(source.saved())["game.jsonl"] == b"move\n"
-
-
-def test_file_that_stays_open_is_reported_until_it_arrives(monkeypatch, source, follower):
-    source.opened.add("games.jsonl")
-    assert (follower.get(source.saved({"games.jsonl": b"game\n"})), follower.codes()) == ({}, [])
-    monkeypatch.setattr(followed_folder, "WITHHELD_SECONDS", 0)
-    assert follower.codes() == ["not_delivered"]
-    source.opened.clear()
-    assert (follower.get(source.saved()), follower.codes()) == ({"games.jsonl": b"game\n"}, [])
+        before = len(source.editions)
+        source.publish(most_seconds)
+        assert len(source.editions) > before
 
 
 @pytest.mark.parametrize(("path", "snapshots"), [("out/initial.pt", 1), ("learn.py", 0)])
-def test_files_with_which_the_source_starts_are_delivered_before_its_first_save(tmp_path, path, snapshots):
+def test_files_with_which_the_source_starts_are_in_a_snapshot_for_older_followers(tmp_path, path, snapshots):
     """A learner may wait for games of its initial model."""
     source = Source(tmp_path, output_paths=["."])
     source.out.mkdir()
@@ -253,26 +167,22 @@ def test_files_with_which_the_source_starts_are_delivered_before_its_first_save(
     source.watcher.start_from(contents_of({}, 0, source.store))
     source.run(60)
     assert len(source.snapshots) == snapshots
-    assert not snapshots or Follower(tmp_path, source.store).get(source.save()) == {"initial.pt": b"0"}
+    assert not snapshots or Follower(tmp_path, source.store).get(source.from_snapshot()) == {"initial.pt": b"0"}
 
 
 @pytest.mark.parametrize("which", [{"rank": 1}, {"array": {"index": 1}}])
 def test_uploaded_model_of_another_member_does_not_return_as_a_new_file(tmp_path, which):
-    store = Store(tmp_path / "store")
-    upload = Follower(tmp_path, store, {"model.pt": b"untrained"}, name="upload")
-    store.add((scanned := scan(upload.job.work)).tree, scanned.files, link=False)
-    first = Source(tmp_path, 0, store, working_dir=scanned.tree.root)
-    other = Source(tmp_path, 1, store, working_dir=scanned.tree.root, **which)
+    store, root = uploaded(tmp_path, {"model.pt": b"untrained"})
+    first = Source(tmp_path, 0, store, working_dir=root)
+    other = Source(tmp_path, 1, store, working_dir=root, **which)
     saves = first.saved({"model.pt": b"trained"}) + other.saved({"model.pt": b"untrained", "own": b"1"})
     follower = Follower(tmp_path, store, {"model.pt": b"untrained"})
     assert (follower.get(saves), follower.codes()) == ({"model.pt": b"trained", "own": b"1"}, [])
 
 
-def test_followed_folder_that_is_a_link_out_of_the_project_is_reported(tmp_path):
-    source = Source(tmp_path, output_paths=["."])
-    (tmp_path / "scratch").mkdir()
-    source.out.symlink_to(tmp_path / "scratch")
-    assert source.saved({"model": b"1"})[0].skipped == ["'out' is not a folder"]
+def test_followed_folder_that_is_a_file_is_reported(source):
+    source.out.write_bytes(b"1")
+    assert source.publish()[0].notes.skipped == ("'out' is not a folder",)
 
 
 def test_tree_has_only_the_followed_folder_also_after_completion(tmp_path):
@@ -280,7 +190,7 @@ def test_tree_has_only_the_followed_folder_also_after_completion(tmp_path):
     (source.job.work / "private").write_bytes(b"1")
     source.write("model", b"2")
     source.end(COMPLETED)
-    assert Follower(tmp_path, source.store).get(source.save()) == {"model": b"2"}
+    assert Follower(tmp_path, source.store).get(source.from_snapshot()) == {"model": b"2"}
     assert source.snapshots[-1].snapshot.followed["out"].files == 2  # with its notes
 
 
@@ -290,7 +200,7 @@ def test_links_inside_the_folder_are_delivered_and_others_reported(source, follo
         (source.out / name).symlink_to(target)
     (save,) = saves = source.saved()
     assert follower.get(saves) == {"step-1/model": b"1", "absolute": b"-> step-1", "relative": b"-> step-1"}
-    assert save.skipped == ["'outside' is unreadable, or leads out of the folder"]
+    assert save.notes.skipped == ("'outside' is unreadable, or leads out of the folder",)
 
 
 def test_file_and_directory_replace_each_other(source, follower):
@@ -300,10 +210,9 @@ def test_file_and_directory_replace_each_other(source, follower):
 
 
 def test_uploaded_files_stay_until_the_source_replaces_or_deletes_them(tmp_path):
-    seeds, store = {"same": b"0", "replaced": b"0", "deleted": b"0"}, Store(tmp_path / "store")
-    upload = Follower(tmp_path, store, seeds, name="upload")
-    store.add((scanned := scan(upload.job.work)).tree, scanned.files, link=False)
-    source = Source(tmp_path, store=store, working_dir=scanned.tree.root)
+    seeds = {"same": b"0", "replaced": b"0", "deleted": b"0"}
+    store, root = uploaded(tmp_path, seeds)
+    source = Source(tmp_path, store=store, working_dir=root)
     follower = Follower(tmp_path, store, seeds | {"only-here": b"0"})
     before = follower.mtimes()
     assert follower.get(source.saved({"same": b"0", "replaced": b"1"})) == {
@@ -348,7 +257,7 @@ def test_warnings_can_be_encoded_whatever_the_names(tmp_path, source, follower):
     (follower.out / f"own-{name}").write_bytes(b"1")
     (follower.out / name).write_bytes(b"2")
     follower.get(source.saved({name: b"a"}) + Source(tmp_path, 1, source.store).saved({name: b"b"}))
-    warnings = [*follower.folder.warnings(), *follower.folder.not_kept()]
+    warnings = [*follower.followed.warnings(), *follower.followed.not_kept()]
     assert [b"game-" in warning["message"].encode() for warning in warnings] == [True] * 3
 
 
@@ -356,7 +265,7 @@ def test_full_disk_keeps_the_last_delivery_and_no_leftovers(monkeypatch, source,
     first, second = follower.get(source.saved({"a": b"1", "b": b"1"})), source.saved({"a": b"2", "b": b"3"})
 
     def copy_one(entry, target, real=source.store.copy_object):
-        if entry.path == b"b":
+        if target.name == "b":
             raise OSError(errno.ENOSPC, "full")
         real(entry, target)
 
@@ -394,12 +303,15 @@ def test_links_of_the_follower_are_not_followed(tmp_path, source, follower, is_c
     assert read(elsewhere) == {"a": b"kept"}
 
 
-@pytest.mark.parametrize("entry", [Entry(b"a", 0o120777, 0, b"b"), Entry(b"files/a", 0o120777, 0, b"..")])
-def test_tree_that_leads_out_of_the_folder_is_rejected(source, entry):
-    source.saved({"a": b"1"})
-    notes = source.store.tree(source.snapshots[-1].snapshot.followed["out"].root).entries[-1]
+@pytest.mark.parametrize("entry", [Entry(b"../a", 0o100644, 0, b""), Entry(b"a", 0o120777, 0, b"..")])
+def test_edition_that_leads_out_of_the_folder_is_rejected(tmp_path, source, entry):
+    cutter = Cutter(source.store, tmp_path, int)
+    roots, trees = Volumes().pack({entry.path: Version.of(entry, 0)}, Notes(), source.store, cutter.stage)
+    for tree in trees:
+        source.store.add(tree, cutter.sources, link=False)
+    source.editions.append(roots)
     with pytest.raises(BadTree):
-        Save.read(following.Source("a", 0, 1, 1, ""), Tree((entry, notes), b""), source.store)
+        source.save()
 
 
 def test_file_of_one_copy_is_not_written_through_a_link_of_another(tmp_path, source, follower):
@@ -408,8 +320,8 @@ def test_file_of_one_copy_is_not_written_through_a_link_of_another(tmp_path, sou
     os.utime(source.out / "name", (source.now + 1, source.now + 1), follow_symlinks=False)
     other = Source(tmp_path, 1, source.store)
     other.now += 10
-    with pytest.raises(NotADirectoryError):
-        follower.get(source.saved() + other.saved({"name/b": b"2"}))
+    assert follower.get(source.saved() + other.saved({"name/b": b"2"})) == {"real/a": b"1", "name/b": b"2"}
+    assert "followed_conflict" in follower.codes()
 
 
 def test_follower_cannot_change_the_store(source, follower, tmp_path):
@@ -430,7 +342,7 @@ def test_nothing_is_delivered_into_the_directory_where_the_source_writes(tmp_pat
     (host := tmp_path / "host").mkdir()
     source = Source(tmp_path, cwd=str(host))
     source.job.id = "a.0"
-    FollowedFolder(source.job, "out", nullcontext).mark_as_source()
+    FollowedFolder(source.job, "out", JobWriters(list)).mark_as_source()
     saves = source.saved({"model": b"old"})
     source.write("model", b"new")
     assert Follower(tmp_path, source.store, cwd=str(host)).get(saves) == {"model": b"new"}

@@ -1,0 +1,18 @@
+"""Followed folders. docs/internals/followed-folders.md has the design. In the order in which a file passes through:
+
+source_folder.py        decides when a source's folder becomes a new edition
+source_files.py         decides how each of its files is read, or that it is withheld
+cutting.py              reads a growing file or a database as pieces
+editions.py             the model of an edition: versions of files, and their pieces
+volumes.py              stores an edition as small trees
+publishers.py           announces editions to the leader
+followers.py            polls for them, and downloads them
+plan.py                 compares an edition with the ledger
+lines.py                finds the lines that a follower lacks
+followed_folder.py      carries out the plans
+file_updates.py         replaces, extends and deletes a follower's files
+database_updates.py     updates its databases
+local_folder.py         its paths and files
+ledger.py               what has been delivered
+in_snapshots.py         the folder as a part of the follower's snapshots
+"""

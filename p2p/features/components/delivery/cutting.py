@@ -1,0 +1,143 @@
+"""Reads a job's files as pieces, and stages those that the store lacks. Blocks. Call it on the job's behalf.
+
+The borders of pieces depend only on a file's size, so all attempts cut equal content equally.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from p2p.features.components.delivery.editions import EMPTY, Piece, Read, Version
+from p2p.features.components.sqlite.committed import HEADER_BYTES, Committed
+from p2p.filestore.store import Store
+from p2p.runner.confinement.behalf import by_node
+from p2p.transfer.content import CHUNK_BYTES, digest_of, read_fully
+from p2p.worker.folder_scan import Stamp
+from p2p.worker.snapshots.storing.files import Changed
+
+SMALL_BYTES = 64 << 10  # a piece of a database, or of the end of a growing file
+SAMPLED_PIECES = 3  # of the large pieces of a growing file, so many are read again for each edition
+TEXT_BYTES = 4_096  # at each end of a file
+
+
+class Cut(NamedTuple):
+    """The last version of a file, and the stamp that the file had. For `overlaid`, see `Committed`."""
+
+    stamp: Stamp
+    version: Version
+    overlaid: Sequence[tuple[int, int]] = ()
+
+
+class Cutter:
+    """Stages pieces in a `folder` of the node, and lists them in `sources`. Raises Changed and OSError."""
+
+    def __init__(self, store: Store, folder: Path, make_room: Callable[[int], None]) -> None:
+        self.store = store
+        self._folder = folder
+        self._make_room = make_room
+        self.sources: dict[str, Path] = {}
+
+    def stage(self, data: bytes, previous: Piece = EMPTY) -> Piece:
+        """The `previous` piece at this place is known to be in the store."""
+        chunks = (data[at : at + CHUNK_BYTES] for at in range(0, len(data), CHUNK_BYTES))
+        piece = Piece(len(data), b"".join(map(digest_of, chunks)))
+        if piece not in (previous, EMPTY) and piece.object not in self.sources:
+            by_node(self._write, piece, data)
+        return piece
+
+    def _write(self, piece: Piece, data: bytes) -> None:
+        if self.store.content.size(piece.object) != piece.size:
+            self._make_room(piece.size)
+            path = self._folder / piece.object
+            path.write_bytes(data)
+            self.sources[piece.object] = path
+
+    def file(self, handle: int, size: int, extended: Version | None, *, grows: bool) -> tuple[Piece, ...]:
+        """The first `size` bytes of a file, which starts with the version that it has `extended`."""
+        known = {} if extended is None else extended.by_offset()
+        large = size - size % CHUNK_BYTES if grows else size
+        pieces = []
+        for offset, length in [*_ranges(0, large, CHUNK_BYTES), *_ranges(large, size, SMALL_BYTES)]:
+            piece = known.get(offset, EMPTY)
+            if piece.size != length:
+                piece = self.stage(_exactly(reader(handle), offset, length))
+            pieces.append(piece)
+        return tuple(pieces) or (EMPTY,)
+
+    def database(self, state: Committed, previous: Cut | None) -> tuple[Piece, ...]:
+        """The header is a piece of its own, because a follower's differs."""
+        known = {} if previous is None else previous.version.by_offset()
+        touched = None  # the numbers of the blocks that may have changed, if they are known
+        if previous is not None and previous.stamp == state.stamp:
+            touched = set[int]()
+            for offset, length in (*previous.overlaid, *state.overlaid):
+                touched.update(range(offset // SMALL_BYTES, (offset + length - 1) // SMALL_BYTES + 1))
+        header = min(HEADER_BYTES, state.size)
+        pieces = []
+        for offset, length in [*_ranges(0, header, SMALL_BYTES), *_ranges(header, state.size, SMALL_BYTES)]:
+            piece = known.get(offset, EMPTY)
+            if touched is None or offset // SMALL_BYTES in touched or piece.size != length:
+                piece = self.stage(_exactly(state.read, offset, length), piece)
+            pieces.append(piece)
+        return tuple(pieces) or (EMPTY,)
+
+
+def _ranges(start: int, end: int, step: int) -> Iterator[tuple[int, int]]:
+    """Offsets and lengths, with borders at the multiples of `step`."""
+    while start < end:
+        length = min(step - start % step, end - start)
+        yield start, length
+        start += length
+
+
+def _exactly(read: Read, offset: int, length: int) -> bytes:
+    data = read(offset, length)
+    if len(data) != length:
+        raise Changed("a file became shorter while it was read")
+    return data
+
+
+def reader(handle: int) -> Read:
+    return lambda offset, length: read_fully(handle, length, offset)
+
+
+def extends(handle: int, now: Stamp, previous: Cut, *, is_thorough: bool = False) -> bool:
+    """Whether a file still starts with its previous version. If it has grown, this checks only both ends and a
+    sample of the middle, unless it `is_thorough`."""
+    if now.inode != previous.stamp.inode or now.size < previous.version.size:
+        return False
+    pieces = previous.version.by_offset()
+    middle = [offset for offset, piece in pieces.items() if offset and piece.size == CHUNK_BYTES]
+    if not is_thorough and (now == previous.stamp or now.size > previous.stamp.size):
+        for offset in random.sample(middle, max(len(middle) - SAMPLED_PIECES, 0)):
+            del pieces[offset]
+    return all(piece.is_at(offset, reader(handle)) for offset, piece in pieces.items())
+
+
+def lacks_pages(state: Committed) -> bool:
+    """Whether a database is shorter than its header says, as while a program copies it."""
+    header = state.read(0, HEADER_BYTES)
+    page_bytes = int.from_bytes(header[16:18])
+    pages = int.from_bytes(header[28:32])
+    return state.size < pages * (65_536 if page_bytes == 1 else page_bytes)
+
+
+def is_text(handle: int, size: int) -> bool:
+    """Whether a file has a whole line, and no bytes at its ends that text never has."""
+    ends = os.pread(handle, TEXT_BYTES, 0) + os.pread(handle, TEXT_BYTES, max(size - TEXT_BYTES, 0))
+    return set(ends).isdisjoint(range(7)) and (b"\n" in ends or line_start(reader(handle), size) > 0)
+
+
+def line_start(read: Read, offset: int) -> int:
+    """The offset after the last newline that precedes this one, or 0."""
+    while offset:
+        start = max(offset - SMALL_BYTES, 0)
+        newline = read(start, offset - start).rfind(b"\n")
+        if newline >= 0:
+            return start + newline + 1
+        offset = start
+    return 0

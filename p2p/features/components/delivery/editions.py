@@ -1,0 +1,183 @@
+"""An *edition* is one state of a followed folder at one source. Each of its files is a sequence of *pieces*, which
+are objects of the store. A file that has changed in part shares its other pieces with the previous edition."""
+
+from __future__ import annotations
+
+import enum
+import os
+import stat
+from bisect import bisect_right
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from coordination.leader.components.following import Serial
+from p2p.filestore.store import Missing, Store
+from p2p.runner.confinement.behalf import by_node
+from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES, chunk_length, digest_of, digests_of, object_id
+from p2p.transfer.durable import write_behind
+from p2p.transfer.tree import Entry
+
+Read = Callable[[int, int], bytes]  # takes an offset and a length
+
+
+class Kind(enum.IntEnum):
+    """How the source changes a file."""
+
+    WHOLE = 0
+    LINES = 1
+    DATABASE = 2
+
+
+class Piece(NamedTuple):
+    """The fields are those of a tree's `Entry`, so the only piece of a link has its target."""
+
+    size: int
+    content: bytes
+
+    @property
+    def object(self) -> str:
+        return object_id(self.content)
+
+    def entry(self, path: bytes) -> Entry:
+        return Entry(path, stat.S_IFREG | 0o644, self.size, self.content)
+
+    def is_at(self, offset: int, read: Read) -> bool:
+        """Whether the data at this offset is this piece."""
+        for number, digest in enumerate(digests_of(self.content)):
+            if digest_of(read(offset + number * CHUNK_BYTES, chunk_length(self.size, number))) != digest:
+                return False
+        return True
+
+
+EMPTY = Piece(0, b"")
+
+
+class Version(NamedTuple):
+    """A file or link, with at least one piece. One that `is_uploaded` is unchanged since the job was submitted."""
+
+    pieces: tuple[Piece, ...]
+    mode: int
+    saved_ns: int
+    kind: Kind = Kind.WHOLE
+    is_uploaded: bool = False
+
+    @classmethod
+    def of(cls, entry: Entry, saved_ns: int) -> Version:
+        return cls((Piece(entry.size, entry.content),), entry.mode, saved_ns)
+
+    @classmethod
+    def unpacked(cls, fields: Sequence[Any]) -> Version:
+        rows, mode, saved_ns, kind, is_uploaded = fields
+        pieces = tuple(Piece(int(size), os.fsencode(content)) for size, content in rows)
+        return cls(pieces, int(mode), int(saved_ns), Kind(kind), bool(is_uploaded))
+
+    @property
+    def size(self) -> int:
+        return sum(piece.size for piece in self.pieces)
+
+    @property
+    def is_link(self) -> bool:
+        return stat.S_ISLNK(self.mode)
+
+    def by_offset(self) -> dict[int, Piece]:
+        pieces = {}
+        offset = 0
+        for piece in self.pieces:
+            pieces[offset] = piece
+            offset += piece.size
+        return pieces
+
+    def is_in(self, store: Store) -> bool:
+        return all(store.has_object(piece.object, piece.size) for piece in self.pieces if piece.size)
+
+
+class Notes(NamedTuple):
+    """What an edition says beside its files."""
+
+    unfinished: Collection[bytes] = ()  # being written; a follower keeps the version that it has
+    deleted: Collection[bytes] = ()  # of the uploaded files
+    skipped: Sequence[str] = ()  # messages
+    restored_ns: int = 0  # the last write among the files from which the attempt has resumed
+
+
+class Edition(NamedTuple):
+    """The paths of `files` are relative to the folder."""
+
+    job: str
+    source: str
+    serial: Serial
+    files: Mapping[bytes, Version]
+    notes: Notes
+
+
+class Content:
+    """Reads a version from the store, also on a job's behalf. Blocks. Raises Missing."""
+
+    def __init__(self, version: Version, store: Store) -> None:
+        self.version = version
+        self._store = store
+        self._pieces = version.by_offset()
+        self._offsets = list(self._pieces)
+
+    def blocks(self, start: int, end: int) -> Iterator[bytes]:
+        for offset in self._offsets[bisect_right(self._offsets, start) - 1 : bisect_right(self._offsets, end)]:
+            piece = self._pieces[offset]
+            first = max(start - offset, 0)
+            last = min(end - offset, piece.size)
+            while first < last:
+                number, skipped = divmod(first, CHUNK_BYTES)
+                block = by_node(read_chunk, self._store, piece, number)[skipped : skipped + last - first]
+                yield block
+                first += len(block)
+
+    def read(self, offset: int, length: int) -> bytes:
+        return b"".join(self.blocks(offset, offset + length))
+
+    def shared_bytes(self, other: Version) -> int:
+        """The length of those first pieces of `other` with which this version starts."""
+        size = self.version.size
+        for offset, piece in other.by_offset().items():
+            own = self._pieces.get(offset, EMPTY)
+            if own.size == piece.size:
+                is_shared = own == piece
+            else:
+                is_shared = offset + piece.size <= size and piece.is_at(offset, self.read)
+            if not is_shared:
+                return offset
+        return other.size
+
+    def equals(self, other: Version) -> bool:
+        """The two may be cut differently."""
+        if self.version.is_link != other.is_link:
+            return False
+        if len(self.version.pieces) == len(other.pieces) == 1:
+            return self.version.pieces[0].content == other.pieces[0].content
+        return self.version.size == other.size == self.shared_bytes(other)
+
+    def write(self, target: Path, permissions: int, start: int = 0) -> None:
+        """Creates a file with the content from `start` on, and at least these permissions."""
+        first, *others = self.version.pieces
+        mode = self.version.mode | permissions
+        if self.version.is_link:
+            target.symlink_to(os.fsdecode(first.content))
+        elif not others and not start:
+            self._store.copy_object(first.entry(b"")._replace(mode=mode), target)
+        else:
+            with target.open("xb") as file:
+                for block in self.blocks(start, self.version.size):
+                    file.write(block)
+                    write_behind(file.fileno(), file.tell() - len(block), len(block))
+                os.fchmod(file.fileno(), mode & 0o777)
+
+
+def read_chunk(store: Store, piece: Piece, number: int) -> bytes:
+    """Raises Missing. A damaged object is deleted, so that it is downloaded again."""
+    try:
+        data = store.read_object(piece.object, chunk_length(piece.size, number), number * CHUNK_BYTES)
+    except FileNotFoundError:
+        data = b""
+    if not data or not piece.content.startswith(digest_of(data), number * DIGEST_BYTES):
+        store.lose([piece.object])
+        raise Missing(f"the content {piece.object[:12]} is damaged on this disk")
+    return data

@@ -1,0 +1,235 @@
+"""Delivers editions into the folder of one follower. Blocks.
+
+The job controls the folder and its ledger, so call these methods on its behalf (`LocalJob.act`). They raise OSError.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from typing import NamedTuple
+
+import msgpack
+
+from coordination import job_warnings
+from coordination.job_warnings import JobWarning, first_of
+from p2p.features.components.delivery import database_updates, file_updates
+from p2p.features.components.delivery.database_updates import DatabaseUpdate
+from p2p.features.components.delivery.editions import Edition, Kind, Piece, Version
+from p2p.features.components.delivery.file_updates import FileUpdates
+from p2p.features.components.delivery.ledger import Ledger, Row
+from p2p.features.components.delivery.local_folder import LocalFolder
+from p2p.features.components.delivery.plan import Plan, Planner, Write, is_new
+from p2p.features.components.sqlite.committed import HEADER_BYTES, Busy, is_database
+from p2p.features.components.sqlite.rows import last_rows
+from p2p.filestore.store import Store
+from p2p.runner.confinement.behalf import by_node
+from p2p.system.syscalls import sync_file_system
+from p2p.transfer.content import hash_file
+from p2p.transfer.durable import delete
+from p2p.transfer.tree import shown
+from p2p.worker.folder_scan import Stamp, open_quietly, read_manifest
+from p2p.worker.local_job import LocalJob
+from p2p.worker.reports.small_files import write_new
+from p2p.worker.snapshots.places import returned_folders
+from p2p.worker.snapshots.writers import JobWriters
+
+BUSY_TRIES = 5  # to find the follower outside a transaction
+BUSY_SECONDS = 0.02  # between them
+
+
+class _Delivery(NamedTuple):
+    plan: Plan
+    databases: list[DatabaseUpdate]  # that are still to be updated
+    files: FileUpdates
+
+
+class FollowedFolder:
+    """The folder and its `ledger` agree while `changing` is held. Whoever also pauses the job must do that first."""
+
+    def __init__(self, job: LocalJob, path: str, writers: JobWriters) -> None:
+        self.job = job
+        self._writers = writers
+        self.local = LocalFolder(job, path, writers.has_open)
+        self.ledger = Ledger(self.local.state)
+        self.changing = threading.Lock()
+        self._renamed: set[str] = set()
+        self._ahead: set[str] = set()
+        self._written: dict[str, list[str]] = {}  # databases, each with the tables that get no new rows
+        self._consumed_databases: set[str] = set()
+
+    def mark_as_source(self) -> None:
+        """Followers in the same directory of a host need no copies, and must not replace newer files."""
+        self.local.state.mkdir(parents=True, exist_ok=True)
+        write_new(self.local.state / self.job.id, msgpack.packb(self.job.attempt))
+
+    def prepare(self) -> None:
+        """Enters the uploaded files in a new ledger."""
+        self.local.make()
+        if self.local.is_private and not self.ledger.exists:
+            self.ledger.rows = {name: self._uploaded(name, stamp) for name, stamp in self.local.files().items()}
+            self.ledger.rewrite()
+
+    def _uploaded(self, name: bytes, stamp: Stamp) -> Row:
+        path = self.local.path(name)
+        tables = {}
+        if stamp.is_link:
+            piece = Piece(0, bytes(path.readlink()))
+        else:
+            with open_quietly(bytes(path)) as handle:
+                piece = Piece(*hash_file(handle))
+                if is_database(os.pread(handle, HEADER_BYTES, 0)):
+                    tables = last_rows(bytes(path))
+        version = Version((piece,), stamp.mode, stamp.mtime_ns, is_uploaded=True)
+        return Row("", version, stamp.mtime_ns or 1, last_rows=tables)
+
+    @contextmanager
+    def locked(self) -> Iterator[int]:
+        """Brings the ledger up to date. Raises BlockingIOError during another delivery into the same directory."""
+        self.local.state.mkdir(parents=True, exist_ok=True)
+        lock = os.open(self.local.state / "lock", os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            with self.changing:
+                self.ledger.refresh()
+                file_updates.recover(self.local, self.ledger)
+                self.ledger.compact()
+            yield lock
+        finally:
+            fcntl.flock(lock, fcntl.LOCK_UN)  # a child that has just been forked shares the descriptor
+            os.close(lock)
+
+    def catch_up(self) -> None:
+        """Brings the ledger up to date, unless a delivery is doing that."""
+        with suppress(OSError), self.locked():
+            pass
+
+    def deliver(self, editions: Sequence[Edition], store: Store, make_room: Callable[[int], None]) -> dict[str, str]:
+        """Returns the jobs whose editions must be delivered again, each with the reason. Raises Missing."""
+        self.local.make()
+        with self.locked() as lock:
+            planner = Planner(self.local.top, self.ledger, store)
+            plans = [planner.plan(together) for together in self._by_job(editions)]
+            by_node(make_room, sum(_new_bytes(write) for plan in plans for write in plan.writes.values()))
+            delete(self.local.staged)
+            try:
+                waiting = [self._stage(plan, number, store) for number, plan in enumerate(plans)]
+                if not self.local.is_private:  # the next attempt trusts the ledger, also after a power cut
+                    sync_file_system(lock)
+                waiting = self._commit(waiting)
+                for _ in range(BUSY_TRIES):
+                    if waiting:
+                        time.sleep(BUSY_SECONDS)
+                        waiting = self._commit(waiting)
+            finally:
+                if self.ledger.intent is None:
+                    delete(self.local.staged)
+        reason = "cannot be updated while this job has a transaction open in it"
+        return {delivery.plan.job: f"{shown(delivery.databases[-1].name)} {reason}" for delivery in waiting}
+
+    def _by_job(self, editions: Iterable[Edition]) -> Iterable[list[Edition]]:
+        by_job = defaultdict[str, list[Edition]](list)
+        for edition in editions:
+            attempt_here = read_manifest(self.local.state / edition.job) or 0
+            if is_new(edition, self.ledger) and edition.serial.attempt > attempt_here:
+                by_job[edition.job].append(edition)
+        return by_job.values()
+
+    def _stage(self, plan: Plan, number: int, store: Store) -> _Delivery:
+        delivery = _Delivery(plan, [], FileUpdates(self.local, self.ledger, plan, number))
+        for name, write in sorted(plan.writes.items(), key=_order_of_writes):
+            if database_updates.is_in_place(self.local, plan, name, store):
+                delivery.databases.append(DatabaseUpdate(self.local, self.ledger, name, write, store))
+                continue
+            delivery.files.stage(name, write, store)
+            old = write.old
+            had_rows = old is not None and old.version is not None and not old.deleted_at and old.last_rows
+            if had_rows and write.version.kind is Kind.DATABASE and not self.local.path(name).exists():
+                self._consumed_databases.add(shown(name))
+        return delivery
+
+    def _commit(self, deliveries: Sequence[_Delivery]) -> list[_Delivery]:
+        """Returns those that a transaction of the follower holds up."""
+        waiting = []
+        with ExitStack() as stack:
+            if any(delivery.databases or delivery.files.needs_pause for delivery in deliveries):
+                by_node(stack.enter_context, self._writers.paused())
+            stack.enter_context(self.changing)
+            if self.job.ended:  # its last snapshot is being taken
+                return []
+            for delivery in deliveries:
+                try:
+                    self._update_databases(delivery.databases)
+                except Busy:
+                    waiting.append(delivery)
+                    continue
+                delivery.files.commit()
+                self._renamed.update(map(shown, delivery.plan.renamed))
+                self._ahead.update(map(shown, delivery.plan.ahead))
+        return waiting
+
+    def _update_databases(self, updates: list[DatabaseUpdate]) -> None:
+        while updates:
+            updates[-1].commit()
+            update = updates.pop()
+            if update.adds_only_rows:
+                self._written[shown(update.name)] = update.lacking_tables
+            if update.has_lost_rows:
+                self._ahead.add(shown(update.name))
+
+    def warnings(self) -> Iterator[JobWarning]:
+        local, path = self.local, self.local.name
+        conflict = partial(job_warnings.FOLLOWED_CONFLICT, path=path)
+        for name, tables in sorted(self._written.items()):
+            if tables:
+                text = f"this job writes to {name}, and new rows cannot be added to {first_of(list(map(repr, tables)))}"
+                yield job_warnings.NOT_DELIVERED(f"in {path!r}: {text}", path=path)
+        if local.replaced_open:
+            text = f"{_some(local.replaced_open)} in {path!r}. Open it again to see the new version"
+            yield job_warnings.FOLLOWED_REPLACED(text, path=path)
+        if self._renamed:
+            text = f"files of other copies got the names {_some(self._renamed)}"
+            yield conflict(f"{text}; put $P2P_ARRAY_INDEX or the rank into their names")
+        if local.displaced:
+            yield conflict(f"its own files were moved to {_some(local.displaced)}")
+        if self._consumed_databases:
+            yield conflict(f"{_some(self._consumed_databases)} changed at its source, and came back with all its rows")
+        if self._written:
+            yield conflict(f"this job writes to {_some(self._written)}, which gets new rows but no other changes")
+        if self._ahead:
+            text = f"{_some(self._ahead)} in {path!r}. Delivered lines stay, but a database goes back with its source"
+            yield job_warnings.FOLLOWED_WENT_BACK(text, path=path)
+
+    def not_kept(self) -> list[JobWarning]:
+        """About the files that a finished job has written into the folder itself."""
+        if not self.local.is_private or self.local.name in returned_folders(self.job):
+            return []
+        self.catch_up()
+        with self.changing:
+            times = {row.mtime_ns for row in self.ledger.rows.values()}  # a file that was only moved keeps its time
+            own = [shown(name) for name, stamp in self.local.files().items() if stamp.mtime_ns not in times]
+        text = f"{_some(own)}, in the followed folder {self.local.top}"
+        return [job_warnings.FOLLOWED_NOT_KEPT(text, path=self.local.name)] if own else []
+
+
+def _order_of_writes(item: tuple[bytes, Write]) -> tuple[int, int, bytes]:
+    """Within one clock tick, a small file is likelier to refer to a large one than the reverse."""
+    name, write = item
+    return write.version.saved_ns, -write.version.size, name
+
+
+def _new_bytes(write: Write) -> int:
+    old = write.old
+    if write.version.kind is Kind.DATABASE and old is not None and old.version is not None and old.mtime_ns:
+        return max(write.version.size - old.version.size, 0)
+    return write.version.size - (write.append_from or 0)
+
+
+def _some(names: Iterable[str]) -> str:
+    return first_of(sorted(names))

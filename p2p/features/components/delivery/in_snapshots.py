@@ -1,0 +1,265 @@
+"""Makes the folders that an attempt follows a part of its snapshots, so that they match its checkpoint. Blocks.
+
+A snapshot has each folder's ledger and files. It only refers to the pieces of delivered files, which the store has
+already. Models, uploaded files and the oldest of very many files are left out, and are delivered again.
+
+The entry ``index`` is the msgpack array ``[1, {folder: [serials, rows, files, left_out]}]``. Every other is a piece.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from typing import Any
+
+import msgpack
+
+from p2p.features.components.delivery import cutting
+from p2p.features.components.delivery.cutting import Cut, Cutter
+from p2p.features.components.delivery.editions import Content, Kind, Piece, Version
+from p2p.features.components.delivery.followed_folder import FollowedFolder
+from p2p.features.components.delivery.ledger import CORRUPT, Row, unpacked_rows, unpacked_serials
+from p2p.features.components.delivery.local_folder import mtime_of
+from p2p.features.components.delivery.volumes import unpack
+from p2p.filestore.loans import LARGE_BYTES
+from p2p.filestore.store import Store
+from p2p.runner.confinement.behalf import by_node
+from p2p.transfer.durable import delete
+from p2p.transfer.tree import BadTree, Entry, shown
+from p2p.worker import job_moves
+from p2p.worker.folder_scan import Stamp, open_quietly
+from p2p.worker.local_job import LocalJob
+from p2p.worker.snapshots import instant
+from p2p.worker.snapshots.received import Received
+from p2p.worker.snapshots.storing.files import Changed, Files
+from p2p.worker.snapshots.storing.staging import is_as_listed
+
+FORMAT = 1
+INDEX = b"index"
+MOST_PIECES = 20_000  # of the delivered files that their sources still have
+
+
+class ReceivedFolders(Received):
+    def __init__(
+        self, job: LocalJob, folders: Mapping[str, FollowedFolder], store: Store, make_room: Callable[[int], None]
+    ) -> None:
+        self._job = job
+        self.folders = folders
+        self._store = store
+        self._make_room = make_room
+        self._states = {path: _State(folder, store) for path, folder in folders.items()}
+
+    def has_consumed(self) -> bool:
+        return any(self._job.act(state.has_consumed) for state in self._states.values())
+
+    def look(self, scratch: Files) -> None:
+        cutter = Cutter(self._store, scratch.staging, self._make_room)
+        for state in self._states.values():
+            self._job.act(state.look, cutter)
+        scratch.sources |= cutter.sources
+
+    def entries(self, scratch: Files) -> list[Entry]:
+        cutter = Cutter(self._store, scratch.staging, self._make_room)
+        cutter.sources = scratch.sources
+        index = {}
+        pieces = set[Piece]()
+        for path, state in self._states.items():
+            index[path] = self._job.act(state.packed, cutter)
+            pieces.update(piece for version in state.files.values() for piece in version.pieces if piece.size)
+        entries = [piece.entry(b"%d" % number) for number, piece in enumerate(sorted(pieces))]
+        return [*entries, cutter.stage(msgpack.packb([FORMAT, index])).entry(INDEX)]
+
+    def note_stored(self) -> None:
+        for state in self._states.values():
+            state.note_stored()
+
+    def restore(self, entries: Mapping[bytes, Entry]) -> None:
+        if INDEX not in entries:  # the snapshot is from an earlier release
+            return
+        pieces = {Piece(entry.size, entry.content) for entry in entries.values() if entry.is_file}
+        try:
+            number, index = unpack(entries[INDEX], self._store)
+            if number != FORMAT:
+                raise BadTree(f"it has format {number}")
+            for path in self._states.keys() & index.keys():
+                self._job.act(self._states[path].restore, index[path], pieces)
+        except CORRUPT as error:
+            raise BadTree(f"the followed folders in the snapshot cannot be read: {error}") from None
+
+
+class _State:
+    """One folder at the instant of a snapshot. Call the methods on the job's behalf."""
+
+    def __init__(self, folder: FollowedFolder, store: Store) -> None:
+        self._folder = folder
+        self._local = folder.local
+        self._store = store
+        self._serials: Mapping[str, Any] = {}
+        self._rows: dict[bytes, Row] = {}
+        self._delivered: dict[bytes, Stamp] = {}  # the files that are there as they were delivered
+        self._stored: Collection[bytes] = ()  # those of the last snapshot
+        self._cuts: dict[bytes, Cut] = {}  # the files that had to be read
+        self.files: dict[bytes, Version] = {}
+
+    def has_consumed(self) -> bool:
+        """A file that arrived after the last snapshot cannot be in the job's checkpoint, so it does not count."""
+        rows = self._folder.ledger.rows
+        with suppress(OSError):
+            return any((row := rows.get(name)) and not self._is_untouched(name, row) for name in self._stored)
+        return False
+
+    def _is_untouched(self, name: bytes, row: Row) -> bool:
+        log = self._local.path(name + b"-wal")
+        has_own_rows = bool(row.last_rows) and log.exists() and log.stat().st_size > 0
+        return self._local.is_unchanged(name, row) and not has_own_rows
+
+    def note_stored(self) -> None:
+        self._stored = list(self._delivered)
+
+    # -- taking a snapshot ---------------------------------------------------------------------------------------------
+
+    def look(self, cutter: Cutter) -> None:
+        """Also reads the files that the job has written, moved or changed. In a directory of the host, they stay."""
+        folder = self._folder
+        folder.catch_up()
+        with folder.changing:
+            if not folder.ledger.exists:
+                folder.ledger.refresh()
+            self._serials = dict(folder.ledger.serials)
+            self._rows = dict(folder.ledger.rows)
+            listing = self._list()
+            self._delivered = {name: stamp for name, stamp in listing.items() if self._is_delivered(name, listing)}
+            own = {name: stamp for name, stamp in listing.items() if name not in self._delivered}
+            if own:
+                instant.outlast_tick(own, ())
+            self._cuts = {name: cut for name, cut in self._cuts.items() if name in listing}
+            self.files = {}
+            for name, stamp in own.items():
+                with suppress(PermissionError):
+                    self.files[name] = self._read(name, stamp, cutter)
+            if self._list() != listing:
+                raise Changed(f"{self._local.name!r} keeps changing")
+
+    def _list(self) -> dict[bytes, Stamp]:
+        if not self._local.is_direct(self._local.top):
+            return {}
+        files = self._local.files()
+        if self._local.is_private:
+            return files
+        return {name: stamp for name, stamp in files.items() if name.removesuffix(b"-wal") in self._rows}
+
+    def _is_delivered(self, name: bytes, listing: Mapping[bytes, Stamp]) -> bool:
+        row = self._rows.get(name)
+        if row is None:
+            return False
+        if row.version is None:  # it has been patched in part
+            return row.mtime_ns != 0
+        return row.mtime_ns == listing[name].mtime_ns and not (row.last_rows and name + b"-wal" in listing)
+
+    def _read(self, name: bytes, stamp: Stamp, cutter: Cutter, *, grows: bool = False) -> Version:
+        """The version has the file's own time. Raises Changed."""
+        path = self._local.path(name)
+        previous = self._cuts.get(name)
+        if previous is not None and not by_node(previous.version.is_in, self._store):
+            previous = None
+        if previous is not None and previous.stamp == stamp:
+            return previous.version
+        with suppress(FileNotFoundError, NotADirectoryError):
+            if stamp.is_link:
+                return Version((Piece(0, bytes(path.readlink())),), stamp.mode, stamp.mtime_ns)
+            with open_quietly(bytes(path)) as handle:
+                extended = previous.version if grows and previous and cutting.extends(handle, stamp, previous) else None
+                pieces = cutter.file(handle, stamp.size, extended, grows=grows)
+                is_same = os.fstat(handle).st_ino == stamp.inode
+                if is_same and (grows or is_as_listed(handle, stamp, bytes(path))):
+                    self._cuts[name] = Cut(stamp, Version(pieces, stamp.mode, stamp.mtime_ns))
+                    return self._cuts[name].version
+        raise Changed(f"{shown(name)} in {self._local.name!r} changed while it was read")
+
+    def packed(self, cutter: Cutter) -> list[Any]:
+        """Adds the delivered files, which needs no pause. A growing one may have other lines than its source's."""
+        referable = {}
+        for name, stamp in self._delivered.items():
+            row = self._rows[name]
+            if row.version is None or not row.source:
+                continue
+            if row.version.kind is Kind.LINES or row.is_ahead:
+                self.files[name] = self._read(name, stamp, cutter, grows=row.version.kind is Kind.LINES)
+            elif row.version.size == stamp.size and row.version.pieces[0].size < LARGE_BYTES:
+                referable[name] = row.version._replace(saved_ns=stamp.mtime_ns)
+        by_node(self._refer_to, referable)
+        return [self._serials, self._rows, self.files, sorted(self._delivered.keys() - self.files.keys())]
+
+    def _refer_to(self, versions: Mapping[bytes, Version]) -> None:
+        room = MOST_PIECES
+        for name, version in sorted(versions.items(), key=lambda item: -item[1].saved_ns):
+            if len(version.pieces) <= room and version.is_in(self._store):
+                self.files[name] = version
+                room -= len(version.pieces)
+
+    # -- restoring -----------------------------------------------------------------------------------------------------
+
+    def restore(self, packed: Any, pieces: Collection[Piece]) -> None:
+        """The next editions then bring what the snapshot has left out, and everything that is newer."""
+        serials, packed_rows, packed_files, left_out = packed
+        rows = {name: row for name, row in unpacked_rows(packed_rows).items() if row is not None}
+        files = {name: Version.unpacked(packed_files[name]) for name in unpacked_rows(dict.fromkeys(packed_files))}
+        if any(piece.size and piece not in pieces for version in files.values() for piece in version.pieces):
+            raise BadTree("a file is not part of it")
+        folder, ledger = self._folder, self._folder.ledger
+        folder.prepare()
+        with suppress(BlockingIOError), folder.locked():
+            if self._is_shared():
+                return
+            present = self._clear(set(left_out))
+            for name in left_out:
+                if name in present and rows[name].source:
+                    present[name] = present[name]._replace(source=rows[name].source, is_ahead=False)
+                rows[name] = Row(rows[name].source, None)
+            for name, version in files.items():
+                mtime_ns = self._write(name, version)
+                if name in rows and rows[name].mtime_ns == version.saved_ns:
+                    rows[name] = rows[name]._replace(mtime_ns=mtime_ns)
+            ledger.rows = rows | present
+            ledger.serials = {name: serial._replace(number=-1) for name, serial in unpacked_serials(serials).items()}
+            ledger.rewrite()
+            self._stored = [name for name, row in ledger.rows.items() if self._is_untouched(name, row)]
+
+    def _is_shared(self) -> bool:
+        """Whether other copies, or the source, may be using the same directory of the host. It is then a shared
+        folder, which no snapshot turns back."""
+        if self._local.is_private:
+            return False
+        job = self._folder.job
+        assert job.spec.component is not None
+        source = job.spec.component["ids"][job.spec.component["follow"][self._local.name]]
+        has_source = any(mark.name.partition(".")[0] == source for mark in self._local.state.iterdir())
+        return has_source or (self._folder.ledger.exists and bool(job.spec.array or job.nodes > 1))
+
+    def _clear(self, left_out: Collection[bytes]) -> dict[bytes, Row]:
+        """Removes the files that were uploaded or delivered, unless they can serve again. Returns the rows of those."""
+        present = {}
+        for name, row in self._folder.ledger.rows.items():
+            if not self._local.is_unchanged(name, row):
+                continue
+            if name in left_out:
+                present[name] = row
+            else:
+                self._local.remove(name)
+        return present
+
+    def _write(self, name: bytes, version: Version) -> int:
+        """Returns the file's time, which the file system may have rounded."""
+        path = self._local.path(name)
+        if not self._local.is_direct(path.parent):
+            raise BadTree(f"{shown(name)} is below a link")
+        path.parent.mkdir(parents=True, exist_ok=True)
+        draft = self._local.state / "restored"
+        delete(draft)
+        Content(version, self._store).write(draft, self._local.permissions)
+        os.utime(draft, ns=(version.saved_ns, version.saved_ns), follow_symlinks=False)
+        if mtime_of(path):
+            self._local.move_aside(path)
+        job_moves.rename(draft, path)
+        return mtime_of(path)

@@ -1,0 +1,43 @@
+"""Finds the lines that a follower lacks after their source has resumed from an earlier state. Blocks.
+
+Delivered lines are never taken back, because readers keep offsets. Lines that the source repeats are skipped, and
+those from the first difference on are appended.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from p2p.features.components.delivery.cutting import line_start, reader
+from p2p.features.components.delivery.editions import Content, Piece, Version
+from p2p.filestore.store import Store
+from p2p.runner.confinement.behalf import by_node
+from p2p.transfer.content import CHUNK_BYTES
+from p2p.worker.reports.small_files import opened
+
+
+def first_new_line(new: Content, old: Version, local: Path, store: Store) -> int | None:
+    """Its offset in the new version, which does not start with all of the old one. None if there is none yet."""
+    size = new.version.size
+    offset = new.shared_bytes(old)
+    piece = old.by_offset()[offset]
+    before = _delivered(piece, old.size - offset, local, store)
+    if before is None:  # no line within this piece can be shown to be new
+        end = offset + piece.size
+        return line_start(new.read, end) if end <= size else None
+    offset += len(os.path.commonprefix([before, new.read(offset, piece.size)]))  # noqa: RUF071 - they are no paths
+    return line_start(new.read, offset) if offset < size else None
+
+
+def _delivered(piece: Piece, from_end: int, local: Path, store: Store) -> bytes | None:
+    """The content of a piece, from the follower's file or the store."""
+    if piece.size > CHUNK_BYTES:
+        return None
+    with opened(local) as handle:
+        if handle is not None:
+            offset = os.fstat(handle).st_size - from_end
+            if offset >= 0 and piece.is_at(offset, reader(handle)):
+                return reader(handle)(offset, piece.size)
+    alone = Version((piece,), 0, 0)
+    return Content(alone, store).read(0, piece.size) if by_node(alone.is_in, store) else None

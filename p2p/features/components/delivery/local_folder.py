@@ -1,0 +1,100 @@
+"""The paths and the files of a followed folder at its follower. Blocks. Call it on the job's behalf."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from p2p.features.components.delivery.cutting import reader
+from p2p.features.components.delivery.editions import Version
+from p2p.features.components.delivery.ledger import Row
+from p2p.runner.confinement.behalf import by_node
+from p2p.transfer.tree import shown
+from p2p.worker import job_moves
+from p2p.worker.folder_layout import FOLLOW
+from p2p.worker.folder_scan import Stamp, walk
+from p2p.worker.local_job import LocalJob
+from p2p.worker.reports.small_files import opened
+
+
+class LocalFolder:
+    """`is_open` says whether the job has a file open. The node keeps its own files for the folder in `state`."""
+
+    def __init__(self, job: LocalJob, path: str, is_open: Callable[[os.stat_result], bool]) -> None:
+        assert job.spec.component is not None
+        self._job = job
+        self._is_open = is_open
+        self.name = path
+        self.top = job.cwd / path
+        self.is_private = job.cwd.is_relative_to(job.folder)
+        beside = job.folder / FOLLOW / path if self.is_private else self.top.parent / FOLLOW / self.top.name
+        self.state = beside / job.spec.component["job"]
+        self.staged = self.state / "staged"
+        self.permissions = 0o644 if job.spec.image else 0o600  # the program of an image may change to another user
+        self.displaced: set[str] = set()  # where the job's own files were moved
+        self.replaced_open: set[str] = set()
+
+    def make(self) -> None:
+        if not self.is_direct(self.top):
+            raise NotADirectoryError(f"the followed folder {self.name!r} is reached through a link")
+        for folder in (self.top, self.state):
+            folder.mkdir(parents=True, exist_ok=True)
+
+    def path(self, name: bytes) -> Path:
+        return self.top / os.fsdecode(name)
+
+    def is_direct(self, path: Path) -> bool:
+        return path.resolve() == self._job.cwd.resolve() / path.relative_to(self._job.cwd)
+
+    def files(self) -> dict[bytes, Stamp]:
+        """The files and links, without the indexes and empty logs that reading a database leaves."""
+        found = walk(self.top, skips=lambda path, name: False, is_foreign=lambda path, names: False)
+        files = {name: stamp for name, stamp, _ in found if stamp.is_file or stamp.is_link}
+        for name, stamp in list(files.items()):
+            is_spare = name.endswith(b"-shm") or (name.endswith(b"-wal") and not stamp.size)
+            if is_spare and name.rpartition(b"-")[0] in files:
+                del files[name]
+        return files
+
+    def is_unchanged(self, name: bytes, row: Row) -> bool:
+        """Whether the file is there as it was delivered."""
+        return row.mtime_ns != 0 and mtime_of(self.path(name)) == row.mtime_ns
+
+    def remove(self, name: bytes) -> None:
+        """Also removes the directories that this leaves empty."""
+        path = self.path(name)
+        if self.is_direct(path.parent):
+            with suppress(OSError):
+                path.unlink()
+                for folder in path.parents[: name.count(b"/")]:
+                    folder.rmdir()
+
+    def move_aside(self, path: Path) -> None:
+        aside = self.state / f"displaced-{time.time_ns()}" / path.relative_to(self.top)
+        aside.parent.mkdir(parents=True, exist_ok=True)
+        job_moves.rename(path, aside)
+        self.displaced.add(shown(bytes(aside)))
+
+    def note_replacing(self, path: Path) -> None:
+        """A file that used to be updated in place is about to be replaced."""
+        if mtime_of(path) and by_node(self._is_open, path.lstat()):
+            self.replaced_open.add(shown(bytes(path.relative_to(self.top))))
+
+
+def mtime_of(path: Path) -> int:
+    """0 if there is no such file."""
+    with suppress(FileNotFoundError, NotADirectoryError):
+        return path.lstat().st_mtime_ns or 1
+    return 0
+
+
+def has_content(path: Path, version: Version, start: int = 0) -> bool:
+    """Whether a file equals a version, apart from the pieces that end before `start`."""
+    with opened(path) as handle:
+        if handle is None or version.is_link or os.fstat(handle).st_size != version.size:
+            return False
+        pieces = version.by_offset().items()
+        return all(offset + piece.size <= start or piece.is_at(offset, reader(handle)) for offset, piece in pieces)

@@ -1,0 +1,188 @@
+"""Compares editions with a follower's ledger, and plans their delivery. Reads files, but changes none. Blocks."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import ChainMap, defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import NamedTuple
+
+from coordination.leader.components.following import Origin, Serial
+from p2p.features.components.delivery import lines
+from p2p.features.components.delivery.editions import Content, Edition, Kind, Version
+from p2p.features.components.delivery.ledger import Ledger, Row
+from p2p.filestore.store import Store
+from p2p.worker.snapshots import names
+
+
+class Write(NamedTuple):
+    """With `append_from`, only the content from that offset on is new."""
+
+    source: str
+    version: Version
+    old: Row | None
+    append_from: int | None = None
+
+
+@dataclass
+class Plan:
+    """The delivery from one copy, or from all ranks of a gang. `rows` are the changes that affect no file."""
+
+    job: str
+    serials: dict[str, Serial] = field(default_factory=dict)
+    writes: dict[bytes, Write] = field(default_factory=dict)
+    removals: dict[bytes, Row] = field(default_factory=dict)
+    rows: dict[bytes, Row | None] = field(default_factory=dict)
+    renamed: set[bytes] = field(default_factory=set)  # because another source has a file of the same name
+    ahead: set[bytes] = field(default_factory=set)  # files of which the source has lost delivered work
+
+    @property
+    def is_from_snapshot(self) -> bool:
+        return any(serial.origin != Origin.EDITION for serial in self.serials.values())
+
+
+def is_new(edition: Edition, ledger: Ledger) -> bool:
+    """Snapshots and editions are numbered separately, so the leader's choice between them stands."""
+    known = ledger.serials.get(edition.source)
+    if known is None:
+        return True
+    return edition.serial > known or (edition.serial.attempt == known.attempt and edition.serial.origin != known.origin)
+
+
+class Planner:
+    """Plans one round of deliveries into the folder `top`."""
+
+    def __init__(self, top: Path, ledger: Ledger, store: Store) -> None:
+        self._top = top
+        self._ledger = ledger
+        self._store = store
+        self._rows = ChainMap({}, ledger.rows)  # with the names that this round has given out
+        self._by_source = defaultdict[str, set[bytes]](set)
+        for name, row in ledger.rows.items():
+            self._by_source[row.source].add(name)
+
+    def plan(self, editions: Sequence[Edition]) -> Plan:
+        plan = Plan(editions[0].job)
+        for edition in editions:
+            plan.serials[edition.source] = edition.serial
+            present = self._plan_unfinished(plan, edition) | self._plan_files(plan, edition)
+            for name in self._by_source[edition.source] - present:
+                self._plan_absence(plan, edition, name)
+            for name in self._by_source[""].intersection(edition.notes.deleted):
+                if not self._rows[name].source:
+                    plan.removals[name] = self._rows[name]
+        return plan
+
+    def _plan_unfinished(self, plan: Plan, edition: Edition) -> set[bytes]:
+        """Returns their names. The follower keeps the versions that it has."""
+        paths = edition.notes.unfinished
+        unfinished = {*paths, *(_marked(path, edition.source) for path in paths)} & self._by_source[edition.source]
+        if self._may_go_back(edition):
+            for name in unfinished:
+                plan.rows[name] = self._rows[name] = self._rows[name]._replace(is_ahead=True)
+        return unfinished
+
+    def _plan_files(self, plan: Plan, edition: Edition) -> set[bytes]:
+        """Returns their names."""
+        present = set()
+        for path, version in edition.files.items():
+            name = self._name(path, version, edition.source)
+            if name is not None:
+                present.add(name)
+                self._plan_file(plan, edition, name, version)
+                if name != path:
+                    plan.renamed.add(name)
+        return present
+
+    def _local(self, name: bytes) -> Path:
+        return self._top / os.fsdecode(name)
+
+    def _may_go_back(self, edition: Edition) -> bool:
+        """Whether it may be an earlier state than the last one from its source."""
+        known = self._ledger.serials.get(edition.source, edition.serial)
+        origins = {known.origin, edition.serial.origin}
+        return known.attempt != edition.serial.attempt or origins == {Origin.SNAPSHOT, Origin.EDITION}
+
+    def _name(self, path: bytes, version: Version, source: str) -> bytes | None:
+        """The file's name at the follower, or None if another source provides it."""
+        marked = _marked(path, source)
+        if marked in self._by_source[source]:
+            return None if version.is_uploaded else marked
+        other = self._rows.get(path)
+        if other is None or other.source in ("", source) or other.deleted_at:
+            return path
+        if version.is_uploaded or (other.version is not None and other.version.pieces == version.pieces):
+            return None
+        return marked
+
+    def _plan_absence(self, plan: Plan, edition: Edition, name: bytes) -> None:
+        row = self._rows[name]
+        if row.is_ahead or row.source != edition.source:
+            return
+        if row.version is None:
+            plan.rows[name] = None
+        elif self._may_go_back(edition) and row.version.saved_ns >= edition.notes.restored_ns:
+            plan.rows[name] = row._replace(is_ahead=True)
+        elif row.deleted_at:
+            return
+        elif os.path.lexists(self._local(name)):
+            plan.removals[name] = row
+            self._rows[name] = row._replace(deleted_at=int(time.time()))
+        else:
+            plan.rows[name] = self._rows[name] = row._replace(deleted_at=int(time.time()))
+
+    def _plan_file(self, plan: Plan, edition: Edition, name: bytes, version: Version) -> None:
+        row = self._rows.get(name)
+        if row is not None and row.version == version and not (row.is_ahead or row.deleted_at):
+            return
+        source = "" if version.is_uploaded and (row is None or not row.source) else edition.source
+        change: Write | Row = Write(source, version, row)
+        if row is not None and row.version is not None and row.source in ("", source):
+            if row.source and self._may_go_back(edition):
+                row = row._replace(is_ahead=True)
+            change = self._update(plan, name, row, Write(source, version, row))
+        if isinstance(change, Write):
+            plan.writes[name] = change
+            plan.rows.pop(name, None)
+            plan.removals.pop(name, None)
+            self._rows[name] = Row(source, version)
+        elif change != self._rows[name]:
+            plan.rows[name] = self._rows[name] = change
+
+    def _update(self, plan: Plan, name: bytes, row: Row, write: Write) -> Write | Row:
+        """Decides about a file of which a version has been delivered."""
+        old, new = row.version, write.version
+        assert old is not None
+        content = Content(new, self._store)
+        kind = max(old.kind, new.kind)
+        if content.equals(old):
+            is_saved_again = kind is Kind.WHOLE and new.saved_ns > old.saved_ns and row.source and not row.is_ahead
+            if is_saved_again:
+                return write
+            return row._replace(version=new._replace(kind=kind), is_ahead=False, deleted_at=0)
+        has_lines = kind is Kind.LINES or (kind is Kind.WHOLE and names.is_log(name) and old.size > 0)
+        if has_lines and not (new.is_link or old.is_link) and (row.is_ahead or not row.deleted_at):
+            appended = write._replace(version=new._replace(kind=Kind.LINES))
+            if content.shared_bytes(old) == old.size and (old.size or not old.pieces[0].content):
+                return appended._replace(append_from=old.size)
+            if row.is_ahead and old.size:
+                offset = lines.first_new_line(content, old, self._local(name), self._store)
+                if offset is None:
+                    return row
+                if kind is Kind.LINES:
+                    plan.ahead.add(name)
+                    return appended._replace(append_from=offset)
+        if row.is_ahead and new.saved_ns < old.saved_ns and not os.path.lexists(self._local(name)):
+            return row
+        return write
+
+
+def _marked(name: bytes, source: str) -> bytes:
+    """``0.copy3.npz`` for ``0.npz``, so that patterns such as ``game-*.npz`` match both."""
+    dot = name.find(b".", name.rfind(b"/") + 2)
+    if dot < 0:
+        dot = len(name)
+    return b"%s.%s%s" % (name[:dot], source.encode(), name[dot:])

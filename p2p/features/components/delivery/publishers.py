@@ -1,0 +1,205 @@
+"""Watches the followed folders of this node's attempts, and announces their editions to the leader."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections import deque
+from contextlib import suppress
+from functools import partial
+
+from coordination.leader.components.following import FINAL, Announcement, Ticket
+from p2p.features.components.delivery.source_folder import Made, SourceFolder
+from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.store import BadPart
+from p2p.system.tasks import cancel_all, wait_for_event
+from p2p.transfer.tree import BadTree
+from p2p.worker.agent.dispatcher_client import DispatcherClient
+from p2p.worker.hooks import AttemptHook
+from p2p.worker.leader_errors import NO_ANSWER
+from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.snapshots.job_snapshots import FOLLOWED_SLOT_SECONDS, JobSnapshots
+from p2p.worker.snapshots.storing.files import Changed
+
+log = logging.getLogger(__name__)
+
+ANNOUNCE_SECONDS = 1.0
+ANNOUNCEMENTS_PER_SECOND = 200  # of all copies of a component, without those of new editions
+SNAPSHOT_SECONDS = 4.0  # the longest that an edition waits for a snapshot with the same files
+TICKETS = 1_000  # remembered
+ERROR_SECONDS = 10.0
+
+
+class Publishers(AttemptHook):
+    def __init__(self, files: NodeFiles, leader: DispatcherClient, snapshots: JobSnapshots) -> None:
+        self._files = files
+        self._new = partial(_Publisher, files, leader, snapshots)
+        self._by_attempt: dict[Key, list[_Publisher]] = {}
+
+    async def before_start(self, job: LocalJob) -> None:
+        for publisher in self._start(job):
+            await publisher.is_known.wait()
+
+    def watch(self, job: LocalJob) -> None:
+        if job.spec.followed and job.key not in self._by_attempt:  # it was adopted
+            self._start(job)
+
+    async def after_completion(self, job: LocalJob) -> None:
+        self.watch(job)
+        for publisher in self._by_attempt.get(job.key, ()):
+            try:
+                await publisher.finish()
+            except Exception:  # the result must not be held up
+                log.exception("the last edition of job %s", job.id)
+
+    def _start(self, job: LocalJob) -> list[_Publisher]:
+        publishers = self._by_attempt[job.key] = [self._new(job, path) for path in job.spec.followed]
+        self._files.spawn(self._run(job, publishers), f"publish-{job.id}")
+        return publishers
+
+    async def _run(self, job: LocalJob, publishers: list[_Publisher]) -> None:
+        try:
+            await asyncio.gather(*(publisher.run() for publisher in publishers))
+        finally:
+            self._by_attempt.pop(job.key, None)
+
+
+class _Publisher:
+    """Of one folder. `is_known` is set once the leader has been asked to make followers wait for its editions."""
+
+    def __init__(
+        self, files: NodeFiles, leader: DispatcherClient, snapshots: JobSnapshots, job: LocalJob, path: str
+    ) -> None:
+        self._files = files
+        self._leader = leader
+        self._snapshots = snapshots
+        self._job = job
+        self._path = path
+        self.is_known = asyncio.Event()
+        self._has_news = asyncio.Event()
+        self._scanning = asyncio.Lock()
+        self._announcing = asyncio.Lock()
+        self._folder: SourceFolder | None = None
+        self._made: Made | None = None  # the edition for followers
+        self._number = 0  # of that edition; a time, so that it also increases when the node restarts
+        self._number_at_leader = 0
+        self._current_at = -math.inf
+        self._late = ""
+        self._due_at = -math.inf
+        self._tickets = deque[tuple[float, Ticket]](maxlen=TICKETS)  # each with the time of its arrival
+        self._stored: set[str] = set()
+
+    async def run(self) -> None:
+        """Lasts until the attempt's files have been stored, so that `finish` can be called."""
+        job = self._job
+        watching = self._files.spawn(self._watch(), f"editions-{job.id}")
+        copies = job.spec.array["size"] if job.spec.array else 1
+        try:
+            while not job.ended or self._snapshots.is_watching(job):
+                self._has_news.clear()
+                await self._announce()
+                await wait_for_event(self._has_news, max(ANNOUNCE_SECONDS, copies / ANNOUNCEMENTS_PER_SECOND))
+        finally:
+            await cancel_all([watching])
+
+    async def _watch(self) -> None:
+        while not self._job.ended:
+            try:
+                async with self._scanning:
+                    delay = await self._step()
+            except Exception as error:  # followers must hear of it
+                log.exception("the followed folder %r of job %s", self._path, self._job.id)
+                self._late = f"an internal error has occurred: {error!r}"
+                delay = ERROR_SECONDS
+            await asyncio.sleep(delay)
+
+    async def _open(self) -> SourceFolder:
+        if self._folder is None:
+            parts = await self._snapshots.observe(self._job, self._path)
+            self._folder = await self._files.run(SourceFolder, self._path, *parts)
+        self._folder.capture.other_nodes = self._snapshots.other_nodes()
+        return self._folder
+
+    async def _step(self) -> float:
+        job = self._job
+        if job.ended:
+            return 0.0
+        folder = await self._open()
+        before = folder.newest
+        delay = await self._files.run(folder.step, self._due_at - time.monotonic())
+        self._late = folder.lateness()
+        made = folder.newest
+        if made is None:
+            return delay
+        self._stored.update(made.roots)
+        if made is not before:  # the ranks of a gang have the same slots
+            self._due_at = time.monotonic() + FOLLOWED_SLOT_SECONDS - time.time() % FOLLOWED_SLOT_SECONDS
+        if self._made is None or made.roots != self._made.roots:
+            if not await self._is_trusted():
+                return delay
+            await self._snapshots.catch_up(job, made.at, SNAPSHOT_SECONDS)
+            self._release(made)
+            self._files.spawn(self._discard_old(), f"old-editions-{job.id}")
+        self._made = made
+        self._current_at = folder.current_at
+        return delay
+
+    async def _is_trusted(self) -> bool:
+        """A process that has been killed has no open files, so nothing shows which of them it was writing."""
+        job = self._job
+        if job.pid is not None and not await self._files.run(self._snapshots.is_alive, job):
+            return False
+        return bool(await self._snapshots.gpu_faults.trusted([job]))
+
+    def _release(self, made: Made) -> None:
+        self._made = made
+        self._number = max(self._number + 1, time.time_ns() // 1_000_000)
+        self._files.on_change()
+        self._has_news.set()
+
+    async def finish(self) -> None:
+        """If this fails, followers get the files from the attempt's last snapshot."""
+        async with self._scanning:
+            folder = await self._open()
+            with suppress(Changed, BadTree, BadPart, OSError):
+                if await self._files.run(folder.finish) and folder.newest is not None:
+                    self._release(folder.newest)
+                    self._number = FINAL
+                    self._current_at = math.inf
+                    self._late = ""
+                    await self._announce()
+
+    async def _discard_old(self) -> None:
+        assert self._made is not None
+        old = self._stored - set(self._made.roots)
+        self._stored -= old
+        needed = await self._files.old.discard(old)
+        self._stored |= needed
+
+    async def _announce(self) -> None:
+        async with self._announcing:
+            with suppress(*NO_ANSWER):  # also from an older leader, whose followers get snapshots
+                receipt = await self._leader.announce_edition(self._files.node, self._announcement())
+                self._tickets.append((time.monotonic(), receipt.ticket))
+                self._number_at_leader = receipt.number
+        self.is_known.set()
+
+    def _announcement(self) -> Announcement:
+        job, made = self._job, self._made
+        announcement = Announcement(*job.key, job.rank, self._path, late=job.reportable(self._late))
+        if made is None:
+            return announcement
+        while len(self._tickets) > 1 and self._tickets[1][0] <= self._current_at:
+            self._tickets.popleft()
+        if self._tickets and self._tickets[0][0] <= self._current_at:
+            announcement = announcement._replace(ticket=self._tickets[0][1])
+        now = time.monotonic()
+        return announcement._replace(
+            number=self._number,
+            roots=() if self._number == self._number_at_leader else made.roots,
+            largest=job.reportable(made.largest),
+            settled_ms=round((now - made.period.since) * 1000),
+            unchanged_ms=round((now - made.period.until) * 1000),
+        )

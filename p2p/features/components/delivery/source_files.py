@@ -1,0 +1,258 @@
+"""Decides how each file of a source's folder is read, and reads the growing files and databases. Blocks.
+
+A file that is open for writing is withheld, unless it is a database or has lines appended to it. Even those wait a few
+seconds at first, so that a file which is written once arrives complete.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import NamedTuple
+
+from p2p.features.components.delivery import cutting
+from p2p.features.components.delivery.cutting import Cut, Cutter
+from p2p.features.components.delivery.editions import Kind, Version
+from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, Busy, committed, is_database
+from p2p.filestore.store import Store
+from p2p.transfer.content import CHUNK_BYTES, hash_file
+from p2p.transfer.tree import Entry
+from p2p.worker.folder_scan import Stamp, open_quietly
+from p2p.worker.snapshots import names, timing
+from p2p.worker.snapshots.activity import Activity
+from p2p.worker.snapshots.followed import Inherited
+from p2p.worker.snapshots.places import user_path
+from p2p.worker.snapshots.storing.files import Changed
+
+
+class _Seen(NamedTuple):
+    """What the content of a file showed when it had this stamp, which was first seen `at` that time."""
+
+    stamp: Stamp
+    at: float
+    is_database: bool = False
+    is_text: bool = False  # with at least one whole line
+    is_uploaded: bool = False
+
+
+class Withheld(NamedTuple):
+    """`reason` follows the file's name in a message. One that `is_brief` ends within seconds."""
+
+    since: float
+    reason: str
+    is_brief: bool = False
+
+
+class SourceFiles:
+    """Paths are those of the `activity`. Call all methods but `uploaded` on the job's behalf."""
+
+    def __init__(self, activity: Activity, uploaded: Mapping[bytes, Entry], inherited: Inherited) -> None:
+        self._activity = activity
+        self._uploaded = uploaded
+        self._inherited = inherited
+        self._seen: dict[bytes, _Seen] = {}
+        self._open: dict[bytes, bool] = {}  # as `Activity.open`
+        self._opened: dict[bytes, _Seen] = {}  # when each was first found open
+        self._sides: dict[bytes, list[Stamp | None]] = {}  # of each closed database when it was last read
+        self.cuts: dict[bytes, Cut] = {}  # the files of the newest edition
+        self.withheld: dict[bytes, Withheld] = {}
+
+    def examine(self, *, is_final: bool = False) -> None:
+        """Call it after each scan and check of the writers. The files of a completed job are all final."""
+        activity = self._activity
+        self._seen = {path: self._see(path, stamp) for path, stamp in activity.listing.items() if stamp.is_file}
+        abandoned = self._inherited.unclosed(activity.listing)
+        self._open = abandoned | activity.open
+        self._opened = {path: self._opening(path) for path in self._open}
+        self.withheld = {}
+        for path, opened in self._opened.items():
+            seconds = self._seconds_to_wait(path)
+            if is_final and seconds < math.inf:
+                continue
+            if activity.looked - opened.at < seconds and not self.is_side_file(path):
+                reason = "is open for writing" if path in activity.open else "was left unfinished by an earlier attempt"
+                self.withheld[path] = Withheld(opened.at, reason, is_brief=seconds < math.inf)
+        if not is_final:
+            self._withhold_emptied()
+
+    def _see(self, path: bytes, stamp: Stamp) -> _Seen:
+        if path in self._seen and self._seen[path].stamp == stamp:
+            return self._seen[path]
+        now = self._activity.looked
+        upload = self._uploaded.get(path)
+        with suppress(OSError), open_quietly(self._activity.places.locate(path)) as handle:
+            is_uploaded = upload is not None and upload.size == stamp.size and hash_file(handle)[1] == upload.content
+            if not stamp.size:
+                _outlast_truncation(handle)
+            start = os.pread(handle, HEADER_BYTES, 0)
+            return _Seen(stamp, now, is_database(start), cutting.is_text(handle, stamp.size), is_uploaded)
+        return _Seen(stamp, now)
+
+    def _opening(self, path: bytes) -> _Seen:
+        """The time starts again for a file that has been replaced or truncated."""
+        now = self._seen[path]._replace(at=self._activity.looked)
+        before = self._opened.get(path)
+        if before is None or before.stamp.inode != now.stamp.inode or before.stamp.size > now.stamp.size:
+            return now
+        return now._replace(at=before.at)
+
+    def _seconds_to_wait(self, path: bytes) -> float:
+        """For how long a file must have been open before it is delivered."""
+        seen = self._seen[path]
+        appends = self._open[path]
+        has_lines = seen.is_text and not names.is_weights(path) and path not in self._activity.mapped
+        if names.is_temporary(path) or not (seen.is_database or has_lines):
+            return math.inf
+        if seen.is_database or appends:
+            is_known = path in self.cuts and self.cuts[path].stamp.inode == seen.stamp.inode
+            return 0.0 if is_known else timing.SHORT_SAVE_SECONDS
+        if names.is_log(path):
+            return timing.FOLLOWED_QUIET_SECONDS
+        growth = self._activity.growth
+        may_be_save = names.role_of(path) >= names.Role.STATE or growth.is_whole(path) is False
+        if may_be_save or growth.is_rewritten(path) or path not in self._activity.open:
+            return math.inf
+        return timing.LONGEST_QUIET_SECONDS
+
+    def _withhold_emptied(self) -> None:
+        """An empty file is usually about to be written, perhaps by a process that the node cannot see."""
+        for path, seen in self._seen.items():
+            if seen.stamp.size or seen.is_uploaded or path in self._open or self.is_side_file(path):
+                continue
+            had_content = path in self.cuts and self.cuts[path].version.size > 0
+            seconds = timing.LONGEST_QUIET_SECONDS if had_content else timing.FIRST_QUIET_SECONDS
+            if self._activity.looked - seen.at < seconds and (had_content or path not in self.cuts):
+                self.withheld[path] = Withheld(seen.at, "is empty", is_brief=True)
+
+    # -- kinds of files ------------------------------------------------------------------------------------------------
+
+    def is_database(self, path: bytes) -> bool:
+        return path in self._seen and self._seen[path].is_database
+
+    def is_side_file(self, path: bytes) -> bool:
+        """Whether it is the journal or the index of a database. It need not exist any more."""
+        if not path.endswith(SIDE_SUFFIXES):
+            return False
+        main = self._seen.get(path.rpartition(b"-")[0])
+        return main is not None and (main.is_database or not main.stamp.size)
+
+    def uploaded(self, store: Store) -> dict[bytes, Cut]:
+        """The files that are as they were uploaded, and need not be read."""
+        cuts = {}
+        for path in self._uploaded.keys() & self._seen.keys():
+            seen = self._seen[path]
+            log = self._seen.get(path + b"-wal")
+            has_new_rows = log is not None and log.stamp.size > 0 and not log.is_uploaded
+            if seen.is_uploaded and not (has_new_rows or self.is_side_file(path)):
+                version = Version.of(self._uploaded[path], seen.stamp.mtime_ns)._replace(is_uploaded=True)
+                if path in self.cuts or version.is_in(store):
+                    cuts[path] = Cut(seen.stamp, version)
+        return cuts
+
+    def is_stream(self, path: bytes) -> bool:
+        """Whether it can be read at any moment, so that no edition has to wait for it."""
+        if self.is_side_file(path) or (self.is_database(path) and not names.is_temporary(path)):
+            return True
+        if path in self._open:
+            return path not in self.withheld
+        cut = self.cuts.get(path)
+        seen = self._seen.get(path)
+        if cut is None or seen is None or cut.version.kind is not Kind.LINES:
+            return False
+        return seen.stamp.inode == cut.stamp.inode and seen.stamp.size >= cut.stamp.size
+
+    def is_read_in_pieces(self, path: bytes) -> bool:
+        """Any other file is one piece, which it shares with the job's snapshots."""
+        seen = self._seen.get(path)
+        if seen is None:
+            return False
+        if self.is_stream(path) or (names.is_log(path) and seen.stamp.size > CHUNK_BYTES):
+            return True
+        cut = self.cuts.get(path)
+        if cut is None or cut.stamp.inode != seen.stamp.inode:
+            return False
+        if cut.stamp == seen.stamp:
+            return len(cut.version.pieces) > 1
+        with suppress(OSError), open_quietly(self._activity.places.locate(path)) as handle:
+            return 0 < cut.stamp.size < seen.stamp.size and cutting.extends(handle, seen.stamp, cut)
+        return False
+
+    def has_partial_lines(self) -> bool:
+        return any(cut.version.kind is Kind.LINES and cut.version.size < cut.stamp.size for cut in self.cuts.values())
+
+    # -- reading. These raise Changed and OSError ----------------------------------------------------------------------
+
+    def read(self, path: bytes, cutter: Cutter, *, is_final: bool) -> Cut:
+        try:
+            if self.is_database(path):
+                return self._read_database(path, cutter)
+            return self._read_growing(path, cutter, is_final=is_final)
+        except (Busy, Changed, FileNotFoundError, NotADirectoryError):
+            raise Changed(f"{user_path(path)} changed while it was read") from None
+
+    def note_edition(self, cuts: dict[bytes, Cut]) -> None:
+        self.cuts = cuts
+        databases = filter(self.is_database, cuts.keys() - self._open.keys())
+        self._sides = {path: self._stamps_of_database(path) for path in databases}
+
+    def _stamps_of_database(self, path: bytes) -> list[Stamp | None]:
+        return [self._activity.listing.get(path + suffix) for suffix in (b"", *SIDE_SUFFIXES)]
+
+    def _read_database(self, path: bytes, cutter: Cutter) -> Cut:
+        previous = self.cuts.get(path)
+        stamps = self._stamps_of_database(path)
+        if previous is not None and self._sides.get(path) == stamps:
+            return previous
+        with committed(self._activity.places.locate(path)) as state:
+            if path in self._activity.open and cutting.lacks_pages(state):
+                raise Changed
+            pieces = cutter.database(state, previous)
+        if previous is not None and previous.version.pieces == pieces:
+            return Cut(state.stamp, previous.version, state.overlaid)
+        is_replaced = previous is not None and previous.stamp.inode != state.stamp.inode
+        saved_ns = max(stamp.mtime_ns for stamp in stamps if stamp is not None)
+        version = Version(pieces, state.stamp.mode, saved_ns, Kind.WHOLE if is_replaced else Kind.DATABASE)
+        return Cut(state.stamp, version, state.overlaid)
+
+    def _read_growing(self, path: bytes, cutter: Cutter, *, is_final: bool) -> Cut:
+        seen = self._seen[path]
+        stamp = seen.stamp
+        previous = self.cuts.get(path)
+        is_settled = is_final or self._activity.looked - seen.at >= timing.LONGEST_QUIET_SECONDS
+        is_complete = is_settled and path not in self._open  # even if its last line has no end
+        is_unchanged = previous is not None and previous.stamp == stamp and not is_final
+        if previous is not None and is_unchanged and (previous.version.size == stamp.size or not is_complete):
+            return previous
+        with open_quietly(self._activity.places.locate(path)) as handle:
+            extended = None
+            is_thorough = is_final or not seen.is_text
+            if previous is not None and cutting.extends(handle, stamp, previous, is_thorough=is_thorough):
+                extended = previous.version
+            has_lines = path in self._open or (seen.is_text and _has_more_lines(handle, extended, stamp))
+            size = stamp.size
+            if has_lines and not is_complete:
+                size = max(cutting.line_start(cutting.reader(handle), size), extended.size if extended else 0)
+            pieces = cutter.file(handle, size, extended, grows=True)
+            cut = Cut(stamp, Version(pieces, stamp.mode, stamp.mtime_ns, Kind.LINES if has_lines else Kind.WHOLE))
+            now = Stamp.of(os.fstat(handle))
+            if now != stamp and not (has_lines and cutting.extends(handle, now, cut)):
+                raise Changed
+        return cut
+
+
+def _outlast_truncation(handle: int) -> None:
+    """While ext4 empties a file that a program opens for writing, the file has its old times and no descriptor shows
+    it. This call waits for the same lock, so the next scan finds the change."""
+    with suppress(OSError):
+        os.lseek(handle, 0, os.SEEK_DATA)
+
+
+def _has_more_lines(handle: int, extended: Version | None, now: Stamp) -> bool:
+    """Whether a closed text file has been appended to. A counter that goes from 1 to 12 has not."""
+    if extended is None:
+        return False
+    if extended.kind is Kind.LINES:
+        return True
+    return 0 < extended.size < now.size and os.pread(handle, 1, extended.size - 1) == b"\n"

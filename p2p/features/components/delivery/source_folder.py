@@ -1,0 +1,290 @@
+"""Makes the editions of one followed folder of one attempt. Blocks.
+
+The folder is judged as a job's files are for a snapshot (`p2p.worker.snapshots.doubts`), but by its own files alone.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Collection, Mapping, Set
+from contextlib import ExitStack
+from typing import NamedTuple
+
+from coordination.job_warnings import first_of
+from coordination.leader.components.following import LATE_SECONDS
+from p2p.features.components.delivery.cutting import Cut, Cutter
+from p2p.features.components.delivery.editions import Kind, Notes, Version
+from p2p.features.components.delivery.source_files import SourceFiles
+from p2p.features.components.delivery.volumes import Volumes
+from p2p.filestore.store import BadPart
+from p2p.runner.confinement.behalf import thread_time
+from p2p.transfer.tree import BadTree
+from p2p.worker.folder_scan import UNKNOWN
+from p2p.worker.snapshots import followed, instant, names, timing
+from p2p.worker.snapshots.activity import Activity, Period
+from p2p.worker.snapshots.doubts import judge
+from p2p.worker.snapshots.doubts.evidence import Doubt
+from p2p.worker.snapshots.doubts.open_files import is_model
+from p2p.worker.snapshots.pace import IDLE_SECONDS, Budget, ScanPace
+from p2p.worker.snapshots.places import Listing, user_path
+from p2p.worker.snapshots.storing.capture import Capture
+from p2p.worker.snapshots.storing.files import Changed, Files
+from p2p.worker.snapshots.storing.staging import Plan
+from p2p.worker.snapshots.watcher import ERROR_SECONDS, PAUSE_AGAIN_SECONDS, TRIES_UNPAUSED
+from p2p.worker.snapshots.writers import JobWriters
+
+SCAN_SHARE = 0.2  # of one core
+PAUSE_SHARE = 0.1
+
+
+class Made(NamedTuple):
+    """An edition in this node's store. `largest` names its largest new file."""
+
+    roots: list[str]
+    at: float
+    period: Period
+    largest: str
+
+
+class _Postponed(Exception):
+    """No edition is made now, for this reason."""
+
+
+class SourceFolder:
+    """The `activity` and the `capture` have the folder as their only place."""
+
+    def __init__(
+        self,
+        folder: str,
+        activity: Activity,
+        capture: Capture,
+        writers: JobWriters,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._folder = folder
+        self._activity = activity
+        self.capture = capture
+        self._writers = writers
+        self._clock = clock
+        self._job = job = activity.places.job
+        self._top = followed.top_of(folder)
+        self._uploaded = followed.uploaded_in(job, folder, capture.uploaded())
+        self._inherited = followed.Inherited.read(job)
+        self._files = SourceFiles(activity, self._uploaded, self._inherited)
+        self._volumes = Volumes()
+        self._pace = ScanPace(activity, clock)
+        self._pauses = Budget(PAUSE_SHARE, PAUSE_AGAIN_SECONDS)
+        self._listing: Listing | None = None  # of the newest edition, unless that has left something for later
+        self._drafts: dict[bytes, float] = {}  # since when each has been left out
+        self._failures = 0  # tries since the last edition in which a file changed
+        self._waits_since = math.inf
+        self._obstacle = ""
+        self.newest: Made | None = None
+        self.current_at = -math.inf  # `newest` has all that could be delivered at this time
+
+    def lateness(self) -> str:
+        """Why files have been waiting for long, or ""."""
+        limit = self._clock() - LATE_SECONDS
+        if self._waits_since <= limit and self._obstacle:
+            return self._obstacle
+        late = [(path, why) for path, why in self._files.withheld.items() if why.since <= limit]
+        return first_of([f"{user_path(path)} {why.reason}" for path, why in sorted(late) if self._is_awaited(path)])
+
+    def _is_awaited(self, path: bytes) -> bool:
+        """Followers miss nothing in a lock, a draft or an empty log."""
+        is_empty_log = names.is_log(path) and not self._activity.listing.get(path, UNKNOWN).size
+        return not (is_empty_log or path.endswith(b"lock") or names.is_temporary(path))
+
+    def step(self, due_in: float) -> float:
+        """Scans the folder, and makes an edition if one is due and possible. Returns the seconds until the next."""
+        cpu = thread_time()
+        self._activity.look(is_due=due_in <= 0)
+        self._pace.note_scan(thread_time() - cpu)
+        idle = max(IDLE_SECONDS, self._pace.least(SCAN_SHARE))
+        self._forget_lost()
+        if self._activity.listing == self._listing and not self._activity.rhythm.changed:
+            self.current_at = self._activity.looked
+            self._waits_since = math.inf
+            return idle
+        if due_in > 0:
+            self._ignore_streams()
+            return min(self._pace.waiting(due_in), idle)
+        self._waits_since = min(self._waits_since, self._activity.looked)
+        try:
+            self._try()
+        except (BadTree, BadPart, OSError) as error:
+            self._obstacle = f"its node cannot store the new files: {error}"
+            return ERROR_SECONDS
+        except (_Postponed, Changed) as obstacle:
+            if isinstance(obstacle, Changed):
+                self._failures += 1
+            self._obstacle = str(obstacle)
+            return max(min(self._pace.waiting(), idle), min((thread_time() - cpu) / SCAN_SHARE, idle))
+        self._waits_since = math.inf
+        self._failures = 0
+        self._obstacle = ""
+        return idle
+
+    def finish(self) -> bool:
+        """Makes the last edition of a completed job, and returns True. If it has only whole files and no other
+        ranks, its last snapshot serves as well. Raises Changed, BadTree, BadPart and OSError."""
+        self._activity.look()
+        self._forget_lost()
+        self._examine(is_final=True)
+        grows = any(cut.version.kind is Kind.LINES for cut in self._files.cuts.values())
+        if self._job.nodes == 1 and not (grows or any(map(self._files.is_database, self._activity.listing))):
+            return False
+        self._make(set(), resume=lambda: None, is_final=True)
+        return True
+
+    def _forget_lost(self) -> None:
+        """The store drops a tree that is damaged, or whose lent file the program has rewritten."""
+        store = self.capture.store
+        if self._failures or (self.newest is not None and not all(map(store.has, self.newest.roots))):
+            self._listing = None
+            self._files.cuts = {path: cut for path, cut in self._files.cuts.items() if cut.version.is_in(store)}
+
+    # -- choosing the moment -------------------------------------------------------------------------------------------
+
+    def _try(self) -> None:
+        left_out = self._judge()
+        with ExitStack() as pause:
+            if self._failures >= TRIES_UNPAUSED:
+                began = self._clock()
+                if began < self._pauses.next_at:
+                    raise _Postponed(self._obstacle)
+                pause.callback(lambda: self._pauses.spend(began, self._clock(), LATE_SECONDS))
+                pause.enter_context(self._writers.paused())
+                self._activity.look()
+                left_out = self._judge()
+            self._make(left_out, resume=pause.close)
+
+    def _examine(self, *, is_final: bool = False) -> None:
+        self._activity.check_writers()
+        self._job.act(lambda: self._files.examine(is_final=is_final))
+        self._ignore_streams()
+
+    def _ignore_streams(self) -> None:
+        activity = self._activity
+        for path in filter(self._files.is_stream, [*activity.rhythm.paths(), *activity.open_files.saving]):
+            activity.rhythm.forget(path)
+            activity.open_files.saving.pop(path, None)
+
+    def _judge(self) -> set[bytes]:
+        """Returns the drafts to leave out. Raises _Postponed."""
+        activity = self._activity
+        self._examine()
+        doubt = judge.doubt_about(activity.evidence(self._pace.least()))
+        if doubt is None:
+            self._drafts = {}
+        elif doubt.drafts:
+            self._drafts = {path: self._drafts.get(path, activity.looked) for path in doubt.drafts}
+        elif self._must_wait(doubt):
+            raise _Postponed(doubt.reason)
+        else:
+            activity.open_files.streams.update(map(names.series_of, activity.open_files.saving))
+        return {path for path, since in self._drafts.items() if activity.looked - since < 2 * timing.DEADLINE_SECONDS}
+
+    def _must_wait(self, doubt: Doubt) -> bool:
+        """Followers have no fallback, so the deadline does not apply while a model is open."""
+        activity = self._activity
+        if any(is_model(path) or names.is_shard(path) for path in activity.open_files.saving):
+            return True
+        deadline = timing.deadline_seconds(sum(stamp.size for stamp in activity.changed_files().values()))
+        return activity.looked - self._waits_since < (2 * deadline if doubt.is_certain else deadline)
+
+    # -- making an edition ---------------------------------------------------------------------------------------------
+
+    def _make(self, drafts: Set[bytes], resume: Callable[[], None], *, is_final: bool = False) -> None:
+        activity = self._activity
+        capture = self.capture
+        uploaded = self._files.uploaded(capture.store)
+        omitted = {*drafts, *uploaded, *self._files.withheld, *filter(self._files.is_side_file, activity.listing)}
+        listing = {path: stamp for path, stamp in activity.listing.items() if path not in omitted}
+        instant.outlast_tick(listing, ())
+        with capture.of({}) as scratch:
+            cutter = Cutter(capture.store, scratch.staging, capture.make_room)
+            cuts = self._job.act(self._read_pieces, listing, cutter, is_final)
+            whole = {path: stamp for path, stamp in listing.items() if path not in cuts}
+            if self._failures <= TRIES_UNPAUSED:  # otherwise the node cannot pause the writer
+                self._confirm(whole, cuts)
+            capture.distrust(activity.mapped)
+            lent = capture.reserve(whole, lambda path: path in activity.open)
+            with capture.of(whole) as files:
+                capture.copy(files, Plan(lent=lent), resume)
+                cuts |= uploaded | self._whole_files(files)
+                roots = self._store(files, cuts, cutter)
+        self._note_made(roots, cuts, drafts)
+
+    def _store(self, files: Files, cuts: dict[bytes, Cut], cutter: Cutter) -> list[str]:
+        """Adds the previous versions of unfinished files to `cuts`, and returns the roots of the edition."""
+        unreadable = [path for path, stamp in files.listing.items() if not (path in cuts or stamp.is_directory)]
+        unfinished = {*unreadable, *self._files.withheld}
+        cuts |= {path: self._files.cuts[path] for path in unfinished & self._files.cuts.keys()}
+        versions = {self._name(path): cut.version for path, cut in cuts.items()}
+        if not followed.passes_on_uploads(self._job):
+            versions = {name: version for name, version in versions.items() if not version.is_uploaded}
+        roots, trees = self._volumes.pack(versions, self._notes(unfinished, unreadable), cutter.store, cutter.stage)
+        files.sources |= cutter.sources
+        self.capture.keep(files, trees)
+        return roots
+
+    def _read_pieces(self, listing: Listing, cutter: Cutter, is_final: bool) -> dict[bytes, Cut]:
+        paths = filter(self._files.is_read_in_pieces, listing)
+        return {path: self._files.read(path, cutter, is_final=is_final) for path in paths}
+
+    def _confirm(self, whole: Listing, cuts: Mapping[bytes, Cut]) -> None:
+        """Raises Changed unless the folder had these files at one instant. Files that were added since do not matter,
+        unless a database may already name them, because it was read later."""
+        listed = self._activity.listing
+        again = self._activity.list_files()
+        for path, stamp in whole.items():
+            if not stamp.is_directory and again.get(path) != stamp:
+                raise Changed(f"{user_path(path)} keeps changing")
+        has_new_rows = any(self._files.is_database(path) and cuts[path] != self._files.cuts.get(path) for path in cuts)
+        newest_ns = max((stamp.ctime_ns for stamp in listed.values() if not stamp.is_directory), default=0)
+        for path in again.keys() - listed.keys():
+            if (has_new_rows or again[path].ctime_ns <= newest_ns) and not self._files.is_side_file(path):
+                raise Changed(f"{user_path(path)} keeps changing")
+
+    def _whole_files(self, files: Files) -> dict[bytes, Cut]:
+        cuts = {}
+        for path, stamp in files.listing.items():
+            entry = followed.entry_of(self._job, self._folder, files, path)
+            if entry is not None and path.startswith(self._top):
+                upload = self._uploaded.get(path)
+                is_uploaded = upload is not None and upload.content == entry.content  # as of a link
+                cuts[path] = Cut(stamp, Version.of(entry, stamp.mtime_ns)._replace(is_uploaded=is_uploaded))
+        return cuts
+
+    def _name(self, path: bytes) -> bytes:
+        return path.removeprefix(self._top)
+
+    def _notes(self, unfinished: Collection[bytes], unreadable: Collection[bytes]) -> Notes:
+        skipped = list(self._activity.places.denials())
+        for path in sorted(unreadable):
+            if path.startswith(self._top):
+                skipped.append(followed.unreadable(self._name(path)))
+            else:
+                skipped.append(f"{self._folder!r} is not a folder")
+        return Notes(
+            unfinished=sorted(map(self._name, unfinished)),
+            deleted=sorted(map(self._name, self._uploaded.keys() - self._activity.listing.keys())),
+            skipped=skipped,
+            restored_ns=self._inherited.newest_ns.get(self._folder, 0),
+        )
+
+    def _note_made(self, roots: list[str], cuts: dict[bytes, Cut], drafts: Set[bytes]) -> None:
+        activity, known = self._activity, self._files
+        sizes = {path: cut.stamp.size for path, cut in cuts.items() if cut != known.cuts.get(path)}
+        known.note_edition(cuts)
+        listing = {path: stamp for path, stamp in activity.listing.items() if path not in drafts}
+        period = activity.taken(listing, is_doubtful=False)
+        largest = user_path(max(sizes, key=sizes.__getitem__, default=self._top))
+        self.newest = Made(roots, activity.looked, period, largest)
+        # Neither closing a file nor the end of a commit changes a timestamp.
+        self._listing = None if activity.open or known.withheld or known.has_partial_lines() else listing
+        # A file that is withheld briefly may have existed for some time before it was first examined.
+        awaited = [why.since - timing.LONGEST_QUIET_SECONDS for why in known.withheld.values() if why.is_brief]
+        self.current_at = min([activity.looked, *awaited])

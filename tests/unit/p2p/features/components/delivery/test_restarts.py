@@ -1,0 +1,172 @@
+"""A follower or a source resumes from a snapshot, and each game is still used once."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from random import Random
+
+import msgpack
+import pytest
+
+from p2p.features.components.delivery import in_snapshots
+from p2p.transfer.content import digest_of
+from tests.unit.p2p.features.components.delivery.folders import Follower
+from tests.unit.p2p.features.components.delivery.test_followed_folder import SEEDS
+from tests.unit.p2p.worker.snapshots.attempt import read
+
+pytestmark = pytest.mark.system
+
+
+def test_followers_folder_matches_its_checkpoint(tmp_path, source):
+    follower = Follower(tmp_path, source.store, {"old": b"0", "old-used": b"0"})
+    editions = source.saved({"deleted": b"1", "moved": b"2", "later": b"3"})
+    follower.get(editions)
+    for name in ("deleted", "old-used"):
+        follower.delete(name)
+    (follower.out / "moved").rename(follower.out / "moved.used")
+    follower.checkpoint()
+    expected, times = read(follower.out), follower.mtimes()
+    follower.delete("later")
+    follower = follower.resumed()
+    assert (read(follower.out), follower.mtimes()["later"]) == (expected, times["later"])
+    assert follower.get(editions) == expected
+
+
+def test_deletion_long_after_the_checkpoint_gets_a_snapshot(source, follower):
+    follower.get(editions := source.saved({"1": b"1"}))
+    follower.checkpoint()
+    follower.delete("1")
+    follower.run(30)
+    assert follower.resumed().get(editions) == {}
+
+
+def test_deliveries_alone_cause_no_snapshot(source, follower):
+    follower.get(source.saved({"model": b"1"}))
+    follower.checkpoint()
+    follower.get(source.saved({"model": b"2", "other": b"3"}))
+    follower.run(60)
+    assert len(follower.snapshots) == 1
+
+
+def test_large_model_is_not_in_the_followers_snapshot_and_is_delivered_again(monkeypatch, tmp_path, source):
+    monkeypatch.setattr(in_snapshots, "LARGE_BYTES", 10_000)
+    follower = Follower(tmp_path, source.store, {"model": b"untrained"})
+    follower.get(editions := source.saved({"model": bytes(10_000)}))
+    follower.checkpoint()
+    assert follower.snapshots[-1].snapshot.whole.size < 1_000
+    assert follower.resumed().get(editions) == {"model": bytes(10_000)}
+
+
+@pytest.mark.parametrize("next_host", ["first", "second"])
+def test_directory_of_a_host_matches_the_checkpoint(tmp_path, source, next_host):
+    for host in ("first", "second"):
+        (tmp_path / host).mkdir()
+    follower = Follower(tmp_path, source.store, cwd=str(tmp_path / "first"))
+    follower.get(editions := source.saved({"1": b"1", "2": b"2"}))
+    follower.delete("1")
+    follower.checkpoint()
+    follower.delete("2")
+    assert follower.resumed(cwd=str(tmp_path / next_host)).get(editions) == {"2": b"2"}
+
+
+def test_ledger_of_release_0_4_0_keeps_consumed_files_away(source, follower):
+    editions = source.saved({"used": b"1", "new": b"2"})
+    state = follower.followed.local.state
+    shutil.rmtree(state)
+    state.mkdir()
+    row = (1, "copy0", digest_of(b"1"), (source.out / "used").stat().st_mtime_ns)
+    (state / "ledger").write_bytes(msgpack.packb([{"copy0": (1, 7)}, {b"used": row}]))
+    follower.restart_node()
+    assert follower.get(editions) == {"new": b"2"}
+
+
+def test_files_that_their_source_has_lost_stay_and_are_not_repeated(source, follower):
+    follower.get(source.saved({"1": b"1", "2": b"2"}))
+    follower.delete("1")
+    source = source.resumed()
+    assert follower.get(source.publish()) == {"2": b"2"}
+    assert follower.get(source.saved({"1": b"1", "2": b"2", "3": b"3"})) == {"2": b"2", "3": b"3"}
+
+
+def test_consumed_file_that_its_source_had_deleted_does_not_return_with_a_snapshot(source, follower):
+    follower.get(source.saved({"1": b"1"}))
+    source.run(60)
+    follower.delete("1")
+    follower.get(source.saved({"2": b"2"}, deleted=["1"]))
+    assert follower.get(source.resumed().publish()) == {"2": b"2"}
+
+
+def test_other_lines_of_a_resumed_source_follow_those_that_it_has_lost(source, follower):
+    source.appending.add("games")
+    source.write("games", b"first\n")
+    source.run(60)
+    follower.get(source.appended("games", b"repeated\ngame a\n"))
+    source = source.resumed()
+    source.appending.add("games")
+    for line in (b"repeated\n", b"game b\n", b"game c\n"):
+        follower.get(source.appended("games", line))
+    assert read(follower.out) == {"games": b"first\nrepeated\ngame a\ngame b\ngame c\n"}
+    assert follower.codes() == ["followed_went_back"]
+
+
+def test_half_of_a_model_in_a_snapshot_is_not_delivered_by_later_attempts(source, follower):
+    follower.get(source.saved({"model.pt": b"whole"}))
+    source.opened.add("model.pt")
+    source.write("model.pt", b"ha")
+    source.run(90)
+    for step in (b"1", b"2"):
+        source = source.resumed()
+        assert follower.get(source.saved({"step": step})) == {"model.pt": b"whole", "step": step}
+        assert source.out_folder.lateness() == "'out/model.pt' was left unfinished by an earlier attempt"
+        source.run(60)
+    assert follower.get(source.saved({"model.pt": b"next"}))["model.pt"] == b"next"
+
+
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_each_game_is_used_once_whatever_is_lost(source, follower, seed):
+    """The player writes each game three times. The learner deletes its files and its batches, and has an offset."""
+    dice = Random(seed)
+    is_open = dice.random() < 0.5
+
+    def play():
+        number = len(list(source.out.glob("*.json")))
+        source.appending = {"all.jsonl", "batch.jsonl"} if is_open else set()
+        for name in (f"{number}.json", "all.jsonl", "batch.jsonl"):
+            source.write(name, b"%d\n" % number, "ab")
+        return number + 1
+
+    def learn():
+        saved = follower.job.cwd / "checkpoint"
+        used = json.loads(saved.read_bytes()) if saved.exists() else {"files": "", "batch": "", "all": ""}
+        for name, data in read(follower.out).items():
+            if name == "all.jsonl":
+                used["all"] += data.decode()[len(used["all"]) :]
+            else:
+                used["batch" if name == "batch.jsonl" else "files"] += data.decode()
+                follower.delete(name)
+        follower.write("../checkpoint", json.dumps(used).encode())
+        return used
+
+    most = 0
+    for _ in range(40):
+        match dice.choice(["play", "play", "play", "deliver", "deliver", "learn", "snapshot", "loss", "restart"]):
+            case "play":
+                most = max(most, play())
+            case "deliver":
+                follower.get(source.publish(12))
+            case "learn":
+                learn()
+            case "snapshot":
+                dice.choice([source, follower]).run(30)
+            case "restart":
+                dice.choice([source, follower]).restart_node()
+            case "loss" if dice.random() < 0.5:
+                source = source.resumed()
+            case "loss":
+                follower = follower.resumed()
+    while play() <= most:
+        pass
+    follower.get(source.publish())
+    used = {form: sorted(map(int, text.split())) for form, text in learn().items()}
+    assert used == {form: list(range(most + 1)) for form in used}
