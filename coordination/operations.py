@@ -333,17 +333,16 @@ class Operations:
             record["notifications"] = sent
         if job is not None and "counts" not in record and (risk := await work_at_risk.of_job(self._dispatcher, job)):
             record["at_risk"] = risk
-        if "counts" not in record:
-            for row in (await self._add_components(record))[1:]:
-                with suppress(Refused):  # it has just been deleted
-                    row["warnings"] = as_record(await self.job(row["id"]))["warnings"]
+        for row in (await self._add_components(record))[1:]:
+            with suppress(Refused):  # it has just been deleted
+                row["warnings"] = as_record(await self.job(row["id"]))["warnings"]
         if missing := await missing_of_job(self._dispatcher, id):
             record["missing_files"] = [one.as_json() for one in missing]
             add_warnings(record, map(FILES_MISSING, dict.fromkeys(one.warning() for one in missing)))
         add_warnings(record, await single_log_copies(self._dispatcher, record, self._dispatcher.now_ms()))
         return record
 
-    async def _add_components(self, record: JobRecord) -> list[ComponentRow]:
+    async def _add_components(self, record: Row) -> list[ComponentRow]:
         """Sets `components` in the record of a first component, and returns them."""
         if not record["component"] or record["component"]["job"] != record["id"]:
             return []
@@ -465,8 +464,7 @@ class Operations:
         for row in found:
             if "counts" in row:
                 masked(row)
-            else:
-                await self._add_components(row)
+            await self._add_components(row)
             if row["id"] in heads:
                 row["why_pending"] = heads[row["id"]]["why_pending"]
         return {"jobs": found, "cursor": str(next_) if next_ else None}
@@ -673,10 +671,10 @@ class Operations:
 
     # -- the populator, the daemons, alerts -----------------------------------------------------------------------
 
-    async def populator(self) -> PopulatorHealth:
+    async def populator(self, *, with_targets: bool = True) -> PopulatorHealth:
         daemon = self._supervisor.daemons.get(DaemonType.QUEUE_POPULATOR)
         state, error = (daemon.state, daemon.last_error) if daemon is not None else (DaemonState.STOPPED, None)
-        health = await self._populator.health(state, error)
+        health = await self._populator.health(state, error, with_targets=with_targets)
         health["details"]["problems"] += self._scheduler.problems
         return health
 

@@ -635,7 +635,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         "joins jobs and arrays of one batch into a job with components, which start together and end with the first",
         feature=Feature("components", "components", level=24),
         per_request=True,
-        checked="the job is in a batch; the components exist and form no cycle; the first is no array; one with "
+        checked="the job is in a batch; the components exist and form no cycle; one with "
         "`ports` has one copy; it has a folder, and no `grid`, `service`, `interactive`, `cache`, `unique_key`, "
         "`slurm` or `stop_early`",
         in_array=True,

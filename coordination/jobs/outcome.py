@@ -49,14 +49,14 @@ def exit_code(record: AnyRecord) -> int:
 def sentence(record: AnyRecord) -> str:
     """``ID completed on n1 after 3.2 s``, ``ID failed: exit code 3: …``."""
     text = f"{record['id']} {record['state']}"
+    log = f"; its log: {command}" if (command := failed_copy_log(record)) else ""
     if "counts" in record:
-        return plain(f"{text}: {array_result(record)}")
+        return plain(f"{text}: {array_result(record)}{log}")
     if record["state"] == "completed":
         where = f" on {record['worker']}" if record.get("worker") else ""
         taken = (record.get("finished_at") or 0) - (record.get("started_at") or record.get("finished_at") or 0)
         early = f": {record['reason']}" if record.get("stopped_early") else ""
         return plain(f"{text}{where} after {span(taken)}{_with_earlier_attempts(record)}{early}")
-    log = f"; its log: {command}" if (command := failed_copy_log(record)) else ""
     reason = _SEARCH_PATH.sub("", why(record))
     if key_of(record.get("reason")) == "setup_failed":  # the rest quotes the installer, whose output is in the log
         reason = _in_one_line(_failure(record)).partition(". ")[0] + _not_retried(record)
@@ -74,7 +74,7 @@ def failed_copy_log(record: AnyRecord) -> str:
 
 def is_part(record: AnyRecord) -> bool:
     """Whether this is a component that ends with another, or a copy of one."""
-    return bool((field := record.get("component")) and field["job"] != record["id"])
+    return bool((field := record.get("component")) and field["job"] != record["id"].partition(".")[0])
 
 
 def _with_earlier_attempts(record: AnyRecord) -> str:
@@ -208,7 +208,7 @@ def code_name(code: int | None) -> str | None:
 
 def array_result(record: AnyRecord) -> str:
     """The `counts` of a finished array. If it was cancelled before it had members, only its own reason says why."""
-    has_reason = (record.get("made") == 0 or is_part(record)) and record.get("reason")
+    has_reason = (record.get("made") == 0 or record.get("component")) and record.get("reason")
     text, state = counts(record), record["state"]
     if state != "completed" and text == f"{record.get('count')} {state}" and record["count"] > 1:
         text = f"all {record['count']} runs {'failed' if state == 'failed' else 'were cancelled'}"

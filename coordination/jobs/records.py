@@ -462,6 +462,7 @@ class _QueuedArray(TypedDict):
     why_pending: NotRequired[
         Annotated[str, says("why the next run waits: in lists if none runs, else for a quota, pool or component")]
     ]
+    components: NotRequired[Annotated[list[ComponentRow], says("for a first component, all")]]
     as_of: NotRequired[AsOf]
 
 

@@ -50,6 +50,7 @@ class Attempts:
                     renewed_at=now,
                     alive_at=now,
                     gang=len(workers) > 1,
+                    is_held=True,
                 )
             )
 

@@ -144,6 +144,8 @@ class Lease:
     report: ComponentReport | None = None  # the newest, and when it arrived
     reported_at: int = 0
     first_reported_at: int = 0  # when it began to wait for the other components
+    is_held: bool = False  # it was claimed in this term, and has not been allowed to start. Only a component asks
+    has_failed: bool = False  # the failure of a component has arrived, and is not journaled yet
 
     def readiness_now(self) -> Readiness:
         """A service that is being preempted gets no new connections."""
@@ -165,7 +167,8 @@ class Lease:
     @property
     def serves(self) -> bool:
         """Whether it works for others: it is a service, or a component that ends with the first one."""
-        return self.probe is not None or (self.component is not None and self.component["job"] != self.job)
+        is_other = self.component is not None and self.component["job"] != self.job.partition(".")[0]
+        return self.probe is not None or is_other
 
 
 class ActivityReport(NamedTuple):

@@ -236,7 +236,7 @@ class ArrayTable:
         return template
 
     def set_spec(self, array: Array, spec: bytes) -> None:
-        """Replaces the spec in the template of an array that has no members yet."""
+        """Replaces the spec in the template of an array. Existing members keep theirs."""
         template = self._templates[array.seq] = self.template(array)._replace(spec=spec)
         self._run("UPDATE arrays SET template = ? WHERE seq = ?", (msgpack.packb(template[:-1]), array.seq))
 

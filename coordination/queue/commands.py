@@ -52,8 +52,10 @@ PROJECTS = 21  # `Finish.projects`
 ORIGINS = 23  # `Claim.origins`
 RANKING = 25  # `KeepSnapshots.ranks` and `Ruling.switches_snapshot`
 DEFINITIONS = 26  # as leader, it uses an applied jobs.yaml (`tables.definition`)
+FIRST_COPIES = 27  # a `Submit` whose first component is an array. A voter of a lower level would never end that job
+WAITING_COPIES = 27  # `NoteWaiting`
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(DEFINITIONS, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(WAITING_COPIES, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},
@@ -787,12 +789,22 @@ class SettleNotifications:
     items: tuple[Settled, ...]
 
 
+@dataclass(frozen=True, slots=True)
+class NoteWaiting:
+    """The attempts of these copies were still waiting to start after the entry `until`. They therefore do not restart
+    with a component that had restarted by then."""
+
+    at_ms: int
+    ids: tuple[str, ...]
+    until: int
+
+
 Command = (
     Submit | Claim | Begin | Finish | Expire | Release | Cancel | Retry | Wake | Clear | Prune | ForgetWorkers
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
     | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | Bind | ReachRungs
     | SettleNotifications | NoteResume | RetryArray | DropSnapshots | KeepResumeChecks | NoteAttempts | NoteHang
-    | PinImage
+    | PinImage | NoteWaiting
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in get_args(Command)}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {

@@ -5,7 +5,7 @@ an attempt, so the mark precedes whatever that attempt leaves, and outlasts the 
 which outlasts the job.
 
 The components of a job exchange files and data while they run. Once one of them is marked, `COMPONENT` in the first one
-marks all attempts from then on, with those that are in progress.
+marks all attempts from then on, with those that are in progress. An array has that mark in its template.
 """
 
 from __future__ import annotations
@@ -15,7 +15,9 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, Literal
 
 from coordination.queue import specs, traits
+from coordination.queue.arrays import ArrayTable
 from coordination.queue.claimed import Claimed
+from coordination.queue.components import spec_of
 from coordination.queue.specs import UntrustedAttempts, UntrustedComponent
 from coordination.queue.tables.access import UNTRUSTED_NODE, AccessReads
 
@@ -41,7 +43,7 @@ _EARLIER_COPIES = (
 Run = Callable[..., Any]  # executes a statement
 
 
-def note_claims(run: Run, jobs: Sequence[Claimed], workers: Sequence[str]) -> list[Claimed]:
+def note_claims(run: Run, arrays: ArrayTable, jobs: Sequence[Claimed], workers: Sequence[str]) -> list[Claimed]:
     """Marks the attempts that were just claimed on these workers. Returns them with their new specs."""
     untrusted = [name for name in workers if AccessReads(run).body(UNTRUSTED_NODE, name)]
     noted = [
@@ -51,26 +53,26 @@ def note_claims(run: Run, jobs: Sequence[Claimed], workers: Sequence[str]) -> li
     parts = {n: specs.parsed(job.spec) for n, job in enumerate(noted) if traits.is_component(job.requires)}
     for n, spec in parts.items():
         if (mark := spec.get(ATTEMPTS)) and mark["last"] == noted[n].attempt:
-            _mark_components(run, spec["component"]["job"], mark["node"], noted[n].token)
+            _mark_components(run, arrays, spec["component"]["job"], mark["node"], noted[n].token)
     for n, spec in parts.items():
-        if whole := specs.parsed(_spec(run, spec["component"]["job"])).get(COMPONENT):
+        if whole := specs.parsed(spec_of(run, spec["component"]["job"])).get(COMPONENT):
             marked = _mark_copy(run, noted[n].seq, whole["node"], "components" if len(untrusted) < len(workers) else "")
             noted[n] = noted[n]._replace(spec=marked)
     return noted
 
 
-def _spec(run: Run, id: str) -> bytes:
-    return next((spec for (spec,) in run("SELECT spec FROM jobs WHERE id = ?", (id,)).fetchall()), b"{}")
-
-
-def _mark_components(run: Run, id: str, node: str, token: int) -> None:
+def _mark_components(run: Run, arrays: ArrayTable, id: str, node: str, token: int) -> None:
     """A process cannot be confined later, so the attempts in progress become outdated if the cluster demands that."""
-    if COMPONENT not in (first := specs.parsed(_spec(run, id))) and first:
+    if COMPONENT not in (first := specs.parsed(spec_of(run, id))) and first:
         rules = json.loads(AccessReads(run).body("confinement", "members") or "{}")
         mark = UntrustedComponent(
             node=node, confined_at=token if rules.get("enabled") and rules.get("untrusted_code") else 0
         )
-        run("UPDATE jobs SET spec = ? WHERE id = ?", (specs.changed(_spec(run, id), {COMPONENT: mark}), id))
+        marked = specs.changed(spec_of(run, id), {COMPONENT: mark})
+        if array := arrays.by_id(id):
+            arrays.set_spec(array, marked)
+        else:
+            run("UPDATE jobs SET spec = ? WHERE id = ?", (marked, id))
         for one in first["component"]["ids"].values():
             for (seq,) in run(_EARLIER_COPIES, (one, token)).fetchall():
                 _mark_copy(run, seq, node, "components")

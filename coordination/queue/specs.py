@@ -95,7 +95,8 @@ class StoredSpec(SpecFields, GridFields, _Sources, total=False):
     checkpointed: Checkpointed
     passed_over: PassedOver  # this and `fallback`: see `tables.ranked_snapshots`
     fallback: Fallback
-    restarted_at: int  # see `components`
+    restarted_at: int  # this and `waited_until`: see `components`
+    waited_until: int
     own_limit: bool  # the time limit is not that of its kind
     one_cpu: bool  # see `coordination.jobs.lane`
     untrusted_attempts: UntrustedAttempts

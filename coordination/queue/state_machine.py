@@ -208,6 +208,7 @@ class QueueState:
             c.KeepResumeChecks: self._on_keep_resume_checks,
             c.NoteAttempts: lambda _, command: attempt_notes.add(self._run, command.items),
             c.PinImage: lambda _, command: image_pins.add(self._run, command),
+            c.NoteWaiting: lambda _, command: self._components.note_waiting(command),
             c.NoteHang: lambda _, command: self._notifications.on_hang(command, self.now_ms),
             c.SettleNotifications: lambda _, command: self._notifications.settle(command),
             c.Audit: lambda _, command: audit_table.add(self._run, command),
@@ -849,17 +850,35 @@ class QueueState:
         """Ends the other components with the first, and the first if another cannot run."""
         while self._components.changes:
             change = self._components.changes.pop(0)
-            first, found = self._row(change.job), self._deps.find(change.id)
+            first = self._deps.find(change.job)
+            found = self._deps.find(change.id)
             if first is None or found is None:
                 continue
             if first.state in FINISHED:
                 others = self._components.others(first.id).values()
                 unfinished = (id for id in others if (one := self._deps.find(id)) and one.state not in FINISHED)
                 self._on_cancel(0, c.Cancel(self.now_ms, tuple(unfinished), causes.job_ended(first.state)))
+            elif change.id.partition(".")[0] == first.id:
+                continue  # the first component's other copies keep running, as in any array
             elif found.state == S.FAILED and found.seq not in self._arrays:
-                self._fail_with(first, change)
+                self._fail_first(first.seq, change)
             elif found.state == S.CANCELLED and not self._components.has_started(first.seq):
-                self._cancel(first, f"its component {change.name} was cancelled")
+                self._on_cancel(0, c.Cancel(self.now_ms, (first.id,), f"its component {change.name} was cancelled"))
+
+    def _fail_first(self, seq: int, change: Change) -> None:
+        """Fails the unfinished copies of the first component."""
+        if seq not in self._arrays:
+            self._fail_with(self._row_by_seq(seq), change)
+            return
+        array = self._arrays.at(seq)
+        if array.closed == 2:  # it is being cancelled
+            return
+        array.parked = 0
+        self._arrays.close(array, cancel=False, reason=f"its component {change.name} failed")
+        for id in self._components.copies_in(array, UNFINISHED):
+            row = self._row(id)
+            assert row is not None
+            self._fail_with(row, change)
 
     def _fail_with(self, first: _Row, change: Change) -> None:
         error, exit_code = self._components.failure(change)
@@ -870,15 +889,29 @@ class QueueState:
         fields = {"attempt": first.attempt, "worker": first.worker or "", "error": error, "exit_code": exit_code}
         self._tell(E.WORK_FAILED, first.id, first.kind, **fields, cause=cause)
 
-    def _retry_components(self, index: int, job: str) -> None:
+    def _retry_first_array(self, index: int, first: Array, command: c.Retry, digest: str) -> Any:
+        """Retries a finished job whose first component has copies. Those that have completed need `Retry.rerun`."""
+        states = FINISHED if command.rerun else (S.FAILED, S.CANCELLED)
+        if refused := self._components.array_refusal(first, states):
+            return refused
+        self._retry_component(index, first.id, rerun=command.rerun)
+        self._retry_other_components(index, first.id)
+        self._remember(command.key, digest, [first.id])
+        return [first.id]
+
+    def _retry_other_components(self, index: int, job: str) -> None:
         for id in self._components.others(job).values():
-            array = self._arrays.by_id(id)
-            for copy in self._components.reopen(array) if array else [id]:
-                self._on_retry(index, c.Retry(self.now_ms, copy, rerun=True))
-            if array and not array.made:
-                spec = self._arrays.template(array).spec
-                waits = self._deps.named(spec).waits
-                array.blockers = self._deps.wait(array.seq, waits) + self.gates.close(array.seq, spec)
+            self._retry_component(index, id, rerun=True)
+
+    def _retry_component(self, index: int, id: str, *, rerun: bool) -> None:
+        array = self._arrays.by_id(id)
+        copies = self._components.reopen(array) if array else [id]
+        for copy in copies:
+            self._on_retry(index, c.Retry(self.now_ms, copy, rerun=rerun))
+        if array and not array.made:
+            spec = self._arrays.template(array).spec
+            waits = self._deps.named(spec).waits
+            array.blockers = self._deps.wait(array.seq, waits) + self.gates.close(array.seq, spec)
 
     # -- claim, begin, finish ----------------------------------------------------------------------------------------
 
@@ -917,7 +950,9 @@ class QueueState:
             jobs.checkpoint, jobs.seq, jobs.priority, jobs.made_way, saved, snapshots, arrays, jobs.needs_gpu_indexes,
         )  # fmt: skip
         claimed = rows_as(Claimed, given)
-        return origins.note_claims(self._run, claimed, workers or [worker]) if command.origins else claimed
+        if command.origins:
+            return origins.note_claims(self._run, self._arrays, claimed, workers or [worker])
+        return claimed
 
     def _on_claim_gang(self, index: int, command: c.ClaimGang) -> Claimed | None:
         first = command.members[0]
@@ -1486,6 +1521,8 @@ class QueueState:
         if first is not None:
             return first
         row = self._row(command.id)
+        if row is None and (copies := self._components.finished_array(command.id)):
+            return self._retry_first_array(index, copies, command, digest)
         if row is None or row.state not in (FINISHED if command.rerun else (S.FAILED, S.CANCELLED)):
             return self._not_now(row, command.id, "retried", "failed or cancelled")
         if row.started_ms is not None and self._is_interactive(row):
@@ -1503,6 +1540,7 @@ class QueueState:
         lane = self.lanes.requires[row.shape]
         if traits.is_component(lane) and (refused := self._components.retry_refusal(row.id, lane)):
             return refused
+        restarted_job = self._components.job_restarted_by(row.id, lane)
         broken, waits = self._deps.named(spec)
         if broken is not None:
             if broken.state == DID_NOT_FAIL:
@@ -1522,6 +1560,8 @@ class QueueState:
             if not array.room:
                 waits = (*waits, -array.seq)
                 array.parked += 1
+            if restarted_job:
+                array.reason = None
             self._arrays.reopen(array)
         blockers = self._deps.wait(row.seq, waits) + self.gates.close(row.seq, spec)
         state = S.WAITING if blockers else S.PENDING
@@ -1538,8 +1578,8 @@ class QueueState:
         self._run(self._q["restart_job"], (state.value, blockers, causes.BY_HAND, row.moves + 1, row.seq))
         self._moved_on(row._replace(worker=None), state, causes.BY_HAND)
         self._tell(E.WORK_QUEUED, row.id, row.kind, state=state.value, reason=causes.BY_HAND)
-        if traits.is_component(lane) and json.loads(lane)["part_of"][0] == row.id:
-            self._retry_components(index, row.id)
+        if restarted_job:
+            self._retry_other_components(index, restarted_job)
         self._remember(command.key, digest, [row.id])
         return [row.id]
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, cast
 from coordination.jobs import outcome
 from coordination.jobs.received import as_record
 from coordination.jobs.records import ComponentRow, JobRecord
+from coordination.reads.components import Component
 from coordination.reads.progress import PREPARING
 
 if TYPE_CHECKING:
@@ -20,12 +21,18 @@ _TELLING = ("failed", "claimed", "waiting", "pending")  # the states of the copy
 def rows_of(reader: QueueReader, id: str) -> Iterator[tuple[ComponentRow, JobRecord | None]]:
     """Each component of the job, with the record of a copy that has failed or does not run yet."""
     for name, one in job.components.items() if (job := reader.component_job(id)) else ():
-        counts = Counter(copy.state for copy in one.copies)
-        counts += Counter({"cancelled" if one.is_finished else "waiting": one.size - len(one.copies)})
+        counts = _counts(reader, one)
         nodes = sorted({copy.worker for copy in one.copies if copy.worker})
         row = ComponentRow(name=name, id=one.id, counts=dict(counts.most_common()), nodes=nodes, warnings=[])
         telling = next((copy for state in _TELLING for copy in one.copies if copy.state == state), None)
         yield row, reader.job(telling.id, history=False) if telling else None
+
+
+def _counts(reader: QueueReader, component: Component) -> Counter[str]:
+    """Includes the copies that have been deleted, or not been created."""
+    if len(component.copies) < component.size and (array := reader.array_row(component.id)):
+        return Counter(cast(dict[str, int], array["counts"])) + Counter(waiting=array["to_come"])
+    return Counter(copy.state for copy in component.copies)
 
 
 def explained(row: ComponentRow, copy: JobRecord) -> ComponentRow:

@@ -33,8 +33,6 @@ def check(components: Sequence[Mapping[str, Any]], counts: Sequence[int | None])
     for a single job. Raises BadComponent."""
     if len(components) > MAX_COMPONENTS:
         raise BadComponent(MAX_COMPONENTS, "name", f"a job has at most {MAX_COMPONENTS} components")
-    if counts[0] is not None:
-        raise BadComponent(0, "count", "the first component is the job itself, so it has one copy; put another first")
     parts = [{**DEFAULTS, **one} for one in components]
     names, copies = [one["name"] for one in parts], 0
     listeners: dict[int, str] = {}

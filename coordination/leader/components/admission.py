@@ -17,7 +17,7 @@ from coordination.jobs.states import IN_PROGRESS
 from coordination.leader.core import LeaderCore
 from coordination.queue import commands as c
 from coordination.queue.pending_lanes import ReadyLane
-from coordination.reads.components import ComponentJob, Copy
+from coordination.reads.components import Component, ComponentJob, Copy
 from coordination.scheduling.component_lanes import kept_off
 from coordination.scheduling.components import NOT_TOGETHER, Held, Incomplete, Missing, Verdict, decide
 from coordination.scheduling.fit import need_of
@@ -79,7 +79,7 @@ class Admission:
             [Lane(number=0, need=one.need, user=job.user, bound_ms=one.bound_ms) for one in job.missing]
             for job in self._verdict.unplaceable
         ]
-        placed = {id for id, job in self._jobs.items() if job.is_placed and not leader.rounds.exits_of(id)}
+        placed = {id for id, job in self._jobs.items() if job.is_placed and not job.ends_with(leader.rounds.exits_of)}
         if held_back.set(placed, self._verdict.permits):
             leader.rounds.read_lanes_again()
         await self._release_for_blocked()
@@ -129,7 +129,7 @@ class Admission:
         copies = [copy for one in job.components.values() for copy in one.copies]
         has_started = any(copy.state == "running" for copy in copies)
         user, priority = lane_key(copies[0].requires).user, max(copy.priority for copy in copies)
-        return Incomplete(job.id, copies[0].seq, user, priority, missing, held, has_started)
+        return Incomplete(job.id, job.first.number, user, priority, missing, held, has_started)
 
     async def _release_for_blocked(self) -> None:
         """A node may be about to report free resources, so a job must stay blocked for a while."""
@@ -139,7 +139,7 @@ class Admission:
         due = next((id for id, since in self._blocked_at.items() if now - since >= PATIENCE_MS), None)
         if due and leader.led_for_seconds() * 1000 >= leader.leases.lease_ms:  # one job, because that changes the rest
             del self._blocked_at[due]
-            number = next(iter(self._jobs[due].components.values())).copies[0].seq
+            number = self._jobs[due].first.number
             await self._release(
                 self._verdict.releases[due], f"it was stopped, so that all components of job {number} fit"
             )
@@ -148,19 +148,33 @@ class Admission:
         return any(copy.seq in self._leader.rounds.endings for one in job.components.values() for copy in one.copies)
 
     async def _restart_outdated(self, job: ComponentJob) -> None:
-        first = next(iter(job.components.values()))
         has_restarts = job.confined_at or any(map(job.restarted_at, job.components))
-        if first.is_finished or self._has_exited(job.id) or not has_restarts:
+        if job.ends_with(self._has_exited) or not has_restarts:
             return
-        for one in job.components.values():
-            outdated = [copy for copy in one.copies if job.is_outdated(copy)]
+        for component in job.components.values():
+            outdated = [copy for copy in component.copies if job.is_outdated(copy)]
             if exposed := [copy.id for copy in outdated if copy.state in IN_PROGRESS and copy.token < job.confined_at]:
                 await self._release(exposed, "it restarts confined, because its job now uses an untrusted node")
-            elif in_progress := [copy.id for copy in outdated if copy.state in IN_PROGRESS]:
-                await self._release(in_progress, f"it restarts with {max(one.field['needs'], key=job.restarted_at)}")
-            for copy in (copy for copy in outdated if copy.state == "completed"):
-                with suppress(Refused):  # its job has ended meanwhile
-                    await self._leader.propose(c.Retry(self._leader.now_ms(), copy.id, rerun=True))
+            elif in_progress := [copy for copy in outdated if copy.state in IN_PROGRESS]:
+                await self._restart_with_needed(job, component, in_progress)
+            if component is job.first:  # its completed copies are the job's result
+                continue
+            for copy in outdated:
+                if copy.state == "completed":
+                    with suppress(Refused):  # its job has ended meanwhile
+                        await self._leader.propose(c.Retry(self._leader.now_ms(), copy.id, rerun=True))
+
+    async def _restart_with_needed(self, job: ComponentJob, component: Component, copies: list[Copy]) -> None:
+        """An attempt that has certainly not started keeps its claim, and waits for the needed component's next one."""
+        needed = max(component.field["needs"], key=job.restarted_at)
+        held = tuple(copy.id for copy in copies if self._leader.level() >= c.WAITING_COPIES and self._is_held(copy))
+        await self._release([copy.id for copy in copies if copy.id not in held], f"it restarts with {needed}")
+        if held:
+            await self._leader.propose(c.NoteWaiting(self._leader.now_ms(), held, job.restarted_at(needed)))
+
+    def _is_held(self, copy: Copy) -> bool:
+        leases = self._leader.leases.members(copy.id)
+        return copy.state == "claimed" and bool(leases) and all(lease.is_held for lease in leases)
 
     async def _release(self, ids: Iterable[str], reason: str) -> None:
         """An attempt whose process has exited keeps its result."""

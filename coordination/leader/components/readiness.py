@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Sequence
-from itertools import chain
 from typing import NamedTuple
 
 from coordination.jobs.states import IN_PROGRESS
@@ -72,7 +71,10 @@ class ComponentReadiness:
             assert lease.component is not None and lease.report is not None
             if (job := jobs[lease.component["job"]]) is None or leader.leases.of(worker, lease.job) is not lease:
                 continue
-            answers.append(Answer(*lease.report[:2], _waits(leader, job, lease), list(_ports(leader, job, lease))))
+            waits = _waits(leader, job, lease)
+            if not waits:
+                lease.is_held = False
+            answers.append(Answer(*lease.report[:2], waits, list(_ports(leader, job, lease))))
             if lease.report.runs and not lease.component["reconnects"] and (name := _cut_off_from(leader, job, lease)):
                 interrupted.setdefault(name, []).append(lease.job)
         for name, copies in interrupted.items():
@@ -94,27 +96,60 @@ class ComponentReadiness:
 
 
 async def needed_is_down(leader: LeaderCore, job_id: str) -> str:
-    """The name of a component that this failed copy needs, and that is not ready, has restarted or was cut off from it.
-    Otherwise the first if it is exiting, because it may be storing the job's result, or "".
-    Waits up to `SILENT_MS` for new reports."""
-    if (own := leader.leases.by_job.get(job_id)) is None or (field := own.component) is None:
+    """The name of the component that excuses the failure of this copy, or "".
+
+    A client can fail before its server's node has noticed anything, so only reports from after the failure count.
+    This waits up to `SILENT_MS` for them."""
+    failed = leader.leases.members(job_id)
+    if not failed or (field := failed[0].component) is None:
         return ""
-    members, since = leader.leases.members(job_id), leader.mono_ms() + SETTLE_MS
-    if (job := await leader.ask(lambda reader: reader.component_job(field["job"]))) is None:
+    failed[0].has_failed = True
+    since = leader.mono_ms() + SETTLE_MS
+    job = await leader.ask(lambda reader: reader.component_job(field["job"]))
+    if job is None:
         return ""
-    for _ in range(round((SETTLE_MS + SILENT_MS) / LOOK_MS)):
-        servers = (_leases(leader, one) for one in _needed(job, own) if _not_ready(leader, one, since))
-        first = [one for one in leader.leases.members(job.id)[:1] if one.started_ms and job.id != job_id]
-        leases = chain(members if field["needs"] else (), first, *servers)
-        awaited = (lease.worker for lease in leases if lease.reported_at < since)
-        if all(leader.mono_ms() - leader.last_heard_at(worker) >= SILENT_MS for worker in awaited):
-            break
-        await asyncio.sleep(LOOK_MS / 1000)
+    await _wait_for_reports(leader, job, failed, since)
     job = await leader.ask(lambda reader: reader.component_job(field["job"])) or job
-    claimed_at = max((copy.token for copy in _own(job, own)), default=0)
-    down = [one.name for one in _needed(job, own) if _not_ready(leader, one, since) or one.restarted_at > claimed_at]
-    down += [next(iter(job.components)) for one in first if one.is_exiting]
-    return next(filter(None, [*down, *(_cut_off_from(leader, job, lease) for lease in members)]), "")
+    return _excuse(leader, job, failed, since)
+
+
+def _excuse(leader: LeaderCore, job: ComponentJob, failed: list[Lease], since: int) -> str:
+    """`failed` has the lease of the failed copy, or those of its gang."""
+    waited_until = max((copy.waited_until for copy in _own(job, failed[0])), default=0)
+    for needed in _needed(job, failed[0]):
+        if _not_ready(leader, needed, since) or needed.restarted_at > waited_until:
+            return needed.name
+    if _may_be_completing(leader, job):
+        return job.first.name
+    for lease in failed:
+        if name := _cut_off_from(leader, job, lease):
+            return name
+    return ""
+
+
+def _may_be_completing(leader: LeaderCore, job: ComponentJob) -> bool:
+    """Whether the first component has exited, and may be storing the job's result."""
+    storing = {lease.job for lease in _leases(leader, job.first) if lease.is_exiting}
+    has_failed = any(lease.has_failed for id in storing for lease in leader.leases.members(id))
+    return bool(storing) and not has_failed and job.ends_with(lambda id: id in storing)
+
+
+async def _wait_for_reports(leader: LeaderCore, job: ComponentJob, failed: list[Lease], since: int) -> None:
+    """Returns when each attempt that `_excuse` depends on has a report from `since` on, or a silent node."""
+    for _ in range(round((SETTLE_MS + SILENT_MS) / LOOK_MS)):
+        awaited = {lease.worker for lease in _relevant_to(leader, job, failed, since) if lease.reported_at < since}
+        if all(leader.mono_ms() - leader.last_heard_at(worker) >= SILENT_MS for worker in awaited):
+            return
+        await asyncio.sleep(LOOK_MS / 1000)
+
+
+def _relevant_to(leader: LeaderCore, job: ComponentJob, failed: list[Lease], since: int) -> Iterator[Lease]:
+    for needed in _needed(job, failed[0]):
+        yield from failed  # their reports say whether a connection was interrupted
+        if _not_ready(leader, needed, since):
+            yield from _leases(leader, needed)
+    if failed[0].serves:
+        yield from (lease for lease in _leases(leader, job.first) if lease.started_ms is not None)
 
 
 def _record(leader: LeaderCore, worker: str, report: ComponentReport) -> Lease | None:

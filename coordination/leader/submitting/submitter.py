@@ -14,7 +14,7 @@ from coordination.jobs.values.indexes import parse
 from coordination.leader import ended_services, older_voters, quota_rules, trust_rules
 from coordination.leader.core import LeaderCore
 from coordination.leader.proposals import MOST_ITEMS, TOGETHER
-from coordination.leader.submitting import image_tags
+from coordination.leader.submitting import components, image_tags
 from coordination.leader.submitting.batches import laid_out, parts_of
 from coordination.leader.submitting.cache import Reuse, with_rerun_keys
 from coordination.leader.submitting.submission import Precedent, Submission
@@ -76,6 +76,7 @@ class Submitter:
         jobs, lists = await self.validator.run(finish, is_quick=is_quick or not submission.has_links)
         if level < c.LEVEL:
             older_voters.check_jobs(jobs, level, leader.voters_below)
+            components.check_voters(jobs, level, leader.voters_below)
         if submission.secrets:
             await leader.secrets().check(submission.secrets)
         if submission.shares:

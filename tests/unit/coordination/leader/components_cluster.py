@@ -136,7 +136,7 @@ class Cluster(LeaderWithWorkers):
                 if attempt.killed_in <= 0:
                     await self._report(name, key, -15, "exit")
             elif attempt.started_ms is None:
-                if whole is None or (whole.is_placed and all(self._runs(whole, need) for need in part["needs"])):
+                if whole is None or self._may_start(whole, key[0]):
                     attempt.started_ms = self.clock.now
             elif whole is None or all(self._runs(whole, other) for other in whole.components):
                 attempt.worked_seconds += seconds
@@ -148,10 +148,15 @@ class Cluster(LeaderWithWorkers):
         for key in (*stale, *cancelled):
             self._stop(name, key)
 
-    @staticmethod
-    def _runs(whole: Any, name: str) -> bool:
-        one = whole.components[name]
-        return one.is_finished or any(copy.state == "running" for copy in one.copies)
+    def _may_start(self, whole: Any, id: str) -> bool:
+        own = whole.component_of(id)
+        is_outdated = any(whole.is_outdated(copy) for copy in own.copies if copy.id == id)
+        return whole.is_placed and not is_outdated and all(self._runs(whole, need) for need in own.field["needs"])
+
+    def _runs(self, whole: Any, name: str) -> bool:
+        part = whole.components[name]
+        running = {(copy.id, copy.attempt) for copy in part.copies if copy.state == "running"}
+        return part.is_finished or any(running & worker.attempts.keys() for worker in self.workers.values())
 
     def _stop(self, name: str, key: tuple[str, int]) -> None:
         attempt = self.workers[name].attempts.get(tuple(key))
@@ -168,4 +173,6 @@ class Cluster(LeaderWithWorkers):
         """The unfinished copies of a job that has ended."""
         whole = self.reader.component_job(id)
         copies = [copy for one in whole.components.values() for copy in one.copies]
-        return [copy.id for copy in copies if copy.state not in FINISHED] if copies[0].state in FINISHED else []
+        return (
+            [copy.id for copy in copies if copy.state not in FINISHED] if self.record(id)["state"] in FINISHED else []
+        )

@@ -352,7 +352,7 @@ async def test_pool_rents_machines_for_all_components_or_none(
         ((LEARNER, component("b", needs=["lerner"])), "jobs[1].component.needs", "did you mean 'learner'"),
         ((LEARNER, component("b", follow={"m": "b"})), "jobs[1].component.follow", "cannot name itself"),
         ((LEARNER, LEARNER), "jobs[1].component.name", "two components named"),
-        ((PLAYERS, LEARNER), "jobs[0].array", "the first component is the job itself"),
+        ((component("a", ports=[9998], count=2), LEARNER), "jobs[0].component.ports", "one copy"),
         ((LEARNER, component("b", ports=[9999])), "jobs[1].component.ports", "also a port of learner"),
         ((LEARNER, component("b", ports=[9998], count=2)), "jobs[1].component.ports", "one copy"),
         ((LEARNER, component("b", count=1_000)), "jobs[1].array", "at most 1,000 copies"),

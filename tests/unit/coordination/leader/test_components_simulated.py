@@ -37,7 +37,7 @@ def generated_job(rng: random.Random, nodes: int) -> list[dict[str, Any]]:
     order = rng.sample(names, len(names))
     parts = []
     for name in names:
-        count = rng.choice([0, 1, 2, 5]) if name != "first" else 0
+        count = rng.choice([0, 1, 2, 5]) if name != "first" else rng.choice([0, 0, 2, 4])
         keys = {"gpus": rng.choice([0, 1, 1, 1, 2]), "cpus": rng.choice([0.5, 1, 1, 3]), "count": count}
         keys["needs"] = [other for other in order[: order.index(name)] if rng.random() < 0.5]
         keys["ports"] = [servers[name]] if count < 2 and rng.random() < 0.5 else []
@@ -73,15 +73,20 @@ async def disturb(cluster: Cluster, rng: random.Random, jobs: list[str], others:
         case "cancel" | "retry" as what if jobs:
             with suppress(Refused):
                 id, operator = rng.choice(jobs), cluster.dispatcher.operator
+                id += rng.choice(["", "", "", ".1"])
                 await (operator.cancel([id], "by hand", key="") if what == "cancel" else operator.retry(id, key=""))
             await cluster.change_leader()
 
 
+def why_pending(cluster: Cluster, id: str) -> str:
+    record = cluster.reader.next_member(id) or cluster.reader.job(id)
+    return cluster.why(record["id"]) if record and record["state"] == "pending" else ""
+
+
 def is_settled(cluster: Cluster, id: str) -> bool:
     """Whether a job has finished, or is said never to fit."""
-    record = cluster.record(id)
-    why = cluster.why(id) if record["state"] == "pending" else ""
-    return record["state"] in FINISHED or NEVER_FITS in why or "which an admin must raise" in why
+    why = why_pending(cluster, id)
+    return cluster.record(id)["state"] in FINISHED or NEVER_FITS in why or "which an admin must raise" in why
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -113,4 +118,4 @@ async def test_no_component_outlasts_its_job_and_no_jobs_wait_for_each_other(
                 return
         waiting = [id for id in (*jobs, *others) if not is_settled(cluster, id)]
         held = {name: [one.job["id"] for one in worker.attempts.values()] for name, worker in cluster.workers.items()}
-        pytest.fail(f"{[(id, *cluster.states(id), cluster.why(id)) for id in waiting]} beside {held}")
+        pytest.fail(f"{[(id, *cluster.states(id), why_pending(cluster, id)) for id in waiting]} beside {held}")

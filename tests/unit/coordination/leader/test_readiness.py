@@ -9,6 +9,7 @@ import pytest
 from coordination.leader.components import readiness
 from coordination.leader.components.readiness import DIRECT, DOWN, FORWARD, NEARBY, SETTLE_MS, SILENT_MS, UNKNOWN
 from coordination.leader.leases import ComponentReport
+from coordination.queue import commands as c
 from tests.unit.coordination.leader.components_cluster import Cluster, component
 from tests.unit.coordination.leader.test_new_leader import leading
 
@@ -184,3 +185,79 @@ async def test_server_that_fails_after_the_first_component_has_exited_does_not_f
     assert cluster.states(client, server) == states
     await cluster.run_for(2)
     assert (cluster.record(client)["state"], cluster.record(client)["attempt"]) == (states[0], 1)
+
+
+async def report_until_done(job, tasks, runs):
+    """`runs` has what each copy's node reports."""
+    while not all(task.done() for task in tasks):
+        job.cluster.clock.advance(SETTLE_MS)
+        for id in runs:
+            if id in job.cluster.dispatcher.leases.by_job:
+                await job.report(id, "here", runs=runs[id])
+        await asyncio.wait(tasks, timeout=0.05)
+
+
+@pytest.mark.parametrize(("last_runs", "state"), [(True, "failed"), (False, "running")])
+async def test_failure_of_a_server_is_excused_once_all_first_copies_have_exited(job, last_runs, state):
+    cluster = job.cluster
+    cluster.add_node("cpu")
+    clients, server = await cluster.post(component("clients", count=3), component("server", max_attempts=1))
+    await cluster.run_for(8)
+    await cluster.exit(f"{clients}.0", 0)
+    failing = asyncio.create_task(cluster.exit(server, 1))
+    await report_until_done(job, [failing], {f"{clients}.1": False, f"{clients}.2": last_runs})
+    assert cluster.states(clients) == [state]
+
+
+async def test_server_and_the_client_that_fails_with_it_do_not_excuse_each_other(job):
+    cluster = job.cluster
+    cluster.add_node("cpu")
+    ids = await cluster.post(component("client", needs=["server"]), component("server", max_attempts=1))
+    await cluster.run_for(8)
+    failing = [asyncio.create_task(cluster.exit(id, 1)) for id in ids]
+    await report_until_done(job, failing, dict.fromkeys(ids, False))
+    assert cluster.states(*ids) == ["failed", "failed"]
+
+
+async def interrupt_player(job):
+    """The player is claimed again and waits, while the leader still has the learner's lease."""
+    await job.start()
+    await job.listens(PORT)
+    job.cluster.power_off("gpu")
+    await job.asks(is_interrupted=True)
+    await job.cluster.run_for(6)
+    assert (job.cluster.record(job.player)["attempt"], job.cluster.states(job.player)) == (2, ["claimed"])
+    assert (await job.asks(runs=False)).waits
+
+
+async def replace_learner(job):
+    """Returns the player's attempt afterwards."""
+    job.cluster.workers["gpu"].is_up = True
+    await job.cluster.run_for(50, step=2)
+    assert job.cluster.states(job.learner, job.player) == ["running", "running"]
+    return job.cluster.record(job.player)["attempt"]
+
+
+async def test_client_restarts_once_for_each_power_cut_of_its_server(job):
+    await interrupt_player(job)
+    assert await replace_learner(job) == 2
+    await job.cluster.change_leader()
+    await job.cluster.run_for(3)
+    assert await job.down_after(job.asks(runs=False), job.listens(PORT)) == ""
+    await job.asks()
+    assert job.cluster.record(job.player)["attempt"] == 2
+    job.cluster.power_off("gpu")
+    assert await replace_learner(job) == 3
+
+
+@pytest.mark.parametrize("doubt", ["was let start", "new leader", "older voter"])
+async def test_claimed_client_restarts_unless_the_journal_can_say_that_it_waited(job, doubt):
+    await interrupt_player(job)
+    if doubt == "was let start":
+        await job.listens(PORT)
+        assert not (await job.asks(runs=False)).waits
+    elif doubt == "new leader":
+        await job.cluster.change_leader()
+    else:
+        job.cluster.dispatcher.level = lambda: c.WAITING_COPIES - 1
+    assert await replace_learner(job) == 3

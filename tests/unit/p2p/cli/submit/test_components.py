@@ -134,7 +134,7 @@ def test_files_are_read_as_editors_save_them(tmp_path, saved) -> None:
         ("  a: {}\n  b:\n    count: 0", 5, "count: must be a whole number, at least 1"),
         ("  a: {}\n  b:\n    count: 2.5", 5, "count: must be a whole number"),
         ("  a: {}\n  b:\n    count: 100000000000000", 5, "at most 1,000 copies"),
-        ("  a:\n    count: 2", 4, "the first component is the job itself"),
+        ("  a:\n    count: 2\n    ports: 9999", 5, "a port leads to one copy"),
         ("  a: {ports: 2000}\n  b:\n    ports: [2000]", 5, "2000 is also a port of a"),
         ("  a: {}\n  b:\n    count: 2\n    ports: 2000", 6, "a port leads to one copy"),
         ("  a:\n    ports:\n    - 2000\n    - http", 4, "ports: must be a whole number, not 'http'"),
