@@ -78,11 +78,14 @@ class WaitNotice:
         self.attempts.update(record)
         for row in record.get("components", ())[1:]:
             self._component(row)
+        if notice := show_components.only_server_left(record):
+            self._say_once(("", notice), notice, WAIT_NOTICE_SECONDS)
         if record.get("state") != "claimed":
             self._phase, self._claimed_at = "", time.monotonic()
         elif record.get("progress"):
             self._prepares(record, time.monotonic() - self._claimed_at)
-        if record.get("state") not in ("waiting", "pending") or "counts" in record or is_backing_off(record):
+        is_plain_array = "counts" in record and "components" not in record
+        if record.get("state") not in ("waiting", "pending") or is_plain_array or is_backing_off(record):
             self._since = time.monotonic()
             self._shown.clear()
             return
@@ -98,10 +101,13 @@ class WaitNotice:
         if ("why" in row and "failed" not in row["counts"]) or row["counts"].keys() == {"completed"}:
             texts[row.get("why", "")] = show_components.line(row), WAIT_NOTICE_SECONDS
         for reason, (text, delay) in texts.items():
-            key, now = (row["name"], _NUMBER.sub("", reason)), time.monotonic()
-            if self._of_components.setdefault(key, now + delay) <= now:
-                self._of_components[key] = math.inf
-                self._say(text)
+            self._say_once((row["name"], _NUMBER.sub("", reason)), text, delay)
+
+    def _say_once(self, key: tuple[str, str], text: str, delay: float) -> None:
+        now = time.monotonic()
+        if self._of_components.setdefault(key, now + delay) <= now:
+            self._of_components[key] = math.inf
+            self._say(text)
 
     def _prepares(self, record: AnyRecord, seconds: float) -> None:
         if seconds > WAIT_NOTICE_SECONDS and (phase := self._new_phase(record)):
@@ -231,6 +237,16 @@ class Contact:
 def job_record(client: Client, job_id: str, contact: Contact, until: float | None = None) -> AnyRecord:
     """The job's record. Raises as `get_with_retries` does."""
     return as_record(get_with_retries(client, job_path(job_id), contact, until))
+
+
+def when_stopped(client: Client, record: AnyRecord, say: Say, until: float | None) -> AnyRecord:
+    """The record of a finished copy with its last files. It is stopped after its job's end, and may save on SIGTERM."""
+    if record.get("component") and record.get("stopping_on"):
+        say("waiting for the program to exit, and for its last files")
+    while record.get("component") and record.get("stopping_on") and not _is_past(until):
+        time.sleep(QUICK_LOOK_SECONDS)
+        record = job_record(client, record["id"], Contact(say))
+    return record
 
 
 def get_with_retries(client: Client, path: str, contact: Contact, until: float | None = None) -> JsonObject:

@@ -35,6 +35,7 @@ from coordination.http.target import resolve
 from coordination.jobs import exposure
 from coordination.jobs.experiments import result_rows
 from coordination.jobs.received import AnyRecord, as_submitted, get_record
+from coordination.jobs.values import indexes
 from p2p.client.calls import ROUNDS, Function, PackedCall, dumps, import_paths, packed, python_command, split
 from p2p.client.executor import Executor
 from p2p.client.fetching import fetch
@@ -359,8 +360,8 @@ class Client:
         record = get_record(self.connection.get, id)
         if "counts" not in record:
             return self._followed(record["id"], is_call=record["command"][:1] == ["p2p-call"])
-        if "grid" in record:
-            runs = Runs(self, record["id"], record["count"])
+        if "grid" in record or record.get("component"):
+            runs = Runs(self, record["id"], record["count"], indexes.parse(str(record["array"])).at(0))
             self.watcher.add(runs.id, runs.ended)
             return runs
         return self._followed_map(record["id"], int(record["env"].get(CALLS, record["count"])), record["count"])

@@ -188,8 +188,8 @@ class Map(Sequence[T], Generic[T]):
 class Runs(Map[Any]):
     """The runs of a grid, in order. The result of each is what its command wrote to ``result.json``."""
 
-    def __init__(self, client: JobClient, id: str, count: int) -> None:
-        super().__init__(client, id, [1] * count, first=1)
+    def __init__(self, client: JobClient, id: str, count: int, first: int = 1) -> None:
+        super().__init__(client, id, [1] * count, first)
 
     def __repr__(self) -> str:
         return f"<Runs {self.id}: {len(self)} runs>"

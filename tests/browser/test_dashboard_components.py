@@ -30,3 +30,16 @@ def test_job_is_one_row_and_its_page_leads_to_each_component(node: NodeProcess, 
     expect(tab.page.locator("h1")).to_have_text("game/players")
     expect(turn_to(tab.page, "Details").get_by_role("region", name="Details")).to_contain_text(f"Part of{game}")
     node.request("POST", f"/jobs/{game}/cancel", {})
+
+
+def test_cancelled_job_with_first_copies_is_retried_as_a_whole(node: NodeProcess, tab: Watched) -> None:
+    jobs = [{"array": 2, "component": {"name": "clients"}}, {"component": {"name": "server", "of": "#0"}}]
+    batch = {"jobs": [{"command": ["true"], "requires": {"gpus": 64}, **job} for job in jobs]}
+    id, _ = node.request("POST", "/jobs", batch)[1]["ids"]
+    node.request("POST", f"/jobs/{id}/cancel", {})
+    pills = tab.go(f"#/jobs/{id}").get_by_role("region", name="Components", exact=True).locator(".pill")
+    expect(pills).to_have_text(["2 stopped", "1 stopped"])
+    tab.page.get_by_role("button", name="Retry").click()
+    tab.page.get_by_role("dialog").get_by_role("button", name="Retry").click()
+    expect(pills).to_have_text(["2 pending", "1 pending"])
+    node.request("POST", f"/jobs/{id}/cancel", {})

@@ -8,10 +8,13 @@ import { plural } from "./format.js";
 import { isOver } from "./records.js";
 import { refresh } from "./store.js";
 
+/** A finished job with components is retried as a whole, also if its first component is an array. */
+const retriesMembers = (job) => job.counts && !(job.components && isOver(job));
+
 const ORDERS = {
   cancel: { name: "Cancel", text: "The job is cancelled. Its processes get SIGTERM, and are killed after the grace period.", danger: true, fits: (job) => !isOver(job) },
   release: { name: "Release", text: "The job's processes are terminated, and it returns to the queue. The attempt is not counted.", fits: (job) => !job.interactive && ["claimed", "running"].includes(job.state) },
-  retry: { name: "Retry", text: "The job is restarted with a full set of attempts.", fits: (job) => (job.counts ? job.counts.failed > 0 : !job.interactive && ["failed", "cancelled"].includes(job.state)) },
+  retry: { name: "Retry", text: "The job is restarted with a full set of attempts.", fits: (job) => (retriesMembers(job) ? job.counts.failed > 0 : !job.interactive && ["failed", "cancelled"].includes(job.state)) },
 };
 
 /** `ondone` is called after each action, with the job's new record if the response has one. */
@@ -40,7 +43,7 @@ export function orders(id, ondone) {
     update(job) {
       known = job;
       const fit = Object.keys(ORDERS).filter((verb) => ORDERS[verb].fits(job));
-      const act = (verb, button) => (job.counts && verb === "retry" ? retryMembers(button) : order(verb, button));
+      const act = (verb, button) => (retriesMembers(known) && verb === "retry" ? retryMembers(button) : order(verb, button));
       if (changed(node, fit)) place(node, fit.map((verb) => needs(h("button", { type: "button", "data-verb": verb, class: ORDERS[verb].danger ? "danger" : null, onclick: (event) => act(verb, event.currentTarget) }, ORDERS[verb].name), "member", job.user ?? null)));
     },
   };

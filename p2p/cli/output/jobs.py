@@ -116,8 +116,10 @@ def details(record: AnyRecord) -> str:
         return "; ".join(filter(None, [*own, show_components.brief(record)]))
     waits = short_why({**record, "state": "pending"}) if record.get("why_pending") else ""
     if waits and not any(all_.counts[state] for state in ("completed", "failed", "running")):
-        return f"{waits}; array of {all_.size}"
-    return "; ".join(filter(None, [f"{all_.bar()} {all_.in_words()}", waits, *warnings[:1]]))
+        own = [waits, f"array of {all_.size}"]
+    else:
+        own = [f"{all_.bar()} {all_.in_words()}", waits, *warnings[:1]]
+    return "; ".join(filter(None, [*own, show_components.brief(record)]))
 
 
 def node_trouble(record: AnyRecord, gone: Mapping[str, str]) -> str:

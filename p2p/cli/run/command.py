@@ -147,6 +147,7 @@ def _attach(
             record = grid.follow_grid(client, id, into, tell, until)
             code = outcome.exit_code(record) if outcome.is_over(record) else outcome.TOO_LATE
             shown = grid.table(client, id)
+            _name_other_files(call, record, short)
         else:
             with closing(EarlyDownload(client, into)) as early:
                 followed = streams.follow_job(
@@ -154,12 +155,9 @@ def _attach(
                 )
             record, closing_lines, code = followed.record, followed.closing_lines, followed.exit_code
             if outcome.is_over(record):
-                record = _when_stopped(client, record, until)
+                record = follow.when_stopped(client, record, say, until)
                 into.bring(record)
-                if others := [f"{short}/{row['name']}" for row in record.get("components", ())[1:]]:
-                    say(
-                        f"the other components' files stay on the cluster: {_p2pctl(call)} fetch {' '.join(others)} DIR"
-                    )
+                _name_other_files(call, record, short)
                 for line in show_timeline.losses(record.get("timeline")) if record["state"] == "completed" else ():
                     say(line)
     except KeyboardInterrupt:
@@ -179,14 +177,10 @@ def _attach(
     return Answer({"jobs": [record], "exit_code": code}, shown, code)
 
 
-def _when_stopped(client: Client, record: AnyRecord, until: float | None) -> AnyRecord:
-    """A first component is stopped after its job has ended, and may save on SIGTERM."""
-    if record.get("component") and record.get("stopping_on"):
-        say("waiting for the program to exit, and for its last files")
-    while record.get("component") and record.get("stopping_on") and (until is None or time.monotonic() < until):
-        time.sleep(follow.QUICK_LOOK_SECONDS)
-        record = follow.job_record(client, record["id"], follow.Contact(say))
-    return record
+def _name_other_files(call: Call, record: AnyRecord, job: int | str) -> None:
+    others = [f"{job}/{row['name']}" for row in record.get("components", ())[1:]]
+    if others and outcome.is_over(record):
+        say(f"the other components' files stay on the cluster: {_p2pctl(call)} fetch {' '.join(others)} DIR")
 
 
 def _p2pctl(call: Call) -> str:

@@ -27,11 +27,13 @@ _MANAGERS = ("uv", "uvx", "conda", "mamba", "micromamba")  # they provide the en
 Flags = dict[str, Any]
 
 
-def of_any_job(flags: Flags, client: Client, *, uploads: bool, is_first: bool = True) -> list[str | None]:
+def of_any_job(
+    flags: Flags, client: Client, *, uploads: bool, is_first: bool = True, is_component: bool = False
+) -> list[str | None]:
     """The defaults that do not depend on the project's files. A component after the first gets a GPU only on request,
     and the usual retries, because one failure of one copy would otherwise end the job."""
-    lines = [resources(flags, client) if is_first else None, gpu_names(flags), retries(flags) if is_first else None]
-    lines += [hangs(flags), routes(flags)]
+    lines = [resources(flags, client, is_component=is_component) if is_first else None]
+    lines += [gpu_names(flags), retries(flags) if is_first else None, hangs(flags), routes(flags)]
     return [*lines, image(flags, uploads=uploads)]
 
 
@@ -72,14 +74,18 @@ def outputs(flags: Flags, where: str) -> str | None:
     return f"files that the program writes {where} are kept and brought back (--output PATH, or {OFF})"
 
 
-def resources(flags: Flags, client: Client) -> str | None:
-    """A program that finds no GPU trains on the CPU without an error, so a job gets one if the cluster has any."""
+def resources(flags: Flags, client: Client, *, is_component: bool = False) -> str | None:
+    """A program that finds no GPU trains on the CPU without an error, so a job gets one if the cluster has any.
+    Copies of a component get none, because clients would take the GPU that their server needs."""
     if flags["kind"]:
         return None
     chosen = []
     if flags["gpus"] is None and _wants_gpu(flags, client):
-        flags["gpus"] = 1
-        chosen.append("1 GPU (--gpus N, or 0)")
+        if is_component and flags["array"] and not _describes_gpu(flags):
+            chosen.append("only components with `gpus` get a GPU")
+        else:
+            flags["gpus"] = 1
+            chosen.append("1 GPU (--gpus N, or 0)")
     if flags["cpus"] is None:
         chosen.append("1 CPU reserved, and all usable (--cpus N)")
     return "; ".join(chosen)
@@ -100,8 +106,12 @@ def gpu_names(flags: Flags) -> str | None:
     return "CUDA_VISIBLE_DEVICES has indexes where possible (--cuda-devices uuid)"
 
 
+def _describes_gpu(flags: Flags) -> bool:
+    return any(flags[name] for name in ("gpu-memory", "gpu-model", "gpu-share", "min-compute-capability"))
+
+
 def _wants_gpu(flags: Flags, client: Client) -> bool:
-    if any(flags[name] for name in ("gpu-memory", "gpu-model", "gpu-share", "min-compute-capability")):
+    if _describes_gpu(flags):
         return True
     try:
         gpus = client.get("/gpus")["gpus"]

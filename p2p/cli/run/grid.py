@@ -7,6 +7,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import cache
 
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, get_record
@@ -14,7 +15,7 @@ from p2p.cli import follow
 from p2p.cli.call import JsonObject, Shown
 from p2p.cli.client import Client
 from p2p.cli.fetch import best_run
-from p2p.cli.output import results, terminal
+from p2p.cli.output import components, results, terminal
 from p2p.cli.run.bring_back import Destination, shown
 from p2p.system.errors import CliError
 from p2p.transfer.fetching.job_changes import JobChanges
@@ -36,6 +37,7 @@ def follow_grid(client: Client, id: str, into: Destination, say: follow.Say, unt
     changes, seen = JobChanges(ask, id), dict[str, tuple[str, int]]()
     is_live, first_with = terminal.can_redraw(), dict[str, str]()
     steps: list[str] = []
+    say_once = cache(say)
     say(f"each run's files go to {shown(into.own_folder)}INDEX; to see a run's output: p2pctl logs {id}.INDEX")
     with _live_table(client, id, enabled=is_live) as redraw:
         while True:
@@ -49,12 +51,13 @@ def follow_grid(client: Client, id: str, into: Destination, say: follow.Say, unt
                     if member["state"] == "failed":
                         steps = steps or outcome.next_step_lines(member)
                     if outcome.is_over(member):
-                        into.bring(get_record(ask, member["id"]))
+                        into.bring(follow.when_stopped(client, get_record(ask, member["id"]), say_once, until))
             record = changes.record
             if changes.is_over or (until is not None and time.monotonic() >= until):
                 break
             has_started = any(record["counts"].get(state) for state in ("claimed", "running"))
             why: AnyRecord = {"id": id, "state": "pending", "why_pending": record.get("why_pending", "")}
+            why["components"] = record.get("components", [])
             waits.update(why if why["why_pending"] and not has_started else record)
             if preparing := follow.preparing_member(ask, record):
                 prepares.update(preparing)
@@ -99,7 +102,7 @@ def _live_table(client: Client, id: str, *, enabled: bool) -> Iterator[Callable[
 
     def redraw(record: AnyRecord) -> None:
         columns, height = shutil.get_terminal_size()
-        lines = [outcome.counts(record)]
+        lines = ["; ".join(filter(None, [outcome.counts(record), components.brief(record)]))]
         with suppress(CliError):  # the next round tries again
             runs = table(client, id, max(height - SPARE_LINES, 1))[0]
             assert isinstance(runs, terminal.Table)

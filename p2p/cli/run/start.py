@@ -96,7 +96,9 @@ class _Job:
         flags, options, role = self.flags, self.options, {"component": self._component} if self._component else {}
         submitting.resolve(client, flags, options)
         flags["name"] = self.top.name if flags["name"] is None else flags["name"] or None
-        for line in defaults.of_any_job(flags, client, uploads=self._uploads, is_first=not is_other_component(role)):
+        is_first = not is_other_component(role)
+        lines = defaults.of_any_job(flags, client, uploads=self._uploads, is_first=is_first, is_component=bool(role))
+        for line in lines:
             opening.decision(line)
         opening.problem(missing_settings.about_entry_point(options["command"]))
         if self._uploads:

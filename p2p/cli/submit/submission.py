@@ -67,7 +67,9 @@ def post_components(client: Client, bodies: Sequence[dict[str, Any]], key: str) 
             error.sentence = f"component {bodies[int(place[1])]['component']['name']}: {place[2]}: {error.sentence}"
         raise
     id = response["ids"][0]
-    return {"id": id, "number": client.read(job_path(id))["number"], "created": response["created"][0]}
+    record = client.read(job_path(id))
+    submitted = {"id": id, "number": record["number"], "created": response["created"][0]}
+    return submitted | ({"count": record["count"]} if "count" in record else {})
 
 
 def is_other_component(body: Mapping[str, Any]) -> bool:
@@ -163,7 +165,10 @@ def warn_about_outputs(jobs: Iterable[Mapping[str, Any]], warn: Warn = say) -> N
             warn(warning)
     for job in (job for job in jobs if "component" in job and not is_other_component(job)):
         for path, source in job["component"].get("follow", {}).items():
-            if any(contains(path, one) or contains(one, path) for one in job["outputs"]):
+            is_covered = any(contains(output, path) for output in job["outputs"])
+            if is_covered and job.get("project"):  # it comes back with the project
+                continue
+            if is_covered or any(contains(path, output) for output in job["outputs"]):
                 warn(f"the followed folder {path} is not among the job's outputs; p2pctl fetch JOB/{source} gets it")
 
 

@@ -240,7 +240,7 @@ def _job(row: AnyRecord, now: float, gone: Set[str]) -> JobRow:
         members=all_,
         warning=plain(next(iter(outcome.warnings(row)), ""), 200),
         user=plain(row.get("user"), 40),
-        why=_array_why(row)
+        why=(_array_why(row) or show_components.brief(row))
         if all_ is not None
         else plain(short_why(row))
         or (f"{node} is gone" if node in gone and state in ("claimed", "running") else show_components.brief(row)),

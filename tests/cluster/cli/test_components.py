@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from p2p import Client
 from tests.support import inside
 from tests.support.cli import DONE, REFUSED, Said
 from tests.support.nodes import NodeProcess
@@ -156,3 +157,35 @@ def test_run_brings_back_what_the_learner_saves_when_a_copy_has_failed_its_job(r
     ran = p2pctl("run")
     assert (ran.code, (project / "games").read_text()) == (7, "last\n"), ran.err
     assert "the other components' files stay on the cluster" in ran.err
+
+
+def test_job_whose_first_component_has_copies_ends_with_them_and_has_their_files(running_node, tmp_path) -> None:
+    p2pctl = in_folder(running_node, tmp_path)
+    project = tmp_path / "project"
+    (project / "ask.sh").write_text('echo "answer $P2P_ARRAY_INDEX" | tee answer')
+    parts = {"clients": {"command": "sh ask.sh", "count": 2, "needs": "server"}, "server": {"command": "sleep 600"}}
+    (project / "p2p.yaml").write_text(json.dumps({"components": parts}))
+    ran = p2pctl("run")
+    assert ran.code == DONE, ran.err
+    assert [file.read_text() for file in sorted(project.glob("*/*/*/answer"))] == ["answer 0\n", "answer 1\n"]
+    assert "the other components' files stay on the cluster" in ran.err
+    assert p2pctl("logs", "last/clients.1").out == "answer 1\n"
+    assert "server: 1 stopped" in p2pctl("why", "last").out
+    _, row = p2pctl("jobs", "--mine").out.splitlines()
+    assert "server: 1 stopped" in row
+    client = Client(running_node.url)
+    assert client.job(p2pctl("job", "last", "--json").json["id"]).result() == [None, None]
+    again = p2pctl("rerun", "last", "--wait")
+    assert (again.code, "2 completed" in again.out) == (DONE, True), again.err
+
+
+def test_run_brings_back_what_the_first_copies_save_when_their_server_has_failed(running_node, tmp_path) -> None:
+    p2pctl = in_folder(running_node, tmp_path)
+    project = tmp_path / "project"
+    (project / "play.sh").write_text(PLAY)
+    (project / "learn.sh").write_text(f"{LEARN}; exit 7")
+    parts = {"players": {"command": "sh play.sh", "count": 2}, "learner": {"command": "sh learn.sh", "max-attempts": 1}}
+    (project / "p2p.yaml").write_text(json.dumps({"env": {"MARKS": str(tmp_path)}, "components": parts}))
+    ran = p2pctl("run")
+    assert (ran.code, "(its component learner failed); its log: " in ran.err) == (120, True), ran.err
+    assert [file.read_text() for file in sorted(project.glob("*/*/*/games"))] == ["0\n", "1\n"]

@@ -1,0 +1,17 @@
+"""Which component of a job gets the default GPU of ``run``."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+import pytest
+
+from p2p.cli.run import defaults
+
+
+@pytest.mark.parametrize(("array", "is_component", "gpus"), [(None, True, 1), ("0-3", False, 1), ("0-3", True, None)])
+def test_copies_of_the_first_component_leave_the_gpu_to_their_server(monkeypatch, array, is_component, gpus):
+    monkeypatch.setattr(defaults, "_wants_gpu", lambda flags, client: True)
+    flags = defaultdict(lambda: None, array=array)
+    line = defaults.resources(flags, None, is_component=is_component)
+    assert (flags["gpus"], "GPU" in line) == (gpus, True)
