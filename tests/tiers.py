@@ -43,7 +43,7 @@ PARTS = {
     "unattended": "in the lab: a self-play fleet gets a new definition, loses its leader, and stalls in five ways",
     "power-cuts": "in the lab: power cuts under training frameworks, and under programs with open files",
     "trainers": "in the lab: eight public trainers continue on another host after a power cut",
-    "components": "in the lab: Optuna, Flower and a gang run as components, and each component loses its host",
+    "components": "components lose their hosts: generated learners and players, and Optuna, Flower and a gang",
     "workloads": "in the lab: further frameworks, engines, images and Slurm clients, and an S3 server",
 }
 
