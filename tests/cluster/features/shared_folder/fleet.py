@@ -66,9 +66,12 @@ class FleetJob:
         self._random = Random(project.plan.seed)
         (project.folder / "p2p.yaml").write_text(yaml.safe_dump(job_file(project), sort_keys=False))
         words = ["submit", "--file", "p2p.yaml"] if project.plan.declares_outputs else ["run", "--detach"]
+        self._submit(*words)
+
+    def _submit(self, *words: str) -> None:
         self._learner = self._p2pctl(*words).split()[0]
         array = self._leader.job(self._learner)["component"]["ids"]["players"]
-        self._players = [f"{array}.{index}" for index in range(len(project.plan.players))]
+        self._players = [f"{array}.{index}" for index in range(len(self._project.plan.players))]
 
     def lose_learner(self) -> None:
         self._lose(self._learner)
@@ -80,6 +83,26 @@ class FleetJob:
         """The nodes return immediately, because their stores may have both copies of a snapshot."""
         self._lose(self._learner, self._random.choice(self._players))
         self.revive()
+
+    def lose_in_turn(self) -> None:
+        """Each loss follows the previous recovery immediately, while the players still repeat delivered games."""
+        player = self._random.choice(self._players)
+        for job in (player, self._learner, self._random.choice([player, self._learner])):
+            self.revive()
+            attempt = self._leader.wait_for(job, "running")["attempt"]
+            self._lose(job)
+            self._wait_for_attempt(job, attempt + 1)
+
+    def continue_run(self) -> None:
+        """Only the learner's files come back, so this is for players that find their progress in the folder."""
+        self._project.stop_players()
+        self._project.finish()
+        self._p2pctl("run", "--attach", self._learner)
+        for job in self._players:
+            self._leader.wait_for(job, "completed", "cancelled")
+        for name in ("totals", "finish", "result"):
+            self._project.forget(name)
+        self._submit("run", "--continue", "--detach")
 
     def restart_nodes(self) -> None:
         for node in self._cluster.all:
@@ -116,6 +139,10 @@ class FleetJob:
             parts.append(str({key: record.get(key) for key in ("id", "state", "attempt", "worker", "warnings")}))
             parts.append(p2pctl("logs", job, via=self._leader).out.strip())
         return "\n".join(parts)
+
+    def _wait_for_attempt(self, job: str, attempt: int) -> None:
+        self._project.wait(f"attempt {attempt} of {job}", lambda: self._leader.job(job)["attempt"] >= attempt)
+        self._leader.wait_for(job, "running")
 
     def _lose(self, *jobs: str) -> None:
         """Kills the jobs' nodes with their runners and processes, and deletes the folders of all their attempts."""

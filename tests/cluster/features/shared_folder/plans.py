@@ -15,7 +15,7 @@ STORES = {
     "cursor": ["wal", "rollback"],
     "delete_rows": ["wal", "rollback"],
 }
-FAULTS = ("lose_learner", "lose_player", "lose_both", "restart_nodes", "retry")
+FAULTS = ("lose_learner", "lose_player", "lose_both", "lose_in_turn", "restart_nodes", "retry")
 HISTORY_GAMES = 180  # of 100 kB each, so that a snapshot has more than 16 MiB
 
 
@@ -39,6 +39,7 @@ class Plan:
     checkpoint: str = "state/checkpoint.json"
     has_replay_buffer: bool = False
     needs_learner: bool = False
+    loses_learner_at_end: bool = False  # when no new game will cause another delivery
     declares_outputs: bool = False  # for `submit`; otherwise `run` keeps the whole project
 
 
@@ -53,6 +54,7 @@ def draw_plan(seed: int) -> Plan:
         has_replay_buffer=random.random() < 0.4,
         needs_learner=random.random() < 0.4,
         declares_outputs=random.random() < 0.5,
+        loses_learner_at_end=random.random() < 0.5,
     )
 
 

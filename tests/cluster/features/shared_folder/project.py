@@ -76,10 +76,22 @@ class Project:
         draft.write_text(json.dumps(totals))
         draft.replace(self._control / "totals")
 
+    def stop_players(self) -> None:
+        self.set_totals(self.played())
+        self.wait_for_players()
+        self.set_totals(self.played())  # with the games that were in progress, in case a player restarts
+
+    def wait_for_players(self) -> None:
+        self.wait("the players to stop", lambda: all(player["is_done"] for player in self.players()))
+
+    def forget(self, name: str) -> None:
+        """Deletes a report of a program that no longer runs, or an instruction for it."""
+        (self._control / name).unlink()
+
     def finish(self) -> dict[str, list[list[int]]]:
         """Returns the games that the learner has used, and those that it still stores."""
-        self.wait("the players to stop", lambda: all(player["is_done"] for player in self.players()))
-        self.wait_for_games(self.played())
+        self.wait_for_players()
+        self.wait_for_games(self.report("totals"))
         self.wait("the last model", self._has_last_model_arrived)
         (self._control / "finish").touch()
         return self.wait("the result", lambda: self.report("result"))

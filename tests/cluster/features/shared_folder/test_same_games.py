@@ -17,7 +17,7 @@ from tests.cluster.features.shared_folder.one_folder import run_in_one_folder
 from tests.cluster.features.shared_folder.plans import HISTORY_GAMES, Plan, Player, draw_plan
 from tests.cluster.features.shared_folder.project import Project
 
-SEEDS = range(int(os.environ.get("P2P_CAMPAIGN", "10")))
+SEEDS = range(int(os.environ.get("P2P_CAMPAIGN", "6")))
 EVERY_READER = (
     Player("files", "delete", has_counter=True, has_open_file_outside=True),
     Player("files", "move_inside", has_counter=True),
@@ -39,6 +39,18 @@ def test_generated_components_use_the_same_games_as_in_one_folder(tmp_path, seed
     compare(tmp_path, draw_plan(seed))
 
 
+@pytest.mark.campaign("components")
+def test_continued_run_uses_each_game_once_although_it_loses_machines(tmp_path):
+    players = (
+        Player("files", "names"),
+        Player("jsonl", "offset", keeps_open=True),
+        Player("wal", "cursor", keeps_open=True),
+        Player("wal", "delete_rows", keeps_open=True),
+        Player("rollback", "delete_rows", exits=True),
+    )
+    compare(tmp_path, Plan(seed=0, players=players, faults=("continue_run", "lose_both")))
+
+
 def compare(folder: Path, plan: Plan) -> None:
     pprint(plan, width=200)
     project = Project(folder / "components", plan, game_seconds=0.3)
@@ -58,13 +70,17 @@ def compare(folder: Path, plan: Plan) -> None:
             getattr(job, fault)()
             project.wait_for_new_games()
         note("last games")
-        project.set_totals(project.played())
+        project.stop_players()
+        if plan.loses_learner_at_end:
+            job.revive()
+            job.lose_learner()
+            project.forget("used")
         result = project.finish()
         assert job.final_state() == "completed"
         note("completed")
         print(job.describe())
 
-        totals = project.played()
+        totals = project.report("totals")
         expected = run_in_one_folder(folder / "reference", plan, totals)
         assert expected["used"] == [list(range(total)) for total in totals]
         for index, player in enumerate(plan.players):
