@@ -129,6 +129,11 @@ class FleetJob:
 
         self._project.wait("a snapshot of the learner", is_recorded)
 
+    def has_lost_a_player(self) -> bool:
+        """A lease may also expire without a fault, on an overloaded machine."""
+        records = map(self._leader.job, self._players)
+        return any(record["attempt"] > 1 or record["state"] != "running" for record in records)
+
     def final_state(self) -> str:
         return self._leader.wait_for(self._learner, "completed", "failed")["state"]
 

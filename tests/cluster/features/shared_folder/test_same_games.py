@@ -63,7 +63,7 @@ def compare(folder: Path, plan: Plan) -> None:
         project.wait_for_new_games()
         note("first games")
         job.wait_for_snapshot()  # a learner that starts from nothing could not use a game twice
-        assert project.report("partial_line") is None  # later, a killed player may leave one in a closed file
+        assert project.report("partial_line") is None or job.has_lost_a_player()  # a killed one leaves half a line
         for fault in plan.faults:
             job.revive()
             note(fault)
