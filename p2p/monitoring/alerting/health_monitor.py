@@ -91,7 +91,8 @@ class HealthMonitorLoop(Loop):
         waiting = await self._operations.pending_reasons() if status["pending"] else []
         failing = await self._failing_kinds(now_ms) if status["failed_hour"] else {}
         is_applied = self._dispatcher.definitions.applied is not None
-        populator = idle_fleet.stalled_populator(self._node, await self._operations.populator(), is_applied=is_applied)
+        populator_health = await self._operations.populator(with_targets=False)
+        populator = idle_fleet.stalled_populator(self._node, populator_health, is_applied=is_applied)
         if self._dispatcher.leads:
             name = await self._name_of(stalled[0].lease.job) if stalled else ""
             slow = self._dispatcher.rounds.planner.safety_net.recent(self._dispatcher.mono_ms())
