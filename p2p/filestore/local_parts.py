@@ -1,4 +1,14 @@
-"""Spares an arriving tree the parts that this node has already. Small parts are not worth the search. Blocks."""
+"""Spares an arriving tree the parts that this node has already. Small parts are not worth the search. Blocks.
+
+It applies to parts above 32 KiB, and verifies every part that it takes:
+
+- A download waits while another one receives 4 MiB or more of the same files, and then asks for room for the rest. A
+  repair gives way to a normal download (`fetches`).
+- It takes over the partial files of waiting and stopped downloads, so they take their space once.
+- Equal parts of a large file are downloaded once.
+- Before a download or an upload, the node copies equal parts from other arrivals and from `LIKELY_TREES`. An index of
+  all parts would grow with the store.
+"""
 
 from __future__ import annotations
 

@@ -154,6 +154,11 @@ def is_shard(path: bytes) -> bool:
     return any(part in path for part in (b"-of-", b"shard", b"rank", b".distcp"))
 
 
+def is_separate(series: bytes) -> bool:
+    """Whether each file of a series seems to be of use alone, as a game is."""
+    return b"#" in name_of(series) and not is_shard(series) and words_in(series).isdisjoint(_STATE_WORDS)
+
+
 def is_temporary(path: bytes) -> bool:
     """Whether its own name looks temporary. That of a directory above it says nothing about it."""
     return _TEMPORARY.search(name_of(path)) is not None or is_random(path)

@@ -15,6 +15,9 @@ class Received:
         """Whether the job has deleted, moved or changed a file that was there at the last snapshot."""
         return False
 
+    def finish_delivery(self) -> None:
+        """Returns when the folders of a job that has exited change no more."""
+
     def look(self, scratch: Files) -> None:
         """Notes the state of the folders at the snapshot's instant. Raises Changed and OSError."""
 

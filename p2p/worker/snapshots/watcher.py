@@ -364,7 +364,11 @@ class Watcher:
             self._look_last(end, is_judged=self._in_gang or not ran_to_end)
             state = _State(activity.listing) if ran_to_end else self._last_state(end, ending)
             damage = "" if ran_to_end else self._damage(end)
-            with self._scratch() as scratch, self._last_files(end, scratch) as files:
+            returned = {} if end.is_preempted else self._returned()
+            with self._scratch() as scratch, self.capture.of(activity.listing | returned) as files:
+                if (problem := self._add_last_received(files, scratch)) and ending != COMPLETED:
+                    damage = damage or problem
+                self._link_last(files, returned)
                 if files.project is not None:
                     self._job.act(note_linking, self._job)
                 is_stored = self._needs_last_snapshot(files, ending) and (ending == COMPLETED or not damage)
@@ -385,17 +389,27 @@ class Watcher:
                 is_passed_over=bool(damage) or (last is not None and _is_passed_over(last, had_state)),
             )
 
-    @contextmanager
-    def _last_files(self, end: End, scratch: Files) -> Iterator[Files]:
-        activity, places = self._activity, self._activity.places
-        self._received.look(scratch)
-        returned = self._job.act(places.list_of, places.returned) if places.returned and not end.is_preempted else {}
-        with self.capture.of(activity.listing | returned) as files:
+    def _returned(self) -> Listing:
+        places = self._activity.places
+        if not places.returned:
+            return {}
+        self._received.finish_delivery()
+        return self._job.act(places.list_of, places.returned)
+
+    def _link_last(self, files: Files, returned: Listing) -> None:
+        activity = self._activity
+        self.capture.link(files, self._marks(set(filter(activity.growth.is_log, activity.listing))))
+        files.listing = activity.listing
+        files.returned = returned
+
+    def _add_last_received(self, files: Files, scratch: Files) -> str:
+        """Returns why the files must not become a snapshot, or "". The job's outputs do not depend on this."""
+        try:
+            self._received.look(scratch)
             self._add_received(files, scratch)
-            self.capture.link(files, self._marks(set(filter(activity.growth.is_log, activity.listing))))
-            files.listing = activity.listing
-            files.returned = returned
-            yield files
+        except (Changed, OSError) as error:
+            return f"a folder that it follows cannot be copied: {error}"
+        return ""
 
     def _look_last(self, end: End, *, is_judged: bool) -> None:
         activity = self._activity

@@ -1,6 +1,6 @@
 """Reads a job's files as pieces, and stages those that the store lacks. Blocks. Call it on the job's behalf.
 
-The borders of pieces depend only on a file's size, so all attempts cut equal content equally.
+Borders are at fixed offsets, so a source that has resumed cuts its files into the pieces that its followers have.
 """
 
 from __future__ import annotations
@@ -126,10 +126,14 @@ def lacks_pages(state: Committed) -> bool:
     return state.size < pages * (65_536 if page_bytes == 1 else page_bytes)
 
 
+def is_binary(data: bytes) -> bool:
+    return any(code in data for code in range(7))
+
+
 def is_text(handle: int, size: int) -> bool:
     """Whether a file has a whole line, and no bytes at its ends that text never has."""
     ends = os.pread(handle, TEXT_BYTES, 0) + os.pread(handle, TEXT_BYTES, max(size - TEXT_BYTES, 0))
-    return set(ends).isdisjoint(range(7)) and (b"\n" in ends or line_start(reader(handle), size) > 0)
+    return not is_binary(ends) and (b"\n" in ends or line_start(reader(handle), size) > 0)
 
 
 def line_start(read: Read, offset: int) -> int:

@@ -9,18 +9,16 @@ from __future__ import annotations
 import os
 import secrets
 from collections.abc import Iterator
-from pathlib import Path
 
-from p2p.features.components.delivery.editions import Content, Kind
-from p2p.features.components.delivery.ledger import Ledger, Row
+from p2p.features.components.delivery.editions import Content, Kind, Version
+from p2p.features.components.delivery.ledger import HALF_PATCHED, Ledger, Row
 from p2p.features.components.delivery.local_folder import LocalFolder, has_content, mtime_of
 from p2p.features.components.delivery.plan import Plan, Write
 from p2p.features.components.sqlite import in_place, rows
 from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, Busy, is_database
 from p2p.filestore.store import Store
-from p2p.transfer.content import read_start
-
-HALF_PATCHED = -1  # in place of a row's time
+from p2p.transfer.content import digest_of, read_fully, read_start
+from p2p.worker.folder_scan import open_quietly
 
 
 def is_in_place(local: LocalFolder, plan: Plan, name: bytes, store: Store) -> bool:
@@ -54,17 +52,28 @@ class DatabaseUpdate:
         self._new = Row(write.source, write.version._replace(kind=Kind.DATABASE))
         self._content = Content(write.version, store)
         self._mtime_ns = mtime_of(self._path)
-        self._staged: Path | None = None
         self.lacking_tables: list[str] = []
-        self.has_lost_rows = False
-        if self._is_changed():
-            local.staged.mkdir(exist_ok=True)
+        self.adds_only_rows = self._is_changed()
+        if self.adds_only_rows:  # the rows come from a whole second copy, which is kept
+            self._staged = local.originals_folder / digest_of(bytes(self._path)).hex()
+            self._stage(local.originals.pop(name, None) if self._staged.exists() else None)
+            local.originals[name] = write.version
+        else:
             self._staged = local.staged / secrets.token_hex(8)
-            self._content.write(self._staged, local.permissions)
+            self._ranges = self._stage(self._old.version if self._path.stat().st_size else None)
 
-    @property
-    def adds_only_rows(self) -> bool:
-        return self._staged is not None
+    def _stage(self, old: Version | None) -> list[tuple[int, int]]:
+        """Writes what differs from the old version into a sparse file, and returns the offsets and lengths."""
+        self._staged.parent.mkdir(parents=True, exist_ok=True)
+        handle = os.open(self._staged, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)
+        ranges = []
+        with os.fdopen(handle, "wb") as file:
+            for offset, block in self._content.changed_blocks(old):
+                file.seek(offset)
+                file.write(block)
+                ranges.append((offset, len(block)))
+            file.truncate(self._content.version.size)
+        return ranges
 
     def _is_changed(self) -> bool:
         """Choosing a journal mode changes only the header."""
@@ -79,7 +88,7 @@ class DatabaseUpdate:
 
     def commit(self) -> None:
         """Raises Busy, and may then be called again."""
-        new = self._patch() if self._staged is None else self._add_rows(self._staged)
+        new = self._add_rows() if self.adds_only_rows else self._patch()
         self._ledger.record({self.name: new})
 
     def _patch(self) -> Row:
@@ -89,7 +98,6 @@ class DatabaseUpdate:
             self._ledger.record({self.name: self._old._replace(version=None, mtime_ns=HALF_PATCHED)})
             database.patch(self._content.version.size, self._changed_ranges())
             last_rows = rows.last_rows(bytes(self._path))
-            self._note_lost_rows(last_rows)
             return self._new._replace(mtime_ns=self._backdated(), last_rows=last_rows)
 
     def _backdated(self) -> int:
@@ -99,23 +107,14 @@ class DatabaseUpdate:
         return mtime_of(self._path)
 
     def _changed_ranges(self) -> Iterator[tuple[int, bytes]]:
-        old = self._old.version
-        has = old.by_offset() if old is not None and self._path.stat().st_size else {}
-        for start, piece in self._content.version.by_offset().items():
-            if not start or has.get(start) != piece:
-                offset = start
-                for block in self._content.blocks(start, start + piece.size):
-                    yield offset, block
-                    offset += len(block)
+        with open_quietly(bytes(self._staged)) as handle:
+            for offset, length in self._ranges:
+                yield offset, read_fully(handle, length, offset)
 
-    def _add_rows(self, newer: Path) -> Row:
+    def _add_rows(self) -> Row:
+        """A source that has resumed repeats rowids that the follower has had. Any other has deleted their rows."""
         before = self._old.last_rows
-        self.lacking_tables = rows.add_rows(bytes(self._path), bytes(newer), before)
-        now = rows.last_rows(bytes(newer))
-        self._note_lost_rows(now)
-        last_rows = {table: max(before.get(table, 0), now.get(table, 0)) for table in {*before, *now}}
-        return self._new._replace(last_rows=last_rows)
-
-    def _note_lost_rows(self, now: dict[str, int]) -> None:
-        old = self._old
-        self.has_lost_rows = old.is_ahead and any(now.get(table, 0) < last for table, last in old.last_rows.items())
+        self.lacking_tables = rows.add_rows(bytes(self._path), bytes(self._staged), before)
+        now = rows.last_rows(bytes(self._staged))
+        ahead = {table: last for table, last in before.items() if self._old.is_ahead and last > now.get(table, 0)}
+        return self._new._replace(last_rows={**before, **now, **ahead}, is_ahead=bool(ahead))

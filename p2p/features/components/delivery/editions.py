@@ -54,13 +54,15 @@ EMPTY = Piece(0, b"")
 
 
 class Version(NamedTuple):
-    """A file or link, with at least one piece. One that `is_uploaded` is unchanged since the job was submitted."""
+    """A file or link, with at least one piece. One that `is_uploaded` is unchanged since the job was submitted.
+    Within an attempt, `identity` changes when another file takes the name. It is 0 if that is not known."""
 
     pieces: tuple[Piece, ...]
     mode: int
     saved_ns: int
     kind: Kind = Kind.WHOLE
     is_uploaded: bool = False
+    identity: int = 0
 
     @classmethod
     def of(cls, entry: Entry, saved_ns: int) -> Version:
@@ -68,9 +70,9 @@ class Version(NamedTuple):
 
     @classmethod
     def unpacked(cls, fields: Sequence[Any]) -> Version:
-        rows, mode, saved_ns, kind, is_uploaded = fields
+        rows, mode, saved_ns, kind, is_uploaded, identity = fields
         pieces = tuple(Piece(int(size), os.fsencode(content)) for size, content in rows)
-        return cls(pieces, int(mode), int(saved_ns), Kind(kind), bool(is_uploaded))
+        return cls(pieces, int(mode), int(saved_ns), Kind(kind), bool(is_uploaded), int(identity))
 
     @property
     def size(self) -> int:
@@ -146,6 +148,16 @@ class Content:
             if not is_shared:
                 return offset
         return other.size
+
+    def changed_blocks(self, old: Version | None) -> Iterator[tuple[int, bytes]]:
+        """What must be written over the old version, with its offsets. The first piece is always included."""
+        has = {} if old is None else old.by_offset()
+        for start, piece in self._pieces.items():
+            if not start or has.get(start) != piece:
+                offset = start
+                for block in self.blocks(start, start + piece.size):
+                    yield offset, block
+                    offset += len(block)
 
     def equals(self, other: Version) -> bool:
         """The two may be cut differently."""

@@ -19,10 +19,10 @@ from p2p.features.components.delivery.editions import Content, Kind
 from p2p.features.components.delivery.ledger import Ledger, Row, unpacked_rows
 from p2p.features.components.delivery.local_folder import LocalFolder, has_content, mtime_of
 from p2p.features.components.delivery.plan import Plan, Write
-from p2p.features.components.sqlite.committed import SIDE_SUFFIXES
+from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, is_database
 from p2p.features.components.sqlite.rows import last_rows
 from p2p.filestore.store import Store
-from p2p.transfer.content import CHUNK_BYTES
+from p2p.transfer.content import CHUNK_BYTES, read_start
 from p2p.worker import job_moves
 
 STEP_NS = 1_000  # between the times of two files, which a float can tell apart
@@ -160,8 +160,8 @@ class FileUpdates:
 
 
 def _row(write: Write, path: Path) -> Row:
-    is_database = write.version.kind is Kind.DATABASE
-    return Row(write.source, write.version, mtime_of(path), last_rows=last_rows(bytes(path)) if is_database else {})
+    tables = last_rows(bytes(path)) if is_database(read_start(path, HEADER_BYTES)) else {}
+    return Row(write.source, write.version, mtime_of(path), last_rows=tables)
 
 
 def recover(local: LocalFolder, ledger: Ledger) -> None:

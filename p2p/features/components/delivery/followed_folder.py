@@ -180,8 +180,6 @@ class FollowedFolder:
             update = updates.pop()
             if update.adds_only_rows:
                 self._written[shown(update.name)] = update.lacking_tables
-            if update.has_lost_rows:
-                self._ahead.add(shown(update.name))
 
     def warnings(self) -> Iterator[JobWarning]:
         local, path = self.local, self.local.name
@@ -201,9 +199,14 @@ class FollowedFolder:
         if self._consumed_databases:
             yield conflict(f"{_some(self._consumed_databases)} changed at its source, and came back with all its rows")
         if self._written:
-            yield conflict(f"this job writes to {_some(self._written)}, which gets new rows but no other changes")
+            yield conflict(
+                f"this job writes to {_some(self._written)}, so it gets only rows with higher rowids than before"
+            )
+        if local.unprotected:
+            text = f"{_some(local.unprotected)}, in the followed folder {path!r}, cannot be copied into a snapshot"
+            yield job_warnings.FOLLOWED_NOT_KEPT(text, path=path)
         if self._ahead:
-            text = f"{_some(self._ahead)} in {path!r}. Delivered lines stay, but a database goes back with its source"
+            text = f"{_some(self._ahead)} in {path!r}. Delivered lines stay, but a database may reuse delivered rowids"
             yield job_warnings.FOLLOWED_WENT_BACK(text, path=path)
 
     def not_kept(self) -> list[JobWarning]:
@@ -226,7 +229,7 @@ def _order_of_writes(item: tuple[bytes, Write]) -> tuple[int, int, bytes]:
 
 def _new_bytes(write: Write) -> int:
     old = write.old
-    if write.version.kind is Kind.DATABASE and old is not None and old.version is not None and old.mtime_ns:
+    if write.version.kind is Kind.DATABASE and old is not None and old.version is not None:
         return max(write.version.size - old.version.size, 0)
     return write.version.size - (write.append_from or 0)
 

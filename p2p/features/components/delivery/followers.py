@@ -4,6 +4,7 @@ or dead one delays no other."""
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
@@ -20,7 +21,6 @@ from p2p.features.components.delivery.in_snapshots import ReceivedFolders
 from p2p.features.components.delivery.volumes import EditionReader
 from p2p.filestore.node_files import NodeFiles
 from p2p.system.tasks import cancel_all, wait_for_event
-from p2p.transfer.download import Unavailable
 from p2p.transfer.tree import shown
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.hooks import AttemptHook
@@ -29,6 +29,8 @@ from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from p2p.worker.snapshots.restoring import member_trees
 from p2p.worker.snapshots.writers import JobWriters
+
+log = logging.getLogger(__name__)
 
 POLL_SECONDS = 1.0
 AGAIN_SECONDS = 5.0  # after a failure
@@ -89,7 +91,7 @@ class _Coming:
     """The editions of one copy, or of all ranks of a gang, from their offer to their delivery."""
 
     offers: list[Offer]
-    download: asyncio.Task[str]  # returns why it has failed, or ""
+    download: asyncio.Task[None]
     since: float = field(default_factory=time.monotonic)
     obstacle: str = ""
 
@@ -100,7 +102,7 @@ class _Follower:
     def __init__(self, files: NodeFiles, leader: DispatcherClient, received: ReceivedFolders, path: str) -> None:
         self._files = files
         self._leader = leader
-        self._received = received
+        self._received = received  # keeps it in `Followers._received`
         self._folder = received.folders[path]
         self._job = self._folder.job
         self._path = path
@@ -120,20 +122,28 @@ class _Follower:
         seconds = max(POLL_SECONDS, (job.spec.array["size"] if job.spec.array else 1) / POLLS_PER_SECOND)
         try:
             while not job.ended:
-                with suppress(*NO_ANSWER):
-                    self._note(await self._poll())
-                polled_at = time.monotonic()
-                if self._coming:
-                    await wait_for_event(self._arrived, seconds)
-                began = time.monotonic()
-                await self._deliver_arrived()
-                self._show_problems()
-                if self._awaited is not None and not any(self._awaited.values()):
-                    self.may_start.set()
-                now = time.monotonic()
-                await asyncio.sleep(max(polled_at + seconds - now, now - began))
+                try:
+                    await self._turn(seconds)
+                except Exception as error:  # deliveries must not end unnoticed
+                    log.exception("the followed folder %r of job %s", self._path, job.id)
+                    self._show([f"an internal error has occurred: {error!r}"])
+                    await asyncio.sleep(AGAIN_SECONDS)
         finally:
             await cancel_all(coming.download for coming in self._coming.values())
+
+    async def _turn(self, seconds: float) -> None:
+        with suppress(*NO_ANSWER):
+            self._note(await self._poll())
+        polled_at = time.monotonic()
+        if self._coming:
+            await wait_for_event(self._arrived, seconds)
+        began = time.monotonic()
+        await self._deliver_arrived()
+        self._show(self._problems())
+        if self._awaited is not None and not any(self._awaited.values()):
+            self.may_start.set()
+        now = time.monotonic()
+        await asyncio.sleep(max(polled_at + seconds - now, min(now - began, AGAIN_SECONDS)))
 
     async def _poll(self) -> News:
         has = {name: offer.serial for name, offer in self._has.items()}
@@ -170,24 +180,22 @@ class _Follower:
         if self._awaited is not None and self._awaited.get(id):
             self._awaited[id] -= 1
 
-    async def _download(self, offers: Sequence[Offer]) -> str:
+    async def _download(self, offers: Sequence[Offer]) -> None:
         if offers[0].job in self._failures:
             await asyncio.sleep(AGAIN_SECONDS)
-        try:
-            for offer in offers:
-                ensure = partial(self._files.ensure, hints=[offer.node] if offer.node else ())
-                await member_trees.for_each(offer.roots, ensure)
-        except (Unavailable, OSError) as error:
-            return str(error)
-        return ""
+        for offer in offers:
+            ensure = partial(self._files.ensure, hints=[offer.node] if offer.node else ())
+            await member_trees.for_each(offer.roots, ensure)
 
     async def _deliver_arrived(self) -> None:
         self._arrived.clear()
         arrived = []
         for id, coming in list(self._coming.items()):
-            if coming.download.done() and coming.download.result():
-                self._fail(id, coming.download.result())
-            elif coming.download.done():
+            if not coming.download.done():
+                continue
+            if error := coming.download.exception():
+                self._fail(id, str(error))
+            else:
                 arrived.append(id)
         # A source that has failed goes alone, in case that it would make the others fail too.
         together = [id for id in arrived if id not in self._failures]
@@ -198,7 +206,7 @@ class _Follower:
         try:
             obstacles = await self._files.run(self._write, [offer for id in ids for offer in self._coming[id].offers])
         except BlockingIOError:  # a snapshot, or another follower in the same directory
-            return
+            obstacles = dict.fromkeys(ids, "another process holds the lock of the folder")
         except Exception as error:  # the job, or an untrusted node, may have written anything
             for id in ids:
                 self._fail(id, str(error))
@@ -239,8 +247,8 @@ class _Follower:
                 self._withheld[edition.source] = {name: since.get(name, now) for name in edition.notes.unfinished}
         return self._job.act(self._folder.deliver, editions, store, self._files.make_room)
 
-    def _show_problems(self) -> None:
-        problems = first_of(list(dict.fromkeys(str(text)[:MOST_CHARS] for text in self._problems())))
+    def _show(self, texts: Iterable[str]) -> None:
+        problems = first_of(list(dict.fromkeys(str(text)[:MOST_CHARS] for text in texts)))
         missing = [NOT_DELIVERED(f"in {self._path!r}: {problems}", path=self._path)] if problems else []
         self._job.outcome.follow_warnings[self._path] = [*missing, *self._folder.warnings()]
         if not self.may_start.is_set():

@@ -1,7 +1,7 @@
 """Makes the folders that an attempt follows a part of its snapshots, so that they match its checkpoint. Blocks.
 
 A snapshot has each folder's ledger and files. It only refers to the pieces of delivered files, which the store has
-already. Models, uploaded files and the oldest of very many files are left out, and are delivered again.
+already. Large closed files, uploaded ones and the oldest of very many are left out, and are delivered again.
 
 The entry ``index`` is the msgpack array ``[1, {folder: [serials, rows, files, left_out]}]``. Every other is a piece.
 """
@@ -9,8 +9,9 @@ The entry ``index`` is the msgpack array ``[1, {folder: [serials, rows, files, l
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
+from heapq import nlargest
 from typing import Any
 
 import msgpack
@@ -19,7 +20,7 @@ from p2p.features.components.delivery import cutting
 from p2p.features.components.delivery.cutting import Cut, Cutter
 from p2p.features.components.delivery.editions import Content, Kind, Piece, Version
 from p2p.features.components.delivery.followed_folder import FollowedFolder
-from p2p.features.components.delivery.ledger import CORRUPT, Row, unpacked_rows, unpacked_serials
+from p2p.features.components.delivery.ledger import CORRUPT, HALF_PATCHED, Row, unpacked_rows, unpacked_serials
 from p2p.features.components.delivery.local_folder import mtime_of
 from p2p.features.components.delivery.volumes import unpack
 from p2p.filestore.loans import LARGE_BYTES
@@ -38,6 +39,7 @@ from p2p.worker.snapshots.storing.staging import is_as_listed
 FORMAT = 1
 INDEX = b"index"
 MOST_PIECES = 20_000  # of the delivered files that their sources still have
+MOST_ENDS = 100  # of appended files
 
 
 class ReceivedFolders(Received):
@@ -53,6 +55,11 @@ class ReceivedFolders(Received):
     def has_consumed(self) -> bool:
         return any(self._job.act(state.has_consumed) for state in self._states.values())
 
+    def finish_delivery(self) -> None:
+        for folder in self.folders.values():
+            with folder.changing:
+                pass
+
     def look(self, scratch: Files) -> None:
         cutter = Cutter(self._store, scratch.staging, self._make_room)
         for state in self._states.values():
@@ -65,8 +72,8 @@ class ReceivedFolders(Received):
         index = {}
         pieces = set[Piece]()
         for path, state in self._states.items():
-            index[path] = self._job.act(state.packed, cutter)
-            pieces.update(piece for version in state.files.values() for piece in version.pieces if piece.size)
+            index[path] = state.packed()
+            pieces.update(piece for piece in state.pieces() if piece.size)
         entries = [piece.entry(b"%d" % number) for number, piece in enumerate(sorted(pieces))]
         return [*entries, cutter.stage(msgpack.packb([FORMAT, index])).entry(INDEX)]
 
@@ -89,7 +96,7 @@ class ReceivedFolders(Received):
 
 
 class _State:
-    """One folder at the instant of a snapshot. Call the methods on the job's behalf."""
+    """One folder at the instant of a snapshot. Call the methods that use the folder on the job's behalf."""
 
     def __init__(self, folder: FollowedFolder, store: Store) -> None:
         self._folder = folder
@@ -120,7 +127,8 @@ class _State:
     # -- taking a snapshot ---------------------------------------------------------------------------------------------
 
     def look(self, cutter: Cutter) -> None:
-        """Also reads the files that the job has written, moved or changed. In a directory of the host, they stay."""
+        """Also reads the files that no source has as they are. A folder that others share keeps changing, so only
+        its ledger and its list of files are taken."""
         folder = self._folder
         folder.catch_up()
         with folder.changing:
@@ -130,16 +138,35 @@ class _State:
             self._rows = dict(folder.ledger.rows)
             listing = self._list()
             self._delivered = {name: stamp for name, stamp in listing.items() if self._is_delivered(name, listing)}
-            own = {name: stamp for name, stamp in listing.items() if name not in self._delivered}
-            if own:
-                instant.outlast_tick(own, ())
-            self._cuts = {name: cut for name, cut in self._cuts.items() if name in listing}
             self.files = {}
-            for name, stamp in own.items():
-                with suppress(PermissionError):
-                    self.files[name] = self._read(name, stamp, cutter)
-            if self._list() != listing:
-                raise Changed(f"{self._local.name!r} keeps changing")
+            if not self._is_shared():
+                self._read_own(listing, cutter)
+                if self._list() != listing:
+                    raise Changed(f"{self._local.name!r} keeps changing")
+
+    def _read_own(self, listing: Mapping[bytes, Stamp], cutter: Cutter) -> None:
+        """The checkpoint matters more than a file that the job has created here and that cannot be copied."""
+        own = {name: stamp for name, stamp in listing.items() if name not in self._delivered or self._may_differ(name)}
+        if own:
+            instant.outlast_tick(own, ())
+        self._cuts = {name: cut for name, cut in self._cuts.items() if name in own}
+        unprotected = set()
+        for name, stamp in own.items():
+            try:
+                self.files[name] = self._read(name, stamp, cutter)
+            except OSError:
+                if name.removesuffix(b"-wal") in self._rows:
+                    raise
+                unprotected.add(shown(name))
+        self._local.unprotected = unprotected
+
+    def _may_differ(self, name: bytes) -> bool:
+        """Whether a delivered file may have content that its source lacks, or lack lines that were consumed."""
+        return self._has_lines(name) or (self._rows[name].is_ahead and self._rows[name].version is not None)
+
+    def _has_lines(self, name: bytes) -> bool:
+        version = self._rows[name].version if name in self._rows else None
+        return version is not None and version.kind is Kind.LINES
 
     def _list(self) -> dict[bytes, Stamp]:
         if not self._local.is_direct(self._local.top):
@@ -153,13 +180,14 @@ class _State:
         row = self._rows.get(name)
         if row is None:
             return False
-        if row.version is None:  # it has been patched in part
-            return row.mtime_ns != 0
+        if row.version is None:
+            return row.mtime_ns == HALF_PATCHED
         return row.mtime_ns == listing[name].mtime_ns and not (row.last_rows and name + b"-wal" in listing)
 
-    def _read(self, name: bytes, stamp: Stamp, cutter: Cutter, *, grows: bool = False) -> Version:
+    def _read(self, name: bytes, stamp: Stamp, cutter: Cutter) -> Version:
         """The version has the file's own time. Raises Changed."""
         path = self._local.path(name)
+        grows = self._has_lines(name) and name in self._delivered
         previous = self._cuts.get(name)
         if previous is not None and not by_node(previous.version.is_in, self._store):
             previous = None
@@ -171,25 +199,32 @@ class _State:
             with open_quietly(bytes(path)) as handle:
                 extended = previous.version if grows and previous and cutting.extends(handle, stamp, previous) else None
                 pieces = cutter.file(handle, stamp.size, extended, grows=grows)
-                is_same = os.fstat(handle).st_ino == stamp.inode
-                if is_same and (grows or is_as_listed(handle, stamp, bytes(path))):
+                if is_as_listed(handle, stamp, bytes(path)):
                     self._cuts[name] = Cut(stamp, Version(pieces, stamp.mode, stamp.mtime_ns))
                     return self._cuts[name].version
         raise Changed(f"{shown(name)} in {self._local.name!r} changed while it was read")
 
-    def packed(self, cutter: Cutter) -> list[Any]:
-        """Adds the delivered files, which needs no pause. A growing one may have other lines than its source's."""
+    def packed(self) -> list[Any]:
+        """Adds the other delivered files. It reads only the store."""
         referable = {}
-        for name, stamp in self._delivered.items():
-            row = self._rows[name]
-            if row.version is None or not row.source:
-                continue
-            if row.version.kind is Kind.LINES or row.is_ahead:
-                self.files[name] = self._read(name, stamp, cutter, grows=row.version.kind is Kind.LINES)
-            elif row.version.size == stamp.size and row.version.pieces[0].size < LARGE_BYTES:
-                referable[name] = row.version._replace(saved_ns=stamp.mtime_ns)
-        by_node(self._refer_to, referable)
+        for name in self._delivered.keys() - self.files.keys():
+            source, version, mtime_ns, *_ = self._rows[name]
+            is_small = version is not None and version.pieces[0].size < LARGE_BYTES
+            if source and version is not None and is_small and version.size == self._delivered[name].size:
+                referable[name] = version._replace(saved_ns=mtime_ns)
+        self._refer_to(referable)
         return [self._serials, self._rows, self.files, sorted(self._delivered.keys() - self.files.keys())]
+
+    def pieces(self) -> Iterator[Piece]:
+        """Those of the files, and the newest consumed lines, with which `lines` compares those of a resumed source."""
+        for version in self.files.values():
+            yield from version.pieces
+        versions = [row.version for name, row in self._rows.items() if row.version and self._has_lines(name)]
+        for version in nlargest(MOST_ENDS, versions, key=lambda version: version.saved_ns):
+            start = version.size - LARGE_BYTES
+            for offset, piece in version.by_offset().items():
+                if offset >= start and self._store.has_object(piece.object, piece.size):
+                    yield piece
 
     def _refer_to(self, versions: Mapping[bytes, Version]) -> None:
         room = MOST_PIECES
@@ -222,6 +257,7 @@ class _State:
                 if name in rows and rows[name].mtime_ns == version.saved_ns:
                     rows[name] = rows[name]._replace(mtime_ns=mtime_ns)
             ledger.rows = rows | present
+            # An edition that was delivered before must count as new.
             ledger.serials = {name: serial._replace(number=-1) for name, serial in unpacked_serials(serials).items()}
             ledger.rewrite()
             self._stored = [name for name, row in ledger.rows.items() if self._is_untouched(name, row)]
@@ -234,7 +270,7 @@ class _State:
         job = self._folder.job
         assert job.spec.component is not None
         source = job.spec.component["ids"][job.spec.component["follow"][self._local.name]]
-        has_source = any(mark.name.partition(".")[0] == source for mark in self._local.state.iterdir())
+        has_source = any(mark.name.partition(".")[0] == source for mark in self._local.state.glob("*"))
         return has_source or (self._folder.ledger.exists and bool(job.spec.array or job.nodes > 1))
 
     def _clear(self, left_out: Collection[bytes]) -> dict[bytes, Row]:

@@ -32,7 +32,7 @@ class Row(NamedTuple):
 
     source: str
     version: Version | None
-    mtime_ns: int = 0  # of the follower's file, unless the follower has changed it
+    mtime_ns: int = 0  # that the delivery gave the file; 0 if the follower writes to it too, or `HALF_PATCHED`
     is_ahead: bool = False  # its source has resumed from a snapshot without this version
     deleted_at: int = 0  # unix seconds, if its source has deleted it after the follower had consumed it
     last_rows: Mapping[str, int] = {}  # of a database, by table
@@ -44,6 +44,8 @@ class Row(NamedTuple):
         return cls(str(source), version, int(mtime_ns), bool(is_ahead), int(deleted_at), dict(last_rows))
 
 
+DELETED_UPLOAD = Row("", None, deleted_at=1 << 52)  # never expires
+HALF_PATCHED = -1
 Rows = Mapping[bytes, Row | None]  # None removes a row
 
 

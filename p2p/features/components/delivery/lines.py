@@ -1,7 +1,7 @@
-"""Finds the lines that a follower lacks after their source has resumed from an earlier state. Blocks.
+"""Finds the lines that a follower lacks. Blocks.
 
-Delivered lines are never taken back, because readers keep offsets. Lines that the source repeats are skipped, and
-those from the first difference on are appended.
+Delivered lines stay when their source resumes from an earlier state, because readers keep offsets. Lines that the
+source repeats are skipped, and those from the first difference on are appended.
 """
 
 from __future__ import annotations
@@ -9,18 +9,33 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from p2p.features.components.delivery.cutting import line_start, reader
-from p2p.features.components.delivery.editions import Content, Piece, Version
+from p2p.features.components.delivery.cutting import TEXT_BYTES, is_binary, line_start, reader
+from p2p.features.components.delivery.editions import EMPTY, Content, Kind, Piece, Version
 from p2p.filestore.store import Store
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.worker.reports.small_files import opened
 
 
+def are_appended(new: Content, old: Version) -> bool:
+    """Whether the new version is the old text and more."""
+    if old.pieces == (EMPTY,):
+        return new.version.kind is Kind.LINES
+    if not 0 < old.size < new.version.size:  # links have no size, nor have the files in a ledger of release 0.4.0
+        return False
+    if Kind.LINES not in (old.kind, new.version.kind):
+        end = new.read(max(old.size - TEXT_BYTES, 0), min(old.size, TEXT_BYTES))
+        if is_binary(end) or not end.endswith(b"\n"):
+            return False
+    return new.shared_bytes(old) == old.size
+
+
 def first_new_line(new: Content, old: Version, local: Path, store: Store) -> int | None:
-    """Its offset in the new version, which does not start with all of the old one. None if there is none yet."""
+    """Its offset in the new version, whose source has resumed. None if there is none yet."""
     size = new.version.size
     offset = new.shared_bytes(old)
+    if offset == old.size:
+        return offset
     piece = old.by_offset()[offset]
     before = _delivered(piece, old.size - offset, local, store)
     if before is None:  # no line within this piece can be shown to be new

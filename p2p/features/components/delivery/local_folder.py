@@ -34,6 +34,11 @@ class LocalFolder:
         self.state = beside / job.spec.component["job"]
         self.staged = self.state / "staged"
         self.permissions = 0o644 if job.spec.image else 0o600  # the program of an image may change to another user
+        self.originals_folder = job.folder / FOLLOW / ".originals"
+        self.originals: dict[
+            bytes, Version
+        ] = {}  # in that folder: the source's versions of databases that the job writes
+        self.unprotected: set[str] = set()  # the job's own files that its last snapshot lacks
         self.displaced: set[str] = set()  # where the job's own files were moved
         self.replaced_open: set[str] = set()
 

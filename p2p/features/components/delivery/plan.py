@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections import ChainMap, defaultdict
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -13,7 +13,7 @@ from typing import NamedTuple
 from coordination.leader.components.following import Origin, Serial
 from p2p.features.components.delivery import lines
 from p2p.features.components.delivery.editions import Content, Edition, Kind, Version
-from p2p.features.components.delivery.ledger import Ledger, Row
+from p2p.features.components.delivery.ledger import DELETED_UPLOAD, Ledger, Row
 from p2p.filestore.store import Store
 from p2p.worker.snapshots import names
 
@@ -59,10 +59,13 @@ class Planner:
         self._top = top
         self._ledger = ledger
         self._store = store
-        self._rows = ChainMap({}, ledger.rows)  # with the names that this round has given out
+        self._rows = dict(ledger.rows)  # with the names that this round has given out
         self._by_source = defaultdict[str, set[bytes]](set)
+        self._growing: dict[tuple[str, int], bytes] = {}  # names, by source and identity
         for name, row in ledger.rows.items():
             self._by_source[row.source].add(name)
+            if row.version is not None and row.version.kind is Kind.LINES and row.version.identity:
+                self._growing[row.source, row.version.identity] = name
 
     def plan(self, editions: Sequence[Edition]) -> Plan:
         plan = Plan(editions[0].job)
@@ -71,15 +74,21 @@ class Planner:
             present = self._plan_unfinished(plan, edition) | self._plan_files(plan, edition)
             for name in self._by_source[edition.source] - present:
                 self._plan_absence(plan, edition, name)
-            for name in self._by_source[""].intersection(edition.notes.deleted):
-                if not self._rows[name].source:
-                    plan.removals[name] = self._rows[name]
+            for name in edition.notes.deleted:
+                self._plan_deleted_upload(plan, edition, name)
         return plan
+
+    def _plan_deleted_upload(self, plan: Plan, edition: Edition, name: bytes) -> None:
+        """Its row stays, because another copy may still pass the file on."""
+        row = self._rows.get(name)
+        if row is not None and row != DELETED_UPLOAD and row.source in ("", edition.source):
+            plan.removals[name] = row
+            plan.rows[name] = self._rows[name] = DELETED_UPLOAD
 
     def _plan_unfinished(self, plan: Plan, edition: Edition) -> set[bytes]:
         """Returns their names. The follower keeps the versions that it has."""
         paths = edition.notes.unfinished
-        unfinished = {*paths, *(_marked(path, edition.source) for path in paths)} & self._by_source[edition.source]
+        unfinished = {*paths, *(self._marked(path, edition.source) for path in paths)} & self._by_source[edition.source]
         if self._may_go_back(edition):
             for name in unfinished:
                 plan.rows[name] = self._rows[name] = self._rows[name]._replace(is_ahead=True)
@@ -89,6 +98,10 @@ class Planner:
         """Returns their names."""
         present = set()
         for path, version in edition.files.items():
+            row = self._rows.get(path)
+            if row is not None and row[:2] == (edition.source, version) and not (row.is_ahead or row.deleted_at):
+                present.add(path)
+                continue
             name = self._name(path, version, edition.source)
             if name is not None:
                 present.add(name)
@@ -108,14 +121,23 @@ class Planner:
 
     def _name(self, path: bytes, version: Version, source: str) -> bytes | None:
         """The file's name at the follower, or None if another source provides it."""
-        marked = _marked(path, source)
+        marked = self._marked(path, source)
         if marked in self._by_source[source]:
             return None if version.is_uploaded else marked
         other = self._rows.get(path)
+        if other == DELETED_UPLOAD and version.is_uploaded:
+            return None
         if other is None or other.source in ("", source) or other.deleted_at:
             return path
         if version.is_uploaded or (other.version is not None and other.version.pieces == version.pieces):
             return None
+        return marked
+
+    def _marked(self, path: bytes, source: str) -> bytes:
+        """An earlier run may have left a file with the usual mark in the project."""
+        marked = _marked(path, source)
+        while marked in self._by_source[""]:
+            marked = _marked(marked, source)
         return marked
 
     def _plan_absence(self, plan: Plan, edition: Edition, name: bytes) -> None:
@@ -124,6 +146,8 @@ class Planner:
             return
         if row.version is None:
             plan.rows[name] = None
+            if self._may_go_back(edition):  # neither of the two snapshots has it
+                plan.ahead.add(name)
         elif self._may_go_back(edition) and row.version.saved_ns >= edition.notes.restored_ns:
             plan.rows[name] = row._replace(is_ahead=True)
         elif row.deleted_at:
@@ -144,7 +168,11 @@ class Planner:
             if row.source and self._may_go_back(edition):
                 row = row._replace(is_ahead=True)
             change = self._update(plan, name, row, Write(source, version, row))
+        elif row is None:
+            change = Write(source, version, None, self._consumed_before_rename(source, version))
         if isinstance(change, Write):
+            if self._loses_rows(edition, row):
+                plan.ahead.add(name)
             plan.writes[name] = change
             plan.rows.pop(name, None)
             plan.removals.pop(name, None)
@@ -152,29 +180,43 @@ class Planner:
         elif change != self._rows[name]:
             plan.rows[name] = self._rows[name] = change
 
+    def _loses_rows(self, edition: Edition, row: Row | None) -> bool:
+        if row is None or row.version is None or not (row.is_ahead and row.last_rows):
+            return False
+        return row.version.saved_ns > edition.notes.restored_ns
+
+    def _consumed_before_rename(self, source: str, version: Version) -> int | None:
+        """How much of a rotated file the follower has consumed under its earlier name."""
+        name = self._growing.get((source, version.identity))
+        old = None if name is None else self._ledger.rows[name].version
+        if name is None or old is None or Content(version, self._store).shared_bytes(old) != old.size:
+            return None
+        left = self._local(name).stat().st_size if self._local(name).is_file() else 0
+        return max(old.size - left, 0) or None
+
     def _update(self, plan: Plan, name: bytes, row: Row, write: Write) -> Write | Row:
         """Decides about a file of which a version has been delivered."""
         old, new = row.version, write.version
         assert old is not None
         content = Content(new, self._store)
-        kind = max(old.kind, new.kind)
+        is_replaced = not row.is_ahead and (row.deleted_at > 0 or len({old.identity, new.identity} - {0}) == 2)
+        kind = new.kind if is_replaced else max(old.kind, new.kind)
         if content.equals(old):
             is_saved_again = kind is Kind.WHOLE and new.saved_ns > old.saved_ns and row.source and not row.is_ahead
             if is_saved_again:
                 return write
-            return row._replace(version=new._replace(kind=kind), is_ahead=False, deleted_at=0)
-        has_lines = kind is Kind.LINES or (kind is Kind.WHOLE and names.is_log(name) and old.size > 0)
-        if has_lines and not (new.is_link or old.is_link) and (row.is_ahead or not row.deleted_at):
-            appended = write._replace(version=new._replace(kind=Kind.LINES))
-            if content.shared_bytes(old) == old.size and (old.size or not old.pieces[0].content):
-                return appended._replace(append_from=old.size)
-            if row.is_ahead and old.size:
-                offset = lines.first_new_line(content, old, self._local(name), self._store)
-                if offset is None:
-                    return row
-                if kind is Kind.LINES:
-                    plan.ahead.add(name)
-                    return appended._replace(append_from=offset)
+            has_later_rows = row.is_ahead and not row.mtime_ns  # see `DatabaseUpdate._add_rows`
+            return row._replace(version=new._replace(kind=kind), is_ahead=has_later_rows, deleted_at=0)
+        appended = write._replace(version=new._replace(kind=Kind.LINES))
+        if kind is not Kind.DATABASE and not (is_replaced and row.source) and lines.are_appended(content, old):
+            return appended._replace(append_from=old.size)
+        if row.is_ahead and old.size and not new.is_link and (kind is Kind.LINES or names.is_log(name)):
+            offset = lines.first_new_line(content, old, self._local(name), self._store)
+            if offset is None:
+                return row
+            if kind is Kind.LINES:
+                plan.ahead.add(name)
+                return appended._replace(append_from=offset)
         if row.is_ahead and new.saved_ns < old.saved_ns and not os.path.lexists(self._local(name)):
             return row
         return write

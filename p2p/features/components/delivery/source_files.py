@@ -1,7 +1,7 @@
 """Decides how each file of a source's folder is read, and reads the growing files and databases. Blocks.
 
-A file that is open for writing is withheld, unless it is a database or has lines appended to it. Even those wait a few
-seconds at first, so that a file which is written once arrives complete.
+A file that is open for writing is withheld, unless it is a database or has lines appended to it. Even those wait at
+first, and for longer if the program has closed a similar file, so that a file which is written once arrives complete.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from p2p.features.components.delivery.cutting import Cut, Cutter
 from p2p.features.components.delivery.editions import Kind, Version
 from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, Busy, committed, is_database
 from p2p.filestore.store import Store
+from p2p.system.syscalls import birth_time_ns
 from p2p.transfer.content import CHUNK_BYTES, hash_file
 from p2p.transfer.tree import Entry
 from p2p.worker.folder_scan import Stamp, open_quietly
@@ -25,6 +26,8 @@ from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.followed import Inherited
 from p2p.worker.snapshots.places import user_path
 from p2p.worker.snapshots.storing.files import Changed
+
+_LIST_FORMATS = (b"", b"txt", b"dat", b"pgn", b"sgfs", b"epd")  # may hold many games, as those of logs do
 
 
 class _Seen(NamedTuple):
@@ -35,6 +38,7 @@ class _Seen(NamedTuple):
     is_database: bool = False
     is_text: bool = False  # with at least one whole line
     is_uploaded: bool = False
+    identity: int = 0  # see `Version`; an inode alone is soon used again
 
 
 class Withheld(NamedTuple):
@@ -53,8 +57,10 @@ class SourceFiles:
         self._uploaded = uploaded
         self._inherited = inherited
         self._seen: dict[bytes, _Seen] = {}
+        self._databases: set[bytes] = set()
         self._open: dict[bytes, bool] = {}  # as `Activity.open`
         self._opened: dict[bytes, _Seen] = {}  # when each was first found open
+        self._written_once: set[bytes] = set()  # the series of which a file was closed before it was delivered
         self._sides: dict[bytes, list[Stamp | None]] = {}  # of each closed database when it was last read
         self.cuts: dict[bytes, Cut] = {}  # the files of the newest edition
         self.withheld: dict[bytes, Withheld] = {}
@@ -63,9 +69,13 @@ class SourceFiles:
         """Call it after each scan and check of the writers. The files of a completed job are all final."""
         activity = self._activity
         self._seen = {path: self._see(path, stamp) for path, stamp in activity.listing.items() if stamp.is_file}
+        self._databases = {path for path, seen in self._seen.items() if seen.is_database}
         abandoned = self._inherited.unclosed(activity.listing)
+        were_open = self._open.keys() - self._inherited.open.keys()
         self._open = abandoned | activity.open
         self._opened = {path: self._opening(path) for path in self._open}
+        closed = (were_open & self.withheld.keys() & self._seen.keys()) - self._open.keys()
+        self._written_once.update(map(names.series_of, closed))
         self.withheld = {}
         for path, opened in self._opened.items():
             seconds = self._seconds_to_wait(path)
@@ -73,7 +83,7 @@ class SourceFiles:
                 continue
             if activity.looked - opened.at < seconds and not self.is_side_file(path):
                 reason = "is open for writing" if path in activity.open else "was left unfinished by an earlier attempt"
-                self.withheld[path] = Withheld(opened.at, reason, is_brief=seconds < math.inf)
+                self.withheld[path] = Withheld(opened.at, reason, is_brief=seconds <= timing.LONGEST_QUIET_SECONDS)
         if not is_final:
             self._withhold_emptied()
 
@@ -81,20 +91,24 @@ class SourceFiles:
         if path in self._seen and self._seen[path].stamp == stamp:
             return self._seen[path]
         now = self._activity.looked
+        if path in self._seen and not (stamp.size or self._seen[path].stamp.size):  # it has only been touched
+            now = self._seen[path].at
+        location = self._activity.places.locate(path)
         upload = self._uploaded.get(path)
-        with suppress(OSError), open_quietly(self._activity.places.locate(path)) as handle:
+        with suppress(OSError), open_quietly(location) as handle:
+            identity = birth_time_ns(location) ^ stamp.inode
             is_uploaded = upload is not None and upload.size == stamp.size and hash_file(handle)[1] == upload.content
             if not stamp.size:
                 _outlast_truncation(handle)
             start = os.pread(handle, HEADER_BYTES, 0)
-            return _Seen(stamp, now, is_database(start), cutting.is_text(handle, stamp.size), is_uploaded)
+            return _Seen(stamp, now, is_database(start), cutting.is_text(handle, stamp.size), is_uploaded, identity)
         return _Seen(stamp, now)
 
     def _opening(self, path: bytes) -> _Seen:
         """The time starts again for a file that has been replaced or truncated."""
         now = self._seen[path]._replace(at=self._activity.looked)
         before = self._opened.get(path)
-        if before is None or before.stamp.inode != now.stamp.inode or before.stamp.size > now.stamp.size:
+        if before is None or before.identity != now.identity or before.stamp.size > now.stamp.size:
             return now
         return now._replace(at=before.at)
 
@@ -105,16 +119,20 @@ class SourceFiles:
         has_lines = seen.is_text and not names.is_weights(path) and path not in self._activity.mapped
         if names.is_temporary(path) or not (seen.is_database or has_lines):
             return math.inf
-        if seen.is_database or appends:
-            is_known = path in self.cuts and self.cuts[path].stamp.inode == seen.stamp.inode
-            return 0.0 if is_known else timing.SHORT_SAVE_SECONDS
-        if names.is_log(path):
-            return timing.FOLLOWED_QUIET_SECONDS
-        growth = self._activity.growth
-        may_be_save = names.role_of(path) >= names.Role.STATE or growth.is_whole(path) is False
-        if may_be_save or growth.is_rewritten(path) or path not in self._activity.open:
+        if (seen.is_database or appends) and self._previous(path):
+            return 0.0
+        if not (seen.is_database or appends or names.is_log(path)) and self._may_be_save(path):
             return math.inf
-        return timing.LONGEST_QUIET_SECONDS
+        previous = self._previous(path)
+        if names.series_of(path) in self._written_once and (previous is None or previous.version.kind is Kind.WHOLE):
+            return timing.LONGEST_SAVE_SECONDS
+        return timing.SHORT_SAVE_SECONDS if seen.is_database or appends else timing.LONGEST_QUIET_SECONDS
+
+    def _may_be_save(self, path: bytes) -> bool:
+        """Of a text that is open, but not for appending."""
+        if names.suffix(path) not in _LIST_FORMATS or names.role_of(path) >= names.Role.STATE:
+            return True
+        return self._activity.growth.is_rewritten(path) or path not in self._activity.open
 
     def _withhold_emptied(self) -> None:
         """An empty file is usually about to be written, perhaps by a process that the node cannot see."""
@@ -128,8 +146,16 @@ class SourceFiles:
 
     # -- kinds of files ------------------------------------------------------------------------------------------------
 
+    def identity(self, path: bytes) -> int:
+        return self._seen[path].identity if path in self._seen else 0
+
+    def _previous(self, path: bytes) -> Cut | None:
+        """The last version, unless another file has replaced it."""
+        cut = self.cuts.get(path)
+        return cut if cut is not None and cut.version.identity == self.identity(path) else None
+
     def is_database(self, path: bytes) -> bool:
-        return path in self._seen and self._seen[path].is_database
+        return path in self._databases
 
     def is_side_file(self, path: bytes) -> bool:
         """Whether it is the journal or the index of a database. It need not exist any more."""
@@ -137,6 +163,14 @@ class SourceFiles:
             return False
         main = self._seen.get(path.rpartition(b"-")[0])
         return main is not None and (main.is_database or not main.stamp.size)
+
+    def unchanged(self) -> dict[bytes, Cut]:
+        """The closed files of the newest edition that need not be read again."""
+        listing = self._activity.listing
+        cuts = {path: cut for path, cut in self.cuts.items() if cut.version.kind is Kind.WHOLE}
+        for path in (*self._open, *self._activity.mapped, *self._databases):
+            cuts.pop(path, None)
+        return {path: cut for path, cut in cuts.items() if cut.stamp == listing.get(path)}
 
     def uploaded(self, store: Store) -> dict[bytes, Cut]:
         """The files that are as they were uploaded, and need not be read."""
@@ -146,7 +180,8 @@ class SourceFiles:
             log = self._seen.get(path + b"-wal")
             has_new_rows = log is not None and log.stamp.size > 0 and not log.is_uploaded
             if seen.is_uploaded and not (has_new_rows or self.is_side_file(path)):
-                version = Version.of(self._uploaded[path], seen.stamp.mtime_ns)._replace(is_uploaded=True)
+                version = Version.of(self._uploaded[path], seen.stamp.mtime_ns)
+                version = version._replace(is_uploaded=True, identity=seen.identity)
                 if path in self.cuts or version.is_in(store):
                     cuts[path] = Cut(seen.stamp, version)
         return cuts
@@ -158,10 +193,11 @@ class SourceFiles:
         if path in self._open:
             return path not in self.withheld
         cut = self.cuts.get(path)
-        seen = self._seen.get(path)
-        if cut is None or seen is None or cut.version.kind is not Kind.LINES:
+        if cut is None or cut.version.kind is not Kind.LINES:
             return False
-        return seen.stamp.inode == cut.stamp.inode and seen.stamp.size >= cut.stamp.size
+        if path not in self._seen:  # it has been rotated
+            return True
+        return cut is self._previous(path) and self._seen[path].stamp.size >= cut.stamp.size
 
     def is_read_in_pieces(self, path: bytes) -> bool:
         """Any other file is one piece, which it shares with the job's snapshots."""
@@ -170,8 +206,8 @@ class SourceFiles:
             return False
         if self.is_stream(path) or (names.is_log(path) and seen.stamp.size > CHUNK_BYTES):
             return True
-        cut = self.cuts.get(path)
-        if cut is None or cut.stamp.inode != seen.stamp.inode:
+        cut = self._previous(path)
+        if cut is None:
             return False
         if cut.stamp == seen.stamp:
             return len(cut.version.pieces) > 1
@@ -179,7 +215,10 @@ class SourceFiles:
             return 0 < cut.stamp.size < seen.stamp.size and cutting.extends(handle, seen.stamp, cut)
         return False
 
-    def has_partial_lines(self) -> bool:
+    def may_change_unseen(self) -> bool:
+        """Neither closing a file nor the end of a commit changes a timestamp."""
+        if self.withheld or any(map(self.is_database, self._open)):
+            return True
         return any(cut.version.kind is Kind.LINES and cut.version.size < cut.stamp.size for cut in self.cuts.values())
 
     # -- reading. These raise Changed and OSError ----------------------------------------------------------------------
@@ -194,7 +233,7 @@ class SourceFiles:
 
     def note_edition(self, cuts: dict[bytes, Cut]) -> None:
         self.cuts = cuts
-        databases = filter(self.is_database, cuts.keys() - self._open.keys())
+        databases = (self._databases & cuts.keys()) - self._open.keys()
         self._sides = {path: self._stamps_of_database(path) for path in databases}
 
     def _stamps_of_database(self, path: bytes) -> list[Stamp | None]:
@@ -209,17 +248,18 @@ class SourceFiles:
             if path in self._activity.open and cutting.lacks_pages(state):
                 raise Changed
             pieces = cutter.database(state, previous)
-        if previous is not None and previous.version.pieces == pieces:
+        is_replaced = previous is not None and self._previous(path) is None
+        if previous is not None and previous.version.pieces == pieces and not is_replaced:
             return Cut(state.stamp, previous.version, state.overlaid)
-        is_replaced = previous is not None and previous.stamp.inode != state.stamp.inode
+        kind = Kind.WHOLE if is_replaced else Kind.DATABASE
         saved_ns = max(stamp.mtime_ns for stamp in stamps if stamp is not None)
-        version = Version(pieces, state.stamp.mode, saved_ns, Kind.WHOLE if is_replaced else Kind.DATABASE)
+        version = Version(pieces, state.stamp.mode, saved_ns, kind, identity=self.identity(path))
         return Cut(state.stamp, version, state.overlaid)
 
     def _read_growing(self, path: bytes, cutter: Cutter, *, is_final: bool) -> Cut:
         seen = self._seen[path]
         stamp = seen.stamp
-        previous = self.cuts.get(path)
+        previous = self._previous(path)
         is_settled = is_final or self._activity.looked - seen.at >= timing.LONGEST_QUIET_SECONDS
         is_complete = is_settled and path not in self._open  # even if its last line has no end
         is_unchanged = previous is not None and previous.stamp == stamp and not is_final
@@ -235,7 +275,8 @@ class SourceFiles:
             if has_lines and not is_complete:
                 size = max(cutting.line_start(cutting.reader(handle), size), extended.size if extended else 0)
             pieces = cutter.file(handle, size, extended, grows=True)
-            cut = Cut(stamp, Version(pieces, stamp.mode, stamp.mtime_ns, Kind.LINES if has_lines else Kind.WHOLE))
+            kind = Kind.LINES if has_lines else Kind.WHOLE
+            cut = Cut(stamp, Version(pieces, stamp.mode, stamp.mtime_ns, kind, identity=seen.identity))
             now = Stamp.of(os.fstat(handle))
             if now != stamp and not (has_lines and cutting.extends(handle, now, cut)):
                 raise Changed

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Collection, Mapping, Set
+from collections.abc import Callable, Collection, Iterable, Mapping, Set
 from contextlib import ExitStack
 from typing import NamedTuple
 
 from coordination.job_warnings import first_of
 from coordination.leader.components.following import LATE_SECONDS
 from p2p.features.components.delivery.cutting import Cut, Cutter
-from p2p.features.components.delivery.editions import Kind, Notes, Version
+from p2p.features.components.delivery.editions import Kind, Notes, Piece, Version
 from p2p.features.components.delivery.source_files import SourceFiles
 from p2p.features.components.delivery.volumes import Volumes
 from p2p.filestore.store import BadPart
@@ -23,7 +23,7 @@ from p2p.transfer.tree import BadTree
 from p2p.worker.folder_scan import UNKNOWN
 from p2p.worker.snapshots import followed, instant, names, timing
 from p2p.worker.snapshots.activity import Activity, Period
-from p2p.worker.snapshots.doubts import judge
+from p2p.worker.snapshots.doubts import judge, temporary
 from p2p.worker.snapshots.doubts.evidence import Doubt
 from p2p.worker.snapshots.doubts.open_files import is_model
 from p2p.worker.snapshots.pace import IDLE_SECONDS, Budget, ScanPace
@@ -124,7 +124,7 @@ class SourceFolder:
         self._waits_since = math.inf
         self._failures = 0
         self._obstacle = ""
-        return idle
+        return max(idle, thread_time() - cpu)
 
     def finish(self) -> bool:
         """Makes the last edition of a completed job, and returns True. If it has only whole files and no other
@@ -175,32 +175,48 @@ class SourceFolder:
         """Returns the drafts to leave out. Raises _Postponed."""
         activity = self._activity
         self._examine()
-        doubt = judge.doubt_about(activity.evidence(self._pace.least()))
+        evidence = activity.evidence(self._pace.least())
+        doubt = judge.doubt_about(evidence)
         if doubt is None:
             self._drafts = {}
         elif doubt.drafts:
-            self._drafts = {path: self._drafts.get(path, activity.looked) for path in doubt.drafts}
+            self._note_drafts(doubt.drafts)
         elif self._must_wait(doubt):
             raise _Postponed(doubt.reason)
         else:
             activity.open_files.streams.update(map(names.series_of, activity.open_files.saving))
+            self._note_drafts(temporary.drafts_in(evidence)[0])
         return {path for path, since in self._drafts.items() if activity.looked - since < 2 * timing.DEADLINE_SECONDS}
+
+    def _note_drafts(self, paths: Iterable[bytes]) -> None:
+        self._drafts = {path: self._drafts.get(path, self._activity.looked) for path in paths}
 
     def _must_wait(self, doubt: Doubt) -> bool:
         """Followers have no fallback, so the deadline does not apply while a model is open."""
         activity = self._activity
+        if self._adds_games() and not doubt.is_certain:
+            return activity.looked - self._waits_since < timing.SHORT_SAVE_SECONDS
         if any(is_model(path) or names.is_shard(path) for path in activity.open_files.saving):
             return True
         deadline = timing.deadline_seconds(sum(stamp.size for stamp in activity.changed_files().values()))
         return activity.looked - self._waits_since < (2 * deadline if doubt.is_certain else deadline)
+
+    def _adds_games(self) -> bool:
+        """Whether the changes seem to be separate results, instead of a save: new files of one numbered series."""
+        activity = self._activity
+        changed = {*activity.rhythm.paths(), *activity.open_files.saving} & activity.listing.keys()
+        files = [path for path in changed if activity.listing[path].is_file]
+        series = {names.series_of(path) for path in files if not names.is_temporary(path)}
+        is_rewrite = not self._files.cuts.keys().isdisjoint(files)
+        return len(series) == 1 and not is_rewrite and names.is_separate(min(series))
 
     # -- making an edition ---------------------------------------------------------------------------------------------
 
     def _make(self, drafts: Set[bytes], resume: Callable[[], None], *, is_final: bool = False) -> None:
         activity = self._activity
         capture = self.capture
-        uploaded = self._files.uploaded(capture.store)
-        omitted = {*drafts, *uploaded, *self._files.withheld, *filter(self._files.is_side_file, activity.listing)}
+        unchanged = self._files.unchanged() | self._files.uploaded(capture.store)
+        omitted = {*drafts, *unchanged, *self._files.withheld, *filter(self._files.is_side_file, activity.listing)}
         listing = {path: stamp for path, stamp in activity.listing.items() if path not in omitted}
         instant.outlast_tick(listing, ())
         with capture.of({}) as scratch:
@@ -208,12 +224,12 @@ class SourceFolder:
             cuts = self._job.act(self._read_pieces, listing, cutter, is_final)
             whole = {path: stamp for path, stamp in listing.items() if path not in cuts}
             if self._failures <= TRIES_UNPAUSED:  # otherwise the node cannot pause the writer
-                self._confirm(whole, cuts)
+                self._confirm([*whole, *unchanged], cuts)
             capture.distrust(activity.mapped)
             lent = capture.reserve(whole, lambda path: path in activity.open)
             with capture.of(whole) as files:
                 capture.copy(files, Plan(lent=lent), resume)
-                cuts |= uploaded | self._whole_files(files)
+                cuts |= unchanged | self._whole_files(files)
                 roots = self._store(files, cuts, cutter)
         self._note_made(roots, cuts, drafts)
 
@@ -234,13 +250,13 @@ class SourceFolder:
         paths = filter(self._files.is_read_in_pieces, listing)
         return {path: self._files.read(path, cutter, is_final=is_final) for path in paths}
 
-    def _confirm(self, whole: Listing, cuts: Mapping[bytes, Cut]) -> None:
+    def _confirm(self, whole: Collection[bytes], cuts: Mapping[bytes, Cut]) -> None:
         """Raises Changed unless the folder had these files at one instant. Files that were added since do not matter,
         unless a database may already name them, because it was read later."""
         listed = self._activity.listing
         again = self._activity.list_files()
-        for path, stamp in whole.items():
-            if not stamp.is_directory and again.get(path) != stamp:
+        for path in whole:
+            if again.get(path) != listed[path] and not listed[path].is_directory:
                 raise Changed(f"{user_path(path)} keeps changing")
         has_new_rows = any(self._files.is_database(path) and cuts[path] != self._files.cuts.get(path) for path in cuts)
         newest_ns = max((stamp.ctime_ns for stamp in listed.values() if not stamp.is_directory), default=0)
@@ -255,7 +271,11 @@ class SourceFolder:
             if entry is not None and path.startswith(self._top):
                 upload = self._uploaded.get(path)
                 is_uploaded = upload is not None and upload.content == entry.content  # as of a link
-                cuts[path] = Cut(stamp, Version.of(entry, stamp.mtime_ns)._replace(is_uploaded=is_uploaded))
+                piece = Piece(entry.size, entry.content)
+                version = Version(
+                    (piece,), entry.mode, stamp.mtime_ns, Kind.WHOLE, is_uploaded, self._files.identity(path)
+                )
+                cuts[path] = Cut(stamp, version)
         return cuts
 
     def _name(self, path: bytes) -> bytes:
@@ -277,14 +297,13 @@ class SourceFolder:
 
     def _note_made(self, roots: list[str], cuts: dict[bytes, Cut], drafts: Set[bytes]) -> None:
         activity, known = self._activity, self._files
-        sizes = {path: cut.stamp.size for path, cut in cuts.items() if cut != known.cuts.get(path)}
+        sizes = {path: cut.stamp.size for path, cut in cuts.items() if cut is not known.cuts.get(path)}
         known.note_edition(cuts)
         listing = {path: stamp for path, stamp in activity.listing.items() if path not in drafts}
         period = activity.taken(listing, is_doubtful=False)
         largest = user_path(max(sizes, key=sizes.__getitem__, default=self._top))
         self.newest = Made(roots, activity.looked, period, largest)
-        # Neither closing a file nor the end of a commit changes a timestamp.
-        self._listing = None if activity.open or known.withheld or known.has_partial_lines() else listing
+        self._listing = None if known.may_change_unseen() else listing
         # A file that is withheld briefly may have existed for some time before it was first examined.
         awaited = [why.since - timing.LONGEST_QUIET_SECONDS for why in known.withheld.values() if why.is_brief]
         self.current_at = min([activity.looked, *awaited])

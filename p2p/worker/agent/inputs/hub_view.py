@@ -2,6 +2,10 @@
 
 It is made of symbolic links to the inputs and to the job's usual cache, so the inputs are not copied again, and never
 enter a cache that other jobs read. The library accepts a file in ``snapshots`` without a blob, online and offline.
+The job's own downloads move to its usual cache afterwards.
+
+No other job gets HF_HUB_CACHE, because it would override a cache that the program chooses. A container therefore
+reaches its user's cache through a link in the usual place.
 """
 
 from __future__ import annotations

@@ -16,6 +16,7 @@ from coordination.leader.components.following import Origin
 from coordination.queue.tables.snapshots import COMPLETED
 from p2p.features.components.delivery import cutting
 from p2p.features.components.sqlite import in_place
+from p2p.filestore.store import Missing
 from tests.unit.p2p.features.components.delivery.folders import Follower, Source, uploaded
 from tests.unit.p2p.worker.snapshots.attempt import read
 
@@ -24,7 +25,7 @@ pytestmark = pytest.mark.system
 
 @pytest.mark.parametrize(
     ("name", "how", "seconds"),
-    [("games.txt", "appending", 10), ("games.jsonl", "opened", 14), ("games.pgn", "opened", 26)],
+    [("games.txt", "appending", 10), ("games.jsonl", "opened", 26), ("games.pgn", "opened", 26)],
 )
 def test_open_reader_gets_whole_lines_of_an_open_file(source, follower, name, how, seconds):
     getattr(source, how).add(name)
@@ -42,10 +43,33 @@ def test_open_reader_gets_whole_lines_of_an_open_file(source, follower, name, ho
 def test_consumed_lines_do_not_return_with_the_next_ones(source, follower):
     follower.get(source.appended("games", b"1\n"))
     (follower.out / "games").unlink()
+    source.restart_node()
     assert follower.get(source.appended("games", b"2\n")) == {"games": b"2\n"}
     (follower.out / "games").write_bytes(b"")
-    source.restart_node()
     assert follower.get(source.appended("games", b"3\n")) == {"games": b"3\n"}
+
+
+def test_consumed_lines_do_not_return_when_their_file_is_rotated(source, follower):
+    source.appending.add("games")
+    follower.get(source.appended("games", b"1\n"))
+    follower.delete("games")
+    follower.get(source.appended("games", b"2\n"))
+    source.rename("games", "games.1")
+    assert follower.get(source.appended("games.1", b"3\n")) == {"games.1": b"2\n3\n"}
+
+
+def test_table_that_is_replaced_by_a_longer_one_arrives_whole(source, follower):
+    follower.get(source.saved({"elo.csv": b"elo\n1\n"}))
+    follower.delete("elo.csv")
+    source.write("next", b"elo\n1\n2\n")
+    source.rename("next", "elo.csv")
+    assert follower.get(source.publish()) == {"elo.csv": b"elo\n1\n2\n"}
+
+
+def test_empty_file_that_is_touched_all_the_time_arrives(source, follower):
+    for _ in range(15):
+        editions = source.appended("alive", b"", 1)
+    assert follower.get(editions) == {"alive": b""}
 
 
 def test_counter_that_gains_a_digit_is_not_an_append(source, follower):
@@ -64,7 +88,14 @@ def test_reader_of_a_file_that_starts_again_gets_a_warning(source, follower):
 
 @pytest.mark.parametrize(
     ("name", "data"),
-    [("latest.pt", b"text\n"), ("weights.txt", b"0.5\n"), ("0.parquet", b"PAR1"), ("0.gz", b"\0\n"), ("shard", b"")],
+    [
+        ("latest.pt", b"text\n"),
+        ("weights.txt", b"0.5\n"),
+        ("0.parquet", b"PAR1"),
+        ("0.gz", b"\0\n"),
+        ("shard", b""),
+        ("0.sgf", b"(;B[aa]\n"),
+    ],
 )
 def test_other_open_file_is_named_within_a_minute_and_arrives_once_it_is_closed(source, follower, name, data):
     source.opened.add(name)
@@ -72,6 +103,19 @@ def test_other_open_file_is_named_within_a_minute_and_arrives_once_it_is_closed(
     assert source.out_folder.lateness() == f"'out/{name}' is open for writing"
     source.opened.clear()
     assert (follower.get(source.publish()), source.out_folder.lateness()) == ({name: data}, "")
+
+
+def test_long_game_arrives_complete_once_the_player_is_known_to_close_its_files(source, follower):
+    source.opened = {"game-1.jsonl"}
+    assert follower.get(source.appended("game-1.jsonl", b"move\n", 15)) == {}
+    source.opened = {"game-2.jsonl"}
+    assert list(follower.get(source.appended("game-2.jsonl", b"move\n", 120))) == ["game-1.jsonl"]
+
+
+def test_closed_game_does_not_wait_for_the_next_one_which_is_open(source, follower):
+    source.write("game-1.pt", b"whole")
+    source.opened.add("game-2.pt")
+    assert follower.get(source.appended("game-2.pt", b"half", 10)) == {"game-1.pt": b"whole"}
 
 
 def test_model_that_was_emptied_before_its_descriptor_shows_does_not_arrive(source, follower):
@@ -129,6 +173,20 @@ def test_copy_continues_its_uploaded_file_which_the_first_copy_has_too(tmp_path,
     assert (follower.get(first.saved({"other": b"1"})), follower.codes()) == ({name: b"new\n", "other": b"1"}, [])
 
 
+def test_uploaded_game_that_one_copy_has_deleted_does_not_return_from_another(tmp_path):
+    store, root = uploaded(tmp_path, {"old": b"0"})
+    first, second = (Source(tmp_path, n, store, working_dir=root, array={"index": n}) for n in (0, 1))
+    follower = Follower(tmp_path, store, {"old": b"0"})
+    assert follower.get(second.publish()) == {}
+    assert follower.get(first.saved({"old": b"0"})) == {}
+
+
+def test_name_clash_does_not_replace_the_file_of_an_earlier_run(tmp_path, source):
+    follower = Follower(tmp_path, source.store, {"game.copy1": b"0"})
+    files = follower.get(source.saved({"game": b"1"}) + Source(tmp_path, 1, source.store).saved({"game": b"2"}))
+    assert sorted(files.values()) == [b"0", b"1", b"2"]
+
+
 # -- databases ---------------------------------------------------------------------------------------------------------
 
 
@@ -180,6 +238,16 @@ def test_delivery_waits_for_the_end_of_a_transaction_and_says_so(source, followe
         assert "done" not in follower.get(editions)
     assert follower.obstacles == {"a.0": "'games.db' cannot be updated while this job has a transaction open in it"}
     assert "done" in follower.get(editions)
+
+
+def test_missing_piece_leaves_the_database_as_it_was(source, follower, player):
+    before = follower.get(source.publish(10))
+    player.execute("insert into games values(randomblob(200000))")
+    editions = source.publish(5)
+    source.store.object_path(editions[0].files[b"games.db"].pieces[-1].object).unlink()
+    with pytest.raises(Missing):
+        follower.get(editions)
+    assert read(follower.out) == before
 
 
 def test_rows_that_the_follower_has_deleted_do_not_return_even_after_it_has_moved(source, follower, player):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import shutil
 from random import Random
@@ -9,6 +10,7 @@ from random import Random
 import msgpack
 import pytest
 
+from coordination.queue.tables.snapshots import COMPLETED
 from p2p.features.components.delivery import in_snapshots
 from p2p.transfer.content import digest_of
 from tests.unit.p2p.features.components.delivery.folders import Follower
@@ -47,6 +49,32 @@ def test_deliveries_alone_cause_no_snapshot(source, follower):
     follower.get(source.saved({"model": b"2", "other": b"3"}))
     follower.run(60)
     assert len(follower.snapshots) == 1
+
+
+def test_full_disk_costs_neither_the_checkpoint_nor_the_result(follower):
+    def make_room(size):
+        if size > room:
+            raise OSError(errno.ENOSPC, "full")
+
+    room = 1_000
+    follower.received._make_room = make_room
+    follower.write("cache", bytes(2_000))
+    follower.checkpoint()
+    assert (len(follower.snapshots), follower.followed.local.unprotected) == (1, {"'cache'"})
+    room = 0
+    follower.write("cache", b"")
+    assert [entry.path for entry in follower.end(COMPLETED).outputs.entries] == [b"checkpoint"]
+
+
+def test_snapshot_keeps_the_last_consumed_lines_for_a_comparison(source, follower):
+    source.appending.add("games")
+    follower.get(source.appended("games", b"1\n2\n"))
+    follower.delete("games")
+    follower.checkpoint()
+    for root in source.editions[-1]:
+        source.store.drop(root)
+    source.store.sweep()
+    assert follower.resumed().get(source.resumed().appended("games", b"1\n3\n")) == {"games": b"3\n"}
 
 
 def test_large_model_is_not_in_the_followers_snapshot_and_is_delivered_again(monkeypatch, tmp_path, source):
