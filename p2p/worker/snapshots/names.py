@@ -159,6 +159,16 @@ def is_separate(series: bytes) -> bool:
     return b"#" in name_of(series) and not is_shard(series) and words_in(series).isdisjoint(_STATE_WORDS)
 
 
+def has_header(path: bytes) -> bool:
+    """Whether its later lines may be useless without the first."""
+    return suffix(path) in (b"csv", b"tsv")
+
+
+def is_concatenated(path: bytes) -> bool:
+    """Whether it has a binary format in which an appended part is a valid file."""
+    return suffix(path) in (b"gz", b"bz2", b"xz", b"zst", b"pkl", b"pickle", b"msgpack", b"tfrecord", b"tfrecords")
+
+
 def is_temporary(path: bytes) -> bool:
     """Whether its own name looks temporary. That of a directory above it says nothing about it."""
     return _TEMPORARY.search(name_of(path)) is not None or is_random(path)

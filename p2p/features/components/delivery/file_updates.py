@@ -10,8 +10,8 @@ import os
 import shutil
 import stat
 import time
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import accumulate
 from pathlib import Path
 
@@ -26,12 +26,14 @@ from p2p.transfer.content import CHUNK_BYTES, read_start
 from p2p.worker import job_moves
 
 STEP_NS = 1_000  # between the times of two files, which a float can tell apart
+_APPEND = os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
 
 
 class FileUpdates:
     """Carries out a `plan`, apart from its databases. `number` distinguishes the plans of one round."""
 
-    def __init__(self, local: LocalFolder, ledger: Ledger, plan: Plan, number: int) -> None:
+    def __init__(self, local: LocalFolder, ledger: Ledger, plan: Plan, number: int, store: Store) -> None:
+        self._store = store
         self._local = local
         self._ledger = ledger
         self._plan = plan
@@ -46,7 +48,7 @@ class FileUpdates:
         appends = any(write.append_from is not None for write in self._writes.values())
         return appends or len(self._writes) + len(self._plan.removals) > 1
 
-    def stage(self, name: bytes, write: Write, store: Store) -> None:
+    def stage(self, name: bytes, write: Write) -> None:
         """Does not stage a file that is there already."""
         path = self._local.path(name)
         is_unknown = write.old is None or not write.old.source or write.old.mtime_ns != mtime_of(path)
@@ -57,7 +59,7 @@ class FileUpdates:
         if any(folder.is_symlink() for folder in staged.parents[: name.count(b"/")]):
             raise NotADirectoryError(f"{os.fsdecode(name)!r} is below a link of another copy")
         staged.parent.mkdir(parents=True, exist_ok=True)
-        Content(write.version, store).write(staged, self._local.permissions, write.append_from or 0)
+        Content(write.version, self._store).write(staged, self._local.permissions, write.append_from or 0)
         self._writes[name] = write
         self._rows[name] = _row(write, staged)
 
@@ -68,18 +70,35 @@ class FileUpdates:
         if self._writes:
             self._ledger.record({}, intent=[self._number, self._rows, ends])
         try:
-            self._remove(self._retyped())
-            for name, write in self._writes.items():
-                if name in ends:
-                    self._append(name)
-                else:
-                    self._replace(name, write)
-            self._remove(self._plan.removals)
+            with self._finishing_rotated():
+                self._remove(self._retyped())
+                for name, write in self._writes.items():
+                    if name in ends:
+                        self._append(name)
+                    else:
+                        self._replace(name, write)
+                self._remove(self._plan.removals)
         except OSError:
             recover(self._local, self._ledger)
             raise
         rows = dict.fromkeys(self._plan.removals) | self._plan.rows | self._rows
         self._ledger.record(rows, self._plan.serials)
+
+    @contextmanager
+    def _finishing_rotated(self) -> Iterator[None]:
+        """Gives a reader that has a rotated file open its last lines, once that file has lost its name."""
+        with ExitStack() as stack:
+            files = []
+            for name, write in self._plan.rotated.items():
+                if write.old is not None and self._local.is_unchanged(name, write.old):
+                    files.append(
+                        (stack.enter_context(os.fdopen(os.open(self._local.path(name), _APPEND), "ab")), write)
+                    )
+            yield
+            for file, write in files:
+                if not os.fstat(file.fileno()).st_nlink:
+                    content = Content(write.version, self._store)
+                    file.writelines(content.blocks(write.append_from or 0, write.version.size))
 
     def _set_times(self) -> None:
         at = max([time.time_ns(), *(write.old.mtime_ns for write in self._writes.values() if write.old)])
@@ -98,6 +117,8 @@ class FileUpdates:
                 status = path.lstat()
                 if stat.S_ISREG(status.st_mode):
                     ends[name] = status.st_ino, status.st_size
+            if write.needs_start and (name not in ends or ends[name][1] != write.append_from):
+                raise BlockingIOError(f"{os.fsdecode(name)!r} has just been consumed")  # the next plan has all of it
         return ends
 
     def _retyped(self) -> dict[bytes, Row]:
@@ -111,7 +132,7 @@ class FileUpdates:
 
     def _append(self, name: bytes) -> None:
         staged = self._staged / os.fsdecode(name)
-        handle = os.open(self._local.path(name), os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK)
+        handle = os.open(self._local.path(name), _APPEND)
         with os.fdopen(handle, "ab") as file, staged.open("rb") as lines:
             shutil.copyfileobj(lines, file, CHUNK_BYTES)
             file.flush()
@@ -124,7 +145,8 @@ class FileUpdates:
             return
         target = self._local.top / step
         old = write.old
-        if old is not None and old.version is not None and old.version.kind is not Kind.WHOLE:
+        was_updated = old is not None and old.version is not None and old.version.kind is not Kind.WHOLE
+        if was_updated and name not in self._plan.rotated:
             self._local.note_replacing(target)
         is_changed = mtime_of(target) not in (0, old and old.mtime_ns)
         if is_changed:

@@ -62,7 +62,7 @@ class FollowedFolder:
         self._renamed: set[str] = set()
         self._ahead: set[str] = set()
         self._written: dict[str, list[str]] = {}  # databases, each with the tables that get no new rows
-        self._consumed_databases: set[str] = set()
+        self._repeated: set[str] = set()
 
     def mark_as_source(self) -> None:
         """Followers in the same directory of a host need no copies, and must not replace newer files."""
@@ -142,16 +142,16 @@ class FollowedFolder:
         return by_job.values()
 
     def _stage(self, plan: Plan, number: int, store: Store) -> _Delivery:
-        delivery = _Delivery(plan, [], FileUpdates(self.local, self.ledger, plan, number))
+        delivery = _Delivery(plan, [], FileUpdates(self.local, self.ledger, plan, number, store))
         for name, write in sorted(plan.writes.items(), key=_order_of_writes):
             if database_updates.is_in_place(self.local, plan, name, store):
                 delivery.databases.append(DatabaseUpdate(self.local, self.ledger, name, write, store))
                 continue
-            delivery.files.stage(name, write, store)
+            delivery.files.stage(name, write)
             old = write.old
             had_rows = old is not None and old.version is not None and not old.deleted_at and old.last_rows
             if had_rows and write.version.kind is Kind.DATABASE and not self.local.path(name).exists():
-                self._consumed_databases.add(shown(name))
+                self._repeated.add(shown(name))
         return delivery
 
     def _commit(self, deliveries: Sequence[_Delivery]) -> list[_Delivery]:
@@ -171,6 +171,7 @@ class FollowedFolder:
                     continue
                 delivery.files.commit()
                 self._renamed.update(map(shown, delivery.plan.renamed))
+                self._repeated.update(map(shown, delivery.plan.repeated))
                 self._ahead.update(map(shown, delivery.plan.ahead))
         return waiting
 
@@ -196,8 +197,10 @@ class FollowedFolder:
             yield conflict(f"{text}; put $P2P_ARRAY_INDEX or the rank into their names")
         if local.displaced:
             yield conflict(f"its own files were moved to {_some(local.displaced)}")
-        if self._consumed_databases:
-            yield conflict(f"{_some(self._consumed_databases)} changed at its source, and came back with all its rows")
+        if self._repeated:
+            yield conflict(
+                f"{_some(self._repeated)} changed at its source, and came back with what this job had consumed"
+            )
         if self._written:
             yield conflict(
                 f"this job writes to {_some(self._written)}, so it gets only rows with higher rowids than before"

@@ -264,6 +264,7 @@ class _Follower:
                 offer = coming.offers[0]
                 yield coming.obstacle or f"{offer.largest or 'a file'} is still being downloaded"
         for since in self._withheld.values():
-            yield from (f"{shown(name)} is open for writing" for name, at in since.items() if at <= limit)
+            if late := [shown(name) for name, at in since.items() if at <= limit]:
+                yield f"{late[0]} is open, and its source is down or a node needs an upgrade"
         for skipped in self._skipped.values():
             yield from skipped

@@ -162,7 +162,10 @@ class _State:
 
     def _may_differ(self, name: bytes) -> bool:
         """Whether a delivered file may have content that its source lacks, or lack lines that were consumed."""
-        return self._has_lines(name) or (self._rows[name].is_ahead and self._rows[name].version is not None)
+        row = self._rows[name]
+        if row.version is None:
+            return False
+        return self._has_lines(name) or row.is_ahead or self._delivered[name].size < row.version.size
 
     def _has_lines(self, name: bytes) -> bool:
         version = self._rows[name].version if name in self._rows else None

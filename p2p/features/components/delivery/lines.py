@@ -17,17 +17,17 @@ from p2p.transfer.content import CHUNK_BYTES
 from p2p.worker.reports.small_files import opened
 
 
-def are_appended(new: Content, old: Version) -> bool:
-    """Whether the new version is the old text and more."""
+def is_extension(new: Content, old: Version) -> bool:
+    """Whether the new version is the old one and more."""
     if old.pieces == (EMPTY,):
         return new.version.kind is Kind.LINES
-    if not 0 < old.size < new.version.size:  # links have no size, nor have the files in a ledger of release 0.4.0
-        return False
-    if Kind.LINES not in (old.kind, new.version.kind):
-        end = new.read(max(old.size - TEXT_BYTES, 0), min(old.size, TEXT_BYTES))
-        if is_binary(end) or not end.endswith(b"\n"):
-            return False
-    return new.shared_bytes(old) == old.size
+    # Links have no size, nor have the files in a ledger of release 0.4.0.
+    return 0 < old.size < new.version.size and new.shared_bytes(old) == old.size
+
+
+def starts_line(content: Content, offset: int) -> bool:
+    before = content.read(max(offset - TEXT_BYTES, 0), min(offset, TEXT_BYTES))
+    return before.endswith(b"\n") and not is_binary(before)
 
 
 def first_new_line(new: Content, old: Version, local: Path, store: Store) -> int | None:

@@ -14,17 +14,19 @@ from coordination.leader.components.following import Origin, Serial
 from p2p.features.components.delivery import lines
 from p2p.features.components.delivery.editions import Content, Edition, Kind, Version
 from p2p.features.components.delivery.ledger import DELETED_UPLOAD, Ledger, Row
+from p2p.features.components.delivery.local_folder import mtime_of
 from p2p.filestore.store import Store
 from p2p.worker.snapshots import names
 
 
 class Write(NamedTuple):
-    """With `append_from`, only the content from that offset on is new."""
+    """With `append_from`, only the content from that offset on is new. If it `needs_start`, it is no file alone."""
 
     source: str
     version: Version
     old: Row | None
     append_from: int | None = None
+    needs_start: bool = False
 
 
 @dataclass
@@ -38,6 +40,8 @@ class Plan:
     rows: dict[bytes, Row | None] = field(default_factory=dict)
     renamed: set[bytes] = field(default_factory=set)  # because another source has a file of the same name
     ahead: set[bytes] = field(default_factory=set)  # files of which the source has lost delivered work
+    repeated: set[bytes] = field(default_factory=set)  # files that come back with content that was consumed
+    rotated: dict[bytes, Write] = field(default_factory=dict)  # by the earlier name: the lines that its readers lack
 
     @property
     def is_from_snapshot(self) -> bool:
@@ -74,6 +78,8 @@ class Planner:
             present = self._plan_unfinished(plan, edition) | self._plan_files(plan, edition)
             for name in self._by_source[edition.source] - present:
                 self._plan_absence(plan, edition, name)
+            for name in plan.rotated.keys() & edition.notes.unfinished:  # its successor is not ready yet
+                plan.removals[name] = self._rows[name]
             for name in edition.notes.deleted:
                 self._plan_deleted_upload(plan, edition, name)
         return plan
@@ -169,7 +175,7 @@ class Planner:
                 row = row._replace(is_ahead=True)
             change = self._update(plan, name, row, Write(source, version, row))
         elif row is None:
-            change = Write(source, version, None, self._consumed_before_rename(source, version))
+            change = Write(source, version, None, self._start_of_new(plan, name, Write(source, version, None)))
         if isinstance(change, Write):
             if self._loses_rows(edition, row):
                 plan.ahead.add(name)
@@ -185,14 +191,22 @@ class Planner:
             return False
         return row.version.saved_ns > edition.notes.restored_ns
 
-    def _consumed_before_rename(self, source: str, version: Version) -> int | None:
-        """How much of a rotated file the follower has consumed under its earlier name."""
-        name = self._growing.get((source, version.identity))
-        old = None if name is None else self._ledger.rows[name].version
-        if name is None or old is None or Content(version, self._store).shared_bytes(old) != old.size:
+    def _start_of_new(self, plan: Plan, name: bytes, write: Write) -> int | None:
+        """`append_from` for a new name. The follower may have created the file in order to wait for its lines, or
+        have consumed a part of it before it was rotated."""
+        path = self._local(name)
+        if (write.version.kind is Kind.LINES or names.is_log(name)) and path.is_file() and not path.stat().st_size:
+            return 0
+        earlier = self._growing.get((write.source, write.version.identity))
+        if earlier is None:
             return None
-        left = self._local(name).stat().st_size if self._local(name).is_file() else 0
-        return max(old.size - left, 0) or None
+        row = self._ledger.rows[earlier]
+        assert row.version is not None
+        if Content(write.version, self._store).shared_bytes(row.version) != row.version.size:
+            return None
+        plan.rotated[earlier] = write._replace(old=row, append_from=row.version.size)
+        left = self._local(earlier).stat().st_size if self._local(earlier).is_file() else 0
+        return max(row.version.size - left, 0) or None
 
     def _update(self, plan: Plan, name: bytes, row: Row, write: Write) -> Write | Row:
         """Decides about a file of which a version has been delivered."""
@@ -208,9 +222,12 @@ class Planner:
             has_later_rows = row.is_ahead and not row.mtime_ns  # see `DatabaseUpdate._add_rows`
             return row._replace(version=new._replace(kind=kind), is_ahead=has_later_rows, deleted_at=0)
         appended = write._replace(version=new._replace(kind=Kind.LINES))
-        if kind is not Kind.DATABASE and not (is_replaced and row.source) and lines.are_appended(content, old):
-            return appended._replace(append_from=old.size)
-        if row.is_ahead and old.size and not new.is_link and (kind is Kind.LINES or names.is_log(name)):
+        if kind is not Kind.DATABASE and not (is_replaced and row.source) and lines.is_extension(content, old):
+            if kind is Kind.LINES or (lines.starts_line(content, old.size) and not names.has_header(name)):
+                return appended._replace(append_from=old.size)
+            return self._extend(plan, name, row, write)
+        may_grow = names.is_log(name) or names.is_concatenated(name)
+        if row.is_ahead and old.size and not new.is_link and (kind is Kind.LINES or may_grow):
             offset = lines.first_new_line(content, old, self._local(name), self._store)
             if offset is None:
                 return row
@@ -219,6 +236,18 @@ class Planner:
                 return appended._replace(append_from=offset)
         if row.is_ahead and new.saved_ns < old.saved_ns and not os.path.lexists(self._local(name)):
             return row
+        return write
+
+    def _extend(self, plan: Plan, name: bytes, row: Row, write: Write) -> Write:
+        """Nothing shows whether a closed file was appended to, or was written again with the same start. That matters
+        only if the follower has consumed it."""
+        assert row.version is not None
+        if names.is_concatenated(name):
+            return write._replace(append_from=row.version.size)
+        path = self._local(name)
+        if row.mtime_ns and mtime_of(path) == row.mtime_ns and path.lstat().st_size == row.version.size:
+            return write._replace(append_from=row.version.size, needs_start=True)
+        plan.repeated.add(name)
         return write
 
 

@@ -130,6 +130,7 @@ class _Publisher:
         before = folder.newest
         delay = await self._files.run(folder.step, self._due_at - time.monotonic())
         self._late = folder.lateness()
+        job.outcome.follow_warnings[self._path] = folder.warnings()
         made = folder.newest
         if made is None:
             return delay

@@ -60,7 +60,8 @@ class SourceFiles:
         self._databases: set[bytes] = set()
         self._open: dict[bytes, bool] = {}  # as `Activity.open`
         self._opened: dict[bytes, _Seen] = {}  # when each was first found open
-        self._written_once: set[bytes] = set()  # the series of which a file was closed before it was delivered
+        self._written_once: set[bytes] = set()  # the series of which a file was soon closed
+        self.early_shard = b""  # the first file that was delivered while it was open, and then had a successor
         self._sides: dict[bytes, list[Stamp | None]] = {}  # of each closed database when it was last read
         self.cuts: dict[bytes, Cut] = {}  # the files of the newest edition
         self.withheld: dict[bytes, Withheld] = {}
@@ -71,11 +72,9 @@ class SourceFiles:
         self._seen = {path: self._see(path, stamp) for path, stamp in activity.listing.items() if stamp.is_file}
         self._databases = {path for path, seen in self._seen.items() if seen.is_database}
         abandoned = self._inherited.unclosed(activity.listing)
-        were_open = self._open.keys() - self._inherited.open.keys()
         self._open = abandoned | activity.open
+        self._note_closed()
         self._opened = {path: self._opening(path) for path in self._open}
-        closed = (were_open & self.withheld.keys() & self._seen.keys()) - self._open.keys()
-        self._written_once.update(map(names.series_of, closed))
         self.withheld = {}
         for path, opened in self._opened.items():
             seconds = self._seconds_to_wait(path)
@@ -86,6 +85,18 @@ class SourceFiles:
                 self.withheld[path] = Withheld(opened.at, reason, is_brief=seconds <= timing.LONGEST_QUIET_SECONDS)
         if not is_final:
             self._withhold_emptied()
+
+    def _note_closed(self) -> None:
+        closed = (self._opened.keys() & self._seen.keys()) - self._open.keys() - self._inherited.open.keys()
+        continued = set(map(names.series_of, self._open.keys() - self.cuts.keys()))
+        for path in closed:
+            series = names.series_of(path)
+            if path in self.withheld:
+                self._written_once.add(series)
+            elif series in continued and not self.is_side_file(path):
+                self.early_shard = self.early_shard or path
+                if self._activity.looked - self._opened[path].at < timing.DEADLINE_SECONDS:
+                    self._written_once.add(series)
 
     def _see(self, path: bytes, stamp: Stamp) -> _Seen:
         if path in self._seen and self._seen[path].stamp == stamp:
@@ -117,6 +128,8 @@ class SourceFiles:
         seen = self._seen[path]
         appends = self._open[path]
         has_lines = seen.is_text and not names.is_weights(path) and path not in self._activity.mapped
+        if names.is_event_log(path):  # its readers wait for the rest of a record
+            return 0.0
         if names.is_temporary(path) or not (seen.is_database or has_lines):
             return math.inf
         if (seen.is_database or appends) and self._previous(path):
@@ -148,6 +161,10 @@ class SourceFiles:
 
     def identity(self, path: bytes) -> int:
         return self._seen[path].identity if path in self._seen else 0
+
+    def keeps_previous(self, path: bytes) -> bool:
+        """Whether the last version stands in for an unfinished file. That of a rotated log has another name now."""
+        return path in self.cuts and (self.cuts[path].version.kind is not Kind.LINES or bool(self._previous(path)))
 
     def _previous(self, path: bytes) -> Cut | None:
         """The last version, unless another file has replaced it."""
@@ -261,7 +278,7 @@ class SourceFiles:
         stamp = seen.stamp
         previous = self._previous(path)
         is_settled = is_final or self._activity.looked - seen.at >= timing.LONGEST_QUIET_SECONDS
-        is_complete = is_settled and path not in self._open  # even if its last line has no end
+        is_complete = names.is_event_log(path) or (is_settled and path not in self._open)  # even without a last newline
         is_unchanged = previous is not None and previous.stamp == stamp and not is_final
         if previous is not None and is_unchanged and (previous.version.size == stamp.size or not is_complete):
             return previous
@@ -270,7 +287,7 @@ class SourceFiles:
             is_thorough = is_final or not seen.is_text
             if previous is not None and cutting.extends(handle, stamp, previous, is_thorough=is_thorough):
                 extended = previous.version
-            has_lines = path in self._open or (seen.is_text and _has_more_lines(handle, extended, stamp))
+            has_lines = path in self._open or (seen.is_text and _has_more_lines(path, handle, extended, stamp))
             size = stamp.size
             if has_lines and not is_complete:
                 size = max(cutting.line_start(cutting.reader(handle), size), extended.size if extended else 0)
@@ -290,10 +307,12 @@ def _outlast_truncation(handle: int) -> None:
         os.lseek(handle, 0, os.SEEK_DATA)
 
 
-def _has_more_lines(handle: int, extended: Version | None, now: Stamp) -> bool:
+def _has_more_lines(path: bytes, handle: int, extended: Version | None, now: Stamp) -> bool:
     """Whether a closed text file has been appended to. A counter that goes from 1 to 12 has not."""
     if extended is None:
         return False
     if extended.kind is Kind.LINES:
         return True
+    if names.has_header(path):  # programs often write such a table again
+        return False
     return 0 < extended.size < now.size and os.pread(handle, 1, extended.size - 1) == b"\n"

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Set
 from contextlib import ExitStack
 from typing import NamedTuple
 
-from coordination.job_warnings import first_of
+from coordination.job_warnings import FOLLOWED_CONFLICT, JobWarning, first_of
 from coordination.leader.components.following import LATE_SECONDS
 from p2p.features.components.delivery.cutting import Cut, Cutter
 from p2p.features.components.delivery.editions import Kind, Notes, Piece, Version
@@ -90,6 +90,17 @@ class SourceFolder:
             return self._obstacle
         late = [(path, why) for path, why in self._files.withheld.items() if why.since <= limit]
         return first_of([f"{user_path(path)} {why.reason}" for path, why in sorted(late) if self._is_awaited(path)])
+
+    def warnings(self) -> list[JobWarning]:
+        """A follower that reads each file once has missed the end of a shard that arrived while it was open."""
+        if not self._files.early_shard:
+            return []
+        text = f"{user_path(self._files.early_shard)} reached its followers before it was closed"
+        return [
+            FOLLOWED_CONFLICT(
+                f"{text}; if they read each file once, give it a .tmp suffix until then", path=self._folder
+            )
+        ]
 
     def _is_awaited(self, path: bytes) -> bool:
         """Followers miss nothing in a lock, a draft or an empty log."""
@@ -237,7 +248,7 @@ class SourceFolder:
         """Adds the previous versions of unfinished files to `cuts`, and returns the roots of the edition."""
         unreadable = [path for path, stamp in files.listing.items() if not (path in cuts or stamp.is_directory)]
         unfinished = {*unreadable, *self._files.withheld}
-        cuts |= {path: self._files.cuts[path] for path in unfinished & self._files.cuts.keys()}
+        cuts |= {path: self._files.cuts[path] for path in unfinished if self._files.keeps_previous(path)}
         versions = {self._name(path): cut.version for path, cut in cuts.items()}
         if not followed.passes_on_uploads(self._job):
             versions = {name: version for name, version in versions.items() if not version.is_uploaded}

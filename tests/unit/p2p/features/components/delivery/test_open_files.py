@@ -66,6 +66,55 @@ def test_table_that_is_replaced_by_a_longer_one_arrives_whole(source, follower):
     assert follower.get(source.publish()) == {"elo.csv": b"elo\n1\n2\n"}
 
 
+def test_consumed_table_that_is_rewritten_with_more_rows_keeps_its_header(source, follower):
+    for rows in (b"elo\n1\n", b"elo\n1\n2\n"):
+        follower.get(source.saved({"elo.csv": rows}))
+    follower.delete("elo.csv")
+    assert follower.get(source.saved({"elo.csv": b"elo\n1\n2\n3\n"})) == {"elo.csv": b"elo\n1\n2\n3\n"}
+    assert follower.codes() == ["followed_conflict"]
+
+
+@pytest.mark.parametrize("name", ["games.bin", "events.out.tfevents.1"])
+def test_binary_file_grows_under_its_reader(source, follower, name):
+    source.opened.add("events.out.tfevents.1")
+    follower.get(source.appended(name, b"\0a"))
+    with (follower.out / name).open("rb") as reader:
+        follower.get(source.appended(name, b"\0b"))
+        assert reader.read() == b"\0a\0b"
+
+
+def test_consumed_members_of_an_appended_archive_do_not_return(source, follower):
+    follower.get(source.appended("games.gz", b"\0a"))
+    follower.delete("games.gz")
+    follower.get(source.appended("games.gz", b"\0b"))
+    follower.checkpoint()
+    assert follower.resumed().get(source.appended("games.gz", b"\0c")) == {"games.gz": b"\0b\0c"}
+
+
+def test_reader_that_created_the_file_gets_all_lines_until_its_rotation(source, follower):
+    source.appending.add("games.log")
+    follower.write("games.log", b"")
+    with (follower.out / "games.log").open("rb") as reader:
+        follower.get(source.appended("games.log", b"1\n"))
+        source.write("games.log", b"2\n", "ab")
+        source.rename("games.log", "games.log.1")
+        source.write("games.log", b"3\n")
+        follower.has_reader = True
+        source.publish()
+        for number in range(len(source.editions)):
+            follower.get(source.save(number))
+        assert reader.read() == b"1\n2\n"
+    assert (read(follower.out), follower.codes()) == (read(source.out), [])
+
+
+def test_shard_that_arrived_in_part_is_named_and_the_next_ones_arrive_closed(source, follower):
+    for name in ("1.jsonl", "2.jsonl"):
+        source.appending = {name}
+        files = follower.get(source.appended(name, b"game\n", 18))
+    assert list(files) == ["1.jsonl"]
+    assert ["'out/1.jsonl'" in warning["message"] for warning in source.out_folder.warnings()] == [True]
+
+
 def test_empty_file_that_is_touched_all_the_time_arrives(source, follower):
     for _ in range(15):
         editions = source.appended("alive", b"", 1)
