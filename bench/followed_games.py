@@ -158,20 +158,22 @@ class Meter:
         }
 
 
-def measure(lab: Lab, name: str, store: str, megabytes: int, games: int) -> Row:
+def measure(lab: Lab, name: str, store: str, megabytes: int, games: int, *, has_copies: bool) -> Row:
     size = GAME_BYTES[store]
     history = max(1, megabytes * 1_000_000 // size)
     job = JOB.format(store=store, history=history, games=games, size=size, learner=LEARNER_HOST, player=PLAYER_HOST)
     files = {"p2p.yaml": job, "learn.py": LEARNER, "play.py": PLAYER}
     with closing(ComponentRun(lab, lab.laptop, f"{store}-{megabytes}", files)) as run:
         (history_seconds,) = delays(run, 1)
-        wait_for_snapshots(run, history * size)
+        if has_copies:
+            wait_for_snapshots(run, history * size)
         idle = run.wait_until(lambda: idle_rates(lab))
         meter = Meter(lab)
         lab[PLAYER_HOST].path(f"/tmp/play-{run.ids['player']}").touch()
         last_game_at = time.time() + games - 1
         seconds = delays(run, 1 + games)[1:]
-        run.wait_until(lambda: all(copy["snapshot"]["at"] > last_game_at for copy in run.copies()))
+        if has_copies:  # a large open file gets a snapshot only every few minutes
+            run.wait_until(lambda: all(copy["snapshot"]["at"] > last_game_at for copy in run.copies()))
         run.wait_until(lambda: idle_rates(lab))
         costs = {key: round((rate - idle[key]) * meter.seconds() / games) for key, rate in meter.rates().items()}
         assert {copy["attempt"] for copy in run.copies()} == {1}, run.describe()
@@ -223,7 +225,14 @@ def measure_in_new_lab(store: str, copies: int, options: argparse.Namespace) -> 
         make_leader(lab, lab[LEADER_HOST])
         lab.use(lab[LEADER_HOST])
         for megabytes in sorted(set(options.megabytes)):
-            yield measure(lab, f"{store}, {megabytes} MB, files.copies {copies}", store, megabytes, options.games)
+            yield measure(
+                lab,
+                f"{store}, {megabytes} MB, files.copies {copies}",
+                store,
+                megabytes,
+                options.games,
+                has_copies=copies > 1,
+            )
 
 
 def main() -> None:

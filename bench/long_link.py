@@ -3,6 +3,9 @@
 The reference is plain TCP over the same link in the same run, without disk or encryption. A client's time includes
 starting ``p2pctl``, and hashing the file for an upload. CPU is that of the nodes, and memory their peak growth.
 
+The receiver spends 50 % of its time on TLS and waiting, and 35 % on the disk. Reads of
+4 MiB on the source saved no CPU time and took 73 MB of memory, so it reads 1 MiB.
+
 Usage: python -m bench.long_link [--size MB]
 """
 

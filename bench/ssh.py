@@ -8,6 +8,8 @@ TLS. Everything is measured on the lab's bridge, and again with a slower link be
 *Echo* is the time from a key on the laptop's terminal to its echo from the remote terminal. *Copy* is the rate of a
 whole command, including its start. The same command with an empty file gives the time to *connect*.
 
+sshd is faster, because a job's bytes pass through three or four Python processes and are encrypted by both ssh and TLS.
+
 Usage: python -m bench.ssh [--size MB] [--rounds N] [--ways WAY…] [--links LINK…]
 """
 

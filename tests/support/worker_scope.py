@@ -95,6 +95,10 @@ CALLS = {
     "routes": Row(NODE, lambda s: _of(s.node, results=[])),
     "components": Row(NODE, lambda s: _of(s.node, reports=[[s.job, 1, "network", True, [], [], False]])),
     "followed": Row(NODE, lambda s: _of(s.node, job=s.job, attempt=1, path="models")),
+    "edition": Row(
+        NODE, lambda s: _of(s.node, announcement=[s.job, 1, 0, "models", "", 1, [s.result], "", 0, 0, [0, 0]])
+    ),
+    "editions": Row(NODE, lambda s: _of(s.node, poll=[s.job, 1, "models", {"copy0": [1, 1, 1]}, []])),
     "hints": Row(NODE, lambda s: _of(s.node)),
     "files": Row(NODE, lambda s: {"report": [s.node, "life", 1, [], [], True, False]}),
     "cache": Row(NODE, lambda s: {"report": [s.node, True, [], []]}),

@@ -8,7 +8,7 @@ import { plural } from "./format.js";
 import { isOver } from "./records.js";
 import { refresh } from "./store.js";
 
-/** A finished job with components is retried as a whole, also if its first component is an array. */
+/** A finished job with components is retried as a whole. */
 const retriesMembers = (job) => job.counts && !(job.components && isOver(job));
 
 const ORDERS = {

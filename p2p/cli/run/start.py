@@ -101,6 +101,12 @@ class _Job:
         for line in lines:
             opening.decision(line)
         opening.problem(missing_settings.about_entry_point(options["command"]))
+        if self._continues and not is_first:
+            name = self._component["name"]
+            say(
+                f"{name} starts from the project alone, so it may repeat work. Its own progress, and any files that "
+                f"had not reached the first component, are still on the cluster: {p2pctl} fetch JOB/{name} DIR"
+            )
         if self._uploads:
             return role | _Upload(client, opening, self.top, flags, options).body(p2pctl, continues=self._continues)
         return role | _without_upload(opening, flags, options, keeps_outputs=self._is_docker)

@@ -41,7 +41,7 @@ from p2p.worker.snapshots.doubts.evidence import End
 from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.new_work import NewWork
 from p2p.worker.snapshots.places import OneFolder, Places
-from p2p.worker.snapshots.received import Received
+from p2p.worker.snapshots.received import NOTHING, Received
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring import resuming, same_path, snapshot_restore
 from p2p.worker.snapshots.resume_check.checks import ResumeChecks
@@ -101,7 +101,7 @@ class JobSnapshots:
         node: str,
         metrics: Callable[[], SnapshotMetrics] = SnapshotMetrics,
         places_of: Callable[[LocalJob], Places] = Places,
-        received: Callable[[LocalJob], Received] = lambda job: Received(),
+        received: Callable[[LocalJob], Received] = lambda job: NOTHING,
     ) -> None:
         """`metrics` is a function, because features are added to the node later."""
         self._received = received
@@ -178,7 +178,7 @@ class JobSnapshots:
         if job.spec.may_be_restored:
             others = [other for other in self._running if other.id != job.id and not other.ended]
             initial = await self._files.run(resuming.initial_files, job) if resuming.may_resume(job) else None
-            received = self._received(job) if job.spec.follows else Received()
+            received = self._received(job) if job.spec.follows else NOTHING
             contents = await snapshot_restore.restore(self._files, job, others, received)
             if initial is not None:
                 await self._files.run(resuming.set_arguments, job, contents, initial)

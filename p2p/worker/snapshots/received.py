@@ -30,3 +30,6 @@ class Received:
 
     def restore(self, entries: Mapping[bytes, Entry]) -> None:
         """Raises BadTree, Missing and OSError."""
+
+
+NOTHING = Received()  # of a job that follows no folder

@@ -25,7 +25,7 @@ from p2p.worker.snapshots.new_work import Work
 from p2p.worker.snapshots.pace import BUSY_SECONDS, BUSY_SHARE, IDLE_SECONDS, Budget, ScanPace
 from p2p.worker.snapshots.places import CHECKPOINTS, Listing, user_path
 from p2p.worker.snapshots.project_manifest import note_linking
-from p2p.worker.snapshots.received import Received
+from p2p.worker.snapshots.received import NOTHING, Received
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.storing.capture import Capture
 from p2p.worker.snapshots.storing.files import Changed, Files
@@ -81,7 +81,7 @@ class Watcher:
         on_exit: Callable[[], None] = lambda: None,
         received: Received | None = None,
     ) -> None:
-        self._received = received or Received()
+        self._received = received or NOTHING
         self._consumption = Budget(LOGS_SHARE, LOGS_SECONDS)
         self.wanted_from = -math.inf  # take a snapshot unless one is from this time or later
         self._taken_at = -math.inf

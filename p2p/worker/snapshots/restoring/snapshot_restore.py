@@ -30,7 +30,7 @@ from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.activity import Borrowed
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Place, Places, plain_path, user_path
-from p2p.worker.snapshots.received import Received
+from p2p.worker.snapshots.received import NOTHING, Received
 from p2p.worker.snapshots.restore import Contents, Restore, checkpoint_contents, contents_of
 from p2p.worker.snapshots.restoring import member_trees
 
@@ -55,7 +55,9 @@ def _sources(job: LocalJob) -> Iterator[_Source]:
         yield _Source({0: saved["root"]}, is_checkpoint=True)
 
 
-async def restore(files: NodeFiles, job: LocalJob, others: Collection[LocalJob], received: Received) -> Contents:
+async def restore(
+    files: NodeFiles, job: LocalJob, others: Collection[LocalJob], received: Received = NOTHING
+) -> Contents:
     """Returns what was restored, and sets the job's `restore_warnings`. `others` are the jobs that run on this node.
     Waits for nodes that are away for a moment. Raises OSError, and Unavailable if a gang's members could differ."""
     contents, sources = Contents(), list(_sources(job))
@@ -100,7 +102,7 @@ async def _is_held(files: NodeFiles, source: _Source) -> bool:
 
 
 async def _bring(
-    files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob], received: Received
+    files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob], received: Received = NOTHING
 ) -> tuple[Contents, list[JobWarning]]:
     await member_trees.for_each(source.roots.values(), partial(member_trees.bring, files, job))
     with suppress(Missing):
@@ -113,7 +115,7 @@ async def _bring(
 
 
 def _lay_out(
-    files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob], received: Received
+    files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob], received: Received = NOTHING
 ) -> tuple[Contents, list[JobWarning]]:
     places, warnings = Places(job), []
     in_use = [place for other in others for place in Places(other).declared]

@@ -116,7 +116,9 @@ def test_continued_run_has_each_earlier_game_once_and_receives_the_new_ones(runn
     first = p2pctl("run", via=running_node, cwd=tmp_path).json
     assert first["end"] == each_store(3)
 
-    second = p2pctl("run", "--continue", via=running_node, cwd=tmp_path).json
+    continued = p2pctl("run", "--continue", via=running_node, cwd=tmp_path)
+    assert "players starts from the project alone" in continued.err
+    second = continued.json
     for store, earlier in each_store(3).items():
         assert [game for game in second["start"][store] if game in earlier] == earlier, store
     assert second["end"] == each_store(6)

@@ -82,7 +82,7 @@ async def test_files_and_secrets_end_with_the_attempt_but_its_late_logs_are_kept
 async def test_root_that_was_not_deposited_is_not_recorded(rented: Rented) -> None:
     own, theirs = rented.own, rented.other.root
     entries, wanted = len(rented.nodes.queue.commands), {"not_deposited": {theirs: [own.job, 1]}}
-    for name in ("snapshots", "logs"):
+    for name in ("snapshots", "logs", "edition"):
         assert (await rented.call(name, CALLS[name].body(own._replace(result=theirs)))).body == wanted
     assert (await rented.finish(own, outputs=tree(theirs).packed())).body == wanted
     assert len(rented.nodes.queue.commands) == entries

@@ -16,7 +16,7 @@ from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.components import readiness
-from coordination.leader.components.following import Source
+from coordination.leader.components.following import Announcement, News, Offer, Poll, Receipt, Serial, Source, Ticket
 from coordination.leader.files.cached_trees import CacheOffer, CacheReport, Listing, Request, Turn
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
@@ -171,6 +171,20 @@ CASES = [
         {"worker": "w", "job": "j", "attempt": 1, "path": "models"},
         [Source("k", 0, 1, 2, "r")],
         {"sources": [("k", 0, 1, 2, "r")]},
+    ),
+    Case(
+        "announce_edition",
+        "edition",
+        {"worker": "w", "announcement": Announcement("j", 1, 0, "models", "late", 2, ["r"], "'a'", 9, 3, Ticket(4, 5))},
+        Receipt(2, Ticket(4, 6)),
+        {"number": 2, "ticket": (4, 6)},
+    ),
+    Case(
+        "editions",
+        "editions",
+        {"worker": "w", "poll": Poll("j", 1, "models", {"copy0": Serial(1, 1, 2)}, ["k"])},
+        News([Offer("k", 0, Serial(2, 1, 3), ["r"], "n", "'a'")], ["k"], ["late"], must_wait=True),
+        {"offers": [("k", 0, (2, 1, 3), ["r"], "n", "'a'")], "newer": ["k"], "late": ["late"], "must_wait": True},
     ),
     Case("drop_snapshots", "drop_snapshots", {"node": "n", "items": [SPARE]}),
     Case(
