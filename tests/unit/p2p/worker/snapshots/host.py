@@ -75,7 +75,7 @@ class Host:
     def run(self, attempt):
         self.attempt, capture = attempt, attempt.watcher.capture
         self.own = OwnCopies(attempt.job, capture, self.room)
-        self.room.tenants, capture.other_nodes, capture._make_room = [self.own], self.other_nodes, self._make_room
+        self.room.tenants, capture.other_nodes, capture.make_room = [self.own], self.other_nodes, self._make_room
 
     def _make_room(self, size):
         self.own.trim(coming=size)

@@ -75,7 +75,7 @@ def test_mapped_data_set_that_is_only_read_is_copied_once(job, monkeypatch, is_u
     if is_uploaded:
         job.watcher.start_from(Contents())
     reserved = []
-    job.watcher.capture._make_room = reserved.append
+    job.watcher.capture.make_room = reserved.append
     for _ in range(3):
         job.write("train.log", b"1\n", "ab")
         job.run(30)

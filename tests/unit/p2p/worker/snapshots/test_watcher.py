@@ -225,10 +225,10 @@ def test_full_disk_is_reported_and_the_snapshot_is_taken_once_there_is_space(job
     def no_room(size):
         raise OSError("there is no room")
 
-    job.watcher.capture._make_room = no_room
+    job.watcher.capture.make_room = no_room
     saved(job, model=b"1")
     assert (job.snapshots, job.watcher.problem) == ([], "no snapshot can be taken: there is no room")
-    job.watcher.capture._make_room = lambda size: None
+    job.watcher.capture.make_room = lambda size: None
     job.run(15)
     assert (len(job.snapshots), job.watcher.problem) == (1, "")
 
