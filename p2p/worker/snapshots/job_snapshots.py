@@ -349,7 +349,7 @@ class JobSnapshots:
         return stat is not None and stat.alive
 
     async def catch_up(self, job: LocalJob, at: float, seconds: float) -> None:
-        """Waits up to `seconds` until the leader has recorded a snapshot from this time or later. Returns at once if
+        """Waits up to `seconds` until the leader has recorded a snapshot from this time or later. It does not wait if
         that is unlikely."""
         attempt = self._attempts.get(job.key)
         if attempt is None or job.nodes > 1 or not job.is_running or attempt.copy_problem:

@@ -51,7 +51,7 @@ class _Delivery(NamedTuple):
 
 
 class FollowedFolder:
-    """The folder and its `ledger` agree while `changing` is held. Whoever also pauses the job must do that first."""
+    """The folder and its `ledger` agree while `changing` is held. A caller pauses the job before it takes this lock."""
 
     def __init__(self, job: LocalJob, path: str, writers: JobWriters) -> None:
         self.job = job
@@ -114,7 +114,7 @@ class FollowedFolder:
         """Returns the jobs whose editions must be delivered again, each with the reason. Raises Missing."""
         self.local.make()
         with self.locked() as lock:
-            planner = Planner(self.local.top, self.ledger, store)
+            planner = Planner(self.local, self.ledger, store)
             plans = [planner.plan(together) for together in self._by_job(editions)]
             by_node(make_room, sum(_new_bytes(write) for plan in plans for write in plan.writes.values()))
             delete(self.local.staged)

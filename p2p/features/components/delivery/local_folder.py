@@ -35,9 +35,7 @@ class LocalFolder:
         self.staged = self.state / "staged"
         self.permissions = 0o644 if job.spec.image else 0o600  # the program of an image may change to another user
         self.originals_folder = job.folder / FOLLOW / ".originals"
-        self.originals: dict[
-            bytes, Version
-        ] = {}  # in that folder: the source's versions of databases that the job writes
+        self.originals: dict[bytes, Version] = {}  # in that folder: copies of the databases that the job writes to
         self.unprotected: set[str] = set()  # the job's own files that its last snapshot lacks
         self.displaced: set[str] = set()  # where the job's own files were moved
         self.replaced_open: set[str] = set()
@@ -84,7 +82,7 @@ class LocalFolder:
         self.displaced.add(shown(bytes(aside)))
 
     def note_replacing(self, path: Path) -> None:
-        """A file that used to be updated in place is about to be replaced."""
+        """Notes a growing file or a database that is about to be replaced while the job has it open."""
         if mtime_of(path) and by_node(self._is_open, path.lstat()):
             self.replaced_open.add(shown(bytes(path.relative_to(self.top))))
 

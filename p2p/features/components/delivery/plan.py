@@ -7,14 +7,13 @@ import time
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import NamedTuple
 
 from coordination.leader.components.following import Origin, Serial
 from p2p.features.components.delivery import lines
 from p2p.features.components.delivery.editions import Content, Edition, Kind, Version
 from p2p.features.components.delivery.ledger import DELETED_UPLOAD, Ledger, Row
-from p2p.features.components.delivery.local_folder import mtime_of
+from p2p.features.components.delivery.local_folder import LocalFolder
 from p2p.filestore.store import Store
 from p2p.worker.snapshots import names
 
@@ -57,10 +56,10 @@ def is_new(edition: Edition, ledger: Ledger) -> bool:
 
 
 class Planner:
-    """Plans one round of deliveries into the folder `top`."""
+    """Plans one round of deliveries."""
 
-    def __init__(self, top: Path, ledger: Ledger, store: Store) -> None:
-        self._top = top
+    def __init__(self, local: LocalFolder, ledger: Ledger, store: Store) -> None:
+        self._local = local
         self._ledger = ledger
         self._store = store
         self._rows = dict(ledger.rows)  # with the names that this round has given out
@@ -116,9 +115,6 @@ class Planner:
                     plan.renamed.add(name)
         return present
 
-    def _local(self, name: bytes) -> Path:
-        return self._top / os.fsdecode(name)
-
     def _may_go_back(self, edition: Edition) -> bool:
         """Whether it may be an earlier state than the last one from its source."""
         known = self._ledger.serials.get(edition.source, edition.serial)
@@ -158,7 +154,7 @@ class Planner:
             plan.rows[name] = row._replace(is_ahead=True)
         elif row.deleted_at:
             return
-        elif os.path.lexists(self._local(name)):
+        elif os.path.lexists(self._local.path(name)):
             plan.removals[name] = row
             self._rows[name] = row._replace(deleted_at=int(time.time()))
         else:
@@ -169,13 +165,14 @@ class Planner:
         if row is not None and row.version == version and not (row.is_ahead or row.deleted_at):
             return
         source = "" if version.is_uploaded and (row is None or not row.source) else edition.source
-        change: Write | Row = Write(source, version, row)
+        write = Write(source, version, row)
+        change: Write | Row = write
         if row is not None and row.version is not None and row.source in ("", source):
             if row.source and self._may_go_back(edition):
                 row = row._replace(is_ahead=True)
-            change = self._update(plan, name, row, Write(source, version, row))
+            change = self._update(plan, name, row, write._replace(old=row))
         elif row is None:
-            change = Write(source, version, None, self._start_of_new(plan, name, Write(source, version, None)))
+            change = write._replace(append_from=self._start_of_new(plan, name, write))
         if isinstance(change, Write):
             if self._loses_rows(edition, row):
                 plan.ahead.add(name)
@@ -194,7 +191,7 @@ class Planner:
     def _start_of_new(self, plan: Plan, name: bytes, write: Write) -> int | None:
         """`append_from` for a new name. The follower may have created the file in order to wait for its lines, or
         have consumed a part of it before it was rotated."""
-        path = self._local(name)
+        path = self._local.path(name)
         if (write.version.kind is Kind.LINES or names.is_log(name)) and path.is_file() and not path.stat().st_size:
             return 0
         earlier = self._growing.get((write.source, write.version.identity))
@@ -205,7 +202,7 @@ class Planner:
         if Content(write.version, self._store).shared_bytes(row.version) != row.version.size:
             return None
         plan.rotated[earlier] = write._replace(old=row, append_from=row.version.size)
-        left = self._local(earlier).stat().st_size if self._local(earlier).is_file() else 0
+        left = self._local.path(earlier).stat().st_size if self._local.path(earlier).is_file() else 0
         return max(row.version.size - left, 0) or None
 
     def _update(self, plan: Plan, name: bytes, row: Row, write: Write) -> Write | Row:
@@ -228,13 +225,13 @@ class Planner:
             return self._extend(plan, name, row, write)
         may_grow = names.is_log(name) or names.is_concatenated(name)
         if row.is_ahead and old.size and not new.is_link and (kind is Kind.LINES or may_grow):
-            offset = lines.first_new_line(content, old, self._local(name), self._store)
+            offset = lines.first_new_line(content, old, self._local.path(name), self._store)
             if offset is None:
                 return row
             if kind is Kind.LINES:
                 plan.ahead.add(name)
                 return appended._replace(append_from=offset)
-        if row.is_ahead and new.saved_ns < old.saved_ns and not os.path.lexists(self._local(name)):
+        if row.is_ahead and new.saved_ns < old.saved_ns and not os.path.lexists(self._local.path(name)):
             return row
         return write
 
@@ -244,8 +241,8 @@ class Planner:
         assert row.version is not None
         if names.is_concatenated(name):
             return write._replace(append_from=row.version.size)
-        path = self._local(name)
-        if row.mtime_ns and mtime_of(path) == row.mtime_ns and path.lstat().st_size == row.version.size:
+        path = self._local.path(name)
+        if self._local.is_unchanged(name, row) and path.lstat().st_size == row.version.size:
             return write._replace(append_from=row.version.size, needs_start=True)
         plan.repeated.add(name)
         return write
