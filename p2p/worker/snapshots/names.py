@@ -164,11 +164,6 @@ def has_header(path: bytes) -> bool:
     return suffix(path) in (b"csv", b"tsv")
 
 
-def is_concatenated(path: bytes) -> bool:
-    """Whether it has a binary format in which an appended part is a valid file."""
-    return suffix(path) in (b"gz", b"bz2", b"xz", b"zst", b"pkl", b"pickle", b"msgpack", b"tfrecord", b"tfrecords")
-
-
 def is_temporary(path: bytes) -> bool:
     """Whether its own name looks temporary. That of a directory above it says nothing about it."""
     return _TEMPORARY.search(name_of(path)) is not None or is_random(path)

@@ -55,7 +55,8 @@ EMPTY = Piece(0, b"")
 
 class Version(NamedTuple):
     """A file or link, with at least one piece. One that `is_uploaded` is unchanged since the job was submitted.
-    Within an attempt, `identity` changes when another file takes the name. It is 0 if that is not known."""
+    Within an attempt, `identity` changes when another file takes the name. It is 0 if that is not known.
+    The source has seen its program append to one that `is_appended`."""
 
     pieces: tuple[Piece, ...]
     mode: int
@@ -63,6 +64,7 @@ class Version(NamedTuple):
     kind: Kind = Kind.WHOLE
     is_uploaded: bool = False
     identity: int = 0
+    is_appended: bool = False
 
     @classmethod
     def of(cls, entry: Entry, saved_ns: int) -> Version:
@@ -70,9 +72,9 @@ class Version(NamedTuple):
 
     @classmethod
     def unpacked(cls, fields: Sequence[Any]) -> Version:
-        rows, mode, saved_ns, kind, is_uploaded, identity = fields
+        rows, mode, saved_ns, kind, is_uploaded, identity, is_appended = fields
         pieces = tuple(Piece(int(size), os.fsencode(content)) for size, content in rows)
-        return cls(pieces, int(mode), int(saved_ns), Kind(kind), bool(is_uploaded), int(identity))
+        return cls(pieces, int(mode), int(saved_ns), Kind(kind), bool(is_uploaded), int(identity), bool(is_appended))
 
     @property
     def size(self) -> int:

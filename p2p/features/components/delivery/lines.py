@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from p2p.features.components.delivery.cutting import TEXT_BYTES, is_binary, line_start, reader
+from p2p.features.components.delivery.cutting import line_start, reader
 from p2p.features.components.delivery.editions import EMPTY, Content, Kind, Piece, Version
 from p2p.filestore.store import Store
 from p2p.runner.confinement.behalf import by_node
@@ -23,11 +23,6 @@ def is_extension(new: Content, old: Version) -> bool:
         return new.version.kind is Kind.LINES
     # Links have no size, nor have the files in a ledger of release 0.4.0.
     return 0 < old.size < new.version.size and new.shared_bytes(old) == old.size
-
-
-def starts_line(content: Content, offset: int) -> bool:
-    before = content.read(max(offset - TEXT_BYTES, 0), min(offset, TEXT_BYTES))
-    return before.endswith(b"\n") and not is_binary(before)
 
 
 def first_new_line(new: Content, old: Version, local: Path, store: Store) -> int | None:

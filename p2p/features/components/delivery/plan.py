@@ -220,10 +220,10 @@ class Planner:
             return row._replace(version=new._replace(kind=kind), is_ahead=has_later_rows, deleted_at=0)
         appended = write._replace(version=new._replace(kind=Kind.LINES))
         if kind is not Kind.DATABASE and not (is_replaced and row.source) and lines.is_extension(content, old):
-            if kind is Kind.LINES or (lines.starts_line(content, old.size) and not names.has_header(name)):
+            if kind is Kind.LINES:
                 return appended._replace(append_from=old.size)
             return self._extend(plan, name, row, write)
-        may_grow = names.is_log(name) or names.is_concatenated(name)
+        may_grow = names.is_log(name) or old.is_appended
         if row.is_ahead and old.size and not new.is_link and (kind is Kind.LINES or may_grow):
             offset = lines.first_new_line(content, old, self._local.path(name), self._store)
             if offset is None:
@@ -236,11 +236,10 @@ class Planner:
         return write
 
     def _extend(self, plan: Plan, name: bytes, row: Row, write: Write) -> Write:
-        """Nothing shows whether a closed file was appended to, or was written again with the same start. That matters
-        only if the follower has consumed it."""
+        """A file that has been consumed arrives whole again, unless it is known to have been appended to."""
         assert row.version is not None
-        if names.is_concatenated(name):
-            return write._replace(append_from=row.version.size)
+        if write.version.is_appended or row.version.is_appended:
+            return write._replace(version=write.version._replace(is_appended=True), append_from=row.version.size)
         path = self._local.path(name)
         if self._local.is_unchanged(name, row) and path.lstat().st_size == row.version.size:
             return write._replace(append_from=row.version.size, needs_start=True)

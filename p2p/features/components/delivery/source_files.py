@@ -1,7 +1,8 @@
 """Decides how each file of a source's folder is read, and reads the growing files and databases. Blocks.
 
-A file that is open for writing is withheld, unless it is a database or has lines appended to it. Even those wait at
-first, and for longer if the program has closed a similar file, so that a file which is written once arrives complete.
+A file that is open for writing is withheld, unless it is a database or a text that is open for appending. Even those
+wait at first, and for longer if the program has closed a similar file, so that a file which is written once arrives
+complete.
 """
 
 from __future__ import annotations
@@ -10,12 +11,15 @@ import math
 import os
 from collections.abc import Mapping
 from contextlib import suppress
+from heapq import nlargest
 from typing import NamedTuple
 
 from p2p.features.components.delivery import cutting
 from p2p.features.components.delivery.cutting import Cut, Cutter
 from p2p.features.components.delivery.editions import Kind, Version
+from p2p.features.components.delivery.truncations import MOST_FILES, Truncations
 from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, Busy, committed, is_database
+from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.store import Store
 from p2p.system.syscalls import birth_time_ns
 from p2p.transfer.content import CHUNK_BYTES, hash_file
@@ -26,8 +30,6 @@ from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.followed import Inherited
 from p2p.worker.snapshots.places import user_path
 from p2p.worker.snapshots.storing.files import Changed
-
-_LIST_FORMATS = (b"", b"txt", b"dat", b"pgn", b"sgfs", b"epd")  # may hold many games, as those of logs do
 
 
 class _Seen(NamedTuple):
@@ -57,6 +59,7 @@ class SourceFiles:
         self._uploaded = uploaded
         self._inherited = inherited
         self._seen: dict[bytes, _Seen] = {}
+        self._truncations = Truncations()
         self._databases: set[bytes] = set()
         self._open: dict[bytes, bool] = {}  # as `Activity.open`
         self._opened: dict[bytes, _Seen] = {}  # when each was first found open
@@ -71,6 +74,7 @@ class SourceFiles:
         activity = self._activity
         self._seen = {path: self._see(path, stamp) for path, stamp in activity.listing.items() if stamp.is_file}
         self._databases = {path for path, seen in self._seen.items() if seen.is_database}
+        self._watch_truncations()
         abandoned = self._inherited.unclosed(activity.listing)
         self._open = abandoned | activity.open
         self._note_closed()
@@ -81,8 +85,8 @@ class SourceFiles:
             if is_final and seconds < math.inf:
                 continue
             if activity.looked - opened.at < seconds and not self.is_side_file(path):
-                reason = "is open for writing" if path in activity.open else "was left unfinished by an earlier attempt"
-                self.withheld[path] = Withheld(opened.at, reason, is_brief=seconds <= timing.LONGEST_QUIET_SECONDS)
+                is_brief = seconds <= timing.LONGEST_QUIET_SECONDS
+                self.withheld[path] = Withheld(opened.at, self._why_open(path), is_brief)
         if not is_final:
             self._withhold_emptied()
 
@@ -95,7 +99,7 @@ class SourceFiles:
                 self._written_once.add(series)
             elif series in continued and not self.is_side_file(path):
                 self.early_shard = self.early_shard or path
-                if self._activity.looked - self._opened[path].at < timing.DEADLINE_SECONDS:
+                if self._activity.looked - self._opened[path].at < timing.LONGEST_SAVE_SECONDS:
                     self._written_once.add(series)
 
     def _see(self, path: bytes, stamp: Stamp) -> _Seen:
@@ -126,26 +130,33 @@ class SourceFiles:
     def _seconds_to_wait(self, path: bytes) -> float:
         """For how long a file must have been open before it is delivered."""
         seen = self._seen[path]
-        appends = self._open[path]
-        has_lines = seen.is_text and not names.is_weights(path) and path not in self._activity.mapped
         if names.is_event_log(path):  # its readers wait for the rest of a record
             return 0.0
-        if names.is_temporary(path) or not (seen.is_database or has_lines):
+        if names.is_temporary(path) or not (seen.is_database or (self._has_lines(path) and self._open[path])):
             return math.inf
-        if (seen.is_database or appends) and self._previous(path):
+        if self._previous(path):
             return 0.0
-        if not (seen.is_database or appends or names.is_log(path)) and self._may_be_save(path):
-            return math.inf
-        previous = self._previous(path)
-        if names.series_of(path) in self._written_once and (previous is None or previous.version.kind is Kind.WHOLE):
-            return timing.LONGEST_SAVE_SECONDS
-        return timing.SHORT_SAVE_SECONDS if seen.is_database or appends else timing.LONGEST_QUIET_SECONDS
+        return timing.LONGEST_SAVE_SECONDS if names.series_of(path) in self._written_once else timing.SHORT_SAVE_SECONDS
 
-    def _may_be_save(self, path: bytes) -> bool:
-        """Of a text that is open, but not for appending."""
-        if names.suffix(path) not in _LIST_FORMATS or names.role_of(path) >= names.Role.STATE:
-            return True
-        return self._activity.growth.is_rewritten(path) or path not in self._activity.open
+    def _has_lines(self, path: bytes) -> bool:
+        return self._seen[path].is_text and not names.is_weights(path) and path not in self._activity.mapped
+
+    def _why_open(self, path: bytes) -> str:
+        if path not in self._activity.open:
+            return "was left unfinished by an earlier attempt"
+        if self._has_lines(path) and not self._open[path]:
+            return 'is open for writing (its lines would arrive if it were open for appending, with "a" or >>)'
+        return "is open for writing"
+
+    def _watch_truncations(self) -> None:
+        """Of the files that were written last. Watching a large model would keep its space after its deletion."""
+        stamps = {
+            path: seen.stamp
+            for path, seen in self._seen.items()
+            if seen.stamp.size and not seen.is_database and (seen.is_text or seen.stamp.size < LARGE_BYTES)
+        }
+        newest = nlargest(MOST_FILES, stamps, key=lambda path: stamps[path].mtime_ns)
+        self._truncations.watch({self._activity.places.locate(path): stamps[path] for path in newest})
 
     def _withhold_emptied(self) -> None:
         """An empty file is usually about to be written, perhaps by a process that the node cannot see."""
@@ -287,17 +298,33 @@ class SourceFiles:
             is_thorough = is_final or not seen.is_text
             if previous is not None and cutting.extends(handle, stamp, previous, is_thorough=is_thorough):
                 extended = previous.version
-            has_lines = path in self._open or (seen.is_text and _has_more_lines(path, handle, extended, stamp))
+            is_appended = extended is not None and self._is_appended(path)
+            has_lines = path in self._open or (is_appended and seen.is_text and _had_lines(handle, self.cuts[path]))
             size = stamp.size
             if has_lines and not is_complete:
                 size = max(cutting.line_start(cutting.reader(handle), size), extended.size if extended else 0)
             pieces = cutter.file(handle, size, extended, grows=True)
             kind = Kind.LINES if has_lines else Kind.WHOLE
-            cut = Cut(stamp, Version(pieces, stamp.mode, stamp.mtime_ns, kind, identity=seen.identity))
+            version = Version(pieces, stamp.mode, stamp.mtime_ns, kind, identity=seen.identity, is_appended=is_appended)
+            cut = Cut(stamp, version)
             now = Stamp.of(os.fstat(handle))
             if now != stamp and not (has_lines and cutting.extends(handle, now, cut)):
                 raise Changed
         return cut
+
+    def _is_appended(self, path: bytes) -> bool:
+        """Whether the program has been seen to append to a file that starts with its last version."""
+        previous = self.cuts[path]
+        if previous.version.kind is Kind.LINES or previous.version.is_appended:
+            return True
+        if names.has_header(path):  # a follower that has consumed it gets all of it again, with a warning
+            return False
+        has_grown = previous.version.size < self._seen[path].stamp.size
+        return has_grown and self._truncations.are_ruled_out(self._activity.places.locate(path), previous.stamp)
+
+
+def _had_lines(handle: int, previous: Cut) -> bool:
+    return previous.version.kind is Kind.LINES or os.pread(handle, 1, previous.version.size - 1) == b"\n"
 
 
 def _outlast_truncation(handle: int) -> None:
@@ -305,14 +332,3 @@ def _outlast_truncation(handle: int) -> None:
     it. This call waits for the same lock, so the next scan finds the change."""
     with suppress(OSError):
         os.lseek(handle, 0, os.SEEK_DATA)
-
-
-def _has_more_lines(path: bytes, handle: int, extended: Version | None, now: Stamp) -> bool:
-    """Whether a closed text file has been appended to. A counter that goes from 1 to 12 has not."""
-    if extended is None:
-        return False
-    if extended.kind is Kind.LINES:
-        return True
-    if names.has_header(path):  # programs often write such a table again
-        return False
-    return 0 < extended.size < now.size and os.pread(handle, 1, extended.size - 1) == b"\n"

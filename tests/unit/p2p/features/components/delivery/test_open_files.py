@@ -23,18 +23,15 @@ from tests.unit.p2p.worker.snapshots.attempt import read
 pytestmark = pytest.mark.system
 
 
-@pytest.mark.parametrize(
-    ("name", "how", "seconds"),
-    [("games.txt", "appending", 10), ("games.jsonl", "opened", 26), ("games.pgn", "opened", 26)],
-)
-def test_open_reader_gets_whole_lines_of_an_open_file(source, follower, name, how, seconds):
-    getattr(source, how).add(name)
-    follower.get(source.appended(name, b"1\n2", seconds))
+def test_open_reader_gets_whole_lines_of_an_open_file(source, follower):
+    name = "games.txt"
+    source.appending.add(name)
+    follower.get(source.appended(name, b"1\n2"))
     with (follower.out / name).open("rb") as reader:
         assert reader.read() == b"1\n"
         follower.get(source.appended(name, b"2\n3", 5))
         assert reader.read() == b"22\n"
-        getattr(source, how).clear()
+        source.appending.clear()
         follower.get(source.publish())
         assert reader.read() == b"3"
     assert (follower.codes(), source.out_folder.lateness()) == ([], "")
@@ -43,9 +40,9 @@ def test_open_reader_gets_whole_lines_of_an_open_file(source, follower, name, ho
 def test_consumed_lines_do_not_return_with_the_next_ones(source, follower):
     follower.get(source.appended("games", b"1\n"))
     (follower.out / "games").unlink()
-    source.restart_node()
     assert follower.get(source.appended("games", b"2\n")) == {"games": b"2\n"}
     (follower.out / "games").write_bytes(b"")
+    source.restart_node()
     assert follower.get(source.appended("games", b"3\n")) == {"games": b"3\n"}
 
 
@@ -66,12 +63,19 @@ def test_table_that_is_replaced_by_a_longer_one_arrives_whole(source, follower):
     assert follower.get(source.publish()) == {"elo.csv": b"elo\n1\n2\n"}
 
 
-def test_consumed_table_that_is_rewritten_with_more_rows_keeps_its_header(source, follower):
+@pytest.mark.parametrize("name", ["book.txt", "elo.csv", "games.jsonl", "state.pkl"])
+def test_consumed_file_that_is_rewritten_with_more_lines_arrives_whole(source, follower, name):
     for rows in (b"elo\n1\n", b"elo\n1\n2\n"):
-        follower.get(source.saved({"elo.csv": rows}))
-    follower.delete("elo.csv")
-    assert follower.get(source.saved({"elo.csv": b"elo\n1\n2\n3\n"})) == {"elo.csv": b"elo\n1\n2\n3\n"}
+        follower.get(source.saved({name: rows}))
+    follower.delete(name)
+    assert follower.get(source.saved({name: b"elo\n1\n2\n3\n"})) == {name: b"elo\n1\n2\n3\n"}
     assert follower.codes() == ["followed_conflict"]
+
+
+def test_consumed_table_keeps_its_header_when_rows_are_appended(source, follower):
+    follower.get(source.saved({"elo.csv": b"elo\n1\n"}))
+    follower.delete("elo.csv")
+    assert follower.get(source.appended("elo.csv", b"2\n")) == {"elo.csv": b"elo\n1\n2\n"}
 
 
 @pytest.mark.parametrize("name", ["games.bin", "events.out.tfevents.1"])
@@ -83,12 +87,12 @@ def test_binary_file_grows_under_its_reader(source, follower, name):
         assert reader.read() == b"\0a\0b"
 
 
-def test_consumed_members_of_an_appended_archive_do_not_return(source, follower):
-    follower.get(source.appended("games.gz", b"\0a"))
-    follower.delete("games.gz")
-    follower.get(source.appended("games.gz", b"\0b"))
+def test_consumed_records_of_an_appended_binary_file_do_not_return(source, follower):
+    follower.get(source.appended("games.rec", b"\0a"))
+    follower.delete("games.rec")
+    follower.get(source.appended("games.rec", b"\0b"))
     follower.checkpoint()
-    assert follower.resumed().get(source.appended("games.gz", b"\0c")) == {"games.gz": b"\0b\0c"}
+    assert follower.resumed().get(source.appended("games.rec", b"\0c")) == {"games.rec": b"\0b\0c"}
 
 
 def test_reader_that_created_the_file_gets_all_lines_until_its_rotation(source, follower):
@@ -143,21 +147,22 @@ def test_reader_of_a_file_that_starts_again_gets_a_warning(source, follower):
         ("0.parquet", b"PAR1"),
         ("0.gz", b"\0\n"),
         ("shard", b""),
+        ("0.jsonl", b"{}\n"),
         ("0.sgf", b"(;B[aa]\n"),
     ],
 )
 def test_other_open_file_is_named_within_a_minute_and_arrives_once_it_is_closed(source, follower, name, data):
     source.opened.add(name)
     assert follower.get(source.appended(name, data, 45)) == {}
-    assert source.out_folder.lateness() == f"'out/{name}' is open for writing"
+    assert source.out_folder.lateness().startswith(f"'out/{name}' is open for writing")
     source.opened.clear()
     assert (follower.get(source.publish()), source.out_folder.lateness()) == ({name: data}, "")
 
 
 def test_long_game_arrives_complete_once_the_player_is_known_to_close_its_files(source, follower):
-    source.opened = {"game-1.jsonl"}
-    assert follower.get(source.appended("game-1.jsonl", b"move\n", 15)) == {}
-    source.opened = {"game-2.jsonl"}
+    source.appending = {"game-1.jsonl"}
+    assert follower.get(source.appended("game-1.jsonl", b"move\n", 3)) == {}
+    source.appending = {"game-2.jsonl"}
     assert list(follower.get(source.appended("game-2.jsonl", b"move\n", 120))) == ["game-1.jsonl"]
 
 

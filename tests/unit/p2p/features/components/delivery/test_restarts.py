@@ -151,6 +151,14 @@ def test_half_of_a_model_in_a_snapshot_is_not_delivered_by_later_attempts(source
     assert follower.get(source.saved({"model.pt": b"next"}))["model.pt"] == b"next"
 
 
+def test_consumed_file_returns_with_a_warning_if_no_append_to_it_has_been_seen(source, follower):
+    follower.get(source.appended("games", b"1\n"))
+    follower.delete("games")
+    source.restart_node()
+    assert follower.get(source.appended("games", b"2\n")) == {"games": b"1\n2\n"}
+    assert follower.codes() == ["followed_conflict"]
+
+
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_each_game_is_used_once_whatever_is_lost(source, follower, seed):
     """The player writes each game three times. The learner deletes its files and its batches, and has an offset."""
@@ -177,6 +185,10 @@ def test_each_game_is_used_once_whatever_is_lost(source, follower, seed):
         return used
 
     most = 0
+    while most < 2 and not is_open:  # until an append has been seen; see the previous test
+        most = play()
+        follower.get(source.publish())
+        follower.checkpoint(json.dumps(learn()).encode())
     for _ in range(40):
         match dice.choice(["play", "play", "play", "deliver", "deliver", "learn", "snapshot", "loss", "restart"]):
             case "play":
