@@ -126,6 +126,13 @@ class ComponentField(TypedDict, total=False):
         dict[_FollowedPath, _ComponentName],
         Field(max_length=components.MAX_COMPONENTS, description="components from whose snapshots it gets a folder"),
     ]
+    continues: Annotated[
+        list[Annotated[str, Field(pattern=r"^\w{1,64}$")]],
+        Field(
+            max_length=components.MAX_CONTINUED,
+            description="ids of the earlier components whose files its `project` names; `p2pctl run` sets them",
+        ),
+    ]
     followed: Annotated[list[str], Field(description="its folders that others follow; the leader sets them")]
     job: Annotated[str, Field(description="id of the first component; the leader sets it")]
     ids: Annotated[dict[str, str], Field(description="ids of all components, by name; the leader sets them")]

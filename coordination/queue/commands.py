@@ -54,8 +54,9 @@ RANKING = 25  # `KeepSnapshots.ranks` and `Ruling.switches_snapshot`
 DEFINITIONS = 26  # as leader, it uses an applied jobs.yaml (`tables.definition`)
 FIRST_COPIES = 27  # a `Submit` whose first component is an array. A voter of a lower level would never end that job
 WAITING_COPIES = 27  # `NoteWaiting`
+CONTINUED_COPIES = 28  # no new entry, but a leader of a lower level rejects `continues` in a component
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(WAITING_COPIES, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(CONTINUED_COPIES, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},

@@ -46,6 +46,15 @@ class SourceReads:
         query = "SELECT seq, id FROM jobs WHERE state = 'completed' AND seq > ? AND seq <= ? ORDER BY seq"
         return dict(self._run(query, (number, number + size)))
 
+    def project_trees(self, id: str) -> dict[str, set[str]]:
+        """By copy of this component: the trees of its snapshots, and the project trees of its last outputs."""
+        copies = self._run("SELECT seq, id FROM jobs WHERE id = ?1 OR (id > ?1 || '.' AND id < ?1 || '/')", (id,))
+        query = (
+            "SELECT root FROM snapshot_trees WHERE seq = ?1 UNION SELECT root FROM outputs "
+            "WHERE seq = ?1 AND attempt = (SELECT min(attempt) FROM outputs WHERE seq = ?1 AND attempt < 0)"
+        )
+        return {copy: {root for (root,) in self._run(query, (seq,))} for seq, copy in copies.fetchall()}
+
     def origin_tags(self, id: str) -> tuple[str, ...]:
         """For a version with the outputs of this finished job. Empty unless they may come from an untrusted node."""
         return (origins.TAG,) * origins.left_untrusted_files(self._run, id)

@@ -111,7 +111,7 @@ def body_of(stored: Stored, kinds: Kinds) -> dict[str, Any]:
     }
     values["command"] = values["command"] or None  # the image's
     if component := values["component"]:  # `of` is its place in a batch of the components, in the order of `ids`
-        own = {key: component[key] for key in ("name", *components.DEFAULTS) if component[key]}
+        own = {key: component[key] for key in ("name", "continues", *components.DEFAULTS) if component.get(key)}
         values["component"] = own | ({} if component["job"] == job.id else {"of": "#0"})
     if values["service"]:
         values |= {"max_attempts": None, "unique_key": None}

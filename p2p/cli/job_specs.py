@@ -66,7 +66,7 @@ def of_components(specs: list[Spec]) -> tuple[dict[str, Any], list[str]]:
     found, warnings = {}, list[str]()
     for spec in specs:
         body, own = for_file(spec)
-        role = {key: value for key, value in body.pop("component").items() if key not in ("name", "of")}
+        role = {key: value for key, value in body.pop("component").items() if key not in ("name", "of", "continues")}
         body.pop("name", None)
         if "array" in body:
             role["count"] = parse(body.pop("array")).size

@@ -6,6 +6,7 @@ is the msgpack array ``[1, *fields]``, in the order of `ProjectManifest`. A read
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Self
 
@@ -17,10 +18,18 @@ VERSION = 1
 USUAL_UMASK = 0o022  # also that of containers and of restricted jobs
 PATH = b"project"  # of the manifest, in the tree of a result or of a snapshot
 ABOVE = b"above"  # beside it: the project's files outside the directory where the job starts
+_ROOT = re.compile("[0-9a-f]{64}|")
+
+
+class Continued(NamedTuple):
+    """An earlier run of a component. The user has changed, added or deleted the `edited` paths since."""
+
+    roots: Mapping[str, Sequence[str]]  # the project trees of its copies, by index and rank; "" for a rank without one
+    edited: Sequence[bytes]
 
 
 class ProjectManifest(NamedTuple):
-    """Paths are relative to the top of the project. An upload has only the first four fields."""
+    """Paths are relative to the top of the project. An upload has only the first four fields, and `continued`."""
 
     times: Mapping[bytes, int]  # in nanoseconds; a job lists only those that differ from the upload's
     paths: Sequence[bytes] = ()  # absolute: where jobs have seen their attempt's folder, which their files may name
@@ -34,6 +43,7 @@ class ProjectManifest(NamedTuple):
     has_modes: bool = False  # the permissions in the trees are the job's own
     umask: int = USUAL_UMASK  # of the node
     clock_ns: int = 0  # the node's time at the last change
+    continued: Sequence[Continued] = ()
 
     def packed(self) -> bytes:
         return bytes(msgpack.packb([VERSION, *self]))
@@ -49,6 +59,10 @@ class ProjectManifest(NamedTuple):
                 _all_of(bytes, [*times, *found.paths, *modes, *found.brought, found.start, *found.deleted])
                 _all_of(bytes, [*links, *links.values(), *found.skipped])
                 _all_of(int, [*times.values(), *modes.values(), found.umask, found.clock_ns])
+                for roots, edited in found.continued:
+                    _all_of(bytes, edited)
+                    if not all(_ROOT.fullmatch(root) for ranks in roots.values() for root in ranks):
+                        raise ValueError
                 return found
         except (ValueError, TypeError, AttributeError, msgpack.UnpackException) as error:
             raise BadTree(f"the manifest of the project is corrupt: {type(error).__name__}") from None

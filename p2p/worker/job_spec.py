@@ -127,6 +127,11 @@ class ClaimedSpec(SentFields):
         return self.component.get("followed", ()) if self.component else ()
 
     @property
+    def continues(self) -> bool:
+        """Whether it is a component that continues an earlier run."""
+        return bool(self.project and self.component and self.component.get("continues"))
+
+    @property
     def is_like_shell(self) -> bool:
         """Whether its user expects the job's files to come back, as with ``p2pctl run``."""
         return bool(self.working_dir and self.output_paths and (self.project or "." in self.output_paths))

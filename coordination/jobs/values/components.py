@@ -15,6 +15,7 @@ from coordination.jobs.values.output_paths import contains
 
 MAX_COMPONENTS = 20
 MAX_COPIES = 1_000  # of all components together; one entry retries them all
+MAX_CONTINUED = 20  # earlier runs, for the copies of one component
 MAX_PORTS = 20  # of one component
 LEAST_PORT = 1_024  # a node that is not root cannot forward lower ones
 DEFAULTS: Mapping[str, Any] = {"ports": [], "needs": [], "follow": {}, "reconnects": False}

@@ -11,8 +11,9 @@ from coordination.jobs.lane import as_component
 from coordination.jobs.validation import join
 from coordination.jobs.values import components, output_paths
 from coordination.jobs.values.indexes import parse
-from coordination.queue import specs, traits
+from coordination.queue import origins, specs, traits
 from coordination.queue.commands import FIRST_COPIES, NewJob
+from coordination.reads.reader import QueueReader
 
 
 def link(jobs: list[NewJob], given: Mapping[int, JobSpec]) -> None:
@@ -48,6 +49,28 @@ def check_voters(jobs: Sequence[NewJob], level: int, voters_below: Callable[[int
     if voters := voters_below(FIRST_COPIES):
         raise Refused(409, upgrade_first(what, voters))
     raise Refused(503, f"it is not known yet whether every voter supports {what}")
+
+
+def with_earlier_files(
+    jobs: Sequence[NewJob], continued: Mapping[int, Sequence[str]], reader: QueueReader
+) -> tuple[tuple[NewJob, ...], list[str]]:
+    """The jobs at these positions need the files of the components that they continue, as they would need inputs.
+    Also returns warnings."""
+    changed = list(jobs)
+    said = []
+    for n, ids in continued.items():
+        job = jobs[n]
+        runs = [reader.sources.project_trees(id) for id in ids]
+        if not all(any(run.values()) for run in runs):
+            field = specs.parsed(job.spec)["component"]
+            changed[n] = job._replace(spec=specs.changed(job.spec, {"component": {**field, "continues": []}}))
+            said.append(f"{field['name']} starts from the project alone, because its earlier files were deleted")
+            continue
+        if any(reader.sources.origin_tags(copy) for run in runs for copy in run):
+            job = job._replace(spec=specs.changed(job.spec, {origins.INPUT: "."}))
+        roots = {root for run in runs for trees in run.values() for root in trees}
+        changed[n] = job._replace(files=(*job.files, *sorted(roots)))
+    return tuple(changed), said
 
 
 def warnings(given: Mapping[int, JobSpec]) -> list[str]:

@@ -101,6 +101,7 @@ class Submission:
         self.with_cache: set[int] = set()  # positions
         self.reruns: set[int] = set()  # positions of the jobs that may replace a cached result
         self.originals: dict[int, str] = {}  # the `rerun_of` of jobs, by position
+        self.continued: dict[int, list[str]] = {}  # the `continues` of components, by position
         self._components: dict[int, JobSpec] = {}  # by position
         self._pattern: Pattern | None = None  # the job before this one
         self._lanes: dict[tuple[Any, ...], str] = {}  # texts of lanes: most jobs of a batch have one in common
@@ -177,6 +178,8 @@ class Submission:
             if not self._batch:
                 raise InvalidInput("component", "the components of a job are submitted as one batch")
             self._components[n] = spec
+            if "continues" in spec.component:
+                self.continued[n] = spec.component["continues"]
         elif spec.cache:
             self.with_cache.add(n)
         elif spec.rerun_of and self._jobs[-1].unique_key is None:

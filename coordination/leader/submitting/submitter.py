@@ -93,6 +93,9 @@ class Submitter:
         if submission.originals:
             jobs, about_secrets = await leader.ask(partial(trust_rules.with_authors, jobs, submission.originals))
             submission.steps.warnings += about_secrets
+        if submission.continued:
+            jobs, about_earlier = await leader.ask(partial(components.with_earlier_files, jobs, submission.continued))
+            submission.steps.warnings += about_earlier
         if submission.reruns:
             jobs = await leader.ask(partial(with_rerun_keys, jobs, submission.reruns))
         if submission.service_keys:

@@ -5,7 +5,10 @@ environment file, `defaults` fills in the flags, and `local_paths` redirects the
 `missing_settings` names the ignored files and the `code_variables` that the job lacks. `opening` prints those of these
 decisions that have changed.
 
-`earlier_runs` decides which results of earlier runs are uploaded. After the submission, `grid` follows an array, and
+`earlier_runs` decides which results of earlier runs are uploaded, and `earlier_copies` finds those that components
+have left on the cluster.
+
+After the submission, `grid` follows an array, and
 `bring_back` has the `job_changes` applied by `merge`, which lists them in the `ledger`. `early_download` fetches them
 while the cluster still copies them.
 """

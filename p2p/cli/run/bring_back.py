@@ -14,6 +14,7 @@ from pathlib import Path
 
 from coordination.http.link import Address
 from coordination.job_warnings import MOST_NAMED, first_of
+from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record
 from coordination.wording import files_of, size_of
 from p2p.cli import job_specs, transfers
@@ -103,6 +104,9 @@ class Destination:
         changes, merge = downloaded[0]
         if changes.attempt_folders and not run.is_apart:
             self._ledger.attempt_folders[self._number] = changes.attempt_folders
+        if self._job.get("component") and not outcome.is_part(self._job):
+            self._ledger.with_components.pop(self._number, None)
+            self._ledger.with_components[self._number] = self._job["id"].partition(".")[0]
         return changes, merge.apply()
 
     def _report(self, record: AnyRecord, left: Left, changes: JobChanges, merged: Merged) -> Iterator[str]:

@@ -38,6 +38,7 @@ class Ledger:
     `continued` are those that the user has edited and then continued with, by their modification times.
     `results` are the latest attempts whose deletions were applied.
     `attempt_folders` has, by job, the paths at which it saw its folder on the node.
+    `with_components` has the ids of the jobs that have components, by number, in the order of their return.
 
     Release 0.3.0 reads the file that has `files`, so the rest is in a second one."""
 
@@ -64,6 +65,7 @@ class Ledger:
         self.continued: dict[str, int] = rest.get("continued", {})
         self.results: list[str] = rest.get("results", [])
         self.attempt_folders: dict[str, list[str]] = rest.get("attempt_folders", {})
+        self.with_components: dict[str, str] = rest.get("with_components", {})
 
     def is_unchanged(self, path: str) -> bool:
         """Whether a listed file is still as it was brought back."""
@@ -123,6 +125,7 @@ class Ledger:
         rest: dict[str, Any] = {"changed": self.changed, "earlier": self.moved, "continued": self.continued}
         rest["former"] = dict(list(self.former.items())[-MOST_FORMER:])
         rest |= {"results": self.results[-MOST_RESULTS:], "attempt_folders": folders}
+        rest["with_components"] = {job: id for job, id in self.with_components.items() if job in jobs}
         for file, content in ((self._file, self.files), (self._second_file, rest)):
             write_atomically(file, json.dumps(content).encode())
 

@@ -24,6 +24,7 @@ from p2p.cli.client import Client
 from p2p.cli.job_numbers import array_number_of
 from p2p.cli.output.terminal import say
 from p2p.cli.run import defaults, earlier_runs, ledger, missing_settings, project, streams
+from p2p.cli.run.earlier_copies import EarlierCopies
 from p2p.cli.run.local_paths import LocalPaths
 from p2p.cli.run.opening import Opening
 from p2p.cli.submit import command as submitting
@@ -33,6 +34,7 @@ from p2p.cli.submit.working_folder import WorkingFolder
 from p2p.system import portable
 from p2p.system.errors import CliError, Usage
 from p2p.transfer.sending import git_state
+from p2p.transfer.sending.earlier_run import EarlierRun
 
 if TYPE_CHECKING:
     from coordination.jobs.records import Submitted
@@ -59,7 +61,8 @@ def start(call: Call, options: Options, *, verbose: bool, p2pctl: str) -> Starte
     for note in about_file:
         opening.decision(note)
     client = local_node.connect(call)
-    body, *bodies = (one.body(client, opening, p2pctl) for one in (job, *others))
+    earlier = EarlierCopies(client, top)
+    body, *bodies = (part.body(client, opening, p2pctl, earlier) for part in (job, *others))
     if not options["stdin"] and portable.has_input(sys.stdin):
         say("the program does not get this command's standard input (--stdin passes it)")
     streams.request_long_logs(body)
@@ -91,7 +94,7 @@ class _Job:
         else:
             self.top = project.around_here() if given is None else working_folder.find(given).resolve()
 
-    def body(self, client: Client, opening: Opening, p2pctl: str) -> JsonObject:
+    def body(self, client: Client, opening: Opening, p2pctl: str, earlier: EarlierCopies) -> JsonObject:
         """Fills in the defaults, and uploads the project."""
         flags, options, role = self.flags, self.options, {"component": self._component} if self._component else {}
         submitting.resolve(client, flags, options)
@@ -101,15 +104,26 @@ class _Job:
         for line in lines:
             opening.decision(line)
         opening.problem(missing_settings.about_entry_point(options["command"]))
-        if self._continues and not is_first:
-            name = self._component["name"]
-            say(
-                f"{name} starts from the project alone, so it may repeat work. Its own progress, and any files that "
-                f"had not reached the first component, are still on the cluster: {p2pctl} fetch JOB/{name} DIR"
-            )
+        continues = bool(self._continues and self._component and earlier.run)
         if self._uploads:
-            return role | _Upload(client, opening, self.top, flags, options).body(p2pctl, continues=self._continues)
-        return role | _without_upload(opening, flags, options, keeps_outputs=self._is_docker)
+            runs = earlier.of(self._component["name"]) if continues and self.top == earlier.top else []
+            body = _Upload(client, opening, self.top, flags, options).body(p2pctl, runs, continues=self._continues)
+        else:
+            body = _without_upload(opening, flags, options, keeps_outputs=self._is_docker)
+        if self._component:
+            body["component"] = self._component | body.get("component", {})
+        if continues and earlier.run and not is_first:
+            say(_about_continuing(body["component"], earlier.run[0]))
+        return body
+
+
+def _about_continuing(component: JsonObject, job: str) -> str:
+    if "continues" in component:
+        return f"continuing {component['name']} with the files of {job}/{component['name']} on the cluster"
+    return (
+        f"warning: {component['name']} starts from the project alone, and may repeat work, "
+        f"because the cluster cannot give it its files of job {job}"
+    )
 
 
 def _about_job(opening: Opening, body: JsonObject, options: Options) -> str:
@@ -182,7 +196,7 @@ class _Upload:
                 flags["cwd"] = real.relative_to(top).as_posix()
                 self._place = "" if real == top else flags["cwd"]
 
-    def body(self, p2pctl: str, *, continues: bool) -> JsonObject:
+    def body(self, p2pctl: str, runs: Sequence[EarlierRun], *, continues: bool) -> JsonObject:
         """Uploads the project, and returns the body of the job."""
         opening, top, flags, options = self._opening, self._top, self._flags, self._options
         opening.decision(defaults.environment(flags, options["command"], top, top / self._place))
@@ -205,6 +219,7 @@ class _Upload:
         for line in revise(working.chosen, brought, command, self._place):
             opening.decision(line, _JOBS_AND_FILES.sub("", line))
         working.project = earlier_runs.manifest(working.chosen, brought)
+        working.earlier_runs = runs
         if continues and flags["resume-with"]:
             opening.decision(
                 "--resume-with applies only to retries: to start from an uploaded checkpoint, name it in the command"

@@ -81,7 +81,11 @@ class Sender:
         self._warn_all(directory.dangling_links(sent.tree))
         fields = directory.job_fields(sent.tree.root, sent.kept)
         if directory.project is not None and "project" in sent.kept.get("job_fields", ()):
-            fields["project"] = self._send_manifest(_completed(directory.project, directory.top, sent))
+            manifest = _completed(directory.project, directory.top, sent)
+            if directory.earlier_runs and "continues" in sent.kept["job_fields"]:
+                manifest = manifest._replace(continued=[run.continued_by(sent.tree) for run in directory.earlier_runs])
+                fields["component"] = {"continues": [run.id for run in directory.earlier_runs]}
+            fields["project"] = self._send_manifest(manifest)
         if 0 < sent.uploaded < sent.tree.size:
             summarize(f"{size_of(sent.uploaded)} sent; the cluster had the rest")
         return fields

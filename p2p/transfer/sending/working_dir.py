@@ -17,6 +17,7 @@ from coordination.jobs.values.output_paths import contains, outermost
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending import credentials, git, git_state, outside_links
 from p2p.transfer.sending.choose import OWN, Chosen, choose, folders_above
+from p2p.transfer.sending.earlier_run import EarlierRun
 from p2p.transfer.sending.not_sent import NotSent
 from p2p.transfer.sending.omitted import CREDENTIAL, STEP_OUTPUT, Omitted, as_line
 from p2p.transfer.tree import BadTree, Tree, shown
@@ -35,6 +36,7 @@ class WorkingDir:
         self._withheld: list[bytes] = []
         self._outputs: list[str] = []  # that are left out, and are more than an empty directory
         self.project: ProjectManifest | None = None  # if it is set, it is uploaded too, with the times of the files
+        self.earlier_runs: Sequence[EarlierRun] = ()  # of a component that continues them
 
     def withhold_credentials(self, token: str | None) -> None:
         """Removes the credentials that ``.p2pignore`` does not include. `token` is the one that the client uses."""

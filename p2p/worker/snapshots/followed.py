@@ -19,8 +19,10 @@ from p2p.worker.folder_layout import FOLLOW
 from p2p.worker.folder_scan import read_manifest
 from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import write_new
+from p2p.worker.snapshots import project_manifest
 from p2p.worker.snapshots.places import DECLARED, Listing
 from p2p.worker.snapshots.restore import Contents
+from p2p.worker.snapshots.restoring.continuing import gets_own_files
 from p2p.worker.snapshots.storing.files import Files
 
 _INHERITED = f"{FOLLOW}/.inherited"  # in the attempt's folder, so that it outlasts a restart of the node
@@ -69,16 +71,23 @@ def top_of(folder: str) -> bytes:
     return DECLARED + b"/" + os.fsencode(folder) + b"/"
 
 
-def uploaded_in(job: LocalJob, folder: str, uploaded: Collection[Entry]) -> dict[bytes, Entry]:
-    """Those entries of the job's working directory that are in the folder, by the path of a listing."""
+def uploaded_in(job: LocalJob, folder: str, uploaded: Collection[Entry], listing: Listing) -> dict[bytes, Entry]:
+    """Those entries of the job's working directory that are in the folder, by the path of a listing. A file of the
+    copy's own earlier run does not count, although it has come back through a follower. It has another time."""
     start = os.fsencode(os.path.relpath(job.cwd / folder, job.work)) + b"/"
     top = top_of(folder)
-    return {top + entry.path.removeprefix(start): entry for entry in uploaded if entry.path.startswith(start)}
+    entries = {top + entry.path.removeprefix(start): entry for entry in uploaded if entry.path.startswith(start)}
+    if gets_own_files(job) and (manifest := project_manifest.of(job)) is not None:
+        for path in entries.keys() & listing.keys():
+            if listing[path].mtime_ns != manifest.times.get(entries[path].path):
+                del entries[path]
+    return entries
 
 
 def passes_on_uploads(job: LocalJob) -> bool:
-    """Only the first copy or member does, or the others' would come back beside those that it has replaced."""
-    return not (job.rank or (job.spec.array and job.spec.array["index"]))
+    """Only the first copy or member does, or the others' would come back beside those that it has replaced. When it
+    continues, the upload has its follower's files."""
+    return not (job.rank or (job.spec.array and job.spec.array["index"]) or gets_own_files(job))
 
 
 def entry_of(job: LocalJob, folder: str, files: Files, path: bytes) -> Entry | None:
@@ -100,7 +109,7 @@ def followed_tree(job: LocalJob, folder: str, files: Files, writing: Collection[
     top = top_of(folder)
     is_blocked = any(top.startswith(path + b"/") and not stamp.is_directory for path, stamp in files.listing.items())
     skipped = [f"{folder!r} is not a folder"] if is_blocked else []
-    uploads = {path: entry.content for path, entry in uploaded_in(job, folder, uploaded).items()}
+    uploads = {path: entry.content for path, entry in uploaded_in(job, folder, uploaded, files.listing).items()}
     kept = []
     unfinished = []
     for path in sorted(path for path in files.listing if path.startswith(top)):

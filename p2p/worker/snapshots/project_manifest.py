@@ -66,7 +66,7 @@ def describe(places: Places, listing: Listing, outside_links: Collection[bytes])
     job = places.job
     if (uploaded := of(job)) is None:
         return None
-    start = _from_top(job, job.cwd)
+    start = from_top(job, job.cwd)
     present = {in_project(path, start): stamp for path, stamp in listing.items() if path.startswith((DECLARED, ABOVE))}
     if start:
         with suppress(OSError):
@@ -109,7 +109,7 @@ def in_project(path: bytes, start: bytes) -> bytes:
     return inside if prefix == ABOVE else posixpath.join(start, inside)
 
 
-def _from_top(job: LocalJob, path: Path) -> bytes:
+def from_top(job: LocalJob, path: Path) -> bytes:
     return b"" if path == job.work else os.fsencode(path.relative_to(job.work))
 
 
@@ -123,9 +123,9 @@ def _deleted(
         return
     returned = [place.path for place in places.returned if place.prefix in listed]
     outputs = [*(place.path for place in places.declared), *returned]
-    kept = [_from_top(job, path) for path in outputs if path.is_relative_to(job.work)]
+    kept = [from_top(job, path) for path in outputs if path.is_relative_to(job.work)]
     inputs = [os.fsencode(posixpath.normpath(path)) for path in job.spec.inputs]
-    inputs += [_from_top(job, job.cwd / path) for path in job.spec.follows if job.cwd / path not in returned]
+    inputs += [from_top(job, job.cwd / path) for path in job.spec.follows if job.cwd / path not in returned]
     for path in uploaded:
         if path not in present and _is_within(path, kept) and not _is_within(path, inputs):
             try:

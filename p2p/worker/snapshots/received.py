@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 
 from p2p.transfer.tree import Entry
 from p2p.worker.snapshots.storing.files import Files
@@ -30,6 +30,9 @@ class Received:
 
     def restore(self, entries: Mapping[bytes, Entry]) -> None:
         """Raises BadTree, Missing and OSError."""
+
+    def take_over(self, entries: Mapping[bytes, Entry], edited: Mapping[str, Set[bytes]]) -> None:
+        """Restores the state of an earlier run. The `edited` files of each folder stay as they were uploaded."""
 
 
 NOTHING = Received()  # of a job that follows no folder

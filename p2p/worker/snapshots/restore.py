@@ -77,6 +77,9 @@ class Contents:
             if mtime_ns is not None:
                 self.times[entry.path] = mtime_ns
 
+    def add_directory(self, path: bytes) -> None:
+        self.add(Entry(path, stat.S_IFDIR, 0, b""), None)
+
 
 def contents_of(trees: Mapping[int, Tree], rank: int, store: Store) -> Contents:
     """Merges the snapshots of a job's members for the one of this rank. Where they differ, its own version wins, and

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
+from dataclasses import replace
 from functools import cache
 
 from coordination.queue.tables.files import Outputs
@@ -73,8 +74,12 @@ class SnapshotTrees:
     def store_project(self, files: Files, *, is_synced: bool) -> Tree | None:
         if files.project is None:
             return None
-        uploaded = self._uploaded() if files.project.start else ()
-        tree = files.project_tree(uploaded, is_complete=is_synced and not _is_unreadable(files))
+        is_complete = is_synced and not _is_unreadable(files)
+        if self._job.spec.component:  # see `restoring.continuing`
+            tree = replace(files, project=files.project._replace(is_complete=is_complete)).whole()
+        else:
+            uploaded = self._uploaded() if files.project.start else ()
+            tree = files.project_tree(uploaded, is_complete=is_complete)
         self.keep(files, [tree])
         return tree
 

@@ -113,7 +113,7 @@ class Watcher:
         self._trees.given = {} if contents.entries else listing
         self._trees.note_restored(contents.entries.values())
         self.is_wanted |= any(map(self._is_followed, self._trees.given))  # such as an initial model
-        if self._job.spec.followed and contents.entries:
+        if self._job.spec.followed and contents.newest:
             followed.Inherited.of(self._job, contents, listing).write(self._job)
         self.capture.saves.start_from(listing, is_restored=bool(contents.entries))
         restored = (entry for path, entry in contents.entries.items() if entry.is_file and path in listing)
@@ -371,6 +371,7 @@ class Watcher:
                 self._link_last(files, returned)
                 if files.project is not None:
                     self._job.act(note_linking, self._job)
+                self._note_open(files, self._left_open(end, None if ending == COMPLETED else state.doubt))
                 is_stored = self._needs_last_snapshot(files, ending) and (ending == COMPLETED or not damage)
                 taken = self._store_last(files, state, end, ending) if is_stored else None
                 if state.drafts or not is_stored:
@@ -448,7 +449,6 @@ class Watcher:
         unfinished = set() if doubt is None else {doubt.path, *self._withheld, *activity.rhythm.paths()}
         if ending != COMPLETED and end.was_killed:
             unfinished.update(filter(activity.open_files.is_stream, {*activity.open, *activity.rhythm.paths()}))
-        self._note_open(files, self._left_open(end, doubt))
         snapshot = self._trees.store(files, ending, doubt, is_overdue=self._is_overdue(end.at), unfinished=unfinished)
         is_last_word = ending == COMPLETED or judge.stopped_between_saves(activity.evidence(end=end), end)
         since = activity.taken(files.listing, is_doubtful=doubt is not None).since

@@ -16,7 +16,7 @@ from aiohttp import web
 from coordination.errors import Refused
 from coordination.http.link import BYTES
 from coordination.jobs import provenance
-from coordination.queue.commands import PROJECTS, SNAPSHOTS
+from coordination.queue.commands import CONTINUED_COPIES, PROJECTS, SNAPSHOTS
 from p2p.api.routes.files import archived
 from p2p.api.routes.files.tree_requests import (
     checked_size,
@@ -143,6 +143,7 @@ async def keep(request: web.Request) -> web.Response:
     fields = [] if voters_below(node_context.cluster, SNAPSHOTS) else ["links", "not_sent"]
     fields += [] if voters_below(node_context.cluster, provenance.LEVEL) else ["git"]
     fields += [] if voters_below(node_context.cluster, PROJECTS) else ["project"]
+    fields += [] if voters_below(node_context.cluster, CONTINUED_COPIES) else ["continues"]
     return answer(request, {"nodes": nodes, "wanted": copies, "done": done, "refused": refused, "job_fields": fields})
 
 

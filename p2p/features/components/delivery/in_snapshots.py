@@ -9,7 +9,7 @@ The entry ``index`` is the msgpack array ``[1, {folder: [serials, rows, files, l
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Set
 from contextlib import suppress
 from heapq import nlargest
 from typing import Any
@@ -82,6 +82,16 @@ class ReceivedFolders(Received):
             state.note_stored()
 
     def restore(self, entries: Mapping[bytes, Entry]) -> None:
+        self._restore(entries, {})
+
+    def take_over(self, entries: Mapping[bytes, Entry], edited: Mapping[str, Set[bytes]]) -> None:
+        self._restore(entries, edited)
+        for folder in self.folders.values():  # the sources count their attempts from 1 again
+            serials = {name: serial._replace(attempt=0) for name, serial in folder.ledger.serials.items()}
+            if serials:
+                self._job.act(folder.ledger.record, {}, serials)
+
+    def _restore(self, entries: Mapping[bytes, Entry], edited: Mapping[str, Set[bytes]]) -> None:
         if INDEX not in entries:  # the snapshot is from an earlier release
             return
         pieces = {Piece(entry.size, entry.content) for entry in entries.values() if entry.is_file}
@@ -90,7 +100,7 @@ class ReceivedFolders(Received):
             if number != FORMAT:
                 raise BadTree(f"it has format {number}")
             for path in self._states.keys() & index.keys():
-                self._job.act(self._states[path].restore, index[path], pieces)
+                self._job.act(self._states[path].restore, index[path], pieces, edited.get(path, set()))
         except CORRUPT as error:
             raise BadTree(f"the followed folders in the snapshot cannot be read: {error}") from None
 
@@ -238,11 +248,15 @@ class _State:
 
     # -- restoring -----------------------------------------------------------------------------------------------------
 
-    def restore(self, packed: Any, pieces: Collection[Piece]) -> None:
+    def restore(self, packed: Any, pieces: Collection[Piece], edited: Set[bytes]) -> None:
         """The next editions then bring what the snapshot has left out, and everything that is newer."""
         serials, packed_rows, packed_files, left_out = packed
         rows = {name: row for name, row in unpacked_rows(packed_rows).items() if row is not None}
         files = {name: Version.unpacked(packed_files[name]) for name in unpacked_rows(dict.fromkeys(packed_files))}
+        left_out = set(left_out) - edited
+        for name in edited:
+            rows.pop(name, None)
+            files.pop(name, None)
         if any(piece.size and piece not in pieces for version in files.values() for piece in version.pieces):
             raise BadTree("a file is not part of it")
         folder, ledger = self._folder, self._folder.ledger
@@ -250,7 +264,7 @@ class _State:
         with suppress(BlockingIOError), folder.locked():
             if self._is_shared():
                 return
-            present = self._clear(set(left_out))
+            present = self._clear(left_out | edited)
             for name in left_out:
                 if name in present and rows[name].source:
                     present[name] = present[name]._replace(source=rows[name].source, is_ahead=False)

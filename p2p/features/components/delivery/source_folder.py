@@ -69,7 +69,7 @@ class SourceFolder:
         self._clock = clock
         self._job = job = activity.places.job
         self._top = followed.top_of(folder)
-        self._uploaded = followed.uploaded_in(job, folder, capture.uploaded())
+        self._uploaded = followed.uploaded_in(job, folder, capture.uploaded(), activity.places.list())
         self._inherited = followed.Inherited.read(job)
         self._files = SourceFiles(activity, self._uploaded, self._inherited)
         self._volumes = Volumes()
@@ -144,7 +144,8 @@ class SourceFolder:
         self._forget_lost()
         self._examine(is_final=True)
         grows = any(cut.version.kind is Kind.LINES for cut in self._files.cuts.values())
-        if self._job.nodes == 1 and not (grows or any(map(self._files.is_database, self._activity.listing))):
+        has_pieces = self._job.act(any, map(self._files.is_read_in_pieces, self._activity.listing))
+        if self._job.nodes == 1 and not (grows or has_pieces):
             return False
         self._make(set(), resume=lambda: None, is_final=True)
         return True

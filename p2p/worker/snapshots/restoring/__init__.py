@@ -1,5 +1,5 @@
 """Starts an attempt from a snapshot. Read `snapshot_restore` first.
 
 `member_trees` downloads the files, `resuming` and `resume_choice` add the arguments of `resume_with`, and `same_path`
-and `stored_paths` keep the absolute paths in checkpoints valid.
+and `stored_paths` keep the absolute paths in checkpoints valid. `continuing` starts a component from an earlier run.
 """

@@ -32,7 +32,7 @@ from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Place, Places, plain_path, user_path
 from p2p.worker.snapshots.received import NOTHING, Received
 from p2p.worker.snapshots.restore import Contents, Restore, checkpoint_contents, contents_of
-from p2p.worker.snapshots.restoring import member_trees
+from p2p.worker.snapshots.restoring import continuing, member_trees
 
 log = logging.getLogger(__name__)
 
@@ -83,8 +83,31 @@ async def restore(
         if sources:
             lost = job_warnings.CHECKPOINT_LOST("because no node had its checkpoints any more", attempt=job.attempt)
             job.outcome.restore_warnings = [lost]
+        if job.spec.continues:
+            contents = await _continue(files, job, received)
     if job.nodes > 1:
         await files.run(_write_borrowed, job, contents)
+    return contents
+
+
+async def _continue(files: NodeFiles, job: LocalJob, received: Received) -> Contents:
+    """Raises Unavailable, as for an input, because the other copies continue."""
+    earlier = await files.run(continuing.earlier_of, job)
+    if earlier is None:
+        return Contents()
+    await member_trees.for_each(earlier.roots.values(), files.ensure)
+    try:
+        return await files.run(_lay_out_earlier, files, job, earlier, received)
+    except BadTree as error:
+        job.outcome.restore_warnings = [job_warnings.CHECKPOINT_LOST(f"because {error}", attempt=job.attempt)]
+        return Contents()
+
+
+def _lay_out_earlier(files: NodeFiles, job: LocalJob, earlier: continuing.Earlier, received: Received) -> Contents:
+    with ExitStack() as stack:
+        trees = {rank: stack.enter_context(files.store.using(root)) for rank, root in earlier.roots.items()}
+        contents = continuing.lay_out(job, trees, earlier.edited, files.store, received)
+    _inherit_owners(Places(job), contents)
     return contents
 
 
@@ -138,8 +161,7 @@ def _lay_out(
             if is_shared:
                 warnings.append(f"only where files were missing in {place.path}, which another job is using")
         received.restore(contents.received)
-    if job.spec.image_start and not job.is_restricted and os.geteuid() == 0:
-        _inherit_owners(places, contents)
+    _inherit_owners(places, contents)
     warnings += [f"over other files, which were moved to {aside}" for aside in sorted(writer.moved_to)]
     if contents.conflicts:
         named = job_warnings.first_of([user_path(path) for path in sorted(contents.conflicts)])
@@ -156,6 +178,8 @@ def _about_left_out(contents: Contents, attempt: int) -> list[JobWarning]:
 
 def _inherit_owners(places: Places, contents: Contents) -> None:
     """An image's entry point may change from root to the user who owns its directories."""
+    if not places.job.spec.image_start or places.job.is_restricted or os.geteuid() != 0:
+        return
     for path in sorted(filter(places.of, {*contents.directories, *contents.entries})):
         location = places.locate(path)
         above = os.stat(os.path.dirname(location))  # noqa: PTH116, PTH120 - bytes

@@ -94,13 +94,10 @@ class FleetJob:
             self._wait_for_attempt(job, attempt + 1)
 
     def continue_run(self) -> None:
-        """Only the learner's files come back, so this is for players that find their progress in the folder."""
-        self._project.stop_players()
-        self._project.finish()
+        """The learner finishes while the players still play, so that some games have not been delivered."""
+        self._project.stop_learner()
         self._p2pctl("run", "--attach", self._learner)
-        for job in self._players:
-            self._leader.wait_for(job, "completed", "cancelled")
-        for name in ("totals", "finish", "result"):
+        for name in ("finish", "result"):
             self._project.forget(name)
         self._submit("run", "--continue", "--detach")
 

@@ -93,6 +93,9 @@ class Project:
         self.wait_for_players()
         self.wait_for_games(self.report("totals"))
         self.wait("the last model", self._has_last_model_arrived)
+        return self.stop_learner()
+
+    def stop_learner(self) -> dict[str, list[list[int]]]:
         (self._control / "finish").touch()
         return self.wait("the result", lambda: self.report("result"))
 

@@ -74,6 +74,31 @@ while min(map(len, listing().values())) < wanted and time.monotonic() < deadline
 model.write_text(str(wanted))
 print(json.dumps({"start": start, "end": listing(), "copies": [path.name for path in games.glob("*.copy*")]}))
 """.replace("HUNG", str(HUNG))
+# All copies have a counter of the same name. The learner consumes two games of each, and leaves the third.
+COUNTS_GAMES = """
+import os, pathlib, signal
+player = os.environ["P2P_ARRAY_INDEX"]
+counter = pathlib.Path("counter")
+first = int(counter.read_text()) if counter.exists() else 10 * int(player)
+counter.write_text(str(first + 3))
+os.makedirs("games", exist_ok=True)
+for number in range(first, first + 3):
+    pathlib.Path(f"games/{number}").write_text("old rules")
+if player == "0":
+    signal.pause()
+"""
+CONSUMES_GAMES = """
+import json, os, pathlib, time
+left = pathlib.Path("left")
+known = set(left.read_text().split()) if left.exists() else set()
+while len(set(os.listdir("games")) - known) < 6:
+    time.sleep(0.1)
+games = {path.name: path.read_text() for path in pathlib.Path("games").iterdir()}
+for name in games.keys() - {"2", "12"}:
+    os.remove(f"games/{name}")
+left.write_text("2 12")
+print(json.dumps(games))
+"""
 KEEPS_A_FILE_OPEN = """
 import os, time
 os.makedirs(os.path.dirname("{path}"), exist_ok=True)
@@ -117,13 +142,25 @@ def test_continued_run_has_each_earlier_game_once_and_receives_the_new_ones(runn
     assert first["end"] == each_store(3)
 
     continued = p2pctl("run", "--continue", via=running_node, cwd=tmp_path)
-    assert "players starts from the project alone" in continued.err
+    assert "continuing players" in continued.err
     second = continued.json
     for store, earlier in each_store(3).items():
         assert [game for game in second["start"][store] if game in earlier] == earlier, store
     assert second["end"] == each_store(6)
     assert second["copies"] == []
     assert list(tmp_path.rglob("*.copy*")) == []
+
+
+def test_continued_copies_have_their_own_files_and_the_users_changes(running_node, tmp_path):
+    learner = {"follow": {"games": "players"}}
+    write_project(tmp_path, learner=(CONSUMES_GAMES, learner), players=(COUNTS_GAMES, {"count": 2}))
+    assert p2pctl("run", via=running_node, cwd=tmp_path).json.keys() == {"0", "1", "2", "10", "11", "12"}
+
+    (tmp_path / "players.py").write_text(COUNTS_GAMES.replace("old rules", "new rules"))
+    (tmp_path / "games/2").unlink()
+    (tmp_path / "games/12").write_text("corrected")
+    games = p2pctl("run", "--continue", via=running_node, cwd=tmp_path).json
+    assert games == {"12": "corrected"} | dict.fromkeys(["3", "4", "5", "13", "14", "15"], "new rules")
 
 
 @pytest.mark.campaign("components")

@@ -41,14 +41,7 @@ def test_generated_components_use_the_same_games_as_in_one_folder(tmp_path, seed
 
 @pytest.mark.campaign("components")
 def test_continued_run_uses_each_game_once_although_it_loses_machines(tmp_path):
-    players = (
-        Player("files", "names"),
-        Player("jsonl", "offset", keeps_open=True),
-        Player("wal", "cursor", keeps_open=True),
-        Player("wal", "delete_rows", keeps_open=True),
-        Player("rollback", "delete_rows", exits=True),
-    )
-    compare(tmp_path, Plan(seed=0, players=players, faults=("continue_run", "lose_both")))
+    compare(tmp_path, Plan(seed=0, players=EVERY_READER, faults=("continue_run", "lose_both", "continue_run")))
 
 
 def compare(folder: Path, plan: Plan) -> None:

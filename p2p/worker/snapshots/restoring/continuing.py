@@ -1,0 +1,118 @@
+"""Starts a copy of a component where the same copy of an earlier run has stopped, for ``p2pctl run --continue``.
+
+It gets what a retry would have got, except for the paths that the user has changed since: the files that it wrote, and
+the state of the folders that it follows. The rest is as in the new upload. Blocks.
+"""
+
+from __future__ import annotations
+
+import os
+import posixpath
+from collections.abc import Collection, Mapping, Set
+from typing import NamedTuple
+
+from p2p.filestore.store import Store
+from p2p.transfer.project_manifest import ABOVE, PATH, ProjectManifest
+from p2p.transfer.tree import BadTree, Tree
+from p2p.worker.folder_scan import Stamp
+from p2p.worker.local_job import LocalJob
+from p2p.worker.snapshots import manifest, project_manifest
+from p2p.worker.snapshots.places import DECLARED, Places
+from p2p.worker.snapshots.project_manifest import in_project
+from p2p.worker.snapshots.received import Received
+from p2p.worker.snapshots.restore import Contents, Restore, contents_of, read_object
+
+_DATABASE_FILES = (b"-wal", b"-shm", b"-journal", b"")  # the suffixes of files that are valid only together
+
+
+class Earlier(NamedTuple):
+    """`roots` are by rank. The `edited` paths are relative to the top of the project."""
+
+    roots: Mapping[int, str]
+    edited: Collection[bytes]
+
+
+def earlier_of(job: LocalJob) -> Earlier | None:
+    uploaded = project_manifest.of(job) if job.spec.continues else None
+    if uploaded is None:
+        return None
+    index = str(job.spec.array["index"] if job.spec.array else 0)
+    for roots, edited in uploaded.continued:
+        if index in roots:
+            return Earlier({rank: root for rank, root in enumerate(roots[index]) if root}, edited)
+    return None
+
+
+def gets_own_files(job: LocalJob) -> bool:
+    """Those of a first component without copies have come back, and are in the upload."""
+    return job.spec.continues and job.spec.component is not None and job.spec.component["job"] != job.id
+
+
+def lay_out(
+    job: LocalJob, trees: Mapping[int, Tree], edited: Collection[bytes], store: Store, received: Received
+) -> Contents:
+    """Returns what it has restored. Raises BadTree, Missing and OSError."""
+    start = project_manifest.from_top(job, job.cwd)
+    described = [_described(tree, store) for tree in trees.values()]
+    if any(member.start != start for member in described):
+        raise BadTree("the earlier run started in another directory")
+    earlier = contents_of(trees, job.rank, store)
+    if job.spec.follows and not earlier.received:
+        raise BadTree("the folders that the earlier run followed were not kept")
+    edited = _with_database_files(edited)
+    places = Places(job)
+    contents = Contents(newest=earlier.newest)
+    if gets_own_files(job):
+        changed = _with_database_files([path for member in described for path in (*member.times, *member.deleted)])
+        overlay = _Overlay(places, store, start, changed - edited)
+        contents = overlay.part_of(earlier)
+        for place in places.all:
+            job.act(overlay.place, place, contents)
+    if not job.rank:
+        contents.own |= places.list().keys() - contents.entries.keys()
+    received.take_over(earlier.received, {path: _inside(edited, start, path) for path in job.spec.follows})
+    return contents
+
+
+def _described(tree: Tree, store: Store) -> ProjectManifest:
+    entries = {entry.path: entry for entry in tree.entries}
+    if not entries.keys() >= {manifest.PATH, PATH}:
+        raise BadTree("the node of the earlier run had an older release")
+    return ProjectManifest.unpacked(read_object(entries[PATH], store))
+
+
+def _with_database_files(paths: Collection[bytes]) -> set[bytes]:
+    mains = {min((path.removesuffix(suffix) for suffix in _DATABASE_FILES), key=len) for path in paths}
+    return {path + suffix for path in mains for suffix in _DATABASE_FILES}
+
+
+def _inside(paths: Collection[bytes], start: bytes, folder: str) -> set[bytes]:
+    top = posixpath.join(start, os.fsencode(folder), b"")
+    return {path.removeprefix(top) for path in paths if path.startswith(top)}
+
+
+class _Overlay(Restore):
+    """Writes or deletes only the `changed` paths of the project."""
+
+    def __init__(self, places: Places, store: Store, start: bytes, changed: Set[bytes]) -> None:
+        super().__init__(places, store, places.job.folder.name)
+        self._start = start
+        self._changed = changed
+
+    def _covers(self, path: bytes) -> bool:
+        return not path.startswith((DECLARED, ABOVE)) or in_project(path, self._start) in self._changed
+
+    def part_of(self, earlier: Contents) -> Contents:
+        contents = Contents(newest=dict(earlier.newest), hard_links=earlier.hard_links)
+        for path in filter(self._covers, earlier.entries):
+            contents.add(earlier.entries[path], earlier.times.get(path))
+        for path in filter(self._covers, earlier.directories):
+            contents.add_directory(path)
+        contents.own = earlier.own & {*contents.entries, *contents.directories}
+        contents.open = {path: appends for path, appends in earlier.open.items() if path in contents.entries}
+        return contents
+
+    def _is_restored(self, path: bytes, stamp: Stamp, contents: Contents) -> bool:
+        if path in contents.entries or path in contents.directories:
+            return super()._is_restored(path, stamp, contents)
+        return stamp.is_directory or not self._covers(path)
