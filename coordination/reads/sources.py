@@ -47,10 +47,12 @@ class SourceReads:
         return dict(self._run(query, (number, number + size)))
 
     def project_trees(self, id: str) -> dict[str, set[str]]:
-        """By copy of this component: the trees of its snapshots, and the project trees of its last outputs."""
+        """By copy of this component: the project trees of its last outputs, and the trees of its best snapshot unless
+        it has completed. The nodes may have deleted its other snapshots."""
         copies = self._run("SELECT seq, id FROM jobs WHERE id = ?1 OR (id > ?1 || '.' AND id < ?1 || '/')", (id,))
         query = (
-            "SELECT root FROM snapshot_trees WHERE seq = ?1 UNION SELECT root FROM outputs "
+            "SELECT root FROM snapshot_trees JOIN jobs USING (seq) WHERE seq = ?1 AND state <> 'completed' "
+            "AND n = (SELECT max(n) FROM snapshots WHERE seq = ?1) UNION SELECT root FROM outputs "
             "WHERE seq = ?1 AND attempt = (SELECT min(attempt) FROM outputs WHERE seq = ?1 AND attempt < 0)"
         )
         return {copy: {root for (root,) in self._run(query, (seq,))} for seq, copy in copies.fetchall()}
