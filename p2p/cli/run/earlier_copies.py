@@ -16,6 +16,7 @@ from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, get_record
 from coordination.jobs.values.components import MAX_CONTINUED
 from p2p.cli import follow, job_specs, transfers
+from p2p.cli.call import JsonObject
 from p2p.cli.client import Client, ignoring
 from p2p.cli.output.terminal import say
 from p2p.cli.run.job_changes import JobChanges
@@ -58,12 +59,25 @@ class EarlierCopies:
         runs = []
         found = set[int]()
         for record in filter(None, [newest, *map(self._record, _field(newest).get("continues", ()))]):
-            roots = {index: roots for index, roots in self._roots(record) if index not in found}
             first = self._record(_field(record)["job"])
-            if roots and first is not None and not first.get("files_deleted"):
+            if first is None or first.get("files_deleted") or record.get("files_deleted"):
+                break  # with older files, the copies would repeat this run's work unnoticed
+            roots = {index: roots for index, roots in self._roots(record) if index not in found}
+            if roots:
                 runs.append(EarlierRun(record["id"], roots, self._project_after(first["id"])))
                 found.update(roots)
         return runs[:MAX_CONTINUED]
+
+    def describe(self, component: JsonObject) -> str:
+        """The line for the user about a component that is submitted with this field."""
+        name = component["name"]
+        afresh = f"warning: {name} starts from the project alone, and may repeat work"
+        if self.run is None:
+            return f"{afresh}, because no file in the project is known to come from a run with components"
+        number = self.run[0]
+        if "continues" not in component:
+            return f"{afresh}, because the cluster cannot give it its files of job {number}"
+        return f"continuing {name} with the files of {number}/{name} on the cluster"
 
     def _read_record(self, id: str) -> AnyRecord | None:
         with ignoring(404):

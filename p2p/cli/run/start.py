@@ -104,7 +104,7 @@ class _Job:
         for line in lines:
             opening.decision(line)
         opening.problem(missing_settings.about_entry_point(options["command"]))
-        continues = bool(self._continues and self._component and earlier.run)
+        continues = bool(self._continues and self._component)
         if self._uploads:
             runs = earlier.of(self._component["name"]) if continues and self.top == earlier.top else []
             body = _Upload(client, opening, self.top, flags, options).body(p2pctl, runs, continues=self._continues)
@@ -112,18 +112,9 @@ class _Job:
             body = _without_upload(opening, flags, options, keeps_outputs=self._is_docker)
         if self._component:
             body["component"] = self._component | body.get("component", {})
-        if continues and earlier.run and not is_first:
-            say(_about_continuing(body["component"], earlier.run[0]))
+        if continues and (not is_first or "array" in body):  # otherwise its files are in the project
+            say(earlier.describe(body["component"]))
         return body
-
-
-def _about_continuing(component: JsonObject, job: str) -> str:
-    if "continues" in component:
-        return f"continuing {component['name']} with the files of {job}/{component['name']} on the cluster"
-    return (
-        f"warning: {component['name']} starts from the project alone, and may repeat work, "
-        f"because the cluster cannot give it its files of job {job}"
-    )
 
 
 def _about_job(opening: Opening, body: JsonObject, options: Options) -> str:
