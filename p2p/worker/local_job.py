@@ -100,6 +100,7 @@ class Heartbeat:
     unprotected_warning: str = ""  # about large files in its working directory that no snapshot covers
     outside_warning: str = ""  # likewise, outside its project
     held_progress: bytes | None = None  # JSON: why its files cannot be stored yet, shown as its progress
+    has_warned: bool = False  # the leader may have a warning, which it keeps until it gets an empty one
     start_reported: bool = False
     shows_preparation: bool = False  # a step of its preparation was reported as its progress
     reported_warning: str = ""  # the problems that the leader knows

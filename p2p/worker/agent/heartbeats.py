@@ -111,6 +111,15 @@ class Heartbeats:
         signs = (activity_of(job, samples.get(job.key), progress.get(job.key), use.get(job.key)) for job in jobs)
         beats = [Beat(sign, job.started_ms) for sign, job in zip(signs, jobs, strict=True)]
         self._dispatcher.has_strict_jobs = bool(self._strict_jobs())
+        warnings = []
+        cleared = []
+        for job in jobs:
+            if warning := _warning_of(job):
+                warnings.append(LiveWarning(*job.key, warning["message"], [warning]))
+                job.heartbeat.has_warned = True
+            elif job.heartbeat.has_warned:
+                warnings.append(LiveWarning(*job.key, "", []))
+                cleared.append(job)
         sent_at = self._dispatcher.mono_ms()
         stale, cancelled = await self._dispatcher.heartbeat(
             self._allocations.node,
@@ -118,12 +127,12 @@ class Heartbeats:
             first=first,
             whole=whole,
             moving=[AttemptId(*job.key) for job in jobs if job.moves_files],
-            warnings=[
-                LiveWarning(*job.key, warning["message"], [warning]) for job in jobs if (warning := _warning_of(job))
-            ],
+            warnings=warnings,
             saves=[one for job in jobs if (one := job.protection.report(*job.key, self._dispatcher.notice_seconds))],
         )
         self._progress.sent(progress)
+        for job in cleared:
+            job.heartbeat.has_warned = False
         if first or whole:
             self._renewed_at = sent_at
             self._renewed.set()

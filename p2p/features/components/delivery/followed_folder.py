@@ -185,6 +185,9 @@ class FollowedFolder:
     def warnings(self) -> Iterator[JobWarning]:
         local, path = self.local, self.local.name
         conflict = partial(job_warnings.FOLLOWED_CONFLICT, path=path)
+        if self._ahead:
+            effect = "Delivered lines stay, but a database reuses its lost rowids, so a reader by rowid skips new rows"
+            yield job_warnings.FOLLOWED_WENT_BACK(f"{_some(self._ahead)} in {path!r}. {effect}", path=path)
         for name, tables in sorted(self._written.items()):
             if tables:
                 text = f"this job writes to {name}, and new rows cannot be added to {first_of(list(map(repr, tables)))}"
@@ -208,9 +211,6 @@ class FollowedFolder:
         if local.unprotected:
             text = f"{_some(local.unprotected)}, in the followed folder {path!r}, cannot be copied into a snapshot"
             yield job_warnings.FOLLOWED_NOT_KEPT(text, path=path)
-        if self._ahead:
-            text = f"{_some(self._ahead)} in {path!r}. Delivered lines stay, but a database may reuse delivered rowids"
-            yield job_warnings.FOLLOWED_WENT_BACK(text, path=path)
 
     def not_kept(self) -> list[JobWarning]:
         """About the files that a finished job has written into the folder itself."""
