@@ -35,6 +35,8 @@ PARTS = {
     "libraries": "third-party libraries and engines on one machine, and all scripts recorded under Slurm",
     "faults": "every fault of tests/tools/regressions.py is reintroduced and must be found",
     "versions": "the lowest dependency versions",
+    "releases": "the black-box tests and documented examples of the earlier releases, against this build",
+    "windows": "the client on a Windows Python under Wine, against a Linux node",
     "slurm": "a real Slurm",
     "kubernetes": "a real Kubernetes control plane",
     "cpython": "CPython's tests of sockets, processes and files, confined and unconfined",

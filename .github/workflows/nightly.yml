@@ -22,6 +22,8 @@ jobs:
           - libraries
           - faults
           - versions
+          - releases
+          - windows
           - slurm
           - kubernetes
           - cpython
