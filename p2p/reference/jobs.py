@@ -19,7 +19,7 @@ A repeatable option takes one value or a list, and `NAME=VALUE` options also tak
 | `working-dir`, `grid-file`, `cwd` | relative to the file; with `working-dir`, `cwd` is inside the upload |
 | `array` | `10` means ten runs, and `"10"` the single index 10 |
 | `stdin` | the text itself |
-| `continue` | `true` makes `--continue` the default of `p2pctl run`; `submit` ignores it |
+| `continue` | `--continue` or `--no-continue` for `p2pctl run`, which outranks `P2P_CONTINUE`; `submit` ignores it |
 | `components` | [programs that run as one job](../guides/components.md), by name |
 | `depends-on`, `from` | the name of another job in the file, `"#0"` for its first job, or a full id |
 

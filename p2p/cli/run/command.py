@@ -29,7 +29,7 @@ from p2p.cli.output.terminal import say
 from p2p.cli.run import grid, ledger, project, streams
 from p2p.cli.run.bring_back import Destination
 from p2p.cli.run.early_download import EarlyDownload
-from p2p.cli.run.opening import Opening
+from p2p.cli.run.opening import Opening, warnings_of
 from p2p.cli.run.start import start
 from p2p.cli.submit import command as submitting
 from p2p.cli.units import time_of
@@ -71,7 +71,11 @@ Attach = Annotated[
     str | None, option("--attach", "JOB", "Earlier run to follow, and whose files to bring back.", a_job)
 ]
 Continue = Annotated[
-    bool, flag("--continue", "Upload the files of this program's earlier runs, so that it can resume.")
+    bool | None,
+    flag(
+        "--continue/--no-continue",
+        "Whether a program gets its own earlier files, as in a shell (default: P2P_CONTINUE, or no with a warning).",
+    ),
 ]
 Verbose = Annotated[bool, flag("--verbose -v", "Print every decision, and not only those that have changed.")]
 
@@ -91,7 +95,7 @@ def run(
     call: Call,
     detach: Detach = False,
     attach: Attach = None,
-    continue_: Continue = False,
+    continue_: Continue = None,
     verbose: Verbose = False,
     **options: Any,
 ) -> Answer:
@@ -107,7 +111,8 @@ def run(
     """
     within = time_of("within", options["within"])
     if attach is not None:
-        if detach or continue_ or any(value for name, value in options.items() if name not in ("within", "wait")):
+        has_options = any(value for name, value in options.items() if name not in ("within", "wait"))
+        if detach or continue_ is not None or has_options:
             raise Usage("--attach: takes no command, and no option except --within and -v")
         client = local_node.connect(call)
         id = full_id(client, attach)
@@ -171,6 +176,8 @@ def _attach(
     for line in closing_lines:
         say(line)
     if outcome.is_over(record):
+        for line in warnings_of(top, id.partition(".")[0]):
+            say(line)
         ledger.forget_start(id)
     else:
         say(f"job {short} is still {record['state']}; {_how_to_attach(call, short)}")

@@ -2,7 +2,8 @@
 
 A program does not get its own earlier files, because it might resume from them, unless the user continues it: with
 ``--continue``, or by naming one of them. It gets those of other programs, as in a shell, even if git ignores them. A
-file that the user has changed, or a lock file of packages, is never withheld.
+file that the user has changed, or a lock file of packages, is never withheld. This default stays because it is
+released. It can give a wrong model, so a user who has made no choice gets a warning.
 """
 
 from __future__ import annotations
@@ -22,18 +23,33 @@ from coordination.jobs.values.environment_files import LOCKS
 from p2p.cli.run.ledger import FOLDER, Brought, Ledger
 from p2p.cli.run.local_project import LocalProject
 from p2p.cli.run.run_folders import folder_of
+from p2p.system.errors import Usage
 from p2p.transfer.fetching.landing import STAGING
 from p2p.transfer.fetching.selection import Selection
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending.choose import OWN, Chosen, folders_above
 from p2p.transfer.sending.omitted import MAX_LISTED, Omitted
 
+VARIABLE = "P2P_CONTINUE"
+WARNING = "warning: "
 MOST_FOLDERS = 64
 _SCRIPT = re.compile(r"[^-=][^=]*\.(?:py|sh|bash|R|r|jl|js|lua|pl|rb|ipynb)")
 _LAUNCHER = re.compile(r"torch\.distributed\.(?:run|launch)|accelerate\.commands\.\w+|deepspeed[\w.]*|cProfile|pdb")
 _PLAIN = re.compile(r"[\w./-]*[A-Za-z][\w-]*")
 _ARGUMENT = re.compile(r"-.*|[\d.e-]+|.*[={].*|.*\.(?:ya?ml|json|toml)")
 _SEPARATORS = re.compile(r"""[\s;&|<>()'"]+""")
+
+
+def choice(given: bool | None) -> bool | None:
+    """Whether to continue: as `given` by the flags or p2p.yaml, or else by the variable. Raises Usage."""
+    text = os.environ.get(VARIABLE, "").strip().lower()
+    if given is not None or not text:
+        return given
+    if text in ("1", "true", "yes", "on"):
+        return True
+    if text in ("0", "false", "no", "off"):
+        return False
+    raise Usage(f"{VARIABLE}: {text[:40]!r} is neither true nor false")
 
 
 def is_same_program(one: Sequence[str], other: Sequence[str]) -> bool:
@@ -83,9 +99,11 @@ def _is_new_use(now: set[str], earlier: set[str]) -> bool:
 
 
 def revise(
-    chosen: Chosen, ledger: Ledger, command: Sequence[str], place: str, *, continues: bool, verbose: bool = False
+    chosen: Chosen, ledger: Ledger, command: Sequence[str], place: str, *, continues: bool | None, verbose: bool = False
 ) -> Iterator[str]:
     """Changes the upload for a job that starts at `place`, and yields the lines for the user."""
+    has_chosen = continues is not None
+    continues = bool(continues)
     named, wanted = _named(command, place), _not_excluded(ledger)
 
     @cache
@@ -122,7 +140,13 @@ def revise(
     if continues and (edited := [path for path in present if ledger.is_protected(path)]):
         with ledger.updated():
             ledger.continued |= {path: (ledger.top / path).lstat().st_mtime_ns for path in edited}
-    if own:
+    if own and not has_chosen:
+        yield (
+            f"{WARNING}unlike in a shell, the program runs without {_files(ledger, own, verbose=verbose)}. "
+            "Choose --continue to give it those, or --no-continue to start afresh "
+            f"(for all runs: `continue: true` in p2p.yaml, or {VARIABLE}=true)"
+        )
+    elif own:
         yield f"starting afresh, without {_files(ledger, own, verbose=verbose)} (--continue uploads them)"
     if sent:
         yield f"uploading {_files(ledger, sent, verbose=verbose)} (to leave them out, list them in {OWN})"

@@ -1,7 +1,8 @@
 """The lines that ``run`` prints before the job starts.
 
 People stop reading lines that are the same each time. A project's first run therefore prints all of them, and a later
-one only those that the run before it did not have. The problems among them are repeated if the job fails.
+one only those that the run before it did not have. The problems among them are repeated if the job fails. A
+warning that the result may be wrong is printed each time, and again at the end.
 """
 
 from __future__ import annotations
@@ -19,6 +20,8 @@ from p2p.cli.output.terminal import say
 from p2p.cli.run.ledger import memory_of
 from p2p.system.disk import write_atomically
 
+MOST_WARNED_JOBS = 200
+_WARNINGS = "warnings.json"
 _AMOUNT = re.compile(r"(?:over )?(?<![\w.])\d[\d.,]* (?:[kMGT]?B|files?)\b")
 
 
@@ -27,8 +30,11 @@ class Opening:
 
     def __init__(self, top: Path, *, verbose: bool = False) -> None:
         self._file = memory_of(top) / "opening.json"
+        self.is_first_run = not self._file.exists()
         self._keys: set[str] = set()
         self._problems: list[str] = []
+        self._top = top
+        self._warnings: list[str] = []
         self._say = cache(say)  # the components of a job have most lines in common
         self._last_keys: set[str] = set()
         self._last_problems: dict[str, list[str]] = {}  # by job
@@ -53,6 +59,11 @@ class Opening:
             self._problems.append(line)
             self.decision(line, key)
 
+    def warning(self, line: str) -> None:
+        if line not in self._warnings:
+            self._warnings.append(line)
+            self._say(line)
+
     def is_new(self, key: str) -> bool:
         """Whether the last run did not have this key. Records it for the next one."""
         self._keys.add(digest := hashlib.sha256(key.encode(errors="backslashreplace")).hexdigest()[:16])
@@ -67,7 +78,21 @@ class Opening:
         with suppress(OSError), state_folder.exclusive(self._file.parent):
             content = {"keys": sorted(self._keys), "problems": {job: self._problems}}
             write_atomically(self._file, json.dumps(content).encode())
+            if self._warnings:
+                newest = [*_warnings(self._top).items(), (job, self._warnings)][-MOST_WARNED_JOBS:]
+                write_atomically(memory_of(self._top) / _WARNINGS, json.dumps(dict(newest)).encode())
 
     def problems_of(self, job: str) -> list[str]:
         """Those of this run, or of the project's last run if that is `job`."""
         return self._problems or self._last_problems.get(job, [])
+
+
+def warnings_of(top: Path, job: str) -> list[str]:
+    """Those that were printed when this job was submitted."""
+    return _warnings(top).get(job, [])
+
+
+def _warnings(top: Path) -> dict[str, list[str]]:
+    with suppress(OSError, ValueError, TypeError):
+        return dict(json.loads((memory_of(top) / _WARNINGS).read_bytes()))
+    return {}

@@ -78,7 +78,8 @@ class _Job:
     """The job, or one of its components. Raises Usage."""
 
     def __init__(self, options: Options) -> None:
-        self._continues, self._component = options.pop("continue"), options.pop("component", None)
+        self._continues = earlier_runs.choice(options.pop("continue"))
+        self._component = options.pop("component", None)
         self.options = options = _with_assignments(options)
         self.flags = flags = submitting.flags_of(options)
         words, given = options["command"], flags["working-dir"]
@@ -112,7 +113,8 @@ class _Job:
             body = _without_upload(opening, flags, options, keeps_outputs=self._is_docker)
         if self._component:
             body["component"] = self._component | body.get("component", {})
-        if continues and (not is_first or "array" in body):  # otherwise its files are in the project
+        has_files_on_cluster = not is_first or "array" in body
+        if continues and has_files_on_cluster and not opening.is_first_run:
             say(earlier.describe(body["component"]))
         return body
 
@@ -187,7 +189,7 @@ class _Upload:
                 flags["cwd"] = real.relative_to(top).as_posix()
                 self._place = "" if real == top else flags["cwd"]
 
-    def body(self, p2pctl: str, runs: Sequence[EarlierRun], *, continues: bool) -> JsonObject:
+    def body(self, p2pctl: str, runs: Sequence[EarlierRun], *, continues: bool | None) -> JsonObject:
         """Uploads the project, and returns the body of the job."""
         opening, top, flags, options = self._opening, self._top, self._flags, self._options
         opening.decision(defaults.environment(flags, options["command"], top, top / self._place))
@@ -208,10 +210,13 @@ class _Upload:
         command = _under_engine(self._redirect(paths), options)
         revise = partial(earlier_runs.revise, continues=continues, verbose=opening.verbose)
         for line in revise(working.chosen, brought, command, self._place):
-            opening.decision(line, _JOBS_AND_FILES.sub("", line))
+            if line.startswith(earlier_runs.WARNING):
+                opening.warning(line)
+            else:
+                opening.decision(line, _JOBS_AND_FILES.sub("", line))
         working.project = earlier_runs.manifest(working.chosen, brought)
         working.earlier_runs = runs
-        if continues and flags["resume-with"]:
+        if continues and working.project.brought and flags["resume-with"]:
             opening.decision(
                 "--resume-with applies only to retries: to start from an uploaded checkpoint, name it in the command"
             )

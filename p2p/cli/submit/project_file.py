@@ -69,8 +69,8 @@ def with_flags(from_file: Mapping[str, Any], options: Mapping[str, Any]) -> dict
 
 
 def _is_absent(key: str, value: Any) -> bool:
-    """Only ``--not-preemptible`` gives False. For the other switches it is the default."""
-    return value is None or value in ([], ()) or (value is False and key != "preemptible")
+    """Only ``--not-preemptible`` and ``--no-continue`` give False. For the other switches it is the default."""
+    return value is None or value in ([], ()) or (value is False and key not in ("preemptible", "continue"))
 
 
 _REPLACED_BY = {
