@@ -47,6 +47,7 @@ from coordination.jobs.records import (
 )
 from coordination.jobs.schedules import ScheduleRecord
 from coordination.jobs.states import JobState
+from coordination.leader import stop_signals
 from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.definitions.applying import Applier
 from coordination.leader.dispatcher import Dispatcher
@@ -548,8 +549,11 @@ class Operations:
             result["count"] = count
         return result
 
-    async def cancel(self, id: str, reason: Any = "operator", *, key: str = "") -> Found:
-        await self._dispatcher.operator.cancel([id], CALLER.get().signed(check_text("reason", reason)), key=key)
+    async def cancel(self, id: str, reason: Any = "operator", *, key: str = "", signal: str | None = None) -> Found:
+        signed = CALLER.get().signed(check_text("reason", reason))
+        if signal is not None:
+            await stop_signals.note(self._dispatcher, id, signal)
+        await self._dispatcher.operator.cancel([id], signed, key=key)
         return await self.job(id)
 
     async def release(self, id: str, reason: Any = "operator", *, key: str = "") -> Found:

@@ -40,6 +40,8 @@ FEATURES = {feature.name: feature for feature in (*(row[-1] for row in _OF_FIELD
 GANG_KEY = "gang_key"
 # Likewise: the worker measures its routes to other nodes on request.
 ROUTE_CHECKS = "route_checks"
+# Likewise: the worker stops a cancelled job with the signal that its user has chosen.
+STOP_SIGNALS = "stop_signals"
 # Likewise: the worker has an engine, keeps to the image that a tag was first resolved to, and checks tags on request.
 PINS = "image_pins"
 # Likewise: the worker can confine a job. `coordination.scheduling.trust` decides which jobs need that.

@@ -164,17 +164,19 @@ class Attempts:
         return {AttemptId(row.job, row.attempt) for row in rows}
 
     async def describe(self, keys: list[tuple[str, int]]) -> dict[tuple[str, int], dict[str, Any]]:
-        """The claim responses of a restarted worker's attempts. Superseded attempts are omitted."""
+        """The claim responses of attempts, for a worker that adopts or cancels them. Superseded ones are omitted."""
         self._leader.check_leads()
 
-        def read(reader: QueueReader) -> list[Mapping[str, Any] | None]:
-            return [reader.job(job, history=False) for job, _ in keys]
+        def read(reader: QueueReader) -> list[tuple[Mapping[str, Any] | None, str]]:
+            return [(reader.job(job, history=False), reader.stop_signal(job, attempt)) for job, attempt in keys]
 
         found = {}
-        for key, record in zip(keys, await self._leader.ask(read), strict=True):
+        for key, (record, signal) in zip(keys, await self._leader.ask(read), strict=True):
             if record is not None and record["attempt"] == key[1]:
                 found[key] = {name: record[name] for name in _SENT_FIELDS} | {"id": key[0], "attempt": key[1]}
                 found[key]["members"] = record.get("members", [])
+                if signal:
+                    found[key]["stop_signal"] = signal
                 if (exempt := record.get("unconfined_on")) is not None:  # as it was claimed, whatever has changed since
                     found[key] |= {"confined": bool(record.get("members")) or not exempt, "unconfined_on": exempt}
                     found[key]["confined_because"] = record.get("confined_because")

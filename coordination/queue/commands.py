@@ -55,6 +55,7 @@ DEFINITIONS = 26  # as leader, it uses an applied jobs.yaml (`tables.definition`
 FIRST_COPIES = 27  # a `Submit` whose first component is an array. A voter of a lower level would never end that job
 WAITING_COPIES = 27  # `NoteWaiting`
 CONTINUED_COPIES = 28  # no new entry, but a leader of a lower level rejects `continues` in a component
+STOP_SIGNALS = 28  # no new entry, but a leader of a lower level would not pass on the signal of a cancellation
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
 LEVEL = max(CONTINUED_COPIES, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it

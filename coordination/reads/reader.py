@@ -179,6 +179,7 @@ class QueueReader:
         self.followed = partial(followed, self._execute)
         self.standings = partial(standings, self._execute)
         self.confinement = partial(attempt_notes.confinement, self._execute)
+        self.stop_signal = partial(attempt_notes.stop_signal, self._execute)
         self.access = AccessReads(self._execute)
         self.notifications = NotificationReads(self._execute)
         self.cached = CachedReads(self._execute)

@@ -21,7 +21,8 @@ from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponen
 from config.settings import WorkerSettings
 from coordination.causes import GPU_FAILED
 from coordination.errors import Refused
-from coordination.jobs.features import ROUTE_CHECKS
+from coordination.jobs.features import ROUTE_CHECKS, STOP_SIGNALS
+from coordination.jobs.values import stop_signals
 from coordination.leader.leases import Notice
 from p2p.loops.base import Loop
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerBusy, RunnerClient, RunnerUnavailable
@@ -56,6 +57,7 @@ from p2p.worker.start_specs import StartSpecs, has_input_files, write_input_file
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 
+SIGNAL_SECONDS = 5.0  # for the leader to name the signal of a cancellation
 SAMPLE_SECONDS = 2.0
 LONGEST_RETRY_SECONDS = 5.0
 RETRY_SECONDS = 0.5
@@ -382,6 +384,8 @@ class WorkerPullLoop(Loop):
         more = [hook.node_features() for hook in self.hooks.attempts]
         if self.route_checks is not None:
             more.append(frozenset({ROUTE_CHECKS}))
+        if self.runner.takes_signals:
+            more.append(frozenset({STOP_SIGNALS}))
         self._capacity.set_features(self.runner.start_fields, more)
 
     def report_features(self) -> None:
@@ -543,6 +547,7 @@ class WorkerPullLoop(Loop):
 
     async def stop_attempts(self, notices: list[Notice]) -> None:
         """Has the runner stop these attempts: SIGTERM, then SIGKILL after the grace period."""
+        signals = await self._chosen_signals(notices)
         if notices and self.files is not None:
             jobs = filter(None, (self.allocations.jobs.get((notice.job, notice.attempt)) for notice in notices))
             await self.files.snapshots.before_stop([job for job in jobs if job.phase is Phase.RUNNING])
@@ -553,7 +558,22 @@ class WorkerPullLoop(Loop):
             elif job is not None and not job.is_ending:
                 job.enter(Phase.STOPPING if job.is_running else Phase.RECALLED)
                 grace = min(job.spec.grace_seconds, max(self._kill_jobs_at - time.monotonic(), 0.0))
-                await self.runner.stop(job.id, job.attempt, reason=notice.reason, grace_seconds=grace)
+                signal = signals.get(job.key, 0)
+                await self.runner.stop(job.id, job.attempt, reason=notice.reason, grace_seconds=grace, signal=signal)
+
+    async def _chosen_signals(self, notices: list[Notice]) -> dict[Key, int]:
+        """Those of ``cancel --signal``. A cancelled attempt may also be reported as stale."""
+        jobs = (self.allocations.jobs.get(notice[:2]) for notice in notices if notice.reason in ("cancelled", "stale"))
+        keys = [job.key for job in jobs if job is not None and job.phase not in UNSENT and not job.is_ending]
+        if not keys or not self.runner.takes_signals:
+            return {}
+        try:
+            async with asyncio.timeout(SIGNAL_SECONDS):
+                described = await self.dispatcher.describe(keys)
+        except (TimeoutError, *NO_ANSWER):
+            log.warning("the leader does not respond, so %d cancelled attempts get SIGTERM", len(keys))
+            return {}
+        return {key: stop_signals.NUMBERS.get(job.get("stop_signal", ""), 0) for key, job in described.items()}
 
     # -- while jobs run ----------------------------------------------------------------------------------------
 

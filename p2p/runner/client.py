@@ -76,6 +76,11 @@ class RunnerClient:
         return self._link.version if self._link else None
 
     @property
+    def takes_signals(self) -> bool:
+        """Whether the runner follows the `signal` of `stop`."""
+        return self._link is not None and self._link.takes_signals
+
+    @property
     def start_fields(self) -> frozenset[str]:
         """The fields of `StartSpec` that the connected runner knows."""
         return self._link.start_fields if self._link else frozenset()
@@ -133,9 +138,9 @@ class RunnerClient:
             link.shared_env = shared
         await link.drain()
 
-    async def stop(self, job: str, attempt: int, *, reason: str, grace_seconds: float) -> None:
-        """Sends SIGTERM, and SIGKILL after the grace period. Does nothing for an unknown attempt."""
-        await self._linked().send("stop", key=[job, attempt], reason=reason, grace_seconds=grace_seconds)
+    async def stop(self, job: str, attempt: int, *, reason: str, grace_seconds: float, signal: int = 0) -> None:
+        """Sends the `signal` or SIGTERM, and SIGKILL after the grace period. Does nothing for an unknown attempt."""
+        await self._linked().send("stop", key=[job, attempt], reason=reason, grace_seconds=grace_seconds, signal=signal)
 
     async def kill(self, job: str, attempt: int, *, reason: str, error: str) -> None:
         """See `ProcessSupervisor.kill`. A runner of an earlier release stops the attempt without a grace period."""
@@ -223,6 +228,7 @@ class _Link(asyncio.Protocol):
         self.pid: int | None = None
         self.version: str | None = None
         self.shares_env = self.reads_rows = self.enters = False
+        self.takes_signals = False
         self.start_fields: frozenset[str] = frozenset()
         self.inherited: inherited.Inherited | None = None
         self.differences: Sequence[str] = ()
@@ -321,6 +327,7 @@ class _Link(asyncio.Protocol):
             self.pid, self.version = message["pid"], message["version"]
             self.shares_env, self.reads_rows = message.get("shares_env", False), message.get("rows", False)
             self.start_fields, self.enters = start_fields(message), message.get("enters", False)
+            self.takes_signals = message.get("signals", False)
             if "inherited" in message:
                 self.inherited = inherited.Inherited.from_wire(message["inherited"])
         elif kind == "displaced":

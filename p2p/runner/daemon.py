@@ -172,9 +172,11 @@ class Daemon:
         if intents:
             self._recorder.intend(intents)
 
-    def on_stop(self, key: Key, *, reason: str, grace_seconds: float) -> None:
+    def on_stop(self, key: Key, *, reason: str, grace_seconds: float, signal: int) -> None:
         attempt = self._supervisor.attempts.get(key)
         if attempt is not None:
+            if signal:
+                self._supervisor.interrupt(attempt, signal)
             self._supervisor.stop(attempt, reason=reason, grace_seconds=grace_seconds)
 
     def on_kill(self, key: Key, *, reason: str, error: str) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Iterable, Sequence
+from signal import SIGTERM
 from typing import Any, Protocol, cast
 
 from p2p.runner import protocol
@@ -20,7 +21,7 @@ class Host(Protocol):
     def on_hello(self, session: Session) -> list[protocol.AttemptReport]: ...
     def on_disconnected(self, session: Session) -> None: ...
     def on_start(self, specs: Iterable[protocol.StartSpec]) -> None: ...
-    def on_stop(self, key: protocol.Key, *, reason: str, grace_seconds: float) -> None: ...
+    def on_stop(self, key: protocol.Key, *, reason: str, grace_seconds: float, signal: int) -> None: ...
     def on_kill(self, key: protocol.Key, *, reason: str, error: str) -> None: ...
     def on_ack(self, keys: Iterable[protocol.Key]) -> None: ...
     def on_sample(self, session: Session, number: Any) -> None: ...
@@ -88,7 +89,13 @@ class Session(asyncio.Protocol):
                 raise protocol.ProtocolError(f"unknown kind {kind[:50]!r}")
 
     def _on_hello(self, message: dict[str, Any]) -> None:
-        supported = {"shares_env": True, "rows": True, "enters": True, "fields": protocol.StartSpec._fields}
+        supported = {
+            "shares_env": True,
+            "rows": True,
+            "enters": True,
+            "signals": True,
+            "fields": protocol.StartSpec._fields,
+        }
         if "inherited" in message and message.get("protocol") == protocol.PROTOCOL:
             supported["inherited"] = self._inherit(message["inherited"])._asdict()
         self._send("hello", protocol=protocol.PROTOCOL, version=protocol.VERSION, pid=os.getpid(), **supported)
@@ -120,10 +127,13 @@ class Session(asyncio.Protocol):
         reason, grace = message.get("reason"), message.get("grace_seconds")
         if not isinstance(reason, str) or not isinstance(grace, int | float) or not 0 <= grace < 1e9:
             raise protocol.ProtocolError("stop: a reason and grace_seconds >= 0")
+        signal = message.get("signal", 0)
+        if not isinstance(signal, int) or not 0 <= signal <= SIGTERM:
+            raise protocol.ProtocolError("stop: a signal up to SIGTERM")
         if isinstance(error := message.get("kill"), str):
             self._host.on_kill(key, reason=reason, error=error)
         else:
-            self._host.on_stop(key, reason=reason, grace_seconds=grace)
+            self._host.on_stop(key, reason=reason, grace_seconds=grace, signal=signal)
 
     def _on_secrets(self, message: dict[str, Any]) -> None:
         values = [value for key in protocol.check_keys(message.get("items")) for value in self._host.secrets_of(key)]

@@ -249,6 +249,19 @@ class ProcessSupervisor:
         if self._sessions.get(attempt.pid or 0) is attempt:  # false for orphans of an earlier runner
             self._end_within(attempt, grace_seconds)
 
+    def interrupt(self, attempt: Attempt, number: int) -> None:
+        """Call it before `stop`. Signals the main process's group, which then gets no SIGTERM. The other processes get
+        theirs when they lose their parent."""
+        is_running = attempt.state == RUNNING and attempt.ending is None and not attempt.reaped
+        if not is_running or attempt.pid is None or self._sessions.get(attempt.pid) is not attempt:
+            return
+        attempt.signal_group = True
+        attempt.signalled.add(attempt.pid)
+        if attempt.container:
+            processes.signal_child(attempt.pid, signal.SIGRTMIN + number)
+        else:
+            processes.signal_as_terminal(attempt.pid, number)
+
     def kill(self, attempt: Attempt, *, reason: str, error: str) -> None:
         """Sends SIGKILL without SIGTERM, and finishes the attempt soon, even if its main process hangs in a driver."""
         self.reap()  # it may have completed

@@ -14,6 +14,7 @@ from coordination.queue.commands import AttemptNote
 
 MOST_ATTEMPTS, MOST_TRANSITIONS = 300, 1_000  # of one job, the newest
 COPY_FROM = 50  # transitions; ``history`` drops some from 100 on
+STOP_SIGNAL = "stop_signal"  # the key of `coordination.leader.stop_signals`, which is not among the `Facts`
 ONLY_CONFINED = json.dumps({"unconfined_on": []})  # the whole note of a member's short job
 
 # "read": it read a restored checkpoint, or added to restored results. "given": it got a ``checkpoint.json``.
@@ -70,9 +71,15 @@ def of_job(run: Callable[..., Any], seq: int) -> dict[int, Facts]:
     """By attempt."""
     rows = run("SELECT attempt, facts FROM attempt_notes WHERE seq = ?", (seq,))
     notes = {attempt: json.loads(facts) for attempt, facts in rows}
-    for facts, key in product(notes.values(), Confinement.__annotations__):
+    for facts, key in product(notes.values(), [*Confinement.__annotations__, STOP_SIGNAL]):
         facts.pop(key, None)
     return notes
+
+
+def stop_signal(run: Callable[..., Any], id: str, attempt: int) -> str:
+    query = "SELECT facts FROM attempt_notes n JOIN jobs j USING (seq) WHERE j.id = ? AND n.attempt = ?"
+    rows = run(query, (id, attempt)).fetchall()
+    return str(json.loads(rows[0][0]).get(STOP_SIGNAL, "")) if rows else ""
 
 
 def confinement(run: Callable[..., Any], seq: int, attempt: int) -> Confinement:

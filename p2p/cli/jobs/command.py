@@ -11,6 +11,7 @@ import typer.core
 
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record, get_record, job_path, records_in
+from coordination.jobs.values import stop_signals
 from p2p.cli import follow, owner_options
 from p2p.cli.access import confinement
 from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option
@@ -240,6 +241,9 @@ def cancel(
     call: Call,
     ids: IdsUnlessBulk = None,
     reason: Reason = None,
+    signal: Annotated[
+        str | None, option("--signal -s", "SIGNAL", "Signal to send instead of SIGTERM, such as INT for Ctrl-C.")
+    ] = None,
     queued: Annotated[
         bool, flag("--queued", "Cancel all jobs that have not started, after asking for confirmation.")
     ] = False,
@@ -254,10 +258,20 @@ def cancel(
     """
     options: JsonObject = {"include_running": include_running, "user": user, "mine": mine, "yes": yes}
     if not queue.is_bulk("--queued", queued, ids, **options):
-        return _for_each(call, ids or [], "cancel", _because(reason))
+        return _for_each(call, ids or [], "cancel", _because(reason) | _with_signal(signal))
     if reason is not None:
         raise Usage("--reason: cannot be combined with --queued")
+    if signal is not None:
+        raise Usage("--signal: cannot be combined with --queued")
     return queue.clear(call, **options)
+
+
+def _with_signal(text: str | None) -> JsonObject:
+    if text is None:
+        return {}
+    if (name := stop_signals.named(text)) is None:
+        raise Usage(f"--signal: {text[:40]!r} is not one of {', '.join(stop_signals.NUMBERS)}")
+    return {"signal": name}
 
 
 def _because(reason: str | None) -> JsonObject:

@@ -198,7 +198,8 @@ def _p2pctl(call: Call) -> str:
 
 def _how_to_attach(call: Call, job: int | str) -> str:
     p2pctl = _p2pctl(call)
-    return f"to follow it and get its files: {p2pctl} run --attach {job}; to cancel it: {p2pctl} cancel {job}"
+    cancel = f"to cancel it: {p2pctl} cancel {job} (add --signal INT if it saves on Ctrl-C)"
+    return f"to follow it and get its files: {p2pctl} run --attach {job}; {cancel}"
 
 
 def _with_number(id: str, number: int) -> Callable[[str], None]:

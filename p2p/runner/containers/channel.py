@@ -10,7 +10,7 @@ from typing import Any
 
 from p2p.runner.linux.processes import peer_of
 
-TERM_MAIN, TERM_OTHERS = "main", "others"  # the keeper's requests for SIGTERM
+TERM_MAIN, TERM_OTHERS = "main", "others"  # the keeper's requests for SIGTERM; that for another signal is its number
 
 
 class Channel:

@@ -105,7 +105,10 @@ class Job:
             if wakeups in ready and signal.SIGTERM in os.read(wakeups, 4096):  # from `docker stop`
                 self._terminate(TERM_MAIN)
             if keeper.has_message or keeper.socket.fileno() in ready:
-                if (request := keeper.receive()) is not None:
+                request = keeper.receive()
+                if isinstance(request, int):
+                    self._interrupt(request)
+                elif request is not None:
                     self._terminate(request)
                 else:
                     sources, self._kill_at = [wakeups], 0.0
@@ -131,6 +134,11 @@ class Job:
             if not self._stopping and self._kill_at is None:  # otherwise the runner ends the grace period
                 self._kill_at = time.monotonic() + self._leftover_seconds
         return True
+
+    def _interrupt(self, number: int) -> None:
+        self._stopping = True
+        if not self._outcome:
+            self._signalled |= dict.fromkeys(processes.signal_as_terminal(self._main, number), "")
 
     def _terminate(self, whom: str) -> None:
         """Signals the main process or the others, once each. Without `whom`, the command has exited."""

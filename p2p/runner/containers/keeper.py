@@ -30,6 +30,8 @@ from p2p.runner.containers.record import Record
 from p2p.runner.linux import processes
 from p2p.system.exit_codes import NOT_RUNNABLE
 
+# The runner asks for the signal N of a cancellation with SIGRTMIN + N.
+_CHOSEN = range(signal.SIGRTMIN + 1, signal.SIGRTMIN + signal.SIGTERM + 1)
 PREFIX = "P2P_FOR_IMAGE_"
 ENGINE_SECONDS = 60.0  # for the engine to remove the container after its last process
 MOST_OUTPUT_BYTES = 2_000  # of the engine's client, in an error
@@ -80,7 +82,7 @@ class Keeper:
         self._engine_env = {name: value for name, value in os.environ.items() if not name.startswith("P2P_")}
         stored = {name: value for name, value in self._engine_env.items() if not name.lower().endswith("_proxy")}
         self._record = Record(processes.boot_id(), _identity(os.getpid()) or [], plan.remove, stored)
-        self._signals = processes.listen_for_signals(signal.SIGCHLD, signal.SIGTERM, signal.SIGUSR1)
+        self._signals = processes.listen_for_signals(signal.SIGCHLD, signal.SIGTERM, signal.SIGUSR1, *_CHOSEN)
 
     def run(self, command: list[str]) -> int:
         """Returns the exit code, or the negative number of a signal."""
@@ -131,7 +133,7 @@ class Keeper:
         """Waits for the init. Returns an outcome instead if the job is stopped or the engine fails."""
         while client.poll() is None:
             ready = select.select([listener.fileno(), self._signals], [], [])[0]
-            if self._signals in ready and signal.SIGTERM in os.read(self._signals, 4096):
+            if self._signals in ready and {signal.SIGTERM, *_CHOSEN}.intersection(os.read(self._signals, 4096)):
                 return {"code": -signal.SIGTERM}
             if listener.fileno() in ready:
                 init = Channel(listener.accept()[0])
@@ -169,6 +171,8 @@ class Keeper:
                     self._note(main_pid=started.pid)
 
     def _pass_on(self, numbers: bytes, init: Channel) -> None:
+        for number in set(numbers).intersection(_CHOSEN):
+            init.send(number - signal.SIGRTMIN)
         if signal.SIGTERM in numbers:
             init.send(TERM_MAIN)
         if signal.SIGUSR1 in numbers or (signal.SIGTERM in numbers and self._plan.signal_group):

@@ -231,6 +231,19 @@ def signal_rest(main: int, number: int) -> None:
             signal_exactly(stat.pid, stat.start, number)
 
 
+def signal_as_terminal(main: int, number: int) -> list[int]:
+    """Signals the group of an unreaped child of this process, and returns its members. Scans /proc.
+
+    Without a terminal, ``uv run`` passes a signal on, and that second one would interrupt its program's save."""
+    members = [stat for stat in scan() if stat.group == main]
+    parents = {stat.parent for stat in members}
+    for stat in members:
+        if stat.pid not in parents or name_of(stat.pid) != "uv":
+            signal_exactly(stat.pid, stat.start, number)
+    signal_group(main, signal.SIGCONT)
+    return [stat.pid for stat in members]
+
+
 def listen_for_signals(*numbers: int) -> int:
     """Returns a descriptor from which the numbers of these signals can be read. Children get the default handling."""
     reading, writing = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)

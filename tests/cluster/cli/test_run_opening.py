@@ -42,6 +42,7 @@ def opening(said) -> list[str]:
 
 
 def test_later_runs_print_only_what_has_changed(run, project: Path) -> None:
+    (project / "p2p.yaml").write_text("continue: false\n")
     (project / "local.json").write_text("{}")
     first = run("sh", "train.sh", SEED="hidden")
     assert "local.json" in first.err and "--env SEED" in first.err and "hidden" not in first.err
@@ -53,6 +54,25 @@ def test_later_runs_print_only_what_has_changed(run, project: Path) -> None:
     assert "more.json, local.json" in line
     assert "--env SEED" in failed.err.partition(" failed")[2]
     assert len(opening(run("-v", "-d", "sh", "train.sh", SEED="5"))) >= len(opening(first))
+
+
+def test_withheld_files_get_a_warning_at_both_ends_until_the_user_has_chosen(run, project: Path) -> None:
+    (project / "count.sh").write_text("echo x >> runs; wc -l < runs")
+    assert "--no-continue" not in run("sh", "count.sh").err
+    for _ in range(2):
+        said = run("sh", "count.sh")
+        warning = said.err.splitlines()[-1]
+        assert warning in opening(said) and re.search("warning.*runs.*--continue.*--no-continue", warning)
+
+    def count(*flags: str, variable: str) -> int:
+        said = run(*flags, "sh", "count.sh", P2P_CONTINUE=variable)
+        assert "warning" not in said.err
+        return int(said.out)
+
+    assert [count(variable="True"), count(variable="0")] == [2, 1]
+    assert run("true", P2P_CONTINUE="ture").code == 2
+    (project / "p2p.yaml").write_text("continue: true\n")
+    assert [count(variable="false"), count("--no-continue", variable="1")] == [2, 1]
 
 
 def test_variable_before_the_command_is_passed_and_the_project_file_continues(run, project: Path) -> None:

@@ -23,6 +23,7 @@ from coordination.jobs.records import (
     SubmittedBatch,
 )
 from coordination.jobs.states import FINISHED, JobState
+from coordination.jobs.values.stop_signals import StopSignal
 from coordination.operations import check_text
 from coordination.reads import trace
 from coordination.reads.ended_jobs import MARK, mark_of
@@ -97,6 +98,7 @@ class Reason(StrictModel):
     """The reason for a cancellation, release or retry."""
 
     reason: Text = Field("operator", min_length=1, max_length=500, description="text for the job's history")
+    signal: StopSignal | None = Field(None, description="for the program's process group, instead of SIGTERM")
 
 
 class Batch(StrictModel):
@@ -356,7 +358,7 @@ async def record(request: web.Request) -> Json[Found]:
     headers=(KEY,),
     path=JOB,
     problems=(404, 409),
-    beyond={"reason": "it has printable characters only"},
+    beyond={"reason": "it has printable characters only", "signal": "the request is a cancellation"},
     verbs={
         "cancel": "Cancels an unfinished job, or an array with all its runs.",
         "release": "Returns a job in progress to the queue, without counting the attempt.",
@@ -372,10 +374,12 @@ async def change(request: web.Request, body: Reason) -> Json[Found]:
     key = idempotency_key(request)
     stored_key = ownership.scoped_key(context(request), key)
     try:
+        if body.signal is not None and verb != "cancel":
+            raise InvalidInput("signal", "only a cancellation takes a signal")
         await ownership.check_jobs(context(request), [job_id])
         match verb:
             case "cancel":
-                job = await operations.cancel(job_id, body.reason, key=stored_key)
+                job = await operations.cancel(job_id, body.reason, key=stored_key, signal=body.signal)
             case "release":
                 job = await operations.release(job_id, body.reason, key=stored_key)
             case "rerun":

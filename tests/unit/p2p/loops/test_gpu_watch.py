@@ -53,7 +53,7 @@ class Runner:
     def __init__(self) -> None:
         self.stopped: list[tuple[str, str]] = []
 
-    async def stop(self, job: str, attempt: int, *, reason: str, grace_seconds: float) -> None:
+    async def stop(self, job: str, attempt: int, *, reason: str, grace_seconds: float, signal: int = 0) -> None:
         self.stopped.append((job, reason))
 
     async def kill(self, job: str, attempt: int, *, reason: str, error: str) -> None:

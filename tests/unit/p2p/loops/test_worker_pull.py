@@ -40,6 +40,7 @@ class FakeRunner:
     """Records requests. `lose` drops the connection, and each of `failing_calls` fails once as if disconnected."""
 
     runner_version = VERSION
+    takes_signals = True
     start_fields = frozenset(StartSpec._fields)
     outdated = False
     differences = ()
@@ -70,7 +71,7 @@ class FakeRunner:
         for _ in range(3):
             await asyncio.sleep(0)  # a full pipe
 
-    async def stop(self, job: str, attempt: int, *, reason: str, grace_seconds: float) -> None:
+    async def stop(self, job: str, attempt: int, *, reason: str, grace_seconds: float, signal: int = 0) -> None:
         self._check("stop")
         self.stopped.append((job, attempt))
         self.last_grace_seconds = grace_seconds
