@@ -240,10 +240,10 @@ def job_record(client: Client, job_id: str, contact: Contact, until: float | Non
 
 
 def when_stopped(client: Client, record: AnyRecord, say: Say, until: float | None) -> AnyRecord:
-    """The record of a finished copy with its last files. It is stopped after its job's end, and may save on SIGTERM."""
-    if record.get("component") and record.get("stopping_on"):
+    """The record of a finished job with its last files. A cancelled one is stopped only then, and may still save."""
+    if record.get("stopping_on"):
         say("waiting for the program to exit, and for its last files")
-    while record.get("component") and record.get("stopping_on") and not _is_past(until):
+    while record.get("stopping_on") and not _is_past(until):
         time.sleep(QUICK_LOOK_SECONDS)
         record = job_record(client, record["id"], Contact(say))
     return record

@@ -254,6 +254,8 @@ def cancel(
 ) -> Answer:
     """Cancel jobs, arrays or their runs. Running jobs get SIGTERM, then SIGKILL after the grace period.
 
+    With --signal, the program's whole process group gets that signal instead of SIGTERM, as from a terminal.
+
     --queued takes the place of the ids. --include-running, --user, --mine and --yes apply only to it.
     """
     options: JsonObject = {"include_running": include_running, "user": user, "mine": mine, "yes": yes}

@@ -18,7 +18,7 @@ try:
 except KeyboardInterrupt:
     time.sleep(1)
     pathlib.Path("model.pt").write_text("weights")
-    raise
+    raise SystemExit(130)
 """
 COMMANDS = {
     "script": ["sh", "start.sh"],

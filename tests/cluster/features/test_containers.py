@@ -168,6 +168,16 @@ def test_main_process_is_signalled_first_and_all_are_killed_after_the_grace_peri
     wait_until(lambda: not site.engine.containers())
 
 
+def test_chosen_signal_reaches_the_process_group_in_place_of_sigterm(site: Site) -> None:
+    child = "trap 'echo term' TERM; trap 'sleep 1; echo saved; exit' INT; echo ready; while :; do sleep 0.1; done"
+    job = site.start(f'sh -c "{child}"; true')
+    running = processes_of(job)
+    site.p2pctl("cancel", "--signal", "INT", job)
+    wait_ended(running)
+    assert log_of(site.node, job).split() == ["ready", "saved"]
+    wait_until(lambda: not site.engine.containers())
+
+
 def test_job_over_its_memory_limit_is_killed(site: Site) -> None:
     record = site.finish("dd if=/dev/zero of=/dev/null bs=300M", requires={"memory_mb": 20})
     assert "used more than its memory limit of 20 MB" in record["error"]
