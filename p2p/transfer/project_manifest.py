@@ -18,6 +18,7 @@ VERSION = 1
 USUAL_UMASK = 0o022  # also that of containers and of restricted jobs
 PATH = b"project"  # of the manifest, in the tree of a result or of a snapshot
 ABOVE = b"above"  # beside it: the project's files outside the directory where the job starts
+OUTPUT_DIR = b"P2P_OUTPUT_DIR"  # the folder for the files of that directory, if one of their paths is taken
 _ROOT = re.compile("[0-9a-f]{64}|")
 
 
@@ -44,6 +45,9 @@ class ProjectManifest(NamedTuple):
     umask: int = USUAL_UMASK  # of the node
     clock_ns: int = 0  # the node's time at the last change
     continued: Sequence[Continued] = ()
+    output_dir: Sequence[bytes] = ()  # the paths in the tree of the outputs that are from $P2P_OUTPUT_DIR
+    ignores_chmod: bool = False  # of the node's file system
+    ignores_case: bool = False  # likewise
 
     def packed(self) -> bytes:
         return bytes(msgpack.packb([VERSION, *self]))
@@ -57,7 +61,7 @@ class ProjectManifest(NamedTuple):
                 found = cls(*fields[: len(cls._fields)])
                 times, modes, links = found.times, found.folder_modes, found.links
                 _all_of(bytes, [*times, *found.paths, *modes, *found.brought, found.start, *found.deleted])
-                _all_of(bytes, [*links, *links.values(), *found.skipped])
+                _all_of(bytes, [*links, *links.values(), *found.skipped, *found.output_dir])
                 _all_of(int, [*times.values(), *modes.values(), found.umask, found.clock_ns])
                 for roots, edited in found.continued:
                     _all_of(bytes, edited)

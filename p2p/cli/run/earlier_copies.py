@@ -115,7 +115,8 @@ class EarlierCopies:
             changes = JobChanges(record, left, self._client.address())
         entries = changes.uploaded | {path: new.entry for path, new in changes.written.items()}
         deleted = set(changes.deleted) if changes.is_complete else set()
-        return [entry._replace(path=os.fsencode(path)) for path, entry in entries.items() if path not in deleted]
+        kept = {changes.originals.original(path): entry for path, entry in entries.items() if path not in deleted}
+        return [entry._replace(path=os.fsencode(path)) for path, entry in kept.items()]
 
 
 def _field(record: AnyRecord) -> ComponentField:

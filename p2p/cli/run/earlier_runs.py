@@ -104,7 +104,7 @@ def revise(
     """Changes the upload for a job that starts at `place`, and yields the lines for the user."""
     has_chosen = continues is not None
     continues = bool(continues)
-    named, wanted = _named(command, place), _not_excluded(ledger)
+    named, wanted = _named(command, place), not_excluded(ledger)
 
     @cache
     def compared(earlier: str) -> tuple[bool, set[str]]:
@@ -195,7 +195,7 @@ def _files(ledger: Ledger, paths: list[str], *, verbose: bool) -> str:
     return f"the files of job{'s' * (len(jobs) > 1)} {first_of(jobs)}: {named}"
 
 
-def _not_excluded(ledger: Ledger) -> Selection:
+def not_excluded(ledger: Ledger) -> Selection:
     with suppress(OSError, ValueError):
         return Selection(exclude=(ledger.top / OWN).read_text(encoding="utf-8").splitlines())
     return Selection()

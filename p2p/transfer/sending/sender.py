@@ -9,7 +9,7 @@ import os
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from heapq import nlargest
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
@@ -21,6 +21,7 @@ from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending import scm_version
 from p2p.transfer.sending.choose import Chosen
 from p2p.transfer.sending.remembered import RememberedFolder, usual_place
+from p2p.transfer.sending.renaming import Renaming
 from p2p.transfer.sending.scan import Scanned, merged, scan
 from p2p.transfer.sending.upload import Changed, await_copies, upload
 from p2p.transfer.sending.working_dir import WorkingDir
@@ -76,12 +77,13 @@ class Sender:
         if chosen.size > LARGE_BYTES:
             confirm(chosen.size)
         paths = directory.paths
+        sender = self if directory.renaming is None else replace(self, revise=directory.renaming.apply)
         with _as_folder(scm_version.added_files(directory.top, set(paths))) as added:
-            sent = self.send(directory.top, paths, added=added)
+            sent = sender.send(directory.top, paths, added=added)
         self._warn_all(directory.dangling_links(sent.tree))
         fields = directory.job_fields(sent.tree.root, sent.kept)
         if directory.project is not None and "project" in sent.kept.get("job_fields", ()):
-            manifest = _completed(directory.project, directory.top, sent)
+            manifest = _completed(directory.project, directory.top, sent, directory.renaming or Renaming())
             if directory.earlier_runs and "continues" in sent.kept["job_fields"]:
                 manifest = manifest._replace(continued=[run.continued_by(sent.tree) for run in directory.earlier_runs])
                 fields["component"] = {"continues": [run.id for run in directory.earlier_runs]}
@@ -145,17 +147,18 @@ class Sender:
             self.warn(f"and {len(warnings) - MAX_WARNINGS} more of that kind")
 
 
-def _completed(manifest: ProjectManifest, top: Path, sent: Sent) -> ProjectManifest:
+def _completed(manifest: ProjectManifest, top: Path, sent: Sent, renaming: Renaming) -> ProjectManifest:
     """With the modification times of all that is in the tree, and the permissions of its directories."""
     times, modes, prefix = {}, {}, os.fsencode(top) + b"/"
+    local = {in_tree: path for path, in_tree in renaming.paths.items()}
     for path, entry in sent.tree.by_path().items():
         if entry is not None and path in sent.times:
             times[path] = sent.times[path]
         elif entry is None and path:
             with suppress(OSError):
-                status = os.lstat(prefix + path)
+                status = os.lstat(prefix + local.get(path, path))
                 times[path], modes[path] = status.st_mtime_ns, permissions(status.st_mode)
-    return manifest._replace(times=times, folder_modes=modes)
+    return manifest._replace(times=times, folder_modes=modes, brought=[*map(renaming.in_tree, manifest.brought)])
 
 
 @contextmanager

@@ -20,6 +20,7 @@ from p2p.transfer.sending.choose import OWN, Chosen, choose, folders_above
 from p2p.transfer.sending.earlier_run import EarlierRun
 from p2p.transfer.sending.not_sent import NotSent
 from p2p.transfer.sending.omitted import CREDENTIAL, STEP_OUTPUT, Omitted, as_line
+from p2p.transfer.sending.renaming import Renaming
 from p2p.transfer.tree import BadTree, Tree, shown
 
 _PLACEHOLDERS = frozenset({".gitkeep", ".keep", ".gitignore"})  # files that only keep a directory in git
@@ -37,6 +38,7 @@ class WorkingDir:
         self._outputs: list[str] = []  # that are left out, and are more than an empty directory
         self.project: ProjectManifest | None = None  # if it is set, it is uploaded too, with the times of the files
         self.earlier_runs: Sequence[EarlierRun] = ()  # of a component that continues them
+        self.renaming: Renaming | None = None
 
     def withhold_credentials(self, token: str | None) -> None:
         """Removes the credentials that ``.p2pignore`` does not include. `token` is the one that the client uses."""
@@ -96,7 +98,8 @@ class WorkingDir:
 
     def dangling_links(self, tree: Tree) -> list[str]:
         """A warning for each link whose target exists here and is not sent."""
-        links = [(os.fsdecode(entry.path), os.fsdecode(entry.content)) for entry in tree.entries if entry.is_link]
+        local = (entry for entry in tree.entries if entry.is_link and entry.path in self.chosen.sizes)
+        links = [(os.fsdecode(entry.path), os.fsdecode(entry.content)) for entry in local]
         return [
             f"{path} is a link to {target}, which is not sent"
             for path, target in links
