@@ -32,11 +32,8 @@ def permissions(mode: int) -> int:
 
 def has_input(stream: TextIO) -> bool:
     """Whether a pipe or file has bytes waiting. Reads none of them. Always false on Windows."""
-    if sys.platform != "win32":
-        import termios
-
-        with suppress(OSError, ValueError):
-            return not stream.isatty() and any(fcntl.ioctl(stream.fileno(), termios.FIONREAD, bytes(4)))
+    with suppress(OSError, ValueError):
+        return not stream.isatty() and _has_bytes(stream.fileno())
     return False
 
 
@@ -50,6 +47,9 @@ if sys.platform == "win32":
     import tempfile
     import threading
     from pathlib import Path
+
+    def _has_bytes(handle: int) -> bool:
+        return False
 
     def pread(handle: int, length: int, offset: int) -> bytes:
         """Like `os.pread`, but it moves the file position, so threads must not share the handle."""
@@ -86,6 +86,11 @@ else:
     from p2p.system import locks
 
     pread, pwrite = os.pread, os.pwrite
+
+    def _has_bytes(handle: int) -> bool:
+        import termios
+
+        return any(fcntl.ioctl(handle, termios.FIONREAD, bytes(4)))
 
     def interrupt_after(seconds: float) -> None:
         """Raises KeyboardInterrupt in the main thread after this time."""

@@ -109,3 +109,9 @@ def test_cluster_is_inspected(laptop: Laptop) -> None:
     doctor = "from p2p.cli.main import main; main(['doctor', '--json'])"
     checks = {finding["check"] for finding in json.loads(laptop.python(doctor).stdout)["findings"]}
     assert "port" in checks and "doctor" not in checks
+
+
+def test_run_brings_back_its_files_and_continues(laptop: Laptop) -> None:
+    run = ["run", "--continue", "--cpus", "0.1", "--", "sh", "-c", "echo step >> steps"]
+    laptop.p2pctl(run, run)
+    assert (laptop.folder / "steps").read_text() == "step\nstep\n"
