@@ -17,8 +17,10 @@ from contextlib import suppress
 from functools import cached_property
 from itertools import takewhile
 from pathlib import Path
+from urllib.parse import quote
 
 from coordination.jobs.values import start_paths
+from p2p.cli.run.windows_paths import WindowsPaths, as_stored
 from p2p.cli.submit.working_folder import WorkingFolder
 from p2p.system import portable
 from p2p.transfer.sending import credentials
@@ -28,8 +30,9 @@ from p2p.transfer.sending.omitted import ENVIRONMENT
 MAX_PATH_CHARS, MAX_PATHS = 4_096, 10_000  # beyond the second limit, the disk is no longer examined for notes
 _ROOT = r"[A-Za-z]:[\\/]" if portable.WINDOWS else "/(?!/)"
 _REST = r"""[^\s'";|&<>()`,:\]]*"""
+_URL = r"\bfile:/{0,3}" if portable.WINDOWS else r"\bfile:(?://)?"
 # A colon is a boundary only after another path, because HOST:/path is a path on another machine.
-_BEFORE = r"""(?P<url>\bfile:(?://)?)|(?P<colon>(?<=:))|(?<=sqlite:///)|(?<=^-[A-Za-z])|(?<![^\s='",;|&<>(\[@])"""
+_BEFORE = rf"""(?P<url>{_URL})|(?P<colon>(?<=:))|(?<=sqlite:///)|(?<=^-[A-Za-z])|(?<![^\s='",;|&<>(\[@])"""
 _WORD = re.compile(r"""[^\s'";|&<>()`=,\[\]]+""")
 _PATTERN = re.compile(r"[*?{\[]")
 _OF_EVERY_MACHINE = re.compile(r"/((usr|s?bin|lib(32|64)?|etc|proc|sys|dev(?!/shm/))(/.*)?|(var/)?tmp|opt|home)?")
@@ -57,6 +60,8 @@ class LocalPaths:
         self.redirected: dict[str, str] = {}  # as written -> relative to the start
         self.unsent: dict[Path, str] = {}  # -> as written
         self._examined = 0
+        declared = [*outputs, *(posixpath.relpath(f"/{path}", f"/{place}") for path in inputs)]
+        self.windows = WindowsPaths(self._top / place, declared)
 
     def revised(self, text: str, *, is_program: bool = False, is_search_path: bool = False) -> str:
         """An argument or a variable's value as the job should get it."""
@@ -69,6 +74,8 @@ class LocalPaths:
 
     def notes(self, p2pctl: str) -> Iterator[str]:
         """One line for each path that does not lead to the copy. `p2pctl` is how suggested commands start."""
+        for written in self.windows.ambiguous:
+            yield f"{written} is passed with its backslashes; if it is a path, write {portable.with_slashes(written)}"
         for written in self._not_kept:
             yield f"{written} is in no --output, so the job uses the node's own; a relative path leads to its copy"
         for path, written in self.unsent.items():
@@ -99,7 +106,7 @@ class LocalPaths:
         """The project's own path may contain characters that otherwise end a path."""
         shells = Path(os.environ.get("PWD", ""))  # it may lead through a link
         tops = [self._top, *(one for one in (shells, *shells.parents) if one.anchor and self._is_top(one))]
-        starts = "|".join([*(re.escape(str(top)) for top in tops), _ROOT])
+        starts = "|".join([*map(_pattern_of, tops), _ROOT])
         return re.compile(f"(?:{_BEFORE})(?P<path>(?:{starts}){_REST})")
 
     def _is_top(self, path: Path) -> bool:
@@ -110,7 +117,8 @@ class LocalPaths:
     def _inside(self, path: Path) -> str | None:
         """The path from the top. Links are followed on the way into the project, but not inside it."""
         if path.is_relative_to(self._top):
-            return path.relative_to(self._top).as_posix()
+            inside = path.relative_to(self._top).as_posix()
+            return as_stored(self._top, inside) if portable.WINDOWS else inside
         for above in (*reversed(path.parents), path):
             if not os.path.exists(above):  # noqa: PTH110 - accepts any text
                 break
@@ -119,15 +127,22 @@ class LocalPaths:
         return None
 
     def _redirect(self, text: str) -> str:
+        if portable.WINDOWS:
+            text = self.windows.revised(text)
         pieces, end = list[str](), 0
         for found in self._absolute.finditer(text):
             if found["colon"] is None or (pieces and found.start() == end + 1):
                 pieces += [text[end : found.start()], self._replace(found)]
                 end = found.end()
+                if portable.WINDOWS and found["path"] in self.redirected and _has_parent(text[found.start("path") :]):
+                    return "".join([*pieces, portable.with_slashes(text[end:])])  # the rest of a name with spaces
         return "".join([*pieces, text[end:]])
 
     def _replace(self, found: re.Match[str]) -> str:
         written = found["path"]
+        encoded_top = quote(self._top.as_posix(), safe="/:")
+        if found["url"] and written.startswith(encoded_top):
+            written = self._top.as_posix() + written.removeprefix(encoded_top)
         if len(written) > MAX_PATH_CHARS:
             return found[0]
         rest = found.string[found.start("path") : found.start("path") + MAX_PATH_CHARS]
@@ -140,7 +155,7 @@ class LocalPaths:
             return found[0]
         relative = posixpath.relpath(f"/{inside}", f"/{self._place}")
         self.redirected[written] = relative
-        ending = next((one for one in ("/", "/.") if written.endswith(one)), "")  # they matter to cp and rsync
+        ending = next((one for one in ("/", "/.") if portable.with_slashes(written).endswith(one)), "")  # for rsync
         return ("file:" if found["url"] else "") + start_paths.marked(relative) + ending
 
     def _note_relative(self, text: str) -> None:
@@ -244,6 +259,18 @@ class LocalPaths:
     @cached_property
     def _uploaded_folders(self) -> set[str]:
         return folders_above(map(os.fsdecode, self._working.chosen.sizes))
+
+
+def _pattern_of(top: Path) -> str:
+    """Windows accepts both separators, and ignores letter case."""
+    pattern = re.escape(top.as_posix())
+    if portable.WINDOWS:
+        return "(?i:" + pattern.replace("/", r"[\\/]") + ")"
+    return pattern
+
+
+def _has_parent(text: str) -> bool:
+    return os.path.lexists(Path(text).parent)
 
 
 def _folder_of_pattern(path: Path) -> Path | None:

@@ -29,6 +29,7 @@ from p2p.cli.submit.flag_fields import field_of
 from p2p.cli.submit.submission import Warn
 from p2p.cli.units import listed
 from p2p.system.errors import CliError, Failed, Unknown, Usage
+from p2p.system.portable import with_slashes
 from p2p.transfer.sending import git_state
 
 if TYPE_CHECKING:
@@ -562,6 +563,10 @@ def flags_of(options: Mapping[str, Any]) -> dict[str, Any]:
     """The flags that set fields, from the arguments of `submit` or ``rerun``. None means not given. Raises Usage."""
     flags = {key.rstrip("_").replace("_", "-"): value for key, value in options.items() if key not in NOT_FIELDS}
     flags["stdin"], flags["no-folder"] = options["stdin"] or None, options["no_folder"] or None
+    if flags.get("environment"):
+        flags["environment"] = with_slashes(flags["environment"])
+    if flags.get("input"):
+        flags["input"] = list(map(with_slashes, flags["input"]))
     if note := file_or_flag.about_array(options.get("array")):
         say(note)
     if options["grid"] and options["grid_file"]:

@@ -129,6 +129,10 @@ def test_path_that_would_not_come_back_stays_on_a_shared_disk(top: Path, is_shar
     assert ["--output" in note for note in paths.notes("p2pctl")] == ([True] if is_shared else [])
 
 
+def test_percent_encoded_file_url_leads_to_the_copy(top: Path) -> None:
+    assert made_absolute(paths_of(top).revised((top / "my runs").as_uri()), "/work/sub") == "file:///work/my%20runs"
+
+
 def test_line_of_shell_keeps_relative_paths_if_the_copy_needs_quotes() -> None:
     assert made_absolute(f"cat {START}/a", "/my jobs/work") == f"cat {START}/a"
     assert made_absolute(f"{START}/a", "/my jobs/work") == "/my jobs/work/a"
