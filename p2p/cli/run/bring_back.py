@@ -23,8 +23,10 @@ from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
 from p2p.cli.run import earlier_runs, moved_versions
 from p2p.cli.run.job_changes import JobChanges, start_of
-from p2p.cli.run.ledger import Ledger
-from p2p.cli.run.merge import Merge, Merged, Run, Shortcut
+from p2p.cli.run.ledger import Ledger, started_ns
+from p2p.cli.run.merge import Merge, Shortcut
+from p2p.cli.run.merging.apply import Merged
+from p2p.cli.run.merging.steps import Run
 from p2p.cli.run.run_folders import RUNS, folder_of
 from p2p.system.errors import CliError
 from p2p.transfer.fetching.fetch_record import final_result, request_bodies
@@ -32,8 +34,7 @@ from p2p.transfer.fetching.landing import STAGING, Landed, Wanted
 from p2p.transfer.fetching.results import Choice, Left, conflicts, deletion, left_by
 from p2p.transfer.fetching.selection import Selection
 from p2p.transfer.fetching.staging import Begin, locked
-from p2p.transfer.sending.choose import OWN, folders_above
-from p2p.transfer.sending.omitted import as_line
+from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.tree import Entry
 
 _PLAIN = re.compile(r"[\w./=+,@-]+")  # as a pattern, such a path matches only itself
@@ -88,7 +89,8 @@ class Destination:
         index = record["id"].partition(".")[2]
         folder, command = posixpath.join(self._number, index).rstrip("/"), shlex.join(self._job["command"])
         result, submitted_ns = f"{left.job} {left.attempt}", round(record["created_at"] * 1e9)
-        return Run(result, self._number, command, submitted_ns, self._start, folder, bool(index))
+        started = started_ns(record["id"], self._ledger.top)
+        return Run(result, self._number, command, submitted_ns, self._start, folder, bool(index), started)
 
     def _merge(self, record: AnyRecord, left: Left) -> tuple[JobChanges, Merged]:
         run = self._run_of(record, left)
@@ -119,13 +121,8 @@ class Destination:
             named = self._named(merged.not_moved)
             yield f"warning: cannot move the previous {named} to {self._ledger.earlier}: {causes}"
         for folder, paths in _by_folder(merged.kept, folder_of).items():
-            is_unseen = changes.uploaded.keys().isdisjoint(paths) and changes.uploaded_folders.isdisjoint(paths)
-            how = (
-                f" (the job was not given yours; if it is ignored, add {as_line(paths[0])} to {OWN})"
-                if is_unseen and not merged.not_moved
-                else ""
-            )
-            yield f"kept your {self._named(paths)}; the job's version is in {self._shown(folder)}{how}"
+            yield f"kept your {self._named(paths)}; the job's version is in {self._shown(folder)}"
+        yield from self._moves(changes, merged)
         yield from self._other_runs(changes, merged, has_completed=record["state"] == "completed")
         if changes.skipped:
             skipped = self._named(f"{path}/" for path in changes.skipped)
@@ -141,14 +138,28 @@ class Destination:
             yield "these are the files of the job's last snapshot; what it wrote after that was not stored"
         yield from self._warnings(changes)
 
-    def _other_runs(self, changes: JobChanges, merged: Merged, *, has_completed: bool) -> Iterator[str]:
-        for folder, paths in _by_folder(merged.moved, lambda place: place.partition("/")[0]).items():
+    def _moves(self, changes: JobChanges, merged: Merged) -> Iterator[str]:
+        for folder, paths in _by_folder(merged.moved_untouched, _first_folder).items():
+            why = "because the job has written its own version (it was not given yours)"
+            yield f"moved your {self._named(paths)} to {shown(self._ledger.earlier / folder)}, {why}"
+        if self._is_verbose:
+            for folder, paths in _by_folder(merged.moved_uploads, _first_folder).items():
+                why = "because the job has changed or deleted it"
+                yield f"moved the uploaded {self._named(paths)} to {shown(self._ledger.earlier / folder)}, {why}"
+        for folder, paths in _by_folder(merged.moved, _first_folder).items():
             why = "because this job had not seen that version (--continue gives a job all that is here at its start)"
             if not changes.is_complete and changes.uploaded.keys() >= set(paths):
                 why = "to make room for this job's files"
             yield f"moved the previous {self._named(paths)} to {shown(self._ledger.earlier / folder)}, {why}"
-        if merged.moved:
-            yield from moved_versions.trim(self._ledger, merged.moved.values(), self._stored_by, self._named)
+        if newest := [*merged.moved.values(), *merged.moved_uploads.values(), *merged.moved_untouched.values()]:
+            yield from moved_versions.trim(self._ledger, newest, self._stored_by, self._named)
+
+    def _copies(self, paths: Iterable[str], merged: Merged) -> str:
+        """The folders that have the uploaded versions of these paths. Empty if there are none."""
+        folders = {_first_folder(merged.moved_uploads[path]) for path in paths if path in merged.moved_uploads}
+        return " and ".join(shown(self._ledger.earlier / folder) for folder in sorted(folders))
+
+    def _other_runs(self, changes: JobChanges, merged: Merged, *, has_completed: bool) -> Iterator[str]:
         withheld = earlier_runs.withheld(self._ledger, self._job["command"], changes.uploaded, self._number)
         if not has_completed and (withheld := [*withheld, *(merged.moved.keys() - changes.uploaded.keys())]):
             yield f"the job was not given {self._named(withheld)} of an earlier run; if it needs them, add --continue"
@@ -166,7 +177,7 @@ class Destination:
             what = f"{files_of(files)}, {size}" if files else "only empty folders"
             yield f"brought back {what}: {self._named(largest, is_sorted=True)}"
         if merged.replaced:
-            undo = f"p2pctl fetch --code {self._number} DIR"
+            undo = self._copies(merged.replaced, merged) or f"p2pctl fetch --code {self._number} DIR"
             yield f"the job changed {self._named(merged.replaced)} (for the old version: {undo})"
         if merged.touched and (self._is_verbose or not merged.arrived):
             yield f"the job changed the time or permissions of {self._named(merged.touched)}"
@@ -179,7 +190,9 @@ class Destination:
 
         if merged.deleted:
             undo = _undo(set(merged.deleted), self._number, self._ledger.top)
-            yield f"deleted {named(merged.deleted)}, as the job did (to undo: {undo})"
+            copies = self._copies(merged.deleted, merged)
+            kept = f", and kept a copy in {copies}" if copies else ""
+            yield f"deleted {named(merged.deleted)}, as the job did{kept} (to undo: {undo})"
         if merged.not_deleted:
             why = "it has changed here, has other files, or is in a read-only folder"
             why = why if changes.is_complete else "its outputs are incomplete"
@@ -199,7 +212,8 @@ class Destination:
         with suppress(CliError, OSError), transfers.errors():
             record = as_record(self._client.get(f"/jobs/{full_id(self._client, number)}"))
             if "counts" not in record and (left := left_by(record, self._ledger.top, Choice())):
-                return [new.entry for new in JobChanges(record, left, self._client.address()).written.values()]
+                changes = JobChanges(record, left, self._client.address())
+                return [*changes.uploaded.values(), *(new.entry for new in changes.written.values())]
         return []
 
     def _named(self, paths: Iterable[str], *, is_sorted: bool = False) -> str:
@@ -258,6 +272,10 @@ def _by_folder(places: Mapping[str, str], run_folder: Callable[[str], str]) -> d
     for path, place in places.items():
         found.setdefault(run_folder(place), []).append(path)
     return found
+
+
+def _first_folder(place: str) -> str:
+    return place.partition("/")[0]
 
 
 def _here(top: Path) -> Path:

@@ -142,7 +142,7 @@ def _load(file: Path) -> dict[str, Any]:
 
 
 def note_start(job: str, top: Path) -> None:
-    """Lets ``--attach`` find the project from any folder."""
+    """Lets ``--attach`` find the project from any folder. The time of the file records the submission."""
     _start_file(job).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     _start_file(job).write_bytes(os.fsencode(top))
 
@@ -151,6 +151,14 @@ def started_in(job: str) -> Path | None:
     with suppress(OSError):
         top = Path(os.fsdecode(_start_file(job).read_bytes()))
         return top if top.is_dir() else None
+    return None
+
+
+def started_ns(job: str, top: Path) -> int | None:
+    """When the job was submitted, by the clock that stamps files here. None unless that was in this project."""
+    with suppress(OSError):
+        if started_in(job) == top:
+            return _start_file(job).stat().st_mtime_ns
     return None
 
 

@@ -1,72 +1,100 @@
-"""Keeps the versions that a job displaces, each in the folder of its own run, and bounds their space. Blocks.
+"""Keeps the versions that a job replaces or deletes, and bounds their space. Blocks.
 
-These folders are in `Ledger.earlier`, which git ignores. Otherwise a model from an ignored folder would become a file
-that ``git add`` commits and ``submit`` uploads.
+Another run's version that the job did not see is in a folder with the number of that run. Any other is in
+``before-NUMBER``, with the number of the job. These folders are in `Ledger.earlier`, which git ignores. Otherwise a
+model from an ignored folder would become a file that ``git add`` commits and ``submit`` uploads.
 
-Beyond the limit the oldest are deleted, large files before small ones. A version stays if it was moved only just now,
+Beyond the limits the oldest are deleted, large files before small ones. A version stays if it was moved only just now,
 or unless the cluster is seen to have it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+import stat
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from functools import cache
 from itertools import count
+from pathlib import Path
 
 from coordination.wording import size_of
 from p2p.cli.run.ledger import Brought, Ledger
 from p2p.cli.run.local_project import LocalProject, copy, move, set_status
+from p2p.cli.run.merging import databases
 from p2p.transfer.tree import Entry
 
 LIMIT_BYTES = 10 * 10**9
+MOST_FILES = 50_000  # each has a row in the ledger, which every run reads
 SMALL_BYTES = 10**6
+BEFORE = "before-"
 
 
 class MovedVersions:
-    """For one merge. `moved` has the place of each path in `Ledger.earlier`. `twins` are files of other runs that the
-    job has written with the same content. Methods raise OSError."""
+    """For one merge. A *place* is a path in `Ledger.earlier`. Methods raise OSError."""
 
     def __init__(self, ledger: Ledger, local: LocalProject) -> None:
-        self._ledger, self._local, self._earlier = ledger, local, LocalProject(ledger.earlier)
-        self.moved: dict[str, str] = {}
-        self.twins: dict[str, Brought] = {}
+        self._ledger = ledger
+        self._local = local
+        self._earlier = LocalProject(ledger.earlier)
+        self._is_prepared = False
 
-    def move(self, parts: Mapping[str, Brought]) -> None:
-        """Moves a file, or a database with its side files, to the run that wrote the newest part."""
-        folder = self._folder_for(parts, max(parts.values(), key=lambda owner: owner.mtime_ns).job)
-        for path, owner in parts.items():
-            move(self._ledger.top / path, self._earlier.top / folder / path)
-            self._ledger.note_removal(path)
-            self._note(path, folder, owner)
-
-    def needed_twins(self) -> list[str]:
-        """A checkpoint that has moved also needs the files that every run writes alike, such as its configuration."""
-        jobs = {self._ledger.moved[place].job for place in self.moved.values()}
-        return [path for path, owner in self.twins.items() if owner.job in jobs]
-
-    def copy_twin(self, path: str) -> None:
-        owner = self.twins[path]
-        folder = self._folder_for([path], owner.job)
-        copy(self._ledger.top / path, target := self._earlier.top / folder / path)
-        set_status(target, None, owner.mtime_ns)
-        self._note(path, folder, owner)
-
-    def _folder_for(self, paths: Collection[str], job: str) -> str:
+    def folder_for(self, paths: Collection[str], name: str) -> str:
         """Another cluster may have had a job of the same number, and an earlier attach may have moved this version."""
 
         def fits(path: str, place: str) -> bool:
             return self._earlier.is_free(place) or self._earlier.content(place) == (self._local.content(path) or False)
 
-        if not self.moved:
+        if not self._is_prepared:
             self._earlier.top.mkdir(parents=True, exist_ok=True)
             (self._earlier.top / ".gitignore").write_text("*\n")
-        folders = (f"{job}~{number}" if number > 1 else job for number in count(1))
-        return next(folder for folder in folders if all(fits(path, f"{folder}/{path}") for path in paths))
+            self._is_prepared = True
+        folders = (f"{name}~{number}" if number > 1 else name for number in count(1))
+        folder = next(folder for folder in folders if all(fits(path, f"{folder}/{path}") for path in paths))
+        (self._earlier.top / folder).mkdir(mode=0o700, exist_ok=True)  # the files may come from a private folder
+        return folder
 
-    def _note(self, path: str, folder: str, owner: Brought) -> None:
-        self.moved[path] = place = f"{folder}/{path}"
+    def move(self, path: str, folder: str, owner: Brought, *, by_link: bool) -> str:
+        """Returns the place. With `by_link`, the file may also stay in the project, for the caller to replace."""
+        place = f"{folder}/{path}"
+        source = self._ledger.top / path
+        target = self._earlier.top / place
+        status = source.lstat()
+        target.unlink(missing_ok=True)  # an equal copy; a rename does nothing if that is a hard link
+        if not (by_link and stat.S_ISREG(status.st_mode) and _try_link(source, target)):
+            move(source, target)
+        self._ledger.moved[place] = owner._replace(size=status.st_size)
+        return place
+
+    def move_back(self, path: str, place: str) -> None:
+        source = self._earlier.top / place
+        target = self._ledger.top / path
+        if self._local.is_free(path):
+            move(source, target)
+        elif source.samefile(target):
+            source.unlink()
+        else:
+            return
+        del self._ledger.moved[place]
+
+    def has_since(self, place: str, time_ns: int) -> bool:
+        status = self._earlier.status(place)
+        return status is not None and status.st_ctime_ns >= time_ns
+
+    def copy(self, path: str, owner: Brought) -> str:
+        """Returns the place."""
+        place = f"{self.folder_for([path], owner.job)}/{path}"
+        copy(self._ledger.top / path, self._earlier.top / place)
+        set_status(self._earlier.top / place, None, owner.mtime_ns)
         self._ledger.moved[place] = owner
+        return place
+
+
+def _try_link(source: Path, target: Path) -> bool:
+    with suppress(OSError):
+        target.parent.mkdir(parents=True, exist_ok=True)
+        target.hardlink_to(source)
+        return True
+    return False
 
 
 def trim(
@@ -74,21 +102,52 @@ def trim(
 ) -> Iterator[str]:
     """Yields the lines for the user. `stored_by` gives the files that the cluster has of a job, by its number, and
     `name` lists paths of the project. Call it within `Ledger.updated`."""
-    earlier, deleted = LocalProject(ledger.earlier), dict[str, list[str]]()
-    ledger.moved = {place: brought for place, brought in ledger.moved.items() if not earlier.is_free(place)}
-    older = {place: ledger.moved[place] for place in ledger.moved.keys() - set(newest)}
-    excess = sum(brought.size for brought in older.values()) - LIMIT_BYTES
-    contents_of = cache(lambda job: {entry.content for entry in stored_by(job) if entry.is_file})
-    for place in sorted(older, key=lambda place: (older[place].size < SMALL_BYTES, older[place].mtime_ns, place)):
-        job, size = older[place].job, older[place].size
-        if excess > 0 and contents_of(job) and earlier.content(place) in contents_of(job):
-            with suppress(OSError):
-                (earlier.top / place).unlink()
-                del ledger.moved[place]
-                deleted.setdefault(job, []).append(place.partition("/")[2])
-                excess -= size
-    limit = f"the versions in {earlier.top} exceed {size_of(LIMIT_BYTES)}"
-    for job, paths in deleted.items():
-        yield f"{limit}, so job {job}'s {name(paths)} was deleted there (the cluster has it: p2pctl run --attach {job})"
-    if excess > 0:
+    if len(ledger.moved) <= MOST_FILES and sum(brought.size for brought in ledger.moved.values()) <= LIMIT_BYTES:
+        return
+    older = _OlderVersions(ledger, newest, stored_by)
+    oldest_first = sorted(older.files, key=lambda place: (older.files[place].mtime_ns, place))
+    for place in sorted(oldest_first, key=lambda place: older.files[place].size < SMALL_BYTES):
+        if older.size > LIMIT_BYTES:
+            older.delete_if_stored(place)
+    for place in oldest_first:
+        if len(older.files) > MOST_FILES:
+            older.delete_if_stored(place)
+    limit = f"the versions in {ledger.earlier} exceed {size_of(LIMIT_BYTES)} or {MOST_FILES:,} files"
+    for (job, is_upload), paths in older.deleted.items():
+        command = f"p2pctl fetch --code {job} DIR" if is_upload else f"p2pctl run --attach {job}"
+        yield f"{limit}, so job {job}'s {name(paths)} was deleted there (the cluster has it: {command})"
+    if older.size > LIMIT_BYTES or len(older.files) > MOST_FILES:
         yield f"{limit}, and the cluster was not seen to have the rest; delete those that you do not need"
+
+
+class _OlderVersions:
+    """`deleted` has paths of the project, by their job and by whether they are from its upload."""
+
+    def __init__(self, ledger: Ledger, newest: Collection[str], stored_by: Callable[[str], Collection[Entry]]) -> None:
+        self._ledger = ledger
+        self._earlier = LocalProject(ledger.earlier)
+        self._stored = cache(lambda job: {entry.content: entry.size for entry in stored_by(job) if entry.is_file})
+        self._sizes = cache(lambda job: set(self._stored(job).values()))
+        ledger.moved = {place: brought for place, brought in ledger.moved.items() if not self._earlier.is_free(place)}
+        self.files = {place: ledger.moved[place] for place in ledger.moved.keys() - set(newest)}
+        self.size = sum(brought.size for brought in self.files.values())
+        self.deleted: dict[tuple[str, bool], list[str]] = {}
+
+    def delete_if_stored(self, place: str) -> None:
+        """A log that exists only here is useless without its database, so both stay."""
+        group = [member for member in databases.members(databases.main_file(place)) if member in self._ledger.moved]
+        if not all(map(self._is_stored, group)):
+            return
+        for member in group:
+            with suppress(OSError):
+                (self._earlier.top / member).unlink()
+                brought = self.files.pop(member)
+                del self._ledger.moved[member]
+                self.size -= brought.size
+                self.deleted.setdefault((brought.job, member.startswith(BEFORE)), []).append(member.partition("/")[2])
+
+    def _is_stored(self, place: str) -> bool:
+        brought = self.files.get(place)
+        if brought is None or brought.size not in self._sizes(brought.job):  # this saves reading it
+            return False
+        return self._earlier.content(place) in self._stored(brought.job)

@@ -2,23 +2,31 @@
 
 from __future__ import annotations
 
+import errno
 import os
+import sqlite3
 import tempfile
 import time
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from p2p.cli.run import earlier_runs, moved_versions
 from p2p.cli.run.job_changes import JobChanges
-from p2p.cli.run.ledger import Ledger
-from p2p.cli.run.merge import Merge, Run
+from p2p.cli.run.ledger import Ledger, note_start, started_ns
+from p2p.cli.run.merge import Merge
+from p2p.cli.run.merging import apply
+from p2p.cli.run.merging.steps import Run
 from p2p.system import portable
 from p2p.transfer.fetching.results import Choice, left_by
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending.choose import choose
 from p2p.transfer.tree import BadTree
+from tests.cluster.shell.operations import tick
 from tests.unit.p2p.cli.cluster_files import fake_node
+
+DB = b"SQLite format 3\0"
 
 
 class Project:
@@ -31,6 +39,15 @@ class Project:
             (self.top / path).parent.mkdir(parents=True, exist_ok=True)
             (self.top / path).write_bytes(content)
         return files
+
+    def submit(self):
+        """Without this, a merge is like that of ``--attach`` on another machine."""
+        tick()
+        note_start("j", self.top)
+
+    def trim(self):
+        with (ledger := Ledger(self.top)).updated():
+            return list(moved_versions.trim(ledger, (), lambda job: self.stored.get(job, ()), str))
 
     def files(self):
         """The versions that were moved aside are below ``moved/``."""
@@ -56,12 +73,10 @@ class Project:
         changes = JobChanges(record, left_by(record, self.top, Choice()), self.node.address)
         number, ledger = str(self.jobs), Ledger(self.top)
         self.stored[number], self.node.sent = [new.entry for new in changes.written.values()], 0
+        self.stored[number] += changes.uploaded.values()
+        run = Run(fields.get("id", number), number, "python train.py", 0, changes.start, number, is_apart=False)
         with ledger.updated():
-            merge = Merge(
-                changes,
-                ledger,
-                Run(fields.get("id", number), number, "python train.py", 0, changes.start, number, is_apart=False),
-            )
+            merge = Merge(changes, ledger, run._replace(started_ns=started_ns("j", self.top)))
             merge.download(self.node.address, lambda size: lambda done: None)
             self.between()
             return merge.apply()
@@ -70,6 +85,10 @@ class Project:
         chosen, command = choose(self.top), ["python", "train.py", *arguments]
         list(earlier_runs.revise(chosen, Ledger(self.top), command, "", continues=continues))
         return sorted(map(os.fsdecode, chosen.sizes))
+
+
+def before(job, files):
+    return {f"moved/before-{job}/{path}": content for path, content in files.items()}
 
 
 @pytest.fixture
@@ -81,35 +100,35 @@ def project(tmp_path, monkeypatch):
 
 
 def test_version_that_the_job_never_saw_moves_to_its_run_with_its_sqlite_log(project):
-    project.bring({}, {"a.db": b"1", "a.db-wal": b"log", "old": b"1"})
-    project.bring({}, {"a.db": b"2"})
-    assert project.files() == {"a.db": b"2", "old": b"1", "moved/1/a.db": b"1", "moved/1/a.db-wal": b"log"}
+    project.bring({}, {"a.db": DB + b"1", "a.db-wal": b"log", "old": b"1"})
+    project.bring({}, {"a.db": DB + b"2"})
+    assert project.files() == {"a.db": DB + b"2", "old": b"1", "moved/1/a.db": DB + b"1", "moved/1/a.db-wal": b"log"}
 
 
 def test_sqlite_log_follows_its_database_away_from_the_users(project):
-    project.write({"a.db": b"mine"})
-    project.bring({}, {"a.db": b"1", "a.db-wal": b"log"})
-    assert project.files() == {"a.db": b"mine", "p2p-runs/1/a.db": b"1", "p2p-runs/1/a.db-wal": b"log"}
+    project.write({"a.db": DB + b"mine"})
+    project.bring({}, {"a.db": DB + b"1", "a.db-wal": b"log"})
+    assert project.files() == {"a.db": DB + b"mine", "p2p-runs/1/a.db": DB + b"1", "p2p-runs/1/a.db-wal": b"log"}
 
 
 def test_database_and_a_later_runs_log_move_together(project):
-    project.bring({}, {"a.db": b"1"}, times={b"a.db": 10**9})
-    project.bring({"a.db": b"1"}, {"a.db": b"1", "a.db-wal": b"log"})
-    project.bring({}, {"a.db": b"3"})
-    assert project.files() == {"a.db": b"3", "moved/2/a.db": b"1", "moved/2/a.db-wal": b"log"}
+    project.bring({}, {"a.db": DB + b"1"}, times={b"a.db": 10**9})
+    project.bring({"a.db": DB + b"1"}, {"a.db": DB + b"1", "a.db-wal": b"log"})
+    project.bring({}, {"a.db": DB + b"3"})
+    assert project.files() == {"a.db": DB + b"3", "moved/2/a.db": DB + b"1", "moved/2/a.db-wal": b"log"}
 
 
 def test_database_does_not_land_beside_a_log_that_the_job_never_saw(project):
-    local = project.write({"a.db": b"1", "a.db-shm": b"index", "a.db-wal": b"ignored"})
-    project.bring({"a.db": b"1", "a.db-shm": b"index"}, {"a.db": b"2"}, deleted=[b"a.db-shm"])
-    assert project.files() == local | {"p2p-runs/1/a.db": b"2"}
+    local = project.write({"a.db": DB + b"1", "a.db-shm": b"index", "a.db-wal": b"ignored"})
+    project.bring({"a.db": DB + b"1", "a.db-shm": b"index"}, {"a.db": DB + b"2"}, deleted=[b"a.db-shm"])
+    assert project.files() == local | {"p2p-runs/1/a.db": DB + b"2"}
 
 
 @pytest.mark.parametrize("changed", ["a.db", "a.db-wal"])
 def test_log_of_the_job_does_not_land_beside_a_database_that_has_changed(project, changed):
-    local = project.write({"a.db": b"1", changed: b"mine"})
-    project.bring({"a.db": b"1"}, {"a.db": b"1", "a.db-wal": b"log"})
-    assert project.files() == local | {"p2p-runs/1/a.db": b"1", "p2p-runs/1/a.db-wal": b"log"}
+    local = project.write({"a.db": DB + b"1", changed: b"mine"})
+    project.bring({"a.db": DB + b"1"}, {"a.db": DB + b"1", "a.db-wal": b"log"})
+    assert project.files() == local | {"p2p-runs/1/a.db": DB + b"1", "p2p-runs/1/a.db-wal": b"log"}
 
 
 def test_checkpoint_that_moves_keeps_the_files_that_both_runs_wrote_alike(project):
@@ -123,7 +142,12 @@ def test_read_only_folder_protects_its_names_but_not_their_contents(project, mon
     (project.top / "data").chmod(0o555)
     monkeypatch.setattr(os, "access", lambda path, mode: bool(Path(path).stat().st_mode & 0o200))  # even for root
     project.bring(uploaded, {"data/a": b"new", "data/c": b"new"}, deleted=[b"data/b"])
-    assert project.files() == {"data/a": b"new", "data/b": b"old", "p2p-runs/1/data/c": b"new"}
+    assert project.files() == {
+        "data/a": b"new",
+        "data/b": b"old",
+        "p2p-runs/1/data/c": b"new",
+        "moved/before-1/data/a": b"old",
+    }
     assert (project.top / "data").stat().st_mode & 0o777 == 0o555
 
 
@@ -138,7 +162,7 @@ def test_rename_that_changes_only_the_case_is_downloaded_where_case_is_ignored(p
     (project.top / "model").hardlink_to(project.top / "Model")
     project.between = (project.top / "model").unlink  # as the deletion of Model does there
     project.bring(uploaded, {"model": b"1"}, deleted=[b"Model"])
-    assert project.files() == {"model": b"1"}
+    assert project.files() == {"model": b"1", "moved/before-1/Model": b"1"}
 
 
 def test_start_with_braces_in_its_name_is_no_placeholder(project):
@@ -151,7 +175,7 @@ def test_outputs_of_a_source_do_not_revert_the_users_files(project):
     uploaded = project.write({"train.py": b"edited", "log": b"1"})
     left = {"train.py": b"of the source", "log": b"2", "model": b"1"}
     project.bring(uploaded, left, times={b"log": 10**9}, fields={"from": {".": {}}})
-    assert project.files() == left | {"train.py": b"edited"}
+    assert project.files() == left | {"train.py": b"edited", "moved/before-1/log": b"1"}
 
 
 def test_users_ignored_files_among_those_of_a_run_are_named(project):
@@ -218,15 +242,20 @@ def test_versions_of_a_project_on_another_disk_stay_in_it_and_are_not_uploaded(p
 
 
 def test_stale_log_goes_with_its_database_even_if_the_outputs_are_incomplete(project):
-    uploaded = project.write({"a.db": b"1", "a.db-wal": b"log"})
-    project.bring(uploaded, {"a.db": b"2"}, deleted=[b"a.db-wal"], is_complete=False)
-    assert project.files() == {"a.db": b"2"}
+    uploaded = project.write({"a.db": DB + b"1", "a.db-wal": b"log"})
+    project.bring(uploaded, {"a.db": DB + b"2"}, deleted=[b"a.db-wal"], is_complete=False)
+    assert project.files() == {"a.db": DB + b"2", "moved/before-1/a.db": DB + b"1", "moved/before-1/a.db-wal": b"log"}
 
 
 def test_log_that_equals_the_previous_one_comes_back_with_its_database(project):
     for content in (b"1", b"2"):
-        project.bring({}, {"a.db": content, "a.db-wal": b"log"})
-    assert project.files() == {"a.db": b"2", "a.db-wal": b"log", "moved/1/a.db": b"1", "moved/1/a.db-wal": b"log"}
+        project.bring({}, {"a.db": DB + content, "a.db-wal": b"log"})
+    assert project.files() == {
+        "a.db": DB + b"2",
+        "a.db-wal": b"log",
+        "moved/1/a.db": DB + b"1",
+        "moved/1/a.db-wal": b"log",
+    }
 
 
 def test_edit_during_the_download_of_a_file_that_was_equal_is_reported(project):
@@ -252,7 +281,7 @@ def test_incomplete_outputs_delete_nothing(project, how):
 def test_attaching_again_does_not_repeat_a_deletion_that_was_undone(project):
     for expected in ({}, {"shard": b"1"}):
         project.bring(project.write({"shard": b"1"}), {}, deleted=[b"shard"], fields={"id": "same"})
-        assert project.files() == expected
+        assert project.files() == expected | {"moved/before-1/shard": b"1"}
 
 
 def test_failed_gang_deletes_nothing(project):
@@ -263,7 +292,7 @@ def test_failed_gang_deletes_nothing(project):
 def test_gang_member_that_changes_a_file_wins_over_one_that_leaves_or_deletes_it(project):
     uploaded = project.write({"a": b"old", "b": b"old"})
     project.bring(uploaded, {"a": b"old", "c": b"0"}, {"a": b"new", "b": b"new", "c": b"1"}, deleted=[b"b"])
-    assert project.files() == {"a": b"new", "b": b"new", "c": b"0", "rank-1/c": b"1"}
+    assert project.files() == {"a": b"new", "b": b"new", "c": b"0", "rank-1/c": b"1"} | before(1, uploaded)
 
 
 def test_renamed_file_is_not_downloaded(project):
@@ -300,12 +329,11 @@ def test_names_that_windows_cannot_store_keep_their_times(project, monkeypatch):
     assert [(path.name, path.stat().st_mtime_ns) for path in project.top.iterdir()] == [("12%3A30", 10**18)]
 
 
-def test_edited_result_is_replaced_only_by_a_run_that_continues_with_it(project):
+def test_result_that_was_edited_before_the_submission_is_replaced_and_named(project):
     project.bring({}, {"table": b"1"})
     edited = project.write({"table": b"edit"})
-    assert project.bring(edited, {"table": b"edit 2"}).kept == {"table": "p2p-runs/2/table"}
-    project.upload(continues=True)
-    assert project.bring(edited, {"table": b"edit 3"}).arrived == ["table"]
+    assert project.bring(edited, {"table": b"edit 2"}).replaced == ["table"]
+    assert project.files() == {"table": b"edit 2"} | before(2, edited)
 
 
 def test_naming_a_file_continues_its_run_but_naming_a_folder_of_the_users_does_not(project):
@@ -334,3 +362,133 @@ def test_moved_versions_beyond_the_limit_are_deleted_only_if_the_cluster_has_the
         (line,) = moved_versions.trim(ledger, merged.moved.values(), lambda job: project.stored.get(job, ()), str)
     assert "job 3's" in line
     assert sorted(Path(path).parent.name for path in project.files()) == ["", "1", "2", "4", "5"]
+
+
+def test_only_a_file_that_is_untouched_since_the_submission_is_replaced(project):
+    project.write({"trial": b"mine", "edited": b"old!", "best": b"mine", "edited-during-upload": b"mine"})
+    (project.top / "trial").chmod(0o600)
+    project.submit()
+    project.write({"edited": b"mine"})
+    os.utime(project.top / "edited", (1, 1))
+    (project.top / "best").rename(project.top / "renamed")
+    left = dict.fromkeys(["edited", "edited-during-upload", "renamed", "trial"], b"job")
+    merged = project.bring({"edited-during-upload": b"old"}, left)
+    assert ([*merged.kept], merged.moved_untouched) == ([*left][:3], {"trial": "before-1/trial"})
+    assert project.files().items() >= {"trial": b"job", "moved/before-1/trial": b"mine"}.items()
+    assert (project.top / "trial").stat().st_mode & 0o777 == 0o600
+
+
+def test_untouched_repository_environment_and_link_to_a_disk_stay(project, tmp_path):
+    local = project.write({".git/config": b"mine", "env/pyvenv.cfg": b"mine", "env/bin/pip": b"mine"})
+    (project.top / "out").symlink_to(tmp_path / "disk")
+    project.submit()
+    left = dict.fromkeys([*local, "out/model"], b"job")
+    assert project.bring({}, left).kept.keys() == left.keys()
+
+
+def test_both_names_of_a_hard_link_are_replaced(project):
+    project.write({"best": b"trial"})
+    (project.top / "last").hardlink_to(project.top / "best")
+    project.submit()
+    left = {"best": b"1", "last": b"2"}
+    project.bring({}, left)
+    assert project.files() == left | before(1, dict.fromkeys(left, b"trial"))
+
+
+def test_files_that_change_after_the_plan_stay(project, monkeypatch):
+    uploaded = project.write({"changed": b"old", "deleted": b"old", "a.db": DB})
+    edits = dict.fromkeys(["changed", "deleted", "new", "a.db-wal"], b"mine")
+    original = apply.Applier.apply
+    monkeypatch.setattr(apply.Applier, "apply", lambda self, plan: project.write(edits) and original(self, plan))
+    left = {"changed": b"job", "new": b"job", "a.db": DB + b"job"}
+    assert project.bring(uploaded, left, deleted=[b"deleted"]).not_deleted == ["deleted"]
+    assert project.files() == uploaded | edits | {f"p2p-runs/1/{path}": left[path] for path in left}
+
+
+def test_files_that_are_only_named_like_a_database_are_merged_separately(project):
+    project.write({"trading": b"mine", "lab": b"old", "lab-journal": b"mine"})
+    merged = project.bring({"lab": b"old"}, {"trading": b"job", "trading-journal": b"job", "lab": b"job"})
+    assert (merged.arrived, [*merged.kept]) == (["lab", "trading-journal"], ["trading"])
+
+
+def killed_database(folder, row):
+    """The files of a real database whose only row is still in its log."""
+    folder.mkdir()
+    with closing(sqlite3.connect(folder / "study", isolation_level=None)) as database:
+        database.executescript(f"PRAGMA journal_mode = WAL; CREATE TABLE rows AS SELECT '{row}'")
+        return {path.name: path.read_bytes() for path in folder.iterdir()}
+
+
+@pytest.mark.parametrize("is_uploaded", [False, True])
+def test_database_of_a_trial_moves_aside_with_its_log(project, tmp_path, is_uploaded):
+    trial = project.write(killed_database(tmp_path / "trial", "trial"))
+    project.submit()
+    project.bring(trial if is_uploaded else {}, killed_database(tmp_path / "job", "job"))
+    for folder, row in ((project.top, "job"), (Ledger(project.top).earlier / "before-1", "trial")):
+        with closing(sqlite3.connect(folder / "study")) as database:
+            assert database.execute("SELECT * FROM rows").fetchall() == [(row,)]
+
+
+def test_reading_a_database_is_no_change_to_it(project):
+    of_reader = {"a.db-shm": b"index", "a.db-wal": b""}
+    uploaded = project.write({"a.db": DB})
+    assert project.bring(uploaded, uploaded | of_reader).arrived == [*of_reader]
+    project.write({"a.db-shm": b"the user's viewer"})
+    assert project.bring(uploaded, {"a.db": DB + b"job"}).arrived == ["a.db"]
+
+
+def test_deleted_database_stays_if_its_log_has_changed(project):
+    local = project.write({"a.db": DB, "a.db-wal": b"mine"})
+    assert project.bring({"a.db": DB}, {}, deleted=[b"a.db"]).not_deleted == ["a.db"]
+    assert project.files() == local
+
+
+def fail_to_write(monkeypatch, name, error):
+    original = apply.move
+
+    def move(source, target):
+        if target.name == name:
+            raise error
+        original(source, target)
+
+    monkeypatch.setattr(apply, "move", move)
+
+
+@pytest.mark.parametrize("names", [["a.db"], ["a.db", "a.db-wal"]])
+def test_old_version_returns_if_the_new_one_cannot_be_written(project, monkeypatch, names):
+    local = project.write(dict.fromkeys(names, DB + b"mine"))
+    project.submit()
+    fail_to_write(monkeypatch, names[-1], OSError(errno.ENOSPC, "full"))
+    assert project.bring({}, dict.fromkeys(names, DB + b"job")).failed == dict.fromkeys(names, "full")
+    assert {path: content for path, content in project.files().items() if not path.startswith(".")} == local
+
+
+def test_repeated_merge_names_the_files_that_an_interrupted_one_has_moved(project, monkeypatch):
+    project.write({"a": b"trial"})
+    project.submit()
+    with monkeypatch.context() as patch:
+        fail_to_write(patch, "b", KeyboardInterrupt)
+        with pytest.raises(KeyboardInterrupt):
+            project.bring({}, {"a": b"1", "b": b"2"})
+    project.jobs = 0
+    assert project.bring({}, {"a": b"1", "b": b"2"}).moved_untouched == {"a": "before-1/a"}
+
+
+def test_file_without_a_local_copy_is_replaced_only_if_it_was_uploaded(project):
+    project.write({"ignored": b"mine", "sent": b"mine", Ledger(project.top).earlier: b""})
+    project.submit()
+    assert [*project.bring({"sent": b"mine"}, {"ignored": b"job", "sent": b"job"}).not_moved] == ["ignored", "sent"]
+    assert project.files() == {"ignored": b"mine", "sent": b"job", "p2p-runs/1/ignored": b"job"}
+
+
+@pytest.mark.parametrize("limit", ["LIMIT_BYTES", "MOST_FILES"])
+def test_limits_never_delete_what_exists_only_here(project, monkeypatch, limit):
+    monkeypatch.setattr(moved_versions, limit, 0)
+    only_here = project.write({"trial": b"mine", "a.db": DB, "a.db-wal": b"my log"})
+    uploaded = project.write({"sent": b"sent", "a.db": DB})
+    project.submit()
+    left = {"trial": b"job", "sent": b"job", "a.db": DB + b"job"}
+    project.bring(uploaded, left)
+    deleted, rest = project.trim()
+    assert "p2pctl fetch --code 1 DIR" in deleted and "not seen to have the rest" in rest
+    assert project.files() == left | before(1, only_here)

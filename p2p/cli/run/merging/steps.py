@@ -1,0 +1,104 @@
+"""The plan of a merge, as data. A mode or a time of None is left as it is."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from p2p.cli.run.job_changes import Written
+from p2p.cli.run.ledger import Brought
+from p2p.cli.run.merging.observe import Origin
+
+
+class Run(NamedTuple):
+    """`folder` is that of the run in ``p2p-runs``, which is in `start`. With `is_apart`, all its files go there.
+    `result` identifies the attempt, whose deletions are applied only once, because the user may have undone them."""
+
+    result: str
+    number: str
+    command: str
+    submitted_ns: int  # by the leader's clock
+    start: str
+    folder: str
+    is_apart: bool
+    started_ns: int | None = None  # the same moment by this machine's clock, if it was recorded for this project
+
+
+class NewFile(NamedTuple):
+    """The job's version of a file, link or empty folder."""
+
+    path: str
+    source: Written
+    mode: int | None
+    mtime_ns: int | None
+
+
+class OldFiles(NamedTuple):
+    """A file, or a database with its side files, that moves aside. `owner` is set for `Origin.OTHER_RUN`."""
+
+    paths: list[str]
+    origin: Origin
+    owner: Brought | None = None
+
+
+class Replace(NamedTuple):
+    """Happens entirely or not at all. Without `new` files, it is a deletion."""
+
+    old: list[OldFiles]
+    new: list[NewFile]
+
+
+class WriteApart(NamedTuple):
+    """The files go to the run's own folder."""
+
+    new: list[NewFile]
+
+
+class RemoveFolder(NamedTuple):
+    """It stays unless it is empty."""
+
+    path: str
+
+
+class Adopt(NamedTuple):
+    """The job's new content is here already."""
+
+    path: str
+    mode: int | None
+    mtime_ns: int | None
+
+
+class Touch(NamedTuple):
+    path: str
+    mode: int | None
+    mtime_ns: int | None
+
+
+class CopyToRun(NamedTuple):
+    """A checkpoint that has moved also needs the files that every run writes alike, such as its configuration."""
+
+    path: str
+    owner: Brought
+
+
+Step = Replace | WriteApart | RemoveFolder | Adopt | Touch | CopyToRun
+
+
+@dataclass
+class Plan:
+    steps: list[Step] = field(default_factory=list)
+    folders: list[Touch] = field(default_factory=list)  # after the steps, which change their times
+    not_deleted: list[str] = field(default_factory=list)
+
+    def downloads(self) -> dict[str, Written]:
+        writing = (step for step in self.steps if isinstance(step, Replace | WriteApart))
+        return {new.path: new.source for step in writing for new in step.new}
+
+
+def paths_of(step: Step) -> list[str]:
+    """Those that the job has changed."""
+    if isinstance(step, Replace) and not step.new:
+        return [path for old in step.old for path in old.paths]
+    if isinstance(step, Replace | WriteApart):
+        return [new.path for new in step.new]
+    return [step.path]
