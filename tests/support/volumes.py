@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -11,13 +12,28 @@ from tests.support.platforms.programs import lack, needs
 
 
 @contextmanager
-def fixed_modes(folder: Path, permissions: str = "a+rwD") -> Iterator[Path]:
+def fixed_modes(folder: Path, permissions: str = "a+rwD", *, chmod: str = "ignore") -> Iterator[Path]:
     """Makes the folder, which it creates and yields, ignore chmod. All that is in it shows these permissions of bindfs:
-    by default 666 for files, and 777 for directories."""
+    by default 666 for files, and 777 for directories. With `chmod="deny"`, chmod fails instead."""
     needs("bindfs")
     folder.mkdir(parents=True, exist_ok=True)
-    options = f"perms={permissions},chmod-ignore,nonempty"
+    options = f"perms={permissions},chmod-{chmod},nonempty"
     with mounted(folder, "-t", "fuse.bindfs", "-o", options, str(folder)) as error:
         if error:
             lack(f"bindfs cannot be mounted: {error}")
+        yield folder
+
+
+@contextmanager
+def exfat(folder: Path) -> Iterator[Path]:
+    """An empty volume that ignores letter case and chmod, rounds times, and has neither links nor sockets."""
+    needs("mount.exfat-fuse")
+    folder.mkdir(parents=True, exist_ok=True)
+    image = folder.with_suffix(".image")
+    with image.open("wb") as file:
+        file.truncate(8 << 30)
+    subprocess.run([needs("mkfs.exfat"), image], check=True, capture_output=True)
+    with mounted(folder, "-t", "exfat-fuse", "-o", "loop,nonempty", str(image)) as error:
+        if error:
+            lack(f"exFAT cannot be mounted: {error}")
         yield folder

@@ -88,7 +88,11 @@ class Staging:
         else:
             draft = self._folder / entry.object
         mode = entry.mode | 0o600 if self._keeps_modes else 0o777 if entry.mode & 0o100 else 0o666
-        draft.chmod(self._allowed_mode & mode)
+        try:
+            draft.chmod(self._allowed_mode & mode)
+        except OSError as error:
+            if error.errno not in (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS):  # of volumes without permissions
+                raise
         return draft
 
     def link_to(self, path: Path) -> Path:

@@ -24,6 +24,7 @@ from p2p.worker.snapshots.places import DECLARED, Listing
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring.continuing import gets_own_files
 from p2p.worker.snapshots.storing.files import Files
+from p2p.worker.snapshots.volume import Volume
 
 _INHERITED = f"{FOLLOW}/.inherited"  # in the attempt's folder, so that it outlasts a restart of the node
 
@@ -78,8 +79,10 @@ def uploaded_in(job: LocalJob, folder: str, uploaded: Collection[Entry], listing
     top = top_of(folder)
     entries = {top + entry.path.removeprefix(start): entry for entry in uploaded if entry.path.startswith(start)}
     if gets_own_files(job) and (manifest := project_manifest.of(job)) is not None:
+        volume = Volume(job)
         for path in entries.keys() & listing.keys():
-            if listing[path].mtime_ns != manifest.times.get(entries[path].path):
+            mtime_ns = volume.time_of(os.fsencode(job.work) + b"/" + entries[path].path, listing[path])
+            if mtime_ns != manifest.times.get(entries[path].path):
                 del entries[path]
     return entries
 

@@ -15,6 +15,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
+from p2p.transfer.fetching.layout import parents
 from p2p.transfer.project_manifest import ABOVE, USUAL_UMASK, ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import MAX_BYTES, BadTree, Tree
@@ -22,8 +23,9 @@ from p2p.worker.folder_scan import Stamp
 from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import opened, write_new
 from p2p.worker.snapshots.places import DECLARED, Listing, Places, keeps_project
+from p2p.worker.snapshots.volume import Given, Spellings, Volume
 
-FILE = "project.manifest"  # in the attempt's folder: that of the upload, with the times as they are on this disk
+FILE = "project.manifest"  # in the attempt's folder: that of the upload
 LINKED = "project.linked"  # likewise: the store may have linked the files, which makes them read-only
 _REPLACED = (FileNotFoundError, NotADirectoryError)  # by the job's setup or sources
 _REPOSITORIES = (b".git", b".hg", b".svn", b".jj", b".bzr")
@@ -33,8 +35,9 @@ COARSEST_NS = 2_000_000_000  # a file system may round a time down by this much
 def apply(job: LocalJob, tree: Tree, raw: bytes) -> None:
     """Gives the unpacked `tree` its times and modes. Call it on the job's behalf. Raises BadTree."""
     top, manifest, entries = os.fsencode(job.work) + b"/", ProjectManifest.unpacked(raw), tree.by_path()
-    times = dict(manifest.times)
-    for path, mode in _given_modes(job, manifest).items():
+    times = manifest.times
+    modes = _given_modes(job, manifest)
+    for path, mode in modes.items():
         if path and path in entries and entries[path] is None:
             with suppress(*_REPLACED):
                 if stat.S_ISDIR(os.lstat(top + path).st_mode):
@@ -42,8 +45,9 @@ def apply(job: LocalJob, tree: Tree, raw: bytes) -> None:
     for path in entries.keys() & times.keys() - {b""}:
         with suppress(OverflowError, *_REPLACED):
             os.utime(top + path, ns=(times[path], times[path]), follow_symlinks=False)
-            times[path] = os.lstat(top + path).st_mtime_ns  # the file system may have rounded it
-    write_new(job.folder / FILE, manifest._replace(times=times).packed())
+    modes |= {entry.path: entry.mode & 0o777 for entry in tree.entries if entry.is_file}
+    Volume(job).note({top + path: Given(modes.get(path), times.get(path)) for path in entries if path})
+    write_new(job.folder / FILE, manifest.packed())
 
 
 def _given_modes(job: LocalJob, uploaded: ProjectManifest) -> dict[bytes, int]:
@@ -61,8 +65,11 @@ def of(job: LocalJob) -> ProjectManifest | None:
     return None
 
 
-def describe(places: Places, listing: Listing, outside_links: Collection[bytes]) -> ProjectManifest | None:
-    """What the job has done so far. `outside_links` lead out of their place. Call it on the job's behalf."""
+def describe(
+    places: Places, listing: Listing, outside_links: Collection[bytes], volume: Volume
+) -> ProjectManifest | None:
+    """What the job has done so far. The `volume` has corrected the listing. `outside_links` lead out of their place.
+    Call it on the job's behalf."""
     job = places.job
     if (uploaded := of(job)) is None:
         return None
@@ -70,7 +77,7 @@ def describe(places: Places, listing: Listing, outside_links: Collection[bytes])
     present = {in_project(path, start): stamp for path, stamp in listing.items() if path.startswith((DECLARED, ABOVE))}
     if start:
         with suppress(OSError):
-            present[start] = Stamp.of(job.cwd.stat())
+            present[start] = volume.corrected(os.fsencode(job.cwd), Stamp.of(job.cwd.stat()))
     times = {path: stamp.mtime_ns for path, stamp in present.items()}
     for path, stamp in listing.items():  # the other places come back into the directory where the job started
         if (whole := in_project(path, start)) not in uploaded.times:
@@ -89,11 +96,13 @@ def describe(places: Places, listing: Listing, outside_links: Collection[bytes])
         },
         start=start,
         links={entry.path: entry.content for entry in inside if stat.S_ISLNK(entry.mode)},
-        deleted=sorted(_deleted(places, uploaded.times, present, listing)),
+        deleted=sorted(_deleted(places, uploaded.times, present, listing, volume)),
         has_modes=not (job.folder / LINKED).exists(),
         skipped=sorted(_skipped(job, [b"", *(modes.keys() & times.keys())], present)) if job.ended else (),
         umask=umask,
         clock_ns=max((stamp.ctime_ns for stamp in listing.values()), default=0),
+        ignores_chmod=bool(volume.fixed_bits),
+        ignores_case=volume.ignores_case,
     )
 
 
@@ -114,7 +123,7 @@ def from_top(job: LocalJob, path: Path) -> bytes:
 
 
 def _deleted(
-    places: Places, uploaded: Mapping[bytes, int], present: Collection[bytes], listed: Listing
+    places: Places, uploaded: Mapping[bytes, int], present: Collection[bytes], listed: Listing, volume: Volume
 ) -> Iterator[bytes]:
     """The uploaded paths among the job's outputs that are observed to be gone. A listing lacks others too, such as
     unreadable ones. An input may have replaced a path, and a missing directory may have been wiped by the host."""
@@ -126,10 +135,14 @@ def _deleted(
     kept = [from_top(job, path) for path in outputs if path.is_relative_to(job.work)]
     inputs = [os.fsencode(posixpath.normpath(path)) for path in job.spec.inputs]
     inputs += [from_top(job, job.cwd / path) for path in job.spec.follows if job.cwd / path not in returned]
+    top = os.fsencode(job.work) + b"/"
+    spellings = Spellings()
     for path in uploaded:
         if path not in present and _is_within(path, kept) and not _is_within(path, inputs):
             try:
-                os.lstat(os.fsencode(job.work) + b"/" + path)
+                os.lstat(top + path)
+                if volume.ignores_case and any(spellings.is_alias(top + step) for step in (path, *parents(path))):
+                    yield path
             except (FileNotFoundError, NotADirectoryError):
                 yield path
             except (OSError, ValueError):

@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-SCRIPT = 'mount "$@" && echo made && { read -r _; umount --lazy "$0"; }'  # lazy: a failed test may leave it busy
+SCRIPT = 'mount "$@" >&2 && echo made && { read -r _; umount --lazy "$0"; }'  # lazy: a failed test may leave it busy
 
 
 @contextlib.contextmanager

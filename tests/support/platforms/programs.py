@@ -13,6 +13,8 @@ import pytest
 import uv
 
 PACKAGES = {
+    "mkfs.exfat": "exfatprogs",
+    "mount.exfat-fuse": "exfat-fuse",
     "promtool": "prometheus",
     "sshd": "openssh-server",
     **dict.fromkeys(("ssh", "scp", "sftp", "ssh-agent", "ssh-keygen"), "openssh-client"),

@@ -43,7 +43,7 @@ from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import Hooks
 from p2p.worker.input_notes import InputNotes
 from p2p.worker.local_job import LocalJob
-from p2p.worker.snapshots import project_manifest
+from p2p.worker.snapshots import project_manifest, volume
 from p2p.worker.snapshots.restore import read_object
 
 log = logging.getLogger(__name__)
@@ -148,6 +148,8 @@ class WorkFolders:
             return
         with store.using(root) as tree:
             job.act(unpack, tree, work, store.copy_object)
+            if job.spec.project:
+                job.act(volume.check_upload, job, tree)
         self._set_times(job)
 
     def _set_times(self, job: LocalJob) -> None:

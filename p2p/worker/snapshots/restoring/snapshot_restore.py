@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import stat
 import sys
 import time
 from collections.abc import Collection, Iterator, Mapping, Set
@@ -33,6 +34,7 @@ from p2p.worker.snapshots.places import Place, Places, plain_path, user_path
 from p2p.worker.snapshots.received import NOTHING, Received
 from p2p.worker.snapshots.restore import Contents, Restore, checkpoint_contents, contents_of
 from p2p.worker.snapshots.restoring import continuing, member_trees
+from p2p.worker.snapshots.volume import Given, Volume, check, locations
 
 log = logging.getLogger(__name__)
 
@@ -85,6 +87,8 @@ async def restore(
             job.outcome.restore_warnings = [lost]
         if job.spec.continues:
             contents = await _continue(files, job, received)
+    if job.spec.project and contents.directories:
+        await files.run(job.act, _read_back, job, contents)
     if job.nodes > 1:
         await files.run(_write_borrowed, job, contents)
     return contents
@@ -109,6 +113,24 @@ def _lay_out_earlier(files: NodeFiles, job: LocalJob, earlier: continuing.Earlie
         contents = continuing.lay_out(job, trees, earlier.edited, files.store, received)
     _inherit_owners(Places(job), contents)
     return contents
+
+
+def _read_back(job: LocalJob, contents: Contents) -> None:
+    """See `p2p.worker.snapshots.volume`. A restored file is writable, unless it was uploaded read-only."""
+    volume = Volume(job)
+    written = {}
+    links = set()
+    for path, location in locations(Places(job), [*contents.directories, *contents.entries]).items():
+        entry = contents.entries.get(path)
+        permissions = volume.given_permissions(location, is_directory=entry is None)
+        if entry is not None and permissions != entry.mode & 0o777:
+            permissions = entry.mode & 0o777 | stat.S_IWUSR
+        if entry is not None and entry.is_link:
+            links.add(location)
+        if path in contents.times:
+            written[location] = Given(permissions, contents.times[path])
+    check(job, written, links)
+    volume.note(written)
 
 
 def _make_folders(job: LocalJob) -> None:

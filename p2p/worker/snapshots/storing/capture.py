@@ -13,7 +13,7 @@ import stat
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from functools import partial
+from functools import cached_property, partial
 from itertools import zip_longest
 
 from p2p.filestore.loans import LARGE_BYTES
@@ -31,6 +31,7 @@ from p2p.worker.snapshots.storing import lending
 from p2p.worker.snapshots.storing.files import Changed, Files
 from p2p.worker.snapshots.storing.saves import Saves
 from p2p.worker.snapshots.storing.staging import Plan, Staging, is_as_listed
+from p2p.worker.snapshots.volume import Volume
 
 STAGING = "staging"  # in the store's folder
 DISTRUSTED = -1  # in place of a ctime, so that no listing matches the stamp
@@ -209,8 +210,20 @@ class Capture:
                 list[bytes], (path for path in absent if self._is_unreadable(files, path))
             )
             files.earlier = {path: self.known[path] for path in unreadable}
-        if self._places.job.spec.project and self._places.is_whole_job:
-            files.project = self._places.job.act(describe, self._places, files.listing, files.outside_links)
+        if self._places.job.spec.project:
+            self._places.job.act(self._describe, files)
+
+    @cached_property
+    def _volume(self) -> Volume:
+        return Volume(self._places.job)
+
+    def _describe(self, files: Files) -> None:
+        files.corrected = self._volume.corrections(self._places, files.listing)
+        for path, stamp in files.corrected.items():
+            if stamp.is_file and path in files.entries:
+                files.entries[path] = files.entries[path]._replace(mode=stat.S_IFREG | (stamp.mode & 0o777))
+        if self._places.is_whole_job:
+            files.project = describe(self._places, files.listing | files.corrected, files.outside_links, self._volume)
 
     def _lend(self, files: Files, path: bytes) -> Entry:
         stamp, handle = files.listing[path], files.lent[path]

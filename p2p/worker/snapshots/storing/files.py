@@ -14,7 +14,7 @@ from pathlib import Path
 from p2p.system.syscalls import copy_range
 from p2p.transfer import project_manifest
 from p2p.transfer.content import CHUNK_BYTES
-from p2p.transfer.project_manifest import ABOVE, ProjectManifest
+from p2p.transfer.project_manifest import ABOVE, OUTPUT_DIR, ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
 from p2p.worker.folder_scan import Stamp
@@ -50,6 +50,7 @@ class Files:
     open: dict[bytes, bool] = field(default_factory=dict)  # see `Manifest`
     received: Sequence[Entry] = ()  # see `Received`
     returned: Listing = field(default_factory=dict)  # only for `outputs`; see `places.returned_folders`
+    corrected: Listing = field(default_factory=dict)  # see `Volume.corrections`
 
     def before(self, drafts: Collection[bytes], listing: Listing) -> Files:
         """The contents of the earlier `listing`, which lacks the `drafts` and may have shorter logs."""
@@ -83,13 +84,20 @@ class Files:
         return self.listing[path].is_directory and path not in self.skipped
 
     def _directory(self, path: bytes) -> Entry:
-        return Entry(path, stat.S_IFDIR | (self.listing[path].mode & 0o777), 0, b"")
+        return Entry(path, stat.S_IFDIR | (self.corrected.get(path, self.listing[path]).mode & 0o777), 0, b"")
 
     @cached_property
     def outputs(self) -> Tree:
         """$P2P_OUTPUT_DIR at the top, and each declared output at its own path."""
-        files = replace(self, listing=self.listing | self.returned)
-        return merged(files.below(DECLARED), self.below(OUTPUTS), b"P2P_OUTPUT_DIR")
+        return merged(self._declared, self.below(OUTPUTS), OUTPUT_DIR)
+
+    @cached_property
+    def _declared(self) -> list[Entry]:
+        return replace(self, listing=self.listing | self.returned).below(DECLARED)
+
+    def _packed(self, project: ProjectManifest) -> bytes:
+        others = {entry.path for entry in self.outputs.entries} - {entry.path for entry in self._declared}
+        return project._replace(output_dir=sorted(others)).packed()
 
     @cached_property
     def checkpoints(self) -> Tree:
@@ -97,7 +105,7 @@ class Files:
 
     def whole(self, history: bytes = b"") -> Tree:
         """All places under their prefixes, the manifest, and the history of the job's metrics."""
-        times = {path: stamp.mtime_ns for path, stamp in self.listing.items()}
+        times = {path: self._time_of(path, stamp) for path, stamp in self.listing.items()}
         links = {path: target for path, target in self.outside_links.items() if path in times}
         times |= {path: stamp.mtime_ns for path, (stamp, _) in self.earlier.items()}
         lacking = {*self.drafts, *self.skipped} - links.keys() - self.earlier.keys()
@@ -106,11 +114,16 @@ class Files:
             manifest.PATH: Manifest(times, links, self.paths, left_out, self._hard_links(), self.open).packed(),
             HISTORY: history,
         }
-        added[project_manifest.PATH] = b"" if self.project is None else self.project.packed()
+        added[project_manifest.PATH] = b"" if self.project is None else self._packed(self.project)
         entries = [entry for _, entry in self.earlier.values()]
         entries += self.below(b"", set(map(parent_of, self.earlier)))
         entries += [entry._replace(path=RECEIVED + entry.path) for entry in self.received]
         return tree_of([*entries, *(self.entry(path, data) for path, data in added.items() if data)])
+
+    def _time_of(self, path: bytes, stamp: Stamp) -> int:
+        """The listing may be older than the corrections: see `before`."""
+        corrected = self.corrected.get(path, stamp)
+        return corrected.mtime_ns if corrected.last_change == stamp.last_change else stamp.mtime_ns
 
     def _hard_links(self) -> list[list[bytes]]:
         by_stamp = defaultdict[Stamp, list[bytes]](list)
@@ -122,7 +135,7 @@ class Files:
     def project_tree(self, uploaded: Collection[Entry], *, is_complete: bool) -> Tree:
         """The project's manifest, and its files above the job's start that are not as they were `uploaded`."""
         assert self.project is not None
-        described = self.entry(project_manifest.PATH, self.project._replace(is_complete=is_complete).packed())
+        described = self.entry(project_manifest.PATH, self._packed(self.project._replace(is_complete=is_complete)))
         changed = (entry for entry in self.below(ABOVE) if entry not in uploaded)
         return tree_of([described, *(entry._replace(path=ABOVE + b"/" + entry.path) for entry in changed)])
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from contextlib import nullcontext
 
 import pytest
 
@@ -11,8 +12,10 @@ from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Recorded
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending.scan import scan
-from p2p.worker.snapshots import project_manifest
+from p2p.transfer.tree import Entry, tree_of
+from p2p.worker.snapshots import project_manifest, volume
 from p2p.worker.snapshots.restore import read_object
+from tests.support.volumes import exfat
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import node  # noqa: F401 - a fixture
 
 UPLOADED = ("src/train.py", "src/old", "data/kept", "data/gone")
@@ -28,10 +31,12 @@ def start(node):  # noqa: F811
         for path in UPLOADED:
             (job.work / path).parent.mkdir(parents=True, exist_ok=True)
             (job.work / path).write_text(path)
+            (job.work / path).chmod(0o644)
         uploaded = scan(job.work)
-        node.store.add(uploaded.tree, uploaded.files, link=False)
-        job.spec.working_dir = uploaded.tree.root
-        project_manifest.apply(job, uploaded.tree, ProjectManifest(TIMES).packed())
+        tree = tree_of(entry._replace(mode=0o100644) for entry in uploaded.tree.entries)
+        node.store.add(tree, uploaded.files, link=False)
+        job.spec.working_dir = tree.root
+        project_manifest.apply(job, tree, ProjectManifest(TIMES).packed())
         await node.snapshots.restore(job)
         return job
 
@@ -102,3 +107,29 @@ async def test_files_above_the_start_are_restored_unless_an_older_node_took_the_
     retry = await start("b", snapshots=[Recorded(1, 0, {0: node.recorded[-1]}).for_worker()])
     assert {path.name for path in (retry.work / "data").iterdir()} == {"kept", "gone" if is_older else "model"}
     assert is_older or (retry.work / "data/kept").stat().st_mode & 0o777 == 0o750
+
+
+@pytest.mark.system
+async def test_modes_and_times_survive_a_stay_on_a_volume_that_stores_neither(node, start):  # noqa: F811
+    snapshots = []
+    for name, disk in (("a", nullcontext), ("b", exfat)):
+        with disk(node.allocations.folder):
+            job = await start(name, snapshots=snapshots)
+            (job.cwd / name).write_text(name)
+            if name == "a":
+                (job.cwd / name).chmod(0o700)
+                os.utime(job.cwd / name, ns=(0, 10**18 + 7))
+            await node.save(job, name=name)
+            await node.turn()
+            snapshots = [Recorded(1, 0, {0: node.recorded[-1]}).for_worker()]
+    job = await start("c", snapshots=snapshots)
+    modes = {path.name: path.stat().st_mode & 0o777 for path in job.cwd.iterdir()}
+    assert modes == {"a": 0o700, "b": 0o644, "old": 0o644, "train.py": 0o644}
+    manifest, above = await result(node, job)
+    assert (above, manifest.times.keys() - {b"src"}) == ([], {b"src/a", b"src/b"})
+    assert manifest.times[b"src/a"] == 10**18 + 7
+
+
+async def test_link_that_the_volume_shows_as_a_file_is_rejected(start):
+    with pytest.raises(OSError, match="does not keep the symbolic link 'src/old'"):
+        volume.check_upload(await start(), tree_of([Entry(b"src/old", 0o120777, 0, b"train.py")]))
