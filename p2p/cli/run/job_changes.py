@@ -18,17 +18,20 @@ from typing import NamedTuple
 
 from coordination.http.link import Address
 from coordination.jobs.received import AnyRecord
+from coordination.jobs.values.output_paths import contains
 from coordination.jobs.values.sources import is_in_place
+from p2p.cli.run.ledger import Ledger
+from p2p.cli.run.originals.record import Link, Originals
 from p2p.system import portable
 from p2p.transfer import project_manifest
 from p2p.transfer.download import fetch_tree
-from p2p.transfer.fetching import local_names
-from p2p.transfer.fetching.layout import Conflict, lay_out
+from p2p.transfer.fetching.layout import Conflict, lay_out, parents
+from p2p.transfer.fetching.local_names import as_text
 from p2p.transfer.fetching.results import Left, Part
 from p2p.transfer.fetching.staging import Staging
-from p2p.transfer.project_manifest import ABOVE, USUAL_UMASK, ProjectManifest
+from p2p.transfer.project_manifest import ABOVE, OUTPUT_DIR, USUAL_UMASK, ProjectManifest
 from p2p.transfer.sending.choose import folders_above
-from p2p.transfer.tree import BadTree, Entry, Tree, check_entry, tree_of
+from p2p.transfer.tree import BadTree, Entry, Tree, check_entry, shown, tree_of
 
 
 class Written(NamedTuple):
@@ -47,6 +50,16 @@ class _Member(NamedTuple):
     manifest: ProjectManifest | None
 
 
+class _Found(NamedTuple):
+    """`path` is where the entry goes, and `source` its path in the manifest. Both are from the top, as on the node."""
+
+    path: bytes
+    source: bytes
+    entry: Entry
+    tree: Tree
+    is_from_output_dir: bool = False
+
+
 def start_of(record: AnyRecord) -> str:
     """Where in the project a job starts. Empty for its top."""
     cwd = posixpath.normpath(record.get("cwd") or ".")
@@ -62,13 +75,17 @@ def is_same(one: Entry | None, other: Entry | None) -> bool:
 
 class JobChanges:
     """`written` has new contents and permissions, and `times` the new modification times of all else. `deleted` are
-    uploaded paths, of which a folder follows its contents. Blocks. Raises Unavailable, BadTree and OSError."""
+    uploaded paths, of which a folder follows its contents. `from_output_dir` are those of `written` that the job wrote
+    outside the project. The caller saves `originals` if the files go into the project, which is at `left.into`.
+    Blocks. Raises Unavailable, BadTree and OSError."""
 
     def __init__(self, record: AnyRecord, left: Left, address: Address) -> None:
         self.start, self._address = start_of(record), address
         root = record.get("working_dir")
         self.uploaded_tree = fetch_tree(root, [address]) if root else tree_of(())
-        self.uploaded = {os.fsdecode(entry.path): entry for entry in self.uploaded_tree.entries}
+        self._record = record
+        self._top = left.into
+        self._given = self.uploaded_tree.by_path()
         self._members = {part.rank: self._read(part) for part in left.parts}
         manifests = [member.manifest for member in self._members.values() if member.manifest is not None]
         self.is_described = len(manifests) == len(self._members)
@@ -81,30 +98,47 @@ class JobChanges:
         self.has_modes = self.is_described and all(manifest.has_modes for manifest in manifests)
         self.umasks = {USUAL_UMASK, *(manifest.umask for manifest in manifests)}
         self.attempt_folders = [os.fsdecode(path) for manifest in manifests[:1] for path in manifest.paths]
-        self.skipped = {os.fsdecode(path) for manifest in manifests for path in manifest.skipped}
+        self.skipped = {as_text(path) for manifest in manifests for path in manifest.skipped}
         self.conflicts: list[Conflict] = []  # between the members of a gang
-        self.warnings: list[str] = []
+        self.warnings = _about_volumes(manifests)
         self.written: dict[str, Written] = {}
-        gone = {os.fsdecode(path) for manifest in manifests for path in manifest.deleted}
+        self.from_output_dir: set[str] = set()
+        self._gone = {path for manifest in manifests for path in manifest.deleted} & self._given.keys() - {b""}
+        self.originals = Originals(left.into)
+        self._names = self.originals.names_for(self._given, self._gone)
+        stored = (entry for entry in self.uploaded_tree.entries if not self._is_recorded_link(entry))
+        self.uploaded = {self._local(entry.path): entry for entry in stored}
         self._has_sources = any(map(is_in_place, record.get("from") or ()))
         self._shift = _not_in_future(manifests)
-        self._add({rank: self._below_start(member) for rank, member in self._members.items()}, self.start, gone)
-        self._add({rank: self._above_start(member) for rank, member in self._members.items()}, "", gone)
+        self._skipped_links: list[Entry] = []
+        self._paths = {raw: self._local(raw) for raw in self._given}  # also gets those that are written
+        self._add(self._below_start(), self.start)
+        self._add({rank: self._above_start(member) for rank, member in self._members.items()}, "")
+        self.warnings += self._names.warnings(self._skipped_links)
+        for raw in self._gone:
+            self.originals.links.pop(as_text(raw), None)
         self.folders = folders_above(self.written)
         known = self.uploaded.keys() | self.uploaded_folders
+        gone = set(map(self._local, self._gone))
         self.deleted = sorted((gone & known) - self.written.keys() - self.folders, reverse=True)
         self.times = {
             path: self._shift.get(time_ns, time_ns)
             for manifest in reversed(manifests)
             for raw, time_ns in manifest.times.items()
-            if (path := os.fsdecode(raw)) in known or path in self.folders
+            if (path := self._paths.get(raw, "")) in known or path in self.folders
         }
         self.folder_modes = {
             path: mode
             for manifest in reversed(manifests)
             for raw, mode in manifest.folder_modes.items()
-            if (path := os.fsdecode(raw)) in self.uploaded_folders or path in self.folders
+            if (path := self._paths.get(raw, "")) in self.uploaded_folders or path in self.folders
         }
+
+    def _local(self, raw: bytes) -> str:
+        return os.fsdecode(self._names.local(raw))
+
+    def _is_recorded_link(self, entry: Entry) -> bool:
+        return entry.is_link and as_text(entry.path) in self.originals.links
 
     @cached_property
     def uploaded_folders(self) -> set[str]:
@@ -124,50 +158,130 @@ class JobChanges:
             staging.download(project, self._address, {}, lambda size: lambda done: None)
             return _Member(outputs, project, ProjectManifest.unpacked(staging.take(entry).read_bytes()))
 
-    def _below_start(self, member: _Member) -> list[tuple[Entry, Tree]]:
-        return [(entry, member.outputs) for entry in member.outputs.entries]
+    def _below_start(self) -> dict[int, list[_Found]]:
+        """The files of $P2P_OUTPUT_DIR stay together, in a folder of their own if one would replace the user's."""
+        start = os.fsencode(self.start)
+        found = {rank: self._outputs_of(member) for rank, member in self._members.items()}
+        others = [file for files in found.values() for file in files if file.is_from_output_dir]
+        is_member = "." in self._record["id"]  # its files go to its own folder
+        taken = None if is_member else next((file for file in others if self._is_users(file.path, file.entry)), None)
+        if taken is None:
+            self._gone -= {path for file in others for path in (file.path, *parents(file.path))}
+            return found
+        folder = posixpath.join(start, OUTPUT_DIR)
+        while any(self._is_users(folder + b"/" + file.entry.path, file.entry) for file in others):
+            folder += b"_"
+        why = f"because the project has its own {shown(taken.path)}"
+        self.warnings.append(f"the files that the job wrote outside the project are in {shown(folder)}, {why}")
+        for files in found.values():
+            for at, file in enumerate(files):
+                if file.is_from_output_dir:
+                    files[at] = file._replace(path=folder + b"/" + file.entry.path)
+        return found
 
-    def _above_start(self, member: _Member) -> list[tuple[Entry, Tree]]:
+    def _outputs_of(self, member: _Member) -> list[_Found]:
+        """An older node does not list $P2P_OUTPUT_DIR, and a snapshot without outputs offers its checkpoints instead.
+        In both cases, no declared output has the path."""
+        listed = set(member.manifest.output_dir if member.manifest else ())
+        declared = [path.lstrip("/") for path in self._record.get("output_paths") or ["."]]
+        start = os.fsencode(self.start)
+        found = []
+        for entry in member.outputs.entries:
+            path = posixpath.join(start, entry.path)
+            is_declared = any("{" in output or contains(output, as_text(entry.path)) for output in declared)
+            found.append(_Found(path, path, entry, member.outputs, entry.path in listed or not is_declared))
+        return found
+
+    def _is_users(self, raw: bytes, entry: Entry) -> bool:
+        """Whether the entry would displace something uploaded that no run has created."""
+        obstacles = [path for path in parents(raw) if self._given.get(path)]
+        old = self._given.get(raw)
+        if old is not None and not is_same(old, entry):
+            obstacles.append(raw)
+        elif old is None and raw in self._given and not stat.S_ISDIR(entry.mode):
+            return True
+        return any(not self._is_brought(path) for path in obstacles)
+
+    def _is_brought(self, raw: bytes) -> bool:
+        return self._local(raw) in self._ledger.files or as_text(raw) in self.originals.links
+
+    @cached_property
+    def _ledger(self) -> Ledger:
+        return Ledger(self._top)
+
+    def _above_start(self, member: _Member) -> list[_Found]:
         if member.manifest is None:
             return []
         above = (entry for entry in member.project.entries if entry.path.startswith(ABOVE + b"/"))
         entries = [entry._replace(path=entry.path.partition(b"/")[2]) for entry in above]
         links = [Entry(path, stat.S_IFLNK | 0o777, 0, target) for path, target in member.manifest.links.items()]
-        return [(entry, member.project) for entry in (*entries, *links) if _is_valid(entry)]
+        valid = filter(_is_valid, (*entries, *links))
+        return [_Found(entry.path, entry.path, entry, member.project) for entry in valid]
 
-    def _add(self, found: Mapping[int, Sequence[tuple[Entry, Tree]]], folder: str, gone: set[str]) -> None:
-        """Adds the entries of each rank that differ from the upload. Their paths are relative to `folder`."""
-        prefix = os.fsencode(folder) + b"/" if folder else b""
-        changed = {
-            rank: [(entry, tree) for entry, tree in pairs if self._differs(rank, prefix + entry.path, entry)]
-            for rank, pairs in found.items()
-        }
-        if not any(changed.values()):
-            return
-        taken = (entry.path for path, entry in self.uploaded.items() if path not in gone)
-        members = {rank: [entry for entry, _ in pairs] for rank, pairs in changed.items()}
-        local, warnings = local_names.adapt(members, (path[len(prefix) :] for path in taken if path.startswith(prefix)))
-        self.warnings += warnings
-        origins: dict[tuple[int, bytes], tuple[Entry, Tree]] = {}
-        for rank, pairs in changed.items():
-            storable = (pair for pair in pairs if not (portable.WINDOWS and pair[0].is_link))
-            origins |= {(rank, entry.path): pair for entry, pair in zip(local[rank], storable, strict=True)}
+    def _add(self, found: Mapping[int, Sequence[_Found]], folder: str) -> None:
+        """Adds the files of each rank that differ from the upload. They are all in `folder`."""
+        prefix = self._names.local(os.fsencode(folder)) + b"/" if folder else b""
+        local: dict[int, list[Entry]] = {rank: [] for rank in found}
+        origins: dict[tuple[int, bytes], _Found] = {}
+        for rank, files in found.items():
+            for file in files:
+                if not self._differs(rank, file):
+                    continue
+                if portable.WINDOWS and file.entry.is_link:
+                    self._skip_link(rank, file)
+                    continue
+                path = self._claim(file.path).removeprefix(prefix)
+                local[rank].append(file.entry._replace(path=path))
+                origins[rank, path] = file
         layout = lay_out(local)
         self.conflicts += layout.conflicts
         for path, placed in layout.placed.items():
-            entry, tree = origins[placed.rank, placed.entry.path]
-            manifest = self._members[placed.rank].manifest
-            time_ns = None if manifest is None else manifest.times.get(prefix + entry.path)
-            shifted = None if time_ns is None else self._shift.get(time_ns, time_ns)
-            self.written[os.fsdecode(prefix + path)] = Written(entry, tree, shifted)
+            file = origins[placed.rank, placed.entry.path]
+            self.written[os.fsdecode(prefix + path)] = Written(file.entry, file.tree, self._time_of(placed.rank, file))
+            if file.is_from_output_dir:
+                self.from_output_dir.add(os.fsdecode(prefix + path))
 
-    def _differs(self, rank: int, raw: bytes, entry: Entry) -> bool:
-        old = self.uploaded.get(path := os.fsdecode(raw))
+    def _claim(self, raw: bytes) -> bytes:
+        """Returns the local path of a file that the job has written."""
+        for path in (raw, *parents(raw)):
+            self.originals.links.pop(as_text(path), None)
+            if path in self._paths:
+                break
+            self._paths[path] = self._local(path)
+        local = self._names.local(raw)
+        self.originals.note(local, raw)
+        return local
+
+    def _skip_link(self, rank: int, file: _Found) -> None:
+        self._skipped_links.append(file.entry)
+        time_ns = self._time_of(rank, file) or time.time_ns()
+        command = list(self._record.get("command") or ())
+        self.originals.links[as_text(file.path)] = Link(as_text(file.entry.content), time_ns, command)
+
+    def _time_of(self, rank: int, file: _Found) -> int | None:
+        manifest = self._members[rank].manifest
+        time_ns = None if manifest is None else manifest.times.get(file.source)
+        return None if time_ns is None else self._shift.get(time_ns, time_ns)
+
+    def _differs(self, rank: int, file: _Found) -> bool:
+        entry = file.entry
+        old = self._given.get(file.path)
         if old is None:
-            return not (stat.S_ISDIR(entry.mode) and path in self.uploaded_folders)
-        if self._has_sources and (manifest := self._members[rank].manifest) and raw not in manifest.times:
+            return not (stat.S_ISDIR(entry.mode) and file.path in self._given)
+        if file.is_from_output_dir:
+            return not is_same(old, entry)
+        if self._has_sources and (manifest := self._members[rank].manifest) and file.path not in manifest.times:
             return False  # any difference is that of another job's outputs, which were put over the upload
         return not is_same(old, entry) or (self.has_modes and entry.is_file and old.mode != entry.mode)
+
+
+def _about_volumes(manifests: Sequence[ProjectManifest]) -> list[str]:
+    warnings = []
+    if any(manifest.ignores_chmod for manifest in manifests):
+        warnings.append("the node's file system ignores chmod, so permissions that the job set may not have come back")
+    if any(manifest.ignores_case for manifest in manifests):
+        warnings.append("the node's file system ignores letter case, so names such as A and a were one file there")
+    return warnings
 
 
 def _is_valid(entry: Entry) -> bool:
