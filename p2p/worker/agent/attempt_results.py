@@ -30,6 +30,7 @@ from p2p.system.job_user import acting
 from p2p.worker import failure_summary, input_notes
 from p2p.worker.agent.attempt_notes import AttemptNotes
 from p2p.worker.agent.dispatcher_client import DispatcherClient
+from p2p.worker.agent.inputs import hub_caches
 from p2p.worker.agent.job_files import JobFiles, completed, ran_to_end
 from p2p.worker.agent.job_secrets import SECRET_MISSING, mask_report_files
 from p2p.worker.agent.logs.job_logs import JobLogs, is_long
@@ -363,6 +364,7 @@ def _warnings_of(job: LocalJob, report: AttemptReport, *, ok: bool, has_failed: 
         warnings.append(job_warnings.OVER_MEMORY(text, used_mb=used_mb))
     if has_failed:
         warnings += missing_files.explain(job, report.error or "") + same_path.explain(job, report.error or "")
+        warnings += hub_caches.explain(job, report.error or "")
     if job.spec.inputs:
         with acting(job.user):
             warnings += input_notes.warnings(job.folder, None if ok else report.error)

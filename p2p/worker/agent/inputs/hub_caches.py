@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import re
 from collections.abc import Callable, Collection
 from pathlib import Path
 
+from config.urls import default_path
 from coordination import job_warnings
 from p2p.filestore.package_caches import Deletable
 from p2p.runner.containers import hub_home
@@ -23,6 +25,9 @@ log = logging.getLogger(__name__)
 
 FOLDER = "hf-cache"  # in the storage folder
 CHECK_SECONDS = 1.0
+_NOT_CACHED = re.compile(
+    r"LocalEntryNotFound|OfflineMode|GatedRepo|in the cached files|HF_HUB_CACHE|/(model|dataset)s--"
+)
 
 
 def cache_of_user(storage: Path, job: LocalJob) -> Path:
@@ -55,7 +60,14 @@ class HubCaches(AttemptHook):
         view = self._on_view(job, hub_view.build, inputs)
         # With shared blobs, the library would link one repository to a folder that only this view has.
         job.launch.variables |= {hub_home.VARIABLE: str(view), "HF_HUB_DISABLE_SHARED_BLOBS": "1"}
-        job.launch.variables |= {} if job.spec.image else hub_home.variables(view, _inherited(job))
+        env = _inherited(job)
+        if job.spec.image:  # the container's init sets the variables
+            if _has_only_paths(job):
+                job.act(hub_home.mirror_of(view).mkdir)
+        elif _has_only_paths(job):
+            job.launch.variables |= job.act(hub_home.make_default, view, hub_home.locate(env, job.cwd), env)
+        else:
+            job.launch.variables |= hub_home.variables(view, env)
 
     def _on_view(self, job: LocalJob, work: Callable[..., None], *more: object) -> Path:
         """Calls `work` with the job's view, which it returns, and with the cache that the job would use without one."""
@@ -76,11 +88,30 @@ class HubCaches(AttemptHook):
                 self._with_view.remove(job)
                 try:
                     await asyncio.to_thread(self._on_view, job, hub_view.keep)
+                    if not job.spec.image:
+                        await asyncio.to_thread(self._on_view, job, hub_view.keep_others)
                 except (OSError, RuntimeError) as error:  # the latter for a loop of links, or very deep directories
                     log.warning("the Hugging Face downloads of job %s are not kept: %s", job.id, error)
 
     def measure(self) -> list[Deletable]:
         return homes.caches(self._top / FOLDER, lambda: [str(cache_of_user(self._top, j).parent) for j in self._jobs()])
+
+
+def explain(job: LocalJob, error: str) -> list[job_warnings.JobWarning]:
+    """Advice for a failed job that may have looked for an input in a cache of its own."""
+    if not _has_only_paths(job) or not _NOT_CACHED.search(error):
+        return []
+    text = (
+        "an hf:// input with a path sets no HF_HUB_CACHE, so a program that sets HF_HOME does not find it by its name; "
+        "load it from its path, or give the input without a path"
+    )
+    return [job_warnings.INPUTS(text)]
+
+
+def _has_only_paths(job: LocalJob) -> bool:
+    """Whether the job has ``hf://`` inputs, and has chosen a path for each."""
+    defaults = {path: default_path(source.get("url", "")) for path, source in job.spec.inputs.items()}
+    return any(defaults.values()) and all(path != default for path, default in defaults.items())
 
 
 def _inherited(job: LocalJob) -> dict[str, str]:
