@@ -8,4 +8,6 @@ IDLE_WARNING = ".idle-warning"  # the node writes one line into it before it sto
 JUPYTER = ".jupyter"  # a directory with JupyterLab's configuration, and its packages if the job has none
 HUB_VIEW = ".huggingface"  # the Hugging Face cache of a job with hf:// inputs
 FOLLOW = ".p2p-follow"  # the ledgers of followed folders, and their next files
-TEMPORARY = ".p2p-tmp"  # $TMPDIR of a confined job that has a root of its own
+# $TMPDIR of a confined job that has a root of its own. Every byte counts, as the path of a Unix socket has at most 107.
+TEMPORARY = "_"
+EARLIER_TEMPORARY = ".p2p-tmp"  # of an attempt that 0.4.0 has started

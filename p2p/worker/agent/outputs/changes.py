@@ -21,7 +21,7 @@ import msgpack
 
 from p2p.transfer.sending.choose import NEVER_SENT
 from p2p.worker import image_layout
-from p2p.worker.folder_layout import FOLLOW, HUB_VIEW, JUPYTER, TEMPORARY
+from p2p.worker.folder_layout import EARLIER_TEMPORARY, FOLLOW, HUB_VIEW, JUPYTER, TEMPORARY
 from p2p.worker.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, UNKNOWN, Stamp, read_manifest, walk
 from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import opened
@@ -96,7 +96,8 @@ def strays(job: LocalJob, since_ns: int | None = None) -> Iterator[Change]:
         return
     since_ns = since_ns or job.started_ms * 1_000_000 + 1
     own = (job.work, job.outputs_folder, job.checkpoints_folder, job.folder / JUPYTER, job.folder / image_layout.MIRROR)
-    beside = [one for one in job.folder.glob("*") if one not in own and one.name not in (HUB_VIEW, TEMPORARY, FOLLOW)]
+    of_node = (HUB_VIEW, TEMPORARY, EARLIER_TEMPORARY, FOLLOW)
+    beside = [one for one in job.folder.glob("*") if one not in own and one.name not in of_node]
     for top in [*beside, *(job.work / path for path in job.spec.inputs)]:
         if not os.path.islink(top):  # noqa: PTH114 - Path raises EACCES
             start = os.fsencode(os.path.relpath(top, job.folder)) + b"/"

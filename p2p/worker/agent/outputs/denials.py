@@ -24,6 +24,7 @@ _DENIED = re.compile(r"permission ?denied|EACCES|os error 13|errno:? 13|not read
 _MISSING = re.compile(r"no such file|not found|does not exist|nonexistent", re.IGNORECASE)
 _PATHS = re.compile(r"""['"`‘]([^'"`’\0]+)['"`’](?!\w)|(?<![\w/:])([\w.~-]*/[^\s'"`:,;()\0]+)""")  # noqa: RUF001
 _CROSSES = re.compile(r"cross-device link|EXDEV")
+_LONG_SOCKET = re.compile(r"AF_UNIX path (too long|length)|too long for Unix domain socket")
 _SETUID = re.compile(r'"no new privileges" flag|sudo: .*(owned by uid|setuid)')
 _UPLOAD = "to run it in a copy of your folder instead, pass --working-dir ."
 _ENVIRONMENT = "to install packages, pass --environment FILE"
@@ -55,7 +56,10 @@ def _explanations(job: LocalJob, lines: Sequence[str]) -> Iterator[str]:
     site = job.confinement.site
     if site.links_tmpdir and any(map(_CROSSES.search, lines)):
         places = "its folder, its home, /tmp and shared folders" if site.host.replaces_root else "its folder and /tmp"
-        yield f"on this node, a confined job cannot rename or link files between {places}; use $TMPDIR or shutil.move"
+        remedy = "use shutil.move, or create the file beside its destination ($TMPDIR counts as the job's folder)"
+        yield f"on this node, a confined job cannot rename or link files between {places}; {remedy}"
+    if site.links_tmpdir and any(map(_LONG_SOCKET.search, lines)):
+        yield "$TMPDIR is a link to a longer path; create the socket there without resolving it, or in /dev/shm"
     reach, private = job.reach, site.private(())
     writable, cwd = (*reach.write, job.confinement.temporary), os.path.realpath(job.cwd)
     said = [(line, bool(_DENIED.search(line))) for line in lines if _DENIED.search(line) or _MISSING.search(line)]

@@ -25,7 +25,7 @@ from p2p.worker import job_environment
 from p2p.worker.agent.outputs import named_paths
 from p2p.worker.agent.outputs.changes import MANIFEST, strays
 from p2p.worker.confinement.site import TMP, VAR_TMP
-from p2p.worker.folder_layout import TEMPORARY
+from p2p.worker.folder_layout import EARLIER_TEMPORARY, TEMPORARY
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.names import is_weights
 
@@ -125,6 +125,7 @@ class Search:
         yield from (path for path in self._entries(self._folder) if is_weights(os.fsencode(path)))
         if job.confinement is not None and job.confinement.site.host.replaces_root:
             yield f"{self._folder}/{TEMPORARY}"
+            yield f"{self._folder}/{EARLIER_TEMPORARY}"
         if is_alone and job.confinement is not None and not job.spec.image:
             yield from filter(self._may_hold_results, (*self._entries(self._home), *self._entries(self._temporary)))
 

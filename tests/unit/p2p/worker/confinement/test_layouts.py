@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import subprocess
+import sys
 import time
 from contextlib import contextmanager
 from pathlib import Path
@@ -198,3 +199,20 @@ def test_mount_point_of_a_covered_disk_is_an_empty_folder(new_worker, monkeypatc
     (point / "file").touch()
     monkeypatch.setattr(layout, "disks", lambda: [str(point)])
     assert confined(new_worker(abi=4), "sh", "-c", f"test -d {point} -a ! -e {point}/file").returncode == 0
+
+
+@pytest.mark.parametrize("abi", [1, 2])
+def test_job_cannot_truncate_a_file_of_a_job_that_starts_later(new_worker, abi):
+    """It could if its folder and its home were on one mount, because a later folder there cannot be covered."""
+    worker = new_worker(abi=abi)
+    later = worker.job("later", user="bob")
+    model = later.folder / "model"
+    with waiting(worker, sys.executable, "-c", f"import os; os.truncate('{model}', 0)") as finish:
+        later.make_folder()
+        model.write_text("weights")
+        output, _ = finish()
+    assert model.read_text() == "weights" and "FileNotFoundError" in output
+
+
+def test_socket_path_that_is_too_long_gets_advice(new_worker):
+    assert "without resolving it" in denials.explain(new_worker(abi=2).job(), "OSError: AF_UNIX path too long")
