@@ -93,6 +93,7 @@ class AnyRecord(_Sources, total=False):
     as_of: AsOf
     restart_crashes: bool
     long_logs: bool
+    piped_logs: bool
     cache: bool
     nodes: int
     env: dict[str, str]

@@ -148,6 +148,12 @@ class DeclaredFields(StrictModel, defer_build=True):
         affects=Affects.NOTHING,
         is_keyword=False,
     )
+    piped_logs: bool = job_field(
+        "whether the program writes its logs through pipes; `p2pctl run` sets it if its own output is a pipe",
+        False,
+        affects=Affects.NOTHING,
+        is_keyword=False,
+    )
     retry_backoff_seconds: Annotated[Seconds, Field(ge=0, le=600)] | None = job_field(
         "delay before the second attempt; it doubles with each retry, up to 600; unless it is set, there is none "
         "after new work was saved, or a machine or GPU was lost",

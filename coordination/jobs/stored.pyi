@@ -14,6 +14,7 @@ TYPES: dict[str, Any]
 class SentFields:
     params: Mapping[str, str | bool | int | float]
     long_logs: bool
+    piped_logs: bool
     env: Mapping[str, str]
     secrets: Mapping[str, str]
     trusted_only: bool
@@ -52,6 +53,7 @@ class SpecFields(TypedDict, total=False):
     params: dict[str, str | bool | int | float]
     restart_crashes: bool
     long_logs: bool
+    piped_logs: bool
     cache: bool
     nodes: int
     env: dict[str, str]
@@ -99,6 +101,7 @@ class SpecFields(TypedDict, total=False):
 class RecordFields(TypedDict):
     restart_crashes: bool
     long_logs: bool
+    piped_logs: bool
     cache: bool
     nodes: int
     env: dict[str, str]
@@ -164,6 +167,7 @@ class ArrayFields(TypedDict):
 
 class ClaimedFields(TypedDict):
     long_logs: NotRequired[bool]
+    piped_logs: NotRequired[bool]
     env: dict[str, str]
     secrets: NotRequired[dict[str, str]]
     trusted_only: NotRequired[bool]

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 import os
+import select
 import socket
 import subprocess
 import sys
@@ -22,6 +23,8 @@ from contextlib import ExitStack, suppress
 
 from p2p.runner import masking
 from p2p.runner.linux.posix_spawn import LOG_FLAGS
+
+STARTUP_MS = 25  # about that of the masking process. A job that finishes sooner does not wait for it
 
 
 class Masker:
@@ -62,26 +65,50 @@ class Masker:
             then()
             return
         with control, suppress(OSError):  # the pipes may have been closed already
-            control.send(masking.DONE * 2)  # the second one is for the thread, in case it has to take over
+            control.send(masking.DONE * 2)  # one for the process, and one for the thread
         self._copied.add_done_callback(lambda _: then())
 
     def _copy(self, pipes: list[tuple[int, int]], control: int, handles: ExitStack) -> None:
+        process = None
         try:
             with handles:
-                self._run_process([control, *(handle for pair in pipes for handle in pair)])
-                masking.pump(masking.Mask(self._values), pipes, control)  # normally there is nothing left
+                process = self._start_process([control, *(handle for pair in pipes for handle in pair)])
+                if process is not None and not _finishes_soon(control):
+                    _let_run(process)
+                masking.pump(masking.Mask(self._values), pipes, control)  # the process normally leaves nothing
         finally:
             self._copied.set_result(None)
+            if process is not None:
+                _let_run(process)
 
-    def _run_process(self, handles: list[int]) -> None:
+    def _start_process(self, handles: list[int]) -> subprocess.Popen[bytes] | None:
+        """The process copies nothing until its stdin is closed, which also happens if this process dies."""
+        process = None
         with suppress(OSError):
-            subprocess.run(
+            process = subprocess.Popen(
                 [sys.executable, "-I", "-S", masking.__file__, *map(str, handles)],
-                input=json.dumps(self._values).encode(),
+                stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 pass_fds=handles,
                 cwd="/",
                 env={name: value for name, value in os.environ.items() if not name.startswith("P2P_")},
                 start_new_session=True,
-                check=False,
             )
+            assert process.stdin is not None
+            process.stdin.write(json.dumps(self._values).encode())
+            process.stdin.flush()
+        return process
+
+
+def _finishes_soon(control: int) -> bool:
+    poll = select.poll()
+    poll.register(control, select.POLLIN)
+    return bool(poll.poll(STARTUP_MS))
+
+
+def _let_run(process: subprocess.Popen[bytes]) -> None:
+    """Returns when the masking process has exited."""
+    assert process.stdin is not None
+    with suppress(OSError):
+        process.stdin.close()
+    process.wait()

@@ -83,6 +83,7 @@ class StartSpec(NamedTuple):
     secrets: Sequence[str] = ()  # values to mask in the logs and in the error
     container: str = ""  # the name of its container, if ``argv`` starts a keeper (`p2p.runner.containers`)
     confinement: Policy | None = None  # see `p2p.runner.confinement`
+    piped_logs: bool = False  # the process gets pipes even if it has no secrets, so it cannot truncate its logs
 
     @property
     def key(self) -> Key:
@@ -117,7 +118,9 @@ class StartSpec(NamedTuple):
         _check(type(container) is str and "/" not in container, "container: a name")
         policy = get("confinement")
         _check(policy is None or (type(policy) is dict and type(policy.get("abi")) is int), "confinement: a policy")
-        rest = (*flags, tuple(folders), bare, tuple(secrets), container, policy)
+        piped_logs = get("piped_logs", False)
+        _check(type(piped_logs) is bool, "piped_logs: a boolean")
+        rest = (*flags, tuple(folders), bare, tuple(secrets), container, policy, piped_logs)
         return cls._make((*own, cwd, timeout, grace, cap, limit, *rest))
 
 

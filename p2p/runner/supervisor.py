@@ -119,7 +119,7 @@ class ProcessSupervisor:
     def _prepare(self, attempt: Attempt) -> None:
         assert attempt.spec is not None and attempt.state == STARTING
         attempt.group, attempt.stderr_start = self._group_for(attempt.spec), stderr_size(attempt.directory)
-        if attempt.secrets and not attempt.spec.bare:
+        if (attempt.secrets or attempt.spec.piped_logs) and not attempt.spec.bare:
             attempt.masker = Masker(attempt.secrets)
         if attempt.spec.confinement is not None:
             attempt.link = Link(attempt.spec.confinement)

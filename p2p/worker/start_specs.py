@@ -108,6 +108,7 @@ class StartSpecs:
             secrets=() if job.secrets is None else tuple(job.secrets.values.values()),
             container=container,
             confinement=policy,
+            piped_logs=spec.piped_logs,
         )
 
     def environment_of(self, job: LocalJob, cwd: str) -> Environment:

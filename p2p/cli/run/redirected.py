@@ -7,6 +7,7 @@ searched, because it may contain anything.
 from __future__ import annotations
 
 import os
+import stat
 import sys
 import threading
 from collections import defaultdict
@@ -32,6 +33,15 @@ def is_redirected() -> bool:
     if terminal.is_terminal(sys.stdout):
         return False
     return sys.platform == "win32" or not os.path.samestat(os.fstat(sys.stdout.fileno()), os.stat(os.devnull))  # noqa: PTH116
+
+
+def is_piped() -> bool:
+    """Whether standard output is a pipe, or a socket, which some shells and CI agents use in its place."""
+    try:
+        mode = os.fstat(sys.stdout.fileno()).st_mode
+    except OSError:
+        return False
+    return stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)
 
 
 class RedirectedOutput:
@@ -82,7 +92,16 @@ class RedirectedOutput:
         if not record.get("started_at") and record["attempt"] <= 1:
             return [], []
         logs = {source: dict(logs[source]) for source in self.sinks}  # a thread may still wait for its node
-        return self._about_retries(record, logs), [_incomplete(why) for why in self._faults(record, logs)]
+        warnings = self._about_ranks(logs) + self._about_retries(record, logs)
+        return warnings, [_incomplete(why) for why in self._faults(record, logs)]
+
+    def _about_ranks(self, logs: Logs) -> list[str]:
+        """A terminal shows each line with its rank, which a script may therefore expect."""
+        for source, by_attempt in logs.items():
+            if source.rank is not None and any(log.read_bytes for log in by_attempt.values()):
+                command = f"{self._p2pctl} logs {self._job} --rank {source.rank}"
+                return [f"redirected output has no rank prefixes; to print the output of one rank: {command}"]
+        return []
 
     def _faults(self, record: AnyRecord, logs: Logs) -> list[str]:
         faults = []

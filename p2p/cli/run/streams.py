@@ -14,12 +14,13 @@ from p2p.cli.call import JsonObject
 from p2p.cli.client import Client
 from p2p.cli.job_numbers import short_id
 from p2p.cli.jobs.logs import sinks_of
-from p2p.cli.run.redirected import RedirectedOutput, is_redirected
+from p2p.cli.run.redirected import RedirectedOutput, is_piped, is_redirected
 from p2p.system.errors import Failed
 
 PREPARING_SECONDS = 1.5  # most jobs start sooner
 PHASES_SECONDS = 5.0  # a shorter preparation gets one line
 _WANTED_INPUT = re.compile(r"\bBdbQuit\b|EOFError: EOF when reading a line")
+_WANTED_FILE = re.compile(r"Illegal seek|not seekable|obtaining file position failed|fsync\(.*std(out|err)")
 OnRecord = Callable[[AnyRecord], None]
 
 
@@ -33,6 +34,14 @@ def request_long_logs(body: JsonObject) -> None:
     """Any later ``--attach`` may be redirected, and then needs the whole output. That of a grid is not printed."""
     if not (body.get("grid") or body.get("array")):
         body["long_logs"] = True
+        request_pipes(body)
+
+
+def request_pipes(body: JsonObject) -> None:
+    """As in a shell, the program gets a pipe if this command has one. ``> /dev/stdout`` cannot truncate a pipe, but
+    only a file supports ``seek`` and ``fsync``."""
+    if body.get("long_logs") and is_piped():
+        body["piped_logs"] = True
 
 
 def follow_job(
@@ -57,7 +66,8 @@ def follow_job(
     sentence = outcome.sentence(outcome.without_listed_exit_code(record))
     for line in (sentence, *outcome.choices(record), *output.warnings.final_lines(record)):
         say(line)
-    lines, code = _input_hint(record, p2pctl) + outcome.next_step_lines(record), outcome.exit_code(record)
+    lines = _input_hint(record, p2pctl) + _file_hint(record) + outcome.next_step_lines(record)
+    code = outcome.exit_code(record)
     if redirected:
         warnings, errors = redirected.review(record, output.logs)
         lines += warnings + errors
@@ -70,6 +80,14 @@ def _input_hint(record: AnyRecord, p2pctl: str) -> list[str]:
         return []
     shell = f"{p2pctl} jobs shell {short_id(record)}"
     return [f"the program seems to need a terminal; to open one with the job's files and packages: {shell}"]
+
+
+def _file_hint(record: AnyRecord) -> list[str]:
+    if record["state"] != "failed" or not record.get("piped_logs"):
+        return []
+    if not _WANTED_FILE.search(record.get("error") or ""):
+        return []
+    return ["the program's output is a pipe, like that of this command; if it needs a file, redirect with `> FILE`"]
 
 
 class _Steps(follow.WaitNotice):

@@ -31,7 +31,12 @@ OF_WHOLE_JOB = ("name", "stdin", "publish", "notify")  # only a job's first comp
 SHELLS = ("sh", "bash", "dash", "ksh", "zsh", "fish")
 CLUSTERS = ("dask", "ray")
 INTERPRETERS = re.compile(r"python[0-9.]*|perl|ruby|node|R|Rscript|julia")
-_OPTIONAL = {"git": "", "long_logs": "", "restart_crashes": "a crash counts as a failure even after a new checkpoint"}
+_OPTIONAL = {
+    "git": "",
+    "long_logs": "",
+    "piped_logs": "",
+    "restart_crashes": "a crash counts as a failure even after a new checkpoint",
+}
 _IN_JOB_FOLDER = (
     "the new job starts in this job's folder, which exists only on this node and is deleted later; "
     "add --working-dir . to upload it, or use `p2pctl submit --no-cwd`"

@@ -79,7 +79,7 @@ def examples(node: NodeProcess, project: Path) -> list[dict[str, Any]]:
         "git": {"commit": "1" * 40, "dirty": True}, "inputs": {"data": "example@1"}, "outputs": ["out-{lr}"],
         "stdin": "", "preemptible": False, "no_retry_exit_codes": [2, "64-78"], "name": "every field",
         "metrics": {"val": r"val\s([0-9.]+)"}, "notify": ["end", "ann@example.org"],
-        "restart_crashes": True, "long_logs": True, "on_hang": "restart", "restore": "own",
+        "restart_crashes": True, "long_logs": True, "piped_logs": True, "on_hang": "restart", "restore": "own",
         "project": spec_of(node, before)["working_dir"],
         "environment": "requirements.txt", "setup_depends": ["*.txt"], "resume_with": ["--from", "out-{lr}/a b*"],
     }  # fmt: skip

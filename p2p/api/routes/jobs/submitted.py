@@ -33,6 +33,7 @@ _AUTOMATIC = {
     b'"git":': _GIT,
     b'"project":': re.compile(rb'"project": ?"[0-9a-f]{64}"'),
     b'"long_logs":': re.compile(rb'"long_logs": ?true'),
+    b'"piped_logs":': re.compile(rb'"piped_logs": ?true'),
 }
 
 

@@ -66,6 +66,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
 WITHOUT_FEATURE = {
     "command",  # its features depend on the text
     "not_sent", "folder", "signal", "user", "lost_after_seconds",  # an older worker runs the job correctly without them
+    "piped_logs",  # an older worker gives it files, and `p2pctl run` reports a truncated one
     "long_logs",  # an older worker keeps less, and `p2pctl run` reports what is missing
     "project",  # an older worker reports no project tree, which `p2pctl run` mentions
     "restart_crashes",  # only the leader reads it

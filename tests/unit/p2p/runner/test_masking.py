@@ -135,3 +135,16 @@ async def test_masking_continues_when_the_runner_dies(node):
 async def test_missing_program_fails_like_any_other(node):
     await start(node, "/no/such/program")
     assert (await node.exited("j")).exit_code == 127
+
+
+async def test_piped_logs_are_not_truncated_and_outlive_the_runner(node):
+    await node.connect()
+    spec = node.spec("j", "mkfifo f; echo a; read x <f; echo b >/dev/stdout", piped_logs=True)
+    await node.client.start([spec])
+    await node.reported("j", "running")
+    wait_until(lambda: node.stream(spec) == b"a\n")
+    masker = masking_process(node.client.runner_pid)
+    await node.kill_runner()
+    Path(spec.directory, "f").write_text("\n")
+    await node.gone(masker)
+    assert node.stream(spec) == b"a\nb\n"
