@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import stat
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import NamedTuple
 
-from p2p.transfer.fetching.layout import parents
+from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.sending.scan import Scanned
 from p2p.transfer.tree import Entry, tree_of
 
@@ -24,7 +25,7 @@ class Renaming(NamedTuple):
 
     def apply(self, scanned: Scanned) -> Scanned:
         """Raises BadTree."""
-        filled = {folder for path in self.links for folder in parents(path)}
+        filled = set(map(os.fsencode, folders_above(map(os.fsdecode, self.links))))
         entries = [entry._replace(path=self.in_tree(entry.path)) for entry in scanned.tree.entries]
         entries = [entry for entry in entries if not (stat.S_ISDIR(entry.mode) and entry.path in filled)]
         times = {self.in_tree(path): time_ns for path, time_ns in scanned.times.items()}
