@@ -249,6 +249,8 @@ class _Upload:
                 f"{name}={paths.revised(value, is_search_path=_is_search_path(name, value))}"
                 for name, value in units.environment(flags["env"]).items()
             ]
+        if portable.WINDOWS and flags["resume-with"]:  # splitting it as a line of shell would remove its backslashes
+            flags["resume-with"] = list(map(portable.with_slashes, flags["resume-with"]))
         for flag in ("grid", "param", "resume-with"):
             flags[flag] = flags[flag] and list(map(paths.revised, flags[flag]))
         return command
@@ -258,6 +260,8 @@ class _Upload:
         if paths.redirected:
             line = f"paths inside the project lead to the job's copy, as {start_paths.START}/PATH: "
             opening.decision(line + first_of(list(paths.redirected)), line)
+        if converted := paths.windows.converted:
+            opening.decision(f"paths are passed with slashes: {first_of(list(converted.values()))}")
         notes = list(paths.notes(p2pctl))
         shown = len(notes) if opening.verbose else MOST_NAMED
         for line in notes[:shown]:
