@@ -109,6 +109,8 @@ class Destination:
         if self._job.get("component") and not outcome.is_part(self._job):
             self._ledger.with_components.pop(self._number, None)
             self._ledger.with_components[self._number] = self._job["id"].partition(".")[0]
+        if not run.is_apart:
+            changes.originals.save()
         return changes, merge.apply()
 
     def _report(self, record: AnyRecord, left: Left, changes: JobChanges, merged: Merged) -> Iterator[str]:

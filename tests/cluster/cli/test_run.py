@@ -117,11 +117,13 @@ def test_edits_survive_and_unchanged_files_stay_on_the_cluster(node: NodeProcess
     assert "kept your notes" in said.err
 
 
-def test_edited_result_of_an_earlier_run_is_not_overwritten(node: NodeProcess, project: Path) -> None:
+def test_result_that_was_edited_before_the_submission_moves_aside(node: NodeProcess, project: Path) -> None:
     run(node, project, "sh", "-c", "echo 1 > report")
     (project / "report").write_text("mine\n")
-    assert "kept your report" in run(node, project, "sh", "-c", "echo 1 > report").err
-    assert (project / "report").read_text() == "mine\n"
+    said = run(node, project, "sh", "-c", "echo 1 > report")
+    folder = said.err.partition("the job changed report (for the old version: ")[2].partition(")")[0]
+    assert (project / "report").read_text() == "1\n"
+    assert Path(folder, "sub/report").read_text() == "mine\n"
 
 
 def test_grid_puts_each_run_into_its_own_folder(node: NodeProcess, project: Path) -> None:

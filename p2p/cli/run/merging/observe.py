@@ -121,6 +121,8 @@ class Observer:
         """Unlike the modification time, the ctime also shows ``cp -p`` and ``mv``."""
         if self._started_ns is None or path in self._changes.uploaded:  # then it has changed during the upload
             return False
+        if path in self._changes.from_output_dir:  # the job has not written this path of the project
+            return False
         if not (stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode)) or self._belongs_to_a_tool(path):
             return False
         if portable.WINDOWS:  # its ctime is the time of creation
