@@ -27,7 +27,7 @@ from p2p.cli.run import defaults, earlier_runs, ledger, missing_settings, projec
 from p2p.cli.run.earlier_copies import EarlierCopies
 from p2p.cli.run.local_paths import LocalPaths
 from p2p.cli.run.opening import Opening
-from p2p.cli.run.originals.upload import restore_originals
+from p2p.cli.run.original_upload import restore_originals
 from p2p.cli.submit import command as submitting
 from p2p.cli.submit import project_file, submission, working_folder
 from p2p.cli.submit.submission import OF_WHOLE_JOB, is_other_component
