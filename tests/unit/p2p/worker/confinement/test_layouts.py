@@ -201,11 +201,11 @@ def test_mount_point_of_a_covered_disk_is_an_empty_folder(new_worker, monkeypatc
     assert confined(new_worker(abi=4), "sh", "-c", f"test -d {point} -a ! -e {point}/file").returncode == 0
 
 
-@pytest.mark.parametrize("abi", [1, 2])
-def test_job_cannot_truncate_a_file_of_a_job_that_starts_later(new_worker, abi):
+@pytest.mark.parametrize(("abi", "owner"), [(1, "bob"), (2, "bob"), (2, "ann")])
+def test_job_cannot_truncate_a_file_of_a_job_that_starts_later(new_worker, abi, owner):
     """It could if its folder and its home were on one mount, because a later folder there cannot be covered."""
     worker = new_worker(abi=abi)
-    later = worker.job("later", user="bob")
+    later = worker.job("later", user=owner)
     model = later.folder / "model"
     with waiting(worker, sys.executable, "-c", f"import os; os.truncate('{model}', 0)") as finish:
         later.make_folder()
