@@ -23,6 +23,9 @@ jobs:
           - faults
           - versions
           - releases
+          - releases-75a3d704
+          - releases-cbc1c88c
+          - releases-0afae84
           - windows
           - slurm
           - kubernetes

@@ -1,0 +1,120 @@
+"""Checkouts that combine the tests, documentation and examples of a release with the code of this build."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from p2p.startup.code_digest import code_digest
+from tests.releases import release_plugin
+from tests.releases.adaptation import adapt
+from tests.releases.results import Results
+from tests.releases.selection import COMMITS, FOLDERS, Suite
+from tests.support.platforms.builds import unpack
+from tests.support.repository import GIT, ROOT
+
+BUILD = ("p2p", "coordination", "config", "scripts", "app.py", "constraints.txt", "SECURITY.md")
+TEST_CODE = ("*.py", "support/**/*.py", "cluster/**/*.py", "runbook/*.py")
+WHOLE_MESSAGES = ("-o", "truncation_limit_lines=0", "-o", "truncation_limit_chars=0")
+OPTIONS = ("-q", "--tb=short", "--no-summary", "--continue-on-collection-errors", *WHOLE_MESSAGES)
+PYTEST_SETTINGS = re.compile(r"^\[tool\.pytest\.ini_options\]\n.*?(?=^\[|\Z)", re.MULTILINE | re.DOTALL)
+
+
+def run_release(commit: str, folder: Path, arguments: Sequence[str] = (), *, sample: str | None = None) -> Results:
+    """Runs the release's tests with these arguments of pytest, in a checkout in `folder`."""
+    prepare(commit, folder, sample=sample)
+    _run_pytest(folder, [*arguments, *FOLDERS])
+    results = Results(commit)
+    results.read(folder / release_plugin.RESULTS)
+    assert results.states.pop(release_plugin.BUILD_TEST) == "ran"
+    return results
+
+
+def prepare(commit: str, folder: Path, *, sample: str | None = None) -> None:
+    """With `sample`, the checkout has only that test file, and runs it even if it is unchanged."""
+    suite = Suite(unpack(commit, folder))
+    covered: set[str] = set()
+    if sample is None:
+        covered = covered.union(*map(_fingerprints, (None, *COMMITS[: COMMITS.index(commit)])))
+    else:
+        for path in set(folder.glob("tests/**/test_*.py")) - {folder / sample}:
+            path.unlink()
+    _write_plan(suite, covered)
+    for pattern in TEST_CODE:
+        for path in (folder / "tests").glob(pattern):
+            if path.with_name("__init__.py").exists():  # the others are programs that the tests submit
+                adapt(suite, path)
+    _replace_build(folder)
+    for page, text in suite.pages.items():  # the guide for coding agents is inside a package
+        page.parent.mkdir(parents=True, exist_ok=True)
+        page.write_text(text)
+    _share_history(folder)
+    shutil.copy(release_plugin.__file__, folder)
+    shutil.copy(Path(__file__).with_name("this_build.py"), folder / release_plugin.BUILD_TEST.partition("::")[0])
+    (folder / "digest").write_text(code_digest())
+
+
+def _run_pytest(folder: Path, arguments: Sequence[str]) -> None:
+    """Its failures are in `release_plugin.RESULTS`."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+    environment.pop("CI", None)  # it changes the format of pytest's messages
+    command = [sys.executable, "-m", "pytest", "-p", "release_plugin", *OPTIONS, *arguments]
+    code = subprocess.run(command, cwd=folder, env=environment, check=False).returncode
+    assert code in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED), f"pytest exited with {code}"
+
+
+@cache
+def _fingerprints(commit: str | None) -> set[str]:
+    """The tests that run elsewhere: the black-box tests of a commit, or with None all tests of this checkout."""
+    if commit is None:
+        return {test.fingerprint for test in Suite(ROOT).tests().values()}
+    with tempfile.TemporaryDirectory() as folder:
+        tests = Suite(unpack(commit, Path(folder))).tests()
+    return {test.fingerprint for test in tests.values() if test.is_black_box}
+
+
+def _write_plan(suite: Suite, covered: set[str]) -> None:
+    tests = suite.tests()
+    omitted = {}
+    for name, test in tests.items():
+        if test.fingerprint in covered:
+            omitted[name] = "unchanged later"
+        elif not test.is_black_box:
+            omitted[name] = "not black-box"
+    use_run = [name for name, test in tests.items() if test.uses_run]
+    (suite.root / release_plugin.PLAN).write_text(json.dumps({"omitted": omitted, "use_run": use_run}))
+
+
+def _replace_build(folder: Path) -> None:
+    """Ignored files, such as a developer's settings and tokens, are not copied."""
+    for name in BUILD:
+        if (folder / name).is_dir():
+            shutil.rmtree(folder / name)
+    for name in _git("ls-files", "--cached", "--others", "--exclude-standard", *BUILD).splitlines():
+        if (ROOT / name).exists():
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy2(ROOT / name, folder / name)
+    project = folder / "pyproject.toml"
+    (settings,) = PYTEST_SETTINGS.findall(project.read_text())
+    project.write_text(PYTEST_SETTINGS.sub("", (ROOT / "pyproject.toml").read_text()) + "\n" + settings)
+
+
+def _share_history(folder: Path) -> None:
+    """A release's upgrade tests take still earlier releases from git."""
+    subprocess.run(["git", "init", "--quiet", folder], check=True)
+    objects = _git("rev-parse", "--path-format=absolute", "--git-path", "objects")
+    (folder / ".git/objects/info/alternates").write_text(objects)
+
+
+def _git(*arguments: str) -> str:
+    return subprocess.check_output([*GIT, *arguments], text=True)

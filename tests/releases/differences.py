@@ -1,0 +1,51 @@
+"""The accepted differences between the earlier releases' tests and this build.
+
+Each entry is a regular expression and a reason. It is searched for in one failure: the test's id, the assertion and its
+message, each on a new line. An entry is listed under the newest commit whose tests need it, and also applies to the
+earlier ones. It is an error if it explains no failure of that commit.
+
+A change that breaks a user's program does not belong here (CONTRIBUTING.md, Compatibility).
+"""
+
+from __future__ import annotations
+
+ANY_MESSAGE = "an assertion that expects words of one of the release's messages"
+ADDED_FIELDS = r"identical items[^\n]*\s+Left contains (?!.*Right contains)"
+
+DIFFERENCES = {
+    "93d43de6": {
+        r"default_is_accepted.*one more item: \('POST', '/definition": "The test has no body for this new route.",
+    },
+    "2fa1dd11": {
+        r"'5-1' has no members|4 members have|next member waits|no member of rank": '"Member" is now only a role.',
+        r"\nnot wrong\njob-array-backwards: [^\n]*has no runs[^\n]*\nassert": '"Member" is now only a role.',
+        r"'attempt 2 follows attempt 1' in": "A retry is reported in one line, with its cause.",
+        r"attempt 1 is unreachable; retrying' is missing": "A retry is reported in one line, with its cause.",
+        r"'does not count, because it saved new work' in": 'It now says "no attempt is used up".',
+        r"death_of_the_first_node\n[^\n]*is unavailable; using": "An unavailable node is reported once an hour.",
+        r"path_of_the_guide\nPath\(path\).read_bytes": "The guide became a skill, and has a new text.",
+        r"0 B sent; the cluster had the rest' in": "An upload of nothing is no longer reported.",
+    },
+    "75a3d704": {
+        r"did you mean 'leader'|p2pctl drain n1 --remove|'p2pctl schedules list'": "Hints name a command's group.",
+        r"\noffered\('ret?'\)": "Completion offers a command in its group. The old spelling still works.",
+        r"\nnot wrong\nbody-bom: [^\n]*\nassert": "A body with a byte order mark is now accepted.",
+        r"--gpus: cannot be combined with --file": "The combination is now allowed.",
+        r"\napi.operations - api.asked": "The test demands a call of every route, and routes were added.",
+        r"an_old_attempt.*Differing items:\s+\{'timeline'[^\n]*\s+Use -v": "The new field `timeline` grows with time.",
+    },
+    "cbc1c88c": {
+        ANY_MESSAGE: "The next release rewrote all messages in standard English.",
+        ADDED_FIELDS: "The response has further fields, and the old ones are equal.",
+        r"left set:\s+'number'\s+Use -v|diff: (\S+ \S+) 'number': \d+,([^\n]*) != \1\2": "Jobs also have a number.",
+        r"more than 5 ids: '\)\n.*AssertionError: \(0,": "`1` was an ambiguous prefix, and is now a job's number.",
+        r"\nnot wrong\n([^\n]*no such endpoint[^\n]*\n)+assert": 'A "page" is now an "endpoint".',
+        r"is cut off: \{alone\}|== 'n1 drains: 1 job left": "These messages were rewritten too.",
+        r"one more item: 'job_notifications'": "This daemon is new.",
+        r"one more item: 'p2pctl: \w+ has left 1 file": "A note on standard error names the files to fetch.",
+    },
+    "0afae84": {
+        r"\('[^']*jobs.yaml, line \d": "A place in a file is written as FILE:LINE.",
+        r"is an array', f'\{array\}.INDEX'.*AssertionError: \(0,": "`logs` now accepts an array.",
+    },
+}
