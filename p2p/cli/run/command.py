@@ -149,7 +149,7 @@ def _attach(
         tell = _with_number(id.partition(".")[0], array_number_of(record))
         into = Destination(client, top, record, tell, verbose=opening.verbose)
         if "counts" in record:
-            record = grid.follow_grid(client, id, into, tell, until)
+            record = grid.follow_grid(client, id, top, into, tell, until)
             code = outcome.exit_code(record) if outcome.is_over(record) else outcome.TOO_LATE
             shown = grid.table(client, id)
             _name_other_files(call, record, short)

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
+from pathlib import Path
 
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, get_record
@@ -17,6 +18,7 @@ from p2p.cli.client import Client
 from p2p.cli.fetch import best_run
 from p2p.cli.output import components, results, terminal
 from p2p.cli.run.bring_back import Destination, shown
+from p2p.cli.run.shared_rows import SharedRows
 from p2p.system.errors import CliError
 from p2p.transfer.fetching.job_changes import JobChanges
 
@@ -25,7 +27,9 @@ IDLE_FACTOR = 5  # the pause is at least this many times as long as the requests
 SPARE_LINES = 6  # of the terminal, beside the rows of the live table
 
 
-def follow_grid(client: Client, id: str, into: Destination, say: follow.Say, until: float | None) -> AnyRecord:
+def follow_grid(
+    client: Client, id: str, top: Path, into: Destination, say: follow.Say, until: float | None
+) -> AnyRecord:
     """Brings back each run's files when it finishes. Returns the array's record at its end, or at `until`."""
     contact, waits, resumed = follow.Contact(say), follow.WaitNotice(say), follow.WarningNotice(say)
 
@@ -38,6 +42,7 @@ def follow_grid(client: Client, id: str, into: Destination, say: follow.Say, unt
     is_live, first_with = terminal.can_redraw(), dict[str, str]()
     steps: list[str] = []
     say_once = cache(say)
+    rows = SharedRows(client, top, id, say)
     say(f"each run's files go to {shown(into.own_folder)}INDEX; to see a run's output: p2pctl logs {id}.INDEX")
     with _live_table(client, id, enabled=is_live) as redraw:
         while True:
@@ -51,7 +56,9 @@ def follow_grid(client: Client, id: str, into: Destination, say: follow.Say, unt
                     if member["state"] == "failed":
                         steps = steps or outcome.next_step_lines(member)
                     if outcome.is_over(member):
-                        into.bring(follow.when_stopped(client, get_record(ask, member["id"]), say_once, until))
+                        stopped = follow.when_stopped(client, get_record(ask, member["id"]), say_once, until)
+                        into.bring(stopped)
+                        rows.add(stopped)
             record = changes.record
             if changes.is_over or (until is not None and time.monotonic() >= until):
                 break

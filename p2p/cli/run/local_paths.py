@@ -3,6 +3,7 @@
 An absolute path inside the project is redirected to the job's copy (`coordination.jobs.values.start_paths`). A path to
 data that is not uploaded stays as it is, because the node may have it, and a note explains how to send that data. So
 does a path that no output covers if a node has the project's folder, because its copy would not come back.
+If the path is the project itself, a node that has the folder completes the copy (`p2p.worker.ignored_copies`).
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import os
 import posixpath
 import re
 import shlex
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cached_property
 from itertools import takewhile
@@ -20,12 +21,14 @@ from pathlib import Path
 from urllib.parse import quote
 
 from coordination.jobs.values import start_paths
+from coordination.jobs.values.ignored_files import IgnoredFiles
+from p2p.cli.run.run_folders import RUNS
 from p2p.cli.run.windows_paths import WindowsPaths, as_stored
 from p2p.cli.submit.working_folder import WorkingFolder
 from p2p.system import portable
 from p2p.transfer.sending import credentials
 from p2p.transfer.sending.choose import OF_ENVIRONMENT, folders_above
-from p2p.transfer.sending.omitted import ENVIRONMENT
+from p2p.transfer.sending.omitted import ENVIRONMENT, covers
 
 MAX_PATH_CHARS, MAX_PATHS = 4_096, 10_000  # beyond the second limit, the disk is no longer examined for notes
 _ROOT = r"[A-Za-z]:[\\/]" if portable.WINDOWS else "/(?!/)"
@@ -34,6 +37,7 @@ _URL = r"\bfile:/{0,3}" if portable.WINDOWS else r"\bfile:(?://)?"
 # A colon is a boundary only after another path, because HOST:/path is a path on another machine.
 _BEFORE = rf"""(?P<url>{_URL})|(?P<colon>(?<=:))|(?<=sqlite:///)|(?<=^-[A-Za-z])|(?<![^\s='",;|&<>(\[@])"""
 _WORD = re.compile(r"""[^\s'";|&<>()`=,\[\]]+""")
+_WHOLE_FOLDER = re.compile(rf"""{re.escape(start_paths.START)}(/\.\.?)*/?(?![^\s'";|&<>()`,:\]])""")
 _PATTERN = re.compile(r"[*?{\[]")
 _OF_EVERY_MACHINE = re.compile(r"/((usr|s?bin|lib(32|64)?|etc|proc|sys|dev(?!/shm/))(/.*)?|(var/)?tmp|opt|home)?")
 
@@ -71,6 +75,23 @@ class LocalPaths:
         if not is_program:
             self._note_relative(text)
         return text
+
+    def ignored_files(self, texts: Iterable[str], earlier: Mapping[str, str]) -> IgnoredFiles | None:
+        """What a node should add to the copy, if one of these revised texts names the folder where the job starts or
+        one above it. `earlier` has the files of earlier runs, each with the user's own folder above it."""
+        if portable.WINDOWS or not any(map(_WHOLE_FOLDER.search, texts)) or not self._is_on_a_node(self._top):
+            return None
+        patterns = [
+            omitted.pattern
+            for omitted in self._working.chosen.omitted
+            if omitted.rule != ENVIRONMENT and RUNS not in omitted.pattern.split("/")
+        ]
+        withheld = set()
+        for path, folder in earlier.items():
+            if any(covers(pattern, path) for pattern in patterns) and not self._is_uploaded(path):
+                created = (above for above in folders_above([path]) if len(above) > len(folder))
+                withheld.add(min((above for above in created if f"{above}/" not in patterns), key=len, default=path))
+        return IgnoredFiles(str(self._top), patterns, sorted(withheld))
 
     def notes(self, p2pctl: str) -> Iterator[str]:
         """One line for each path that does not lead to the copy. `p2pctl` is how suggested commands start."""

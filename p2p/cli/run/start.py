@@ -16,14 +16,14 @@ from urllib.parse import quote
 from coordination.http.connection import new_key
 from coordination.job_warnings import MOST_NAMED, first_of
 from coordination.jobs.received import as_record
-from coordination.jobs.values import start_paths
+from coordination.jobs.values import ignored_files, start_paths
 from coordination.jobs.values.image_paths import DOCKER, follows_docker
 from p2p.cli import local_node, units
 from p2p.cli.call import Call, JsonObject
 from p2p.cli.client import Client
 from p2p.cli.job_numbers import array_number_of
 from p2p.cli.output.terminal import say
-from p2p.cli.run import defaults, earlier_runs, ledger, missing_settings, project, streams
+from p2p.cli.run import defaults, earlier_runs, ledger, missing_settings, project, shared_rows, streams
 from p2p.cli.run.earlier_copies import EarlierCopies
 from p2p.cli.run.local_paths import LocalPaths
 from p2p.cli.run.opening import Opening
@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from coordination.jobs.records import Submitted
 
 Options = dict[str, Any]
+_SEARCH_PATHS = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH")
 _JOBS_AND_FILES = re.compile(r"s? ?[\d:].*")  # the end of a line about earlier runs, which differs each time
 
 
@@ -203,7 +204,7 @@ class _Upload:
         paths = LocalPaths(
             working,
             self._place,
-            brought=brought.files,
+            brought={*brought.files, *shared_rows.collected(top)},
             inputs=self._inputs(),
             outputs=["."] if flags["image"] else flags["output"] or [],  # a container does not see the node's disk
             is_on_a_node=cache(self._is_on_a_node),
@@ -223,6 +224,7 @@ class _Upload:
                 "--resume-with applies only to retries: to start from an uploaded checkpoint, name it in the command"
             )
         self._name_what_is_missing(working, paths, command, p2pctl)
+        self._request_ignored_files(paths, command, brought)
         upload = partial(submitting.with_folder, no_cwd=options["no_cwd"], yes=options["yes"], working=working)
         return upload(self._client, flags, command, str(top))
 
@@ -254,6 +256,24 @@ class _Upload:
         for flag in ("grid", "param", "resume-with"):
             flags[flag] = flags[flag] and list(map(paths.revised, flags[flag]))
         return command
+
+    def _request_ignored_files(self, paths: LocalPaths, command: list[str], brought: ledger.Ledger) -> None:
+        """A search path such as ``PYTHONPATH=$PWD`` needs only the uploaded code."""
+        flags = self._flags
+        variables = [word for word in flags["env"] if word.partition("=")[0] not in _SEARCH_PATHS]
+        earlier = {path: file.folder for path, file in brought.files.items()}
+        ignored = paths.ignored_files([*command, *variables], earlier)
+        if ignored is None or flags["image"]:
+            return
+        if len(ignored.packed()) > ignored_files.MAX_CHARS:
+            self._opening.problem(f"too many paths are ignored to copy; if the job needs one, {ignored_files.REMEDY}")
+            ignored = ignored._replace(patterns=[], withheld=[])
+        elif ignored.patterns:
+            self._opening.problem(
+                "the command names the project's folder, so the job does get the ignored files "
+                "on a node where it can read that folder"
+            )
+        flags["env"] = [*flags["env"], f"{ignored_files.VARIABLE}={ignored.packed()}"]
 
     def _name_what_is_missing(self, working: WorkingFolder, paths: LocalPaths, command: list[str], p2pctl: str) -> None:
         opening = self._opening

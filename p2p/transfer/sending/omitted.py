@@ -6,7 +6,7 @@ A pattern is a path (``notes.txt``), a directory (``data/``), or stands for many
 
 from __future__ import annotations
 
-import os
+import posixpath
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -73,7 +73,7 @@ class Collector:
         if group is None:
             group = self._groups[key] = _Group(parent, key[1])
         elif parent != group.base:
-            group.base, group.is_deep = os.path.commonpath((parent, group.base)), True
+            group.base, group.is_deep = posixpath.commonpath((parent, group.base)), True
         group.total += 1
         if len(group.samples) < MAX_SAMPLES:
             group.samples.append(describe())

@@ -18,6 +18,7 @@ from coordination import job_warnings
 from coordination.causes import IDLE, SERVICE_EXITED, STOPPED_EARLY
 from coordination.job_warnings import JobWarning, Trait, has
 from coordination.jobs import error_text
+from coordination.jobs.values import ignored_files
 from coordination.leader import failure_signs
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone, AttemptLog
 from coordination.reads.masking import masked_text
@@ -365,7 +366,7 @@ def _warnings_of(job: LocalJob, report: AttemptReport, *, ok: bool, has_failed: 
     if has_failed:
         warnings += missing_files.explain(job, report.error or "") + same_path.explain(job, report.error or "")
         warnings += hub_caches.explain(job, report.error or "")
-    if job.spec.inputs:
+    if job.spec.inputs or ignored_files.VARIABLE in job.spec.env:
         with acting(job.user):
             warnings += input_notes.warnings(job.folder, None if ok else report.error)
     if job.spec.image:

@@ -13,12 +13,12 @@ from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple
 
-from coordination.jobs.values import resume_arguments
+from coordination.jobs.values import ignored_files, resume_arguments
 from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.output_paths import WHOLE_DIRECTORY, contains, outermost
 from p2p.transfer.project_manifest import ABOVE
 from p2p.transfer.sending.choose import NEVER_SENT
-from p2p.worker import image_layout
+from p2p.worker import ignored_copies, image_layout
 from p2p.worker.folder_layout import FOLLOW
 from p2p.worker.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, Stamp, walk
 from p2p.worker.local_job import LocalJob
@@ -40,7 +40,7 @@ Listing = dict[bytes, Stamp]
 class Place(NamedTuple):
     """A directory or file of a job. `skipped` are paths of the listing that belong to something else, such as inputs.
     With `is_project`, environments and caches are skipped too. `of_image` returns the manifest of what the job's image
-    has put there, by the path of the listing. Those files are skipped until they change."""
+    or `ignored_copies` has put there, by the path of the listing. Those files are skipped until they change."""
 
     prefix: bytes
     path: Path
@@ -169,13 +169,15 @@ def _declared(job: LocalJob, path: str, others: Iterable[Path]) -> Place:
 def _place(job: LocalJob, prefix: bytes, place: Path, others: Iterable[Path], *, is_project: bool) -> Place:
     inside = (other.relative_to(place) for other in others if other.is_relative_to(place))
     skipped = {prefix + b"/" + os.fsencode(other) for other in inside}
-    of_image = cache(partial(_of_image, job, prefix, place)) if is_project and job.spec.image_start else dict
+    has_copies = ignored_files.VARIABLE in job.spec.env and place.is_relative_to(job.work)
+    has_image = is_project and job.spec.image_start
+    of_image = cache(partial(_of_image, job, prefix, place)) if has_image or has_copies else dict
     return Place(prefix, place, skipped, is_project, of_image)
 
 
 def _of_image(job: LocalJob, prefix: bytes, place: Path) -> image_layout.Manifest:
     start = b"" if place == job.work else os.fsencode(place.relative_to(job.work)) + b"/"
-    files = image_layout.image_files(job).items()
+    files = (ignored_copies.manifest(job) or image_layout.image_files(job)).items()
     return {prefix + b"/" + path[len(start) :]: change for path, change in files if path.startswith(start)}
 
 

@@ -74,6 +74,14 @@ def test_files_outside_the_project_are_named_and_can_be_fetched(site: Site, proj
     assert site.follow_advice(role, project.parent / "fetched", said.err) == {"a.txt": "a\n", "b.txt": "b\n"}
 
 
+@pytest.mark.parametrize(("role", "expected"), [("admin", "private\n"), ("member", "")])
+def test_ignored_files_are_copied_with_the_jobs_own_rights(site: Site, project: Path, role: str, expected: str) -> None:
+    (project / ".gitignore").write_text("rows")
+    (project / "rows").write_text("private\n")
+    (project / "read.sh").write_text('cat "$1/rows" || true')
+    assert site.p2pctl(role, project, "run", "--", "sh", "read.sh", project).out == expected
+
+
 def test_files_that_were_lost_with_the_container_are_named(site: Site, project: Path) -> None:
     (project / "train.sh").write_text("mkdir /tmp/results; echo a > /tmp/results/a.txt")
     said = site.p2pctl("member", project, "run", "--image", site.image, "--", "sh", "train.sh")

@@ -21,6 +21,7 @@ from functools import partial
 from pathlib import Path
 
 from coordination import job_warnings
+from coordination.jobs.values import ignored_files
 from p2p.filestore.keeper import NoRoom
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.remote_fetch import is_remote, shown
@@ -32,7 +33,7 @@ from p2p.system.job_user import acting
 from p2p.transfer.durable import delete
 from p2p.transfer.sending.omitted import STEP_OUTPUT
 from p2p.transfer.tree import MAX_BYTES, BadTree, Tree
-from p2p.worker import input_notes, mount_rules, overlays
+from p2p.worker import ignored_copies, input_notes, mount_rules, overlays
 from p2p.worker.agent.inputs import copies, source_trees
 from p2p.worker.agent.inputs.copies import InputCopies, disk_bytes
 from p2p.worker.agent.inputs.hub_caches import HubCaches
@@ -118,6 +119,9 @@ class WorkFolders:
                     async with self._large if self._has_large(inputs) else nullcontext():
                         await self._files.run(self.place_inputs, job, inputs, stop)
                     await self._show_in_hub_cache(job, inputs)
+                if ignored_files.VARIABLE in job.spec.env and not job.spec.image:
+                    async with self._large:
+                        await self._files.run(self._add_ignored_files, job, stop)
                 return
             except Missing:  # some of it was corrupt on this disk, and only that is fetched again
                 if not more_tries:
@@ -174,6 +178,10 @@ class WorkFolders:
                 job.act(remove_conflicts, tree, target)
                 job.act(self.copies.place, tree, target, None, stop)
         self._set_times(job)  # otherwise the job would seem to have changed the uploaded files that these replaced
+
+    def _add_ignored_files(self, job: LocalJob, stop: threading.Event) -> None:
+        with placing(job, f"{ignored_files.VARIABLE} is invalid: ", ValueError, RecursionError):
+            job.act(ignored_copies.add, job, stop)
 
     def place_inputs(self, job: LocalJob, inputs: Mapping[str, str], stop: threading.Event) -> None:
         with acting(job.user):
