@@ -121,7 +121,9 @@ def run(
     if detach and (options["wait"] or within is not None):
         raise Usage("--detach: cannot be combined with --wait or --within")
     options["continue"] = continue_
-    client, top, response, opening = start(call, options, verbose=verbose, p2pctl=_p2pctl(call))
+    client, top, response, opening = start(
+        call, options, verbose=verbose, p2pctl=_p2pctl(call), prints_output=not (detach or call.as_json)
+    )
     number = array_number_of(as_record(response))
     if detach:
         _warn_if_it_fits_nowhere(client, response["id"])

@@ -52,7 +52,7 @@ class Started(NamedTuple):
     opening: Opening
 
 
-def start(call: Call, options: Options, *, verbose: bool, p2pctl: str) -> Started:
+def start(call: Call, options: Options, *, verbose: bool, p2pctl: str, prints_output: bool) -> Started:
     """`options` are those of ``submit``, and ``continue``. `p2pctl` is how suggested commands start."""
     if options["file"] is not None:
         raise Usage("--file: run takes one command", "put its options into p2p.yaml, or use p2pctl submit --file")
@@ -68,6 +68,8 @@ def start(call: Call, options: Options, *, verbose: bool, p2pctl: str) -> Starte
     if not options["stdin"] and portable.has_input(sys.stdin):
         say("the program does not get this command's standard input (--stdin passes it)")
     streams.request_long_logs(body)
+    if prints_output:
+        streams.request_pipes(body)
     key = options["idempotency_key"] or new_key()
     _, response = submitting.submit_one(client, body, job.flags, key, *bodies, warn=opening.problem)
     say(f"this is job {array_number_of(as_record(response))}{_about_job(opening, body, options)}")
@@ -219,7 +221,7 @@ class _Upload:
         working.project = earlier_runs.manifest(working.chosen, brought)
         restore_originals(working, command, f"{self._place} {flags}", opening.decision, continues=bool(continues))
         working.earlier_runs = runs
-        if continues and working.project.brought and flags["resume-with"]:
+        if continues and flags["resume-with"]:
             opening.decision(
                 "--resume-with applies only to retries: to start from an uploaded checkpoint, name it in the command"
             )

@@ -34,7 +34,6 @@ def request_long_logs(body: JsonObject) -> None:
     """Any later ``--attach`` may be redirected, and then needs the whole output. That of a grid is not printed."""
     if not (body.get("grid") or body.get("array")):
         body["long_logs"] = True
-        request_pipes(body)
 
 
 def request_pipes(body: JsonObject) -> None:
