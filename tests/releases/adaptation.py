@@ -90,8 +90,8 @@ def _is_search(condition: ast.expr) -> bool:
     match condition:
         case ast.Compare(ops=[ast.In()], comparators=[container]):
             return not isinstance(container, ast.Tuple)
-        case ast.Compare(ops=[ast.Eq()], comparators=[ast.Set()]):
-            return True
+        case ast.Compare(ops=[ast.Eq()], comparators=[expected]):
+            return any(isinstance(node, ast.Set) for node in ast.walk(expected))
     return False
 
 

@@ -11,6 +11,7 @@ import sys
 import tempfile
 from collections.abc import Sequence
 from functools import cache
+from importlib.util import cache_from_source
 from pathlib import Path
 
 import pytest
@@ -47,7 +48,8 @@ def prepare(commit: str, folder: Path, *, sample: str | None = None) -> None:
     if sample is None:
         covered = covered.union(*map(_fingerprints, (None, *COMMITS[: COMMITS.index(commit)])))
     else:
-        for path in set(folder.glob("tests/**/test_*.py")) - {folder / sample}:
+        files = {path for name in FOLDERS for path in (folder / name).rglob("test_*.py")}
+        for path in files - {folder / sample}:
             path.unlink()
     _write_plan(suite, covered)
     for pattern in TEST_CODE:
@@ -101,9 +103,10 @@ def _replace_build(folder: Path) -> None:
         if (folder / name).is_dir():
             shutil.rmtree(folder / name)
     for name in _git("ls-files", "--cached", "--others", "--exclude-standard", *BUILD).splitlines():
-        if (ROOT / name).exists():
-            (folder / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy2(ROOT / name, folder / name)
+        for file in (name, cache_from_source(name)):  # the bytecode saves seconds
+            if (ROOT / file).exists():
+                (folder / file).parent.mkdir(parents=True, exist_ok=True)
+                shutil.copy2(ROOT / file, folder / file)
     project = folder / "pyproject.toml"
     (settings,) = PYTEST_SETTINGS.findall(project.read_text())
     project.write_text(PYTEST_SETTINGS.sub("", (ROOT / "pyproject.toml").read_text()) + "\n" + settings)

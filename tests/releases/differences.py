@@ -11,6 +11,10 @@ from __future__ import annotations
 
 ANY_MESSAGE = "an assertion that expects words of one of the release's messages"
 ADDED_FIELDS = r"identical items[^\n]*\s+Left contains (?!.*Right contains)"
+NOW_VALID = (
+    r"changes_nothing\[(job-(command-number|timeout-text|env-number|env-named-like-a-type)|body-bom"
+    r"|requires-(capability|label)-number)\]|\nstanding\(desk\) == before.*Omitting 3 .*'no_worker'"
+)
 
 DIFFERENCES = {
     "93d43de6": {
@@ -47,5 +51,9 @@ DIFFERENCES = {
     "0afae84": {
         r"\('[^']*jobs.yaml, line \d": "A place in a file is written as FILE:LINE.",
         r"is an array', f'\{array\}.INDEX'.*AssertionError: \(0,": "`logs` now accepts an array.",
+        r"\nre.search\(bad.says": "The details of errors were rewritten. Status and field are checked separately.",
+        NOW_VALID: "These requests are now valid, so their jobs wait for a worker.",
+        r"assert 'depends_on\[0\]' == 'depends_on'": "A single id is now read as a list.",
+        r"\n\[set\(row\) for row in rows\] == \[\{'node', 'alert'": "Alerts also have `rank` and `over`.",
     },
 }
