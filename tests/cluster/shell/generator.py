@@ -10,11 +10,12 @@ import io
 import os
 import posixpath
 import random
+import re
 import shutil
 import tempfile
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from tests.cluster.shell import operations
@@ -64,6 +65,11 @@ class Program:
     def text(self) -> str:
         return "\n".join(["from operations import *", "show_project()", *self.lines, ""])
 
+    def as_trial(self, count: int | None = None) -> Program:
+        """It takes the first `count` steps, and writes other contents."""
+        lines = [re.sub(r"'v(\d+);'", r"'t\1;'", line) for line in self.lines[:count]]
+        return replace(self, name="trial.py", lines=lines)
+
 
 class Generator:
     def __init__(self, seed: int) -> None:
@@ -84,7 +90,9 @@ class Generator:
 
         return [area(number) for number in range(count)] if count > 1 else [everywhere]
 
-    def program(self, top: Path, name: str, area: Area = everywhere, *, has_git: bool) -> Program:
+    def program(
+        self, top: Path, name: str, area: Area = everywhere, *, has_git: bool, may_crash: bool = True
+    ) -> Program:
         """Without git, or in an ignored folder, the project would be the folder where the command starts."""
         entries = {path: entry for path, entry in survey(top).items() if is_program_data(path) and area(path)}
         folders = [path for path in entries if entries[path].kind == FOLDER and not is_ignored(path)]
@@ -92,12 +100,18 @@ class Generator:
         start = self.random.choice(starts) if starts and self.random.random() < 0.5 else "."
         with _copy_of(top) as scratch:
             lines = _Draw(self, scratch, start, area).lines(_Draw.BY_PROGRAM, self.random.randint(5, 14))
-        if self.random.random() < 0.25:
-            lines = [f"begin_save('{Path(name).stem}.pt')", *lines, f"crash({self.random.choice([1, 3, 'kill'])!r})"]
+        model = f"{Path(name).stem}-{self.random.randint(1, 2)}.pt"
+        if may_crash and self.random.random() < 0.25:
+            lines = [f"save_half({model!r}, {self.text()!r})", *lines, self.crash()]
+        else:
+            lines = [f"save({model!r}, {self.text()!r})", *lines]
         files = [path for path in entries if entries[path].kind == FILE and path.isprintable() and "{" not in path]
         if files and self.random.random() < 0.15:
             return Program(name, start, lines, ["--resume", posixpath.relpath(self.random.choice(files), start)])
         return Program(name, start, lines)
+
+    def crash(self) -> str:
+        return f"crash({self.random.choice([1, 3, 'kill'])!r})"
 
     def first_files(self, top: Path) -> list[str]:
         with _copy_of(top) as scratch:

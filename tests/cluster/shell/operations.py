@@ -22,6 +22,7 @@ from contextlib import closing
 from typing import NamedTuple
 
 CODE, RUNS = "code", "p2p-runs"
+MODELS = f"{CODE}/ckpts"
 FILE, LINK, FOLDER = "file", "link", "folder"
 CLOCK_REALTIME_COARSE = 5
 SHORT_BYTES = 200  # a longer content is represented by its digest
@@ -257,11 +258,22 @@ def show_project():
     print(json.dumps(survey(_top())))
 
 
-def begin_save(name):
-    """Keeps a checkpoint open, so that the node takes no snapshot. After a crash, a snapshot may come back in place of
-    the last files, and whether there is one would depend on the machine's load."""
-    os.open(os.path.join(_top(), CODE, name), os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o666)
+def save(name, text):
+    """Writes a model into an ignored folder that no other operation reads."""
+    _write(os.path.join(_top(), MODELS, name), text, "w")
     tick()
+
+
+def save_half(name, text):
+    """As `save`, but the file stays open. The node then takes no further snapshot of a short program."""
+    _make_parent(path := os.path.join(_top(), MODELS, name))
+    os.write(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o666), text.encode())
+    tick()
+
+
+def wait_for(path):
+    while not os.path.exists(path):
+        tick()
 
 
 def crash(how):

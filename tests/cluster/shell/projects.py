@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Sequence
+from enum import IntEnum
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,6 +16,14 @@ from tests.support.repository import ROOT
 SECONDS = 900.0  # only a hung command takes this long
 OFFLINE = {"MLFLOW_DISABLE_TELEMETRY": "true", "HF_HUB_OFFLINE": "1"}  # for the shell and the node
 FINAL_STATES = ("completed", "failed", "cancelled")
+
+
+class Host(IntEnum):
+    """Where the node runs."""
+
+    REMOTE = 0
+    SEES_PROJECT = 1
+    FIXED_MODES = 2  # it is remote, and its volume ignores chmod
 
 
 class Outcome(NamedTuple):

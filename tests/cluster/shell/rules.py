@@ -109,14 +109,52 @@ def withheld_is_named(project: State, shown: State, messages: Messages) -> Itera
             yield f"{path!a} was withheld from the job, and is not named"
 
 
-def nothing_is_lost(shown: State, here: State, after: State, output: str) -> Iterator[str]:
-    """Only a version that the job was given may disappear. Any other is in the project, or where the `output` says."""
+def nothing_is_lost(here: State, after: State, output: str) -> Iterator[str]:
+    """Every version is still in the project, or where the `output` says."""
     folders = map(Path, re.findall(r"^p2pctl: moved .* to (/.*/), ", output, re.MULTILINE))
     kept = {_content(entry) for state in (after, *map(survey, folders)) for entry in state.values()}
     for path, entry in here.items():
-        was_shown = path in shown and shown[path].content == entry.content
-        if entry.kind != FOLDER and not was_shown and _content(entry) not in kept:
-            yield f"{path!a} had {entry.content!a}, which the job was not given, and which is now lost"
+        if entry.kind != FOLDER and _content(entry) not in kept:
+            yield f"{path!a} had {entry.content!a}, which is now lost"
+
+
+def untouched_is_replaced(shown: State, left: State, after: State, untouched: Collection[str]) -> Iterator[str]:
+    """`untouched` are the files and links that have not changed since the submission, ignored or not."""
+    for path in untouched:
+        is_written = path in left and left[path].kind != FOLDER and path in differing(shown, left)
+        if is_written and (path not in after or _content(after[path]) != _content(left[path])):
+            yield f"{path!a} was untouched, and has {version(after, path)!a} instead of {left[path].content!a}"
+
+
+def edits_stay(shown: State, here: State, after: State, edited: Collection[str]) -> Iterator[str]:
+    """`edited` are the files into which the user has written since the submission."""
+    for path in here.keys() & edited:
+        was_shown = path in shown and _content(shown[path]) == _content(here[path])
+        if not was_shown and (path not in after or _content(after[path]) != _content(here[path])):
+            yield f"{path!a} was edited to {here[path].content!a}, and is now {version(after, path)!a}"
+
+
+def snapshot_came_back(here: State, shell: State, after: State, messages: Messages) -> Iterator[str]:
+    """Each new content is in its place, or else it is named."""
+    for path in differing(here, shell):
+        is_written = path in shell and shell[path].kind != FOLDER
+        if is_written and version(shell, path) != version(after, path) and not messages.names(path):
+            yield f"{path!a} is {version(shell, path)!a} in the shell, {version(after, path)!a} here, and not named"
+
+
+def without_modes(state: State) -> State:
+    return {path: entry._replace(mode="") for path, entry in state.items()}
+
+
+def no_mode_comes_back(here: State, after: State) -> Iterator[str]:
+    """For a node that stores none. A path with new content may have the mode of a new one, or of a renamed one."""
+    for path, entry in after.items():
+        allowed = {here[path].mode} if path in here else set()
+        if path not in here or _content(here[path]) != _content(entry):
+            allowed.add({FILE: "644", FOLDER: "755"}.get(entry.kind, ""))
+            allowed.update(old.mode for old in here.values() if old.kind == entry.kind)
+        if entry.mode not in allowed:
+            yield f"{path!a} got the mode {entry.mode} from the node's volume"
 
 
 def changes_are_named(here: State, after: State, messages: Messages) -> Iterator[str]:
@@ -129,15 +167,13 @@ def changes_are_named(here: State, after: State, messages: Messages) -> Iterator
             yield f"{path!a} changed from {version(here, path)!a} to {version(after, path)!a}, and is not named"
 
 
-def is_merged(
-    shown: State, left: State, here: State, after: State, messages: Messages, protected: Collection[str]
-) -> Iterator[str]:
+def is_merged(shown: State, left: State, here: State, after: State, messages: Messages) -> Iterator[str]:
     """`left` is what the program makes of `shown` in a shell. The project was `here` when the files came back.
 
-    The job's change to a path must arrive, unless the path is `protected` or others have changed it too. Then the
+    The job's change to a path must arrive, unless others have changed it too. Then the
     difference must be named, and the job's content must be somewhere in the project.
     """
-    by_job, by_others = changed(shown, left), {*changed(shown, here), *protected}
+    by_job, by_others = changed(shown, left), changed(shown, here)
     kept = set(map(_content, after.values()))
     not_replaced = [path for path in by_job if path in left and left[path].kind != FOLDER and _is_folder(path, after)]
     arrived = []

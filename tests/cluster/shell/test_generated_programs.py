@@ -1,11 +1,13 @@
 """Generated programs leave the same project in a shell and through ``p2pctl run``.
 
-The seed is part of the test's id, and ``P2P_CAMPAIGN=N`` runs N seeds. A failure prints all that the user did.
+The host and the seed are part of the test's id, and ``P2P_CAMPAIGN=N`` divides N seeds among the hosts.
+A failure prints all that the user did.
 """
 
 from __future__ import annotations
 
 import json
+import math
 import os
 import posixpath
 import shlex
@@ -13,7 +15,7 @@ import shutil
 import sys
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain
 from pathlib import Path
 
@@ -22,28 +24,36 @@ import pytest
 from tests.cluster.shell import operations, rules
 from tests.cluster.shell.generator import IGNORE_RULES, Area, Generator, Program, everywhere, perform
 from tests.cluster.shell.operations import CODE, FOLDER, Entry, is_program_data, survey
-from tests.cluster.shell.projects import FINAL_STATES, Outcome, git_init, in_shell, p2pctl
+from tests.cluster.shell.projects import FINAL_STATES, Host, Outcome, git_init, in_shell, p2pctl
 from tests.cluster.shell.rules import Messages, State, Times
-from tests.support.nodes import NodeProcess
+from tests.support.nodes import NodeProcess, wait_until
 
-ROUNDS, SEEDS_IN_CI = 5, 3
-SEEDS = [
-    pytest.param(seed, marks=[pytest.mark.campaign("properties")] if seed >= SEEDS_IN_CI else [])
-    for seed in range(int(os.environ.get("P2P_CAMPAIGN", "60")))
-]
+CAMPAIGN = pytest.mark.campaign("properties")
+SEEDS_PER_HOST = math.ceil(int(os.environ.get("P2P_CAMPAIGN", "60")) / len(Host))
+SEEDS = [0, *(pytest.param(seed, marks=CAMPAIGN) for seed in range(1, SEEDS_PER_HOST))]
+ROUNDS = 5
+ROUNDS_IN_CI = 3
 SCRIPTS = ("train.py", "train.py", "train.py", "evaluate.py")
 
 
+@pytest.fixture(scope="module", params=Host, ids=lambda host: host.name.lower())
+def host(request: pytest.FixtureRequest) -> Host:
+    return request.param
+
+
 @pytest.mark.parametrize("seed", SEEDS)
-def test_continue_leaves_the_same_project_as_a_shell(node: NodeProcess, home: Path, seed: int) -> None:
-    """Parties that act at the same time keep to different parts of the project, so the shell can run them in turn."""
-    user = User(node, home, seed, twin=home / "shell")
+def test_continue_leaves_the_same_project_as_a_shell(node: NodeProcess, home: Path, host: Host, seed: int) -> None:
+    """Parties that act at the same time keep to different parts of the project, so the shell can run them in turn.
+    A local trial only saves the model, because a job would not get its other ignored files."""
+    user = User(node, home, host, seed, twin=home / "shell")
     draw, twin, times = user.draw, home / "shell", (Times(), Times())
-    for number in range(1, ROUNDS + 1):
+    for number in range(1, user.rounds + 1):
         user.edit(draw.edits(user.top, draw.random.randint(0, 3), adds_ignored=False))
         names, edits_meanwhile = user.choose_scripts(), draw.random.random() < 0.4
         areas = draw.areas(len(names) + edits_meanwhile)
         programs = [user.write_program(name, area) for name, area in zip(names, areas, strict=False)]
+        if draw.random.random() < 0.5:
+            user.run_locally(programs[0].as_trial(1))
         expected = [in_shell(command_of(program), twin / program.start) for program in programs]
         if len(areas) == 1:
             outcomes = [user.run(programs[0], "--continue")]
@@ -54,7 +64,7 @@ def test_continue_leaves_the_same_project_as_a_shell(node: NodeProcess, home: Pa
             with ThreadPoolExecutor() as pool:
                 outcomes = list(pool.map(user.attach, jobs))
 
-        shell, run = survey(twin), survey(user.top)
+        shell, run = user.comparable(survey(twin), survey(user.top))
         user.check(*map(same_outcome, expected, outcomes), rules.same_versions(shell, run))
         file_times = (
             known.of_files(state, f"round {number}") for known, state in zip(times, (shell, run), strict=True)
@@ -63,39 +73,114 @@ def test_continue_leaves_the_same_project_as_a_shell(node: NodeProcess, home: Pa
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_no_content_is_lost_and_every_difference_is_named(node: NodeProcess, home: Path, seed: int) -> None:
-    """Jobs mostly start afresh, and collide with each other and with the user. The shell gets the files that the job
-    got, so a difference is either a withheld file or a decision about the files that come back."""
-    user = User(node, home, seed)
+def test_no_content_is_lost_and_every_difference_is_named(node: NodeProcess, home: Path, host: Host, seed: int) -> None:
+    """Jobs mostly start afresh, and collide with each other, with local runs and with the user. The shell gets the
+    files that the job got, so a difference is either a withheld file or a decision about the files that come back."""
+    user = User(node, home, host, seed)
     draw = user.draw
-    for _ in range(ROUNDS):
+    for _ in range(user.rounds):
         user.edit(draw.edits(user.top, draw.random.randint(0, 3), adds_ignored=True))
-        programs = [user.write_program(name) for name in user.choose_scripts()]
+        first, *others = user.choose_scripts()
+        programs = [user.write_program(first)]
+        trial = draw.random.choice(["before", "before", "meanwhile", None, None])
+        if trial == "before":
+            user.run_locally(programs[0].as_trial())
+        programs += map(user.write_program, others)
         submitted = shutil.copytree(user.top, home / "submitted", symlinks=True)
+        at_submission = change_times(user.top)
         options = ["--continue"] if draw.random.random() < 0.2 else []
         jobs = [user.detach(program, *options) for program in programs]
-        protected = set() if options else user.edited_results.copy()
         replays = {job.id: Replay(user.wait(job), user.output_of(job), submitted) for job in jobs}
+        user.check(rules.unequal("before its files came back, the ctime of", at_submission, change_times(user.top)))
+        if trial == "meanwhile":
+            user.run_locally(programs[0].as_trial(3))
         if draw.random.random() < 0.5:
-            written = (path for replay in replays.values() for path in rules.changed(replay.shown, replay.left))
+            written = (path for replay in replays.values() for path in rules.changed(replay.given, replay.left))
             user.edit(draw.edits(user.top, 4, favoured=sorted(filter(is_program_data, written)), adds_ignored=True))
+        edited = newly_written(survey(submitted), survey(user.top))
 
         for job in draw.random.sample(jobs, len(jobs)):
-            replay, here, outcome = replays[job.id], survey(user.top), user.attach(job)
-            after, messages = survey(user.top), Messages(outcome.err, job.program.start)
-            user.note_results(rules.changed(here, after))
+            replay = replays[job.id]
+            untouched = dict(at_submission.items() & change_times(user.top).items())
+            here = survey(user.top)
+            outcome = user.attach(job)
+            after = survey(user.top)
+            if host is Host.FIXED_MODES:
+                assert replay.shown[".gitignore"].mode == "666"
+                user.check(rules.no_mode_comes_back(here, after))
+            given, shown, left, here, after = user.comparable(replay.given, replay.shown, replay.left, here, after)
+            messages = Messages(outcome.err, job.program.start)
+            all_messages = Messages(job.messages + outcome.err, job.program.start)
             user.check(
-                rules.same_versions(replay.given, replay.shown),
-                rules.unequal("the uploaded time of", *map(exact_times, (replay.given, replay.shown))),
+                rules.same_versions(given, shown),
+                rules.unequal("the uploaded time of", *map(exact_times, (given, shown))),
                 same_outcome(replay.outcome, outcome),
-                rules.withheld_is_named(
-                    survey(submitted), replay.shown, Messages(job.messages + outcome.err, job.program.start)
-                ),
-                rules.nothing_is_lost(replay.shown, here, after, outcome.err),
+                rules.withheld_is_named(survey(submitted), shown, all_messages),
+                rules.nothing_is_lost(here, after, outcome.err),
+                rules.untouched_is_replaced(shown, left, after, untouched),
+                rules.edits_stay(shown, here, after, edited),
                 rules.changes_are_named(here, after, messages),
-                rules.is_merged(replay.shown, replay.left, here, after, messages, protected),
+                rules.is_merged(shown, left, here, after, messages),
             )
         shutil.rmtree(submitted)
+
+
+@CAMPAIGN
+@pytest.mark.parametrize("seed", range(math.ceil(SEEDS_PER_HOST / 5)))
+def test_crash_during_a_later_save_brings_back_the_last_complete_one(
+    node: NodeProcess, home: Path, host: Host, seed: int, tmp_path: Path
+) -> None:
+    """The other tests crash during a first save. Here the node has a snapshot, which is compared with a shell in which
+    the program stops before the save. A snapshot deletes nothing, so a file may have to go to the run's folder."""
+    user = User(node, home, host, seed, twin=home / "shell")
+    draw = user.draw
+    program = draw.program(user.top, "train.py", has_git=False, may_crash=False)
+    saved = tmp_path / "saved"
+    go_on = tmp_path / "go-on"
+    lines = [*program.lines, f"open({str(saved)!r}, 'w').close()", "save('last.pt', 'complete')"]
+    user.run_locally(replace(program, lines=["save('last.pt', 'trial')"]))
+    name = draw.random.choice(["last.pt", "last.pt", "last.pt.tmp", "next.pt"])
+    program = replace(
+        program, lines=[*lines, f"wait_for({str(go_on)!r})", f"save_half({name!r}, 'half')", draw.crash()]
+    )
+    user.store(program)
+    here = survey(user.top)
+    job = user.detach(program)
+
+    def has_snapshot() -> bool:
+        snapshot = node.job(job.id).get("snapshot")
+        return bool(snapshot) and saved.exists() and snapshot["at"] > saved.stat().st_mtime
+
+    wait_until(has_snapshot)
+    go_on.touch()
+    outcome = user.attach(job)
+    perform(lines, home / "shell")
+    here, shell, after = user.comparable(here, survey(home / "shell"), survey(user.top))
+    messages = Messages(outcome.err)
+    user.check(
+        rules.unequal("the model", *(models_in(state) for state in (shell, after))),
+        rules.snapshot_came_back(here, shell, after, messages),
+        rules.nothing_is_lost(here, after, outcome.err),
+        rules.changes_are_named(here, after, messages),
+    )
+
+
+def models_in(state: State) -> dict[str, str]:
+    return {
+        path: entry.content
+        for path, entry in state.items()
+        if rules.is_below(path, operations.MODELS) and path.endswith(".pt")
+    }
+
+
+def change_times(top: Path) -> dict[str, int]:
+    return {path: (top / path).lstat().st_ctime_ns for path, entry in survey(top).items() if entry.kind != FOLDER}
+
+
+def newly_written(before: State, after: State) -> list[str]:
+    """The files with a content that no file had before, and that no job writes too."""
+    known = {"", *(entry.content for entry in before.values())}
+    return [path for path, entry in after.items() if entry.kind == operations.FILE and entry.content not in known]
 
 
 def command_of(program: Program) -> list[str]:
@@ -138,15 +223,14 @@ class Replay:
 
 
 class User:
-    """Works in the project at `top`, makes the same edits in its `twin`, and keeps a transcript.
+    """Works in the project at `top`, makes the same edits in its `twin`, and keeps a transcript."""
 
-    `edited_results` are the files of earlier runs that the user has changed. Only ``--continue`` must replace them.
-    """
-
-    def __init__(self, node: NodeProcess, home: Path, seed: int, twin: Path | None = None) -> None:
+    def __init__(self, node: NodeProcess, home: Path, host: Host, seed: int, twin: Path | None = None) -> None:
+        self._host = host
+        self.rounds = ROUNDS if seed else ROUNDS_IN_CI
+        seed = seed * len(Host) + host
         self.top, self.draw = home / "project", Generator(seed)
         self._node, self._tops, self._has_git = node, [self.top, *filter(None, [twin])], seed % 4 != 3
-        self._results, self.edited_results = set[str](), set[str]()
         self._transcript = [f"# seed {seed}, {'with' if self._has_git else 'without'} git; ignored: {IGNORE_RULES!r}"]
         for top in self._tops:
             (top / CODE).mkdir(parents=True)
@@ -164,13 +248,11 @@ class User:
 
     def edit(self, lines: Sequence[str]) -> None:
         self._note("# the user, at the top:", lines)
-        before = survey(self.top)
         for top in self._tops:
             perform(lines, top)
-        self.edited_results |= self._results.intersection(rules.changed(before, survey(self.top)))
 
-    def note_results(self, paths: Iterable[str]) -> None:
-        self._results.update(paths)
+    def comparable(self, *states: State) -> list[State]:
+        return [rules.without_modes(state) if self._host is Host.FIXED_MODES else state for state in states]
 
     def choose_scripts(self) -> list[str]:
         """Two for concurrent runs."""
@@ -178,11 +260,20 @@ class User:
 
     def write_program(self, name: str, area: Area = everywhere) -> Program:
         program = self.draw.program(self.top, name, area, has_git=self._has_git)
-        self._note(f"# {CODE}/{name}:", program.lines)
-        for top in self._tops:
-            (top / CODE / name).write_text(program.text)
-            operations.tick()
+        self.store(program)
         return program
+
+    def store(self, program: Program) -> None:
+        self._note(f"# {CODE}/{program.name}:", program.lines)
+        for top in self._tops:
+            (top / CODE / program.name).write_text(program.text)
+            operations.tick()
+
+    def run_locally(self, program: Program) -> None:
+        self.store(program)
+        self._note(f"$ cd {shlex.quote(program.start)} && python {program.name}", [])
+        for top in self._tops:
+            in_shell(command_of(program), top / program.start)
 
     def run(self, program: Program, *options: str) -> Outcome:
         once = ["--max-attempts", "1"] if program.crashes else []

@@ -223,7 +223,7 @@ def test_week_without_continue_loses_nothing_and_names_every_difference(
             (f"{path!a} belongs to the run that the command names, and was withheld" for path in needed - shown.keys()),
             result_came_back(day, expected, evening),
             rules.withheld_is_named(evening.before, shown, messages),
-            rules.nothing_is_lost(shown, evening.before, evening.after, evening.outcome.err),
+            rules.nothing_is_lost(evening.before, evening.after, evening.outcome.err),
             rules.changes_are_named(evening.before, evening.after, messages),
         )
 
