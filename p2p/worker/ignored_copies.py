@@ -16,13 +16,15 @@ from pathlib import Path
 
 import msgpack
 
+from coordination.job_warnings import first_of
 from coordination.jobs.values import ignored_files
 from coordination.jobs.values.ignored_files import REMEDY, VARIABLE, IgnoredFiles
 from coordination.wording import size_of
 from p2p.transfer.durable import delete
+from p2p.transfer.sending import credentials
 from p2p.transfer.sending.choose import MARKS, NEVER_SENT, OF_A_NODE, folders_above
 from p2p.transfer.sending.omitted import covers, directory_of
-from p2p.worker import input_notes
+from p2p.worker import input_notes, private_repository
 from p2p.worker.folder_scan import Stamp, read_manifest
 from p2p.worker.image_layout import DIRECTORY, Manifest
 from p2p.worker.local_job import LocalJob
@@ -63,6 +65,7 @@ class Copier:
         self._work = work.resolve()
         self._stop = stop
         self._free_bytes = min(MAX_BYTES, int(MAX_SHARE_OF_FREE_DISK * shutil.disk_usage(work).free))
+        self._credentials: list[str] = []
         self.copied: dict[bytes, tuple[int, int]] = {}
 
     def copy(self) -> list[str]:
@@ -73,16 +76,24 @@ class Copier:
             return []  # the submitter was told that only a node with the folder has these files
         warnings = []
         try:
-            if (self._source / ".git").exists() and not os.path.lexists(self._work / ".git"):
-                (self._work / ".git").symlink_to(self._source / ".git")
+            private_repository.create(self._source, self._work)
         except OSError as error:
-            warnings.append(f".git was not linked ({error.strerror}); if the job needs it, {REMEDY}")
+            warnings.append(f".git was not copied ({error.strerror}); if the job needs it, {REMEDY}")
         for pattern in self._patterns:
             try:
-                self._copy_all(self._measured(pattern))
+                self._copy_all(self._without_credentials(self._measured(pattern)))
             except (_TooLarge, OSError) as error:
                 warnings.append(f"the ignored {pattern!r} was not copied ({error}); if the job needs it, {REMEDY}")
+        if self._credentials:
+            warnings.append(f"credentials not copied: {first_of(self._credentials)}; if the job needs one, {REMEDY}")
         return warnings
+
+    def _without_credentials(self, sizes: dict[str, int]) -> dict[str, int]:
+        """A program that archives its folder would put them in the cluster's store."""
+        encoded = {os.fsencode(path): size for path, size in sizes.items()}
+        found = set(map(os.fsdecode, credentials.find(self._source, encoded, None)))
+        self._credentials += sorted(found)
+        return {path: size for path, size in sizes.items() if path not in found}
 
     def _measured(self, pattern: str) -> dict[str, int]:
         sizes: dict[str, int] = {}

@@ -273,7 +273,7 @@ class _Upload:
         elif ignored.patterns:
             self._opening.problem(
                 "the command names the project's folder, so the job does get the ignored files "
-                "on a node where it can read that folder"
+                f"on a node where it can read that folder, with any checkpoints in them: {first_of(ignored.patterns)}"
             )
         flags["env"] = [*flags["env"], f"{ignored_files.VARIABLE}={ignored.packed()}"]
 
