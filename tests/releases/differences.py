@@ -19,15 +19,21 @@ NOW_VALID = (
 DIFFERENCES = {
     "93d43de6": {
         r"default_is_accepted.*one more item: \('POST', '/definition": "The test has no body for this new route.",
+        r"path_of_the_guide\nPath\(path\).read_bytes": "The guide for coding agents has a new text.",
+        r"only_what_has_changed\n.*(P2P_CONTINUE=true|too many values)": "A new warning names withheld files.",
+        r"is_not_overwritten\n('kept your report'|[^\n]*== 'mine)": (
+            "A corrected result: a file that is untouched since the submission is replaced, and moved aside."
+        ),
     },
     "2fa1dd11": {
-        r"'5-1' has no members|4 members have|next member waits|no member of rank": '"Member" is now only a role.',
+        r"(has no|4|of 3|between) members|next member waits|no member of rank": '"Member" is now only a role.',
         r"\nnot wrong\njob-array-backwards: [^\n]*has no runs[^\n]*\nassert": '"Member" is now only a role.',
         r"'attempt 2 follows attempt 1' in": "A retry is reported in one line, with its cause.",
         r"attempt 1 is unreachable; retrying' is missing": "A retry is reported in one line, with its cause.",
         r"'does not count, because it saved new work' in": 'It now says "no attempt is used up".',
         r"death_of_the_first_node\n[^\n]*is unavailable; using": "An unavailable node is reported once an hour.",
-        r"path_of_the_guide\nPath\(path\).read_bytes": "The guide became a skill, and has a new text.",
+        r"it fits no other node than ' in": 'It now says "it would fail again".',
+        r"assert not \['attempt 2 is confined, because[^']*'\]": "This warning is new.",
         r"0 B sent; the cluster had the rest' in": "An upload of nothing is no longer reported.",
     },
     "75a3d704": {
@@ -55,5 +61,10 @@ DIFFERENCES = {
         NOW_VALID: "These requests are now valid, so their jobs wait for a worker.",
         r"assert 'depends_on\[0\]' == 'depends_on'": "A single id is now read as a list.",
         r"\n\[set\(row\) for row in rows\] == \[\{'node', 'alert'": "Alerts also have `rank` and `over`.",
+        r"wait_until\(lambda: 'waits for room' in": "This message was rewritten too.",
+        # Later releases contradict these results, and the later release stands.
+        r"== \['n1', 'fan', 'critical'\]": "Since cbc1c88c, `alerts` prints paragraphs instead of a table.",
+        r"a_retry_is_one\n[^\n]*(== 2|retry: memory_limit)": "Since cbc1c88c, a job over its limit is not retried.",
+        r"'result.json has NaN[^\n]* == None": "The replacement of NaN is reported as a warning.",
     },
 }
