@@ -21,6 +21,7 @@ from coordination.jobs.received import AnyRecord
 from coordination.jobs.values.start_paths import START
 from p2p.cli import job_specs, state_folder, transfers
 from p2p.cli.client import Client
+from p2p.cli.run.earlier_runs import is_same_program
 from p2p.cli.run.job_changes import JobChanges, start_of
 from p2p.cli.run.ledger import memory_of
 from p2p.system.disk import write_atomically
@@ -34,13 +35,33 @@ LINE_FORMATS = (*TABLES, ".jsonl", ".ndjson", ".log")
 MAX_BYTES = 64 << 20
 MAX_REMEMBERED_RUNS = 10_000  # for each file
 _MEMORY = "shared-rows.json"
+_CREATED = "shared-rows-created.json"  # for each file, its version and then the grid's command
 _END_OF_PATH = re.compile(r"""[\s'";|&<>()`,:\]]""")
 
 
 def collected(top: Path) -> dict[str, list[str]]:
     """The attempts whose lines each file of the project has received."""
+    return _read(top, _MEMORY)
+
+
+def created_by(top: Path, command: list[str]) -> list[str]:
+    """The files that exist only because the lines of this program were collected, and that nobody has edited since."""
+    found = []
+    for path, earlier in _read(top, _CREATED).items():
+        with suppress(OSError):
+            if earlier[:1] == [_version(top / path)] and is_same_program(earlier[1:], command):
+                found.append(path)
+    return found
+
+
+def _version(file: Path) -> str:
+    status = file.stat()
+    return f"{status.st_size} {status.st_mtime_ns}"
+
+
+def _read(top: Path, name: str) -> dict[str, list[str]]:
     with suppress(OSError, ValueError, TypeError):
-        return dict(json.loads((memory_of(top) / _MEMORY).read_bytes()))
+        return dict(json.loads((memory_of(top) / name).read_bytes()))
     return {}
 
 
@@ -52,7 +73,8 @@ class SharedRows:
         self._top = top
         self._say = cache(say)
         spec = job_specs.read(client, id).body
-        self._named = _named_paths([*spec.get("command", ()), *spec.get("env", {}).values()])
+        self._command: list[str] = list(spec.get("command", ()))
+        self._named = _named_paths([*self._command, *spec.get("env", {}).values()])
 
     def add(self, member: AnyRecord) -> None:
         """Appends the lines of a finished run, once. Raises CliError."""
@@ -84,7 +106,11 @@ class SharedRows:
             )
             return
         self._say(f"the lines that each run writes to {path} are also appended to the project's")
+        is_created = not file.exists() or path in created_by(self._top, self._command)
         self._append(path, lines)
+        if is_created:
+            created = _read(self._top, _CREATED) | {path: [_version(file), *self._command]}
+            write_atomically(memory_of(self._top) / _CREATED, json.dumps(created).encode())
         memory[path] = [*attempts, attempt][-MAX_REMEMBERED_RUNS:]
         write_atomically(memory_of(self._top) / _MEMORY, json.dumps(memory).encode())
 

@@ -36,6 +36,7 @@ from p2p.system import portable
 from p2p.system.errors import CliError, Usage
 from p2p.transfer.sending import git_state
 from p2p.transfer.sending.earlier_run import EarlierRun
+from p2p.transfer.sending.omitted import UNKNOWN
 
 if TYPE_CHECKING:
     from coordination.jobs.records import Submitted
@@ -227,6 +228,10 @@ class _Upload:
             )
         self._name_what_is_missing(working, paths, command, p2pctl)
         self._request_ignored_files(paths, command, brought)
+        if not continues and (options["grid"] or options["grid_file"] or options["array"]):
+            for path in shared_rows.created_by(top, command):
+                working.leave_out(top / path, UNKNOWN)
+                opening.problem(f"the runs start without the lines of earlier grids in {path} (see --continue)")
         upload = partial(submitting.with_folder, no_cwd=options["no_cwd"], yes=options["yes"], working=working)
         return upload(self._client, flags, command, str(top))
 

@@ -71,7 +71,7 @@ class TestProgramsOfVersion4:
         retry = ["--max-attempts", 2, "--retry-backoff", 0]
         assert project.p2pctl("run", *retry, "--", "sh", "train.sh", project.top / argument).out == "saved\n"
 
-    @pytest.mark.parametrize("name", ["model.txt", "out/scores.csv"])
+    @pytest.mark.parametrize("name", ["model.txt", "scores.csv", "out/scores.csv"])
     def test_runs_of_a_grid_overwrite_their_own_copies(self, project: Project, name: str) -> None:
         project.write("save.sh", 'mkdir -p out; test ! -e "$2" && echo "$1" > "$2"')
         for values in ("a=1,2", "a=3,4"):
