@@ -149,7 +149,7 @@ class Destination:
                 why = "because the job has changed or deleted it"
                 yield f"moved the uploaded {self._named(paths)} to {shown(self._ledger.earlier / folder)}, {why}"
         for folder, paths in _by_folder(merged.moved, _first_folder).items():
-            why = "because this job had not seen that version (--continue gives a job all that is here at its start)"
+            why = "because this job had not seen that version (--continue gives a job the files of earlier runs)"
             if not changes.is_complete and changes.uploaded.keys() >= set(paths):
                 why = "to make room for this job's files"
             yield f"moved the previous {self._named(paths)} to {shown(self._ledger.earlier / folder)}, {why}"

@@ -99,9 +99,17 @@ def _is_new_use(now: set[str], earlier: set[str]) -> bool:
 
 
 def revise(
-    chosen: Chosen, ledger: Ledger, command: Sequence[str], place: str, *, continues: bool | None, verbose: bool = False
+    chosen: Chosen,
+    ledger: Ledger,
+    command: Sequence[str],
+    place: str,
+    *,
+    continues: bool | None,
+    is_fresh: bool = False,
+    verbose: bool = False,
 ) -> Iterator[str]:
-    """Changes the upload for a job that starts at `place`, and yields the lines for the user."""
+    """Changes the upload for a job that starts at `place`, and yields the lines for the user. With `is_fresh`, naming
+    one of the program's own files does not bring the others."""
     has_chosen = continues is not None
     continues = bool(continues)
     named, wanted = _named(command, place), not_excluded(ledger)
@@ -119,7 +127,8 @@ def revise(
         is_same, asks = (False, named.keys()) if brought.is_apart else compared(brought.command)
         if names := asks & {path, *folders_above([path])}:
             asked.add(path)
-            continues |= is_same and max(map(len, names)) > len(brought.folder)  # not just a folder of the user's
+            is_result = max(map(len, names)) > len(brought.folder)  # not just a folder of the user's
+            continues |= is_same and is_result and not is_fresh
     asked_runs = {folder_of(path, of_member=True) for path in asked if present[path].is_apart}
     sent, own, apart = list[str](), list[str](), list[str]()
     for path, brought in present.items():
@@ -133,6 +142,7 @@ def revise(
             apart.append(path)
         else:
             (own if compared(brought.command)[0] and not (continues or brought.is_apart) else sent).append(path)
+    ignored = [path for path in own if os.fsencode(path) not in chosen.sizes]  # these stay here even if edited
     own, apart = (list(filter(ledger.is_unchanged, paths)) for paths in (own, apart))
     _remove(chosen, ledger, [*own, *apart], place)
     _add(chosen, ledger, sent)
@@ -140,6 +150,7 @@ def revise(
     if continues and (edited := [path for path in present if ledger.is_protected(path)]):
         with ledger.updated():
             ledger.continued |= {path: (ledger.top / path).lstat().st_mtime_ns for path in edited}
+    own = list({*own, *ignored})
     if own and not has_chosen:
         yield (
             f"{WARNING}unlike in a shell, the program runs without {_files(ledger, own, verbose=verbose)}. "
@@ -150,6 +161,16 @@ def revise(
         yield f"starting afresh, without {_files(ledger, own, verbose=verbose)} (--continue uploads them)"
     if sent:
         yield f"uploading {_files(ledger, sent, verbose=verbose)} (to leave them out, list them in {OWN})"
+
+
+def about_grid(chosen: Chosen, ledger: Ledger, command: Sequence[str]) -> str | None:
+    """The output of a grid is not printed, so nothing else shows that all its runs resume from one checkpoint."""
+    is_own = cache(lambda earlier: is_same_program(shlex.split(earlier), command))
+    sent = [path for path in ledger.files if os.fsencode(path) in chosen.sizes and not _is_lock(path)]
+    own = [path for path in sent if is_own(ledger.files[path].command)]
+    if not own:
+        return None
+    return f"each run starts with {_files(ledger, own, verbose=False)} (--no-continue, if they must not resume)"
 
 
 def manifest(chosen: Chosen, ledger: Ledger) -> ProjectManifest:

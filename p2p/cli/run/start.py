@@ -58,7 +58,8 @@ def start(call: Call, options: Options, *, verbose: bool, p2pctl: str, prints_ou
     if options["file"] is not None:
         raise Usage("--file: run takes one command", "put its options into p2p.yaml, or use p2pctl submit --file")
     all_options, about_file = _with_project_file(options)
-    job, *others = map(_Job, all_options)  # rejects wrong options before a node is started
+    is_fresh = options["continue"] is False  # `continue: false` has its released meaning
+    job, *others = (_Job(part, is_fresh=is_fresh) for part in all_options)  # rejects options before a node is started
     top, options = job.top, job.options
     opening = Opening(top, verbose=verbose)
     for note in about_file:
@@ -82,7 +83,8 @@ def start(call: Call, options: Options, *, verbose: bool, p2pctl: str, prints_ou
 class _Job:
     """The job, or one of its components. Raises Usage."""
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, *, is_fresh: bool) -> None:
+        self._is_fresh = is_fresh
         self._continues = earlier_runs.choice(options.pop("continue"))
         self._component = options.pop("component", None)
         self.options = options = _with_assignments(options)
@@ -113,7 +115,8 @@ class _Job:
         continues = bool(self._continues and self._component)
         if self._uploads:
             runs = earlier.of(self._component["name"]) if continues and self.top == earlier.top else []
-            body = _Upload(client, opening, self.top, flags, options).body(p2pctl, runs, continues=self._continues)
+            upload = _Upload(client, opening, self.top, flags, options)
+            body = upload.body(p2pctl, runs, continues=self._continues, is_fresh=self._is_fresh)
         else:
             body = _without_upload(opening, flags, options, keeps_outputs=self._is_docker)
         if self._component:
@@ -194,7 +197,7 @@ class _Upload:
                 flags["cwd"] = real.relative_to(top).as_posix()
                 self._place = "" if real == top else flags["cwd"]
 
-    def body(self, p2pctl: str, runs: Sequence[EarlierRun], *, continues: bool | None) -> JsonObject:
+    def body(self, p2pctl: str, runs: Sequence[EarlierRun], *, continues: bool | None, is_fresh: bool) -> JsonObject:
         """Uploads the project, and returns the body of the job."""
         opening, top, flags, options = self._opening, self._top, self._flags, self._options
         opening.decision(defaults.environment(flags, options["command"], top, top / self._place))
@@ -213,7 +216,7 @@ class _Upload:
             is_on_a_node=cache(self._is_on_a_node),
         )
         command = _under_engine(self._redirect(paths), options)
-        revise = partial(earlier_runs.revise, continues=continues, verbose=opening.verbose)
+        revise = partial(earlier_runs.revise, continues=continues, is_fresh=is_fresh, verbose=opening.verbose)
         for line in revise(working.chosen, brought, command, self._place):
             if line.startswith(earlier_runs.WARNING):
                 opening.warning(line)
@@ -228,7 +231,10 @@ class _Upload:
             )
         self._name_what_is_missing(working, paths, command, p2pctl)
         self._request_ignored_files(paths, command, brought)
-        if not continues and (options["grid"] or options["grid_file"] or options["array"]):
+        is_grid = options["grid"] or options["grid_file"] or options["array"]
+        if is_grid and continues and (resumed := earlier_runs.about_grid(working.chosen, brought, command)):
+            opening.warning(resumed)
+        if is_grid and not continues:
             for path in shared_rows.created_by(top, command):
                 working.leave_out(top / path, UNKNOWN)
                 opening.problem(f"the runs start without the lines of earlier grids in {path} (see --continue)")

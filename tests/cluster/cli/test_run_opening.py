@@ -75,6 +75,17 @@ def test_withheld_files_get_a_warning_at_both_ends_until_the_user_has_chosen(run
     assert [count(variable="false"), count("--no-continue", variable="1")] == [2, 1]
 
 
+def test_program_never_gets_or_lacks_its_earlier_files_unnoticed(run, project: Path) -> None:
+    (project / "list.sh").write_text("mkdir -p out; ls out; date +%N | tee out/base > out/checkpoint")
+    run("sh", "list.sh")
+    assert run("--no-continue", "sh", "list.sh", "--init", "out/base").out == "base\n"
+    for _ in range(2):
+        grid = run("-d", "--continue", "--grid", "a=1", "sh", "list.sh", "{a}")
+        assert re.search("each run starts with .*out/checkpoint.*--no-continue", grid.err)
+    (project / "out/checkpoint").write_text("from a local run")
+    assert re.search("warning.*out/checkpoint", run("-d", "sh", "list.sh").err)
+
+
 def test_variable_before_the_command_is_passed_and_the_project_file_continues(run, project: Path) -> None:
     (project / "p2p.yaml").write_text("continue: true\n")
     said = run("--", "SEED=3", "sh", "train.sh", SEED="1")
