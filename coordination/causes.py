@@ -21,6 +21,7 @@ GPU_FAILED = "gpu_failed"  # the cause of an attempt whose GPU has failed, or co
 HUNG = "hung"  # the cause of an attempt that was stopped because it made no progress
 MEMBER_LOST = "member_lost"  # the cause of a gang whose member failed while another member's node was silent
 GPU_UUIDS = "gpu_uuids"  # a job with this cause in its history gets GPU indexes
+HUB_CACHE_MISS = "hub_cache_miss"  # after this cause, hf:// inputs do not set HF_HUB_CACHE
 PORT_TAKEN = "port_taken"  # the cause of a component's attempt whose node could not give it a port
 NEED_DOWN = "need_down"  # the cause of an attempt that failed while a component that it needs was not ready
 COMPONENT_FAILED = "component_failed"  # the cause of a job whose other component has failed
@@ -40,6 +41,7 @@ CAUSES = {
     IDLE: "it was idle for too long",
     "cuda_oom": "it ran out of GPU memory",
     GPU_UUIDS: "it needs GPU indexes instead of UUIDs",
+    HUB_CACHE_MISS: "it did not find a file in the HF_HUB_CACHE of its inputs",
     "memory_limit": "it exceeded its memory limit",
     "out_of_memory": "its machine ran out of memory",
     "gpu_memory": "its GPU had too little free memory",
@@ -130,6 +132,8 @@ def was_lost(job: Mapping[str, Any], attempt: int) -> bool:
 def not_counted(job: Mapping[str, Any], attempt: int) -> str:
     """A remark for the description of an attempt's end, or "" if the job's record shows no renewal by that attempt."""
     kept = "" if job.get("component") else "its saved work is kept, and "  # a component has other reasons too
+    if any(row["attempt"] == attempt and row["reason"] == RETRY + HUB_CACHE_MISS for row in job.get("history", ())):
+        kept = ""
     return f" ({kept}no attempt is used up)" if attempt in job.get("uncounted_attempts", ()) else ""
 
 

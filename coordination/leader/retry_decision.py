@@ -11,7 +11,16 @@ from collections.abc import Callable
 from enum import Enum
 from typing import NamedTuple
 
-from coordination.causes import GPU_FAILED, GPU_UUIDS, HOST_LOST, HUNG, MEMBER_LOST, NEED_DOWN, PORT_TAKEN
+from coordination.causes import (
+    GPU_FAILED,
+    GPU_UUIDS,
+    HOST_LOST,
+    HUB_CACHE_MISS,
+    HUNG,
+    MEMBER_LOST,
+    NEED_DOWN,
+    PORT_TAKEN,
+)
 from coordination.job_warnings import first_of
 from coordination.leader.failure_signs import FailureSigns
 from coordination.queue import commands as c
@@ -70,6 +79,9 @@ RULES = (
          ending=lambda f: _why_signal_is_final(f.done.cause, f.signal_code)),
     Rule("needs_indexes", Outcome.COUNTS, "It cannot parse the UUIDs of its GPUs. Later attempts get indexes.",
          lambda f: f.needs_indexes, cause=GPU_UUIDS),
+    Rule("hub_cache_miss", Outcome.RENEWS,
+         "It missed a file in the `HF_HUB_CACHE` that `PATH=hf://` inputs set. It is repeated once without that.",
+         lambda f: f.needs_own_hub_cache, cause=HUB_CACHE_MISS),
     Rule("listed_code", Outcome.FAILS, "`--no-retry-on` lists its exit code.",
          lambda f: f.is_listed and not f.is_own_error),
     Rule("interactive", Outcome.FAILS, "It is interactive, and has started.",
@@ -127,6 +139,8 @@ def _placement(failure: Failure) -> c.Ruling:
     """When and where the next attempt may start. By default, it waits for its backoff and avoids the node."""
     done, has_saved = failure.done, failure.job.saved is not None
     ruling = c.Ruling(done.id, done.attempt, done.worker)
+    if failure.needs_own_hub_cache:  # which may be only on this node
+        return ruling._replace(at_once=True, spares=True)
     is_gpu, is_lost = done.cause == GPU_FAILED, done.cause in LOST
     gets_indexes = failure.needs_indexes and not failure.signs.node_lacks_indexes
     if failure.policy.is_service:
@@ -203,6 +217,7 @@ class Failure(NamedTuple):
         is_killed = self.done.cause == "exit" and (self.signal_code or self.exit_code) in KILLED
         is_lacking = self.signs.import_error or self.exit_code == NOT_FOUND
         is_explained = is_killed or is_lacking or self.needs_indexes or self.need_down or self.is_lapse
+        is_explained = is_explained or self.needs_own_hub_cache
         return (
             self.done.cause in STOPPED_WORKING and bool(self.done.started_ms) and not (is_explained or self.has_saved)
         )
@@ -253,6 +268,14 @@ class Failure(NamedTuple):
         return self.done.cause == "exit" and self.signs.cannot_parse_uuids and is_allowed
 
     @property
+    def needs_own_hub_cache(self) -> bool:
+        """A second renewal must not erase the failure of the first repetition, or the job would never finish."""
+        if self.done.cause != "exit" or not self.signs.missed_hub_cache or self.policy.is_interactive:
+            return False
+        was_repeated = any(retry.cause == HUB_CACHE_MISS for retry in self.job.retries)
+        return not (was_repeated and self.job.failures) and self.job.attempt < MAX_RENEWED_ATTEMPTS
+
+    @property
     def missing(self) -> str:
         """What the node lacked, or "". The text is stored and compared between attempts, so do not reword it."""
         if self.policy.is_service or self.policy.is_interactive or self.is_listed:
@@ -282,13 +305,13 @@ class Failure(NamedTuple):
     @property
     def is_unexplained(self) -> bool:
         """Whether the program stopped working for an unknown reason, such as a fault of another member of its gang."""
-        is_known = self.is_listed or self.missing or self.needs_indexes
+        is_known = self.is_listed or self.missing or self.needs_indexes or self.needs_own_hub_cache
         return self.done.cause in STOPPED_WORKING and self.done.retryable and not is_known
 
 
 def _why_not_renewed(failure: Failure) -> str:
     """Only a job whose attempts were renewed before needs an explanation."""
-    if not failure.job.uncounted:
+    if all(retry.cause == HUB_CACHE_MISS for retry in failure.job.uncounted):
         return ""
     if failure.job.attempt >= MAX_RENEWED_ATTEMPTS:
         return f"after {MAX_RENEWED_ATTEMPTS:,} attempts, a new checkpoint earns no further ones"

@@ -739,6 +739,8 @@ def for_worker(job: Claimed, gpus: Iterable[str]) -> dict[str, Any]:
         sent["requires"] = {**sent["requires"], "cpus": 1.0}
     if job.needs_gpu_indexes and "cuda_devices" not in spec:
         sent |= {"cuda_devices": "index", "switched_to_indexes": True}
+    if job.needs_own_hub_cache:
+        sent["own_hub_cache"] = True
     if job.saved:
         sent["checkpoints"] = [saved._asdict() for saved in job.saved]
     if job.snapshots:

@@ -948,6 +948,7 @@ class QueueState:
         given = _rows(
             jobs.id, jobs.kind, jobs.attempt, repeat(index), jobs.timeout_ms, jobs.gpus, jobs.spec, requires,
             jobs.checkpoint, jobs.seq, jobs.priority, jobs.made_way, saved, snapshots, arrays, jobs.needs_gpu_indexes,
+            jobs.needs_own_hub_cache,
         )  # fmt: skip
         claimed = rows_as(Claimed, given)
         if command.origins:

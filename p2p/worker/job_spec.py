@@ -94,6 +94,7 @@ class ClaimedSpec(SentFields):
     # Only with a claim:
     gang: Gang | None = None
     switched_to_indexes: bool = False  # the leader has set `cuda_devices`, because an earlier attempt needed it
+    own_hub_cache: bool = False  # its hf:// inputs set no HF_HUB_CACHE, because an earlier attempt missed a file there
     snapshots: Sequence[Snapshot] = ()  # in the order in which they are tried
     # Only for an adopted attempt:
     members: Sequence[Member] = ()  # of a gang

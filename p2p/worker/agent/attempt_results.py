@@ -254,6 +254,8 @@ def result_of(
         cause = "cuda_oom"
     if not ok and cause == "exit" and job.gpus:
         warnings[:0] = gpu_names.explain(job.spec, allocations.read_gpus(), _last_output(job))
+    if not ok and cause == "exit" and hub_caches.may_hide_own_cache(job):
+        warnings[:0] = hub_caches.explain(_last_output(job))
     has_failed = not ok and cause in ("exit", "spawn_failed", SETUP_FAILED)
     warnings += [*metrics.warnings, *_warnings_of(job, report, ok=ok, has_failed=has_failed)]
     error, details = None, None
@@ -365,7 +367,6 @@ def _warnings_of(job: LocalJob, report: AttemptReport, *, ok: bool, has_failed: 
         warnings.append(job_warnings.OVER_MEMORY(text, used_mb=used_mb))
     if has_failed:
         warnings += missing_files.explain(job, report.error or "") + same_path.explain(job, report.error or "")
-        warnings += hub_caches.explain(job, report.error or "")
     if job.spec.inputs or ignored_files.VARIABLE in job.spec.env:
         with acting(job.user):
             warnings += input_notes.warnings(job.folder, None if ok else report.error)

@@ -269,13 +269,3 @@ def test_guide(hub: Hub, tmp_path: Path) -> None:
     assert sorted(path.name for path in project.iterdir()) == ["result", "train.py"], "no cache is downloaded"
     assert hub.sent["meta-llama/Llama-3.2-1B"] == SIZE
     assert hub.sent["openai-community/gpt2"] == 2 * SIZE, "once for the node, and once for the laptop"
-
-
-@campaign
-@pytest.mark.parametrize("user", ["ann", "eve"])
-@pytest.mark.parametrize("tag", [None, 1, 2], ids=["host", "image", "image-with-a-home"])
-def test_input_with_a_path_is_in_the_default_cache(site: Site, hub: Hub, user: str, tag: int | None) -> None:
-    hub.push("org/with-path", MODEL)
-    image = {"image": f"{site.image}:{tag}"} if tag else {}
-    read = 'cat "${HF_HOME:-$XDG_CACHE_HOME/huggingface}"/hub/models--org--with-path/snapshots/*/config.json'
-    assert site.output(user, f"{read}; echo $HF_HUB_CACHE", inputs={"base": "hf://org/with-path"}, **image) == "{}"

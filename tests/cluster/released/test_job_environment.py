@@ -32,6 +32,14 @@ EARLIER = [pytest.param(commit, marks=pytest.mark.campaign("releases")) for comm
 DEBIAN_12 = replace(kernels.UBUNTU_22_04, name="debian-12", release="6.1.0", abi=2, last_call=450)
 STATE_BYTES = len("/home/ubuntu/.local/state")
 RUN = ("run", "--working-dir", "none", "--no-cwd", "--cpus", "0", "--max-attempts", "1", "--")
+WITH_PATH = {"set": "hf://datasets/org/set"}
+READS_VARIABLE = "import os; assert 'datasets--org--set' in os.listdir(os.environ['HF_HUB_CACHE'])"
+LOADS_BY_NAME = """
+import os
+os.environ["HF_HOME"] = "own"
+import huggingface_hub
+huggingface_hub.hf_hub_download("org/set", "rows.csv", repo_type="dataset", local_files_only=True)
+"""
 
 
 class Site(NamedTuple):
@@ -118,19 +126,29 @@ import huggingface_hub
 assert open("set/rows.csv").read() == "row"
 huggingface_hub.hf_hub_download("org/own", "config.json", local_files_only=True)
 """
-    site.assert_restored(site.finish(program, inputs={"set": "hf://datasets/org/set"}), "LocalEntryNotFoundError")
+    record = site.finish(program, inputs=WITH_PATH)
+    site.assert_restored(record, "LocalEntryNotFoundError")
+    if site.build == PRESENT:
+        assert "pass it with --env" in str(record["warnings"])
+        advised = site.finish(program, inputs=WITH_PATH, env={"HF_HOME": str(tmp_path)})
+        assert (advised["state"], advised["attempt"]) == ("completed", 1)
 
 
-@pytest.mark.parametrize("site", [PRESENT], indirect=True)
-def test_script_with_its_own_hf_home_is_told_how_to_load_an_input_by_name(site: Site) -> None:
-    program = """
-import os
-os.environ["HF_HOME"] = "own"
-import huggingface_hub
-huggingface_hub.hf_hub_download("org/set", "rows.csv", repo_type="dataset", local_files_only=True)
-"""
-    assert "without a path" in str(site.finish(program, inputs={"set": "hf://datasets/org/set"})["warnings"])
-    assert site.finish(program, inputs=["hf://datasets/org/set"])["state"] == "completed"
+@pytest.mark.parametrize("program", [READS_VARIABLE, LOADS_BY_NAME], ids=["variable", "name"])
+def test_script_finds_an_input_with_a_path_in_the_hub_cache(site: Site, program: str) -> None:
+    record = site.finish(program, inputs=WITH_PATH)
+    state = "failed" if site.build == WORKED else "completed"  # these are programs of 0.4.0
+    assert (record["state"], record["attempt"]) == (state, 1), record["error"]
+
+
+def test_only_a_cache_miss_beside_inputs_with_paths_is_repeated(site: Site) -> None:
+    if site.build != PRESENT:
+        pytest.skip("earlier releases repeat nothing")
+    misses = LOADS_BY_NAME.replace("org/set", "org/absent")
+    assert site.finish(misses, site.member, inputs=WITH_PATH)["attempt"] == 2
+    assert site.finish(misses, inputs=list(WITH_PATH.values()))["attempt"] == 1
+    assert site.finish(misses, inputs=WITH_PATH, env={"HF_HOME": "own"})["attempt"] == 1
+    assert site.finish("1 / 0", inputs=WITH_PATH)["attempt"] == 1
 
 
 def test_member_binds_a_socket_in_the_resolved_temporary_folder(site: Site) -> None:

@@ -57,8 +57,6 @@ def exported(
     for name, value in sorted(environ.items()) if "ALL" in words else ():
         if name in found or any(pattern.fullmatch(name) for pattern in local) or value == hub:
             continue
-        if name == "HF_HOME" and hub and value.startswith(hub.removesuffix("hub")):  # the node's too
-            continue
         if name not in read_by_script and _is_private(name, value, environ):
             credentials.append(name)
         elif not _can_be_stored(name, value):

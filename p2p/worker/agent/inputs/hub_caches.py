@@ -1,4 +1,8 @@
-"""The Hugging Face caches of jobs that have an image or ``hf://`` inputs. Other jobs get nothing from the node."""
+"""The Hugging Face caches of jobs that have an image or ``hf://`` inputs. Other jobs get nothing from the node.
+
+Inputs set HF_HUB_CACHE, which hides an HF_HOME that the program sets. If every input has a path, the program may not
+need that variable. After a cache miss, `coordination.leader.retry_decision` repeats such a job without it.
+"""
 
 from __future__ import annotations
 
@@ -25,9 +29,12 @@ log = logging.getLogger(__name__)
 
 FOLDER = "hf-cache"  # in the storage folder
 CHECK_SECONDS = 1.0
-_NOT_CACHED = re.compile(
-    r"LocalEntryNotFound|OfflineMode|GatedRepo|in the cached files|HF_HUB_CACHE|/(model|dataset)s--"
+# Errors of huggingface_hub and transformers. Both use a cached file if the hub denies access.
+_CACHE_MISS = re.compile(
+    r"(LocalEntryNotFound|GatedRepo|RepositoryNotFound)Error|OfflineModeIsEnabled|find (it|them) in the cached files"
+    r"|Can't load (tokenizer|image processor|feature extractor) for"
 )
+_ADVICE = "if the program sets HF_HOME, pass it with --env too"
 
 
 def cache_of_user(storage: Path, job: LocalJob) -> Path:
@@ -57,17 +64,14 @@ class HubCaches(AttemptHook):
         if own := sorted(job.spec.env.keys() & {*hub_home.CHOOSING, "HOME"}):
             job.outcome.warn(job_warnings.INPUTS(f"hf:// inputs are not in its cache, because the job sets {own[0]}"))
             return
+        if job.spec.own_hub_cache:
+            text = f"it was run again without their HF_HUB_CACHE, because it did not find a file there ({_ADVICE})"
+            job.outcome.warn(job_warnings.INPUTS(text))
+            return
         view = self._on_view(job, hub_view.build, inputs)
         # With shared blobs, the library would link one repository to a folder that only this view has.
         job.launch.variables |= {hub_home.VARIABLE: str(view), "HF_HUB_DISABLE_SHARED_BLOBS": "1"}
-        env = _inherited(job)
-        if job.spec.image:  # the container's init sets the variables
-            if _has_only_paths(job):
-                job.act(hub_home.mirror_of(view).mkdir)
-        elif _has_only_paths(job):
-            job.launch.variables |= job.act(hub_home.make_default, view, hub_home.locate(env, job.cwd), env)
-        else:
-            job.launch.variables |= hub_home.variables(view, env)
+        job.launch.variables |= {} if job.spec.image else hub_home.variables(view, _inherited(job))
 
     def _on_view(self, job: LocalJob, work: Callable[..., None], *more: object) -> Path:
         """Calls `work` with the job's view, which it returns, and with the cache that the job would use without one."""
@@ -88,8 +92,6 @@ class HubCaches(AttemptHook):
                 self._with_view.remove(job)
                 try:
                     await asyncio.to_thread(self._on_view, job, hub_view.keep)
-                    if not job.spec.image:
-                        await asyncio.to_thread(self._on_view, job, hub_view.keep_others)
                 except (OSError, RuntimeError) as error:  # the latter for a loop of links, or very deep directories
                     log.warning("the Hugging Face downloads of job %s are not kept: %s", job.id, error)
 
@@ -97,21 +99,20 @@ class HubCaches(AttemptHook):
         return homes.caches(self._top / FOLDER, lambda: [str(cache_of_user(self._top, j).parent) for j in self._jobs()])
 
 
-def explain(job: LocalJob, error: str) -> list[job_warnings.JobWarning]:
-    """Advice for a failed job that may have looked for an input in a cache of its own."""
-    if not _has_only_paths(job) or not _NOT_CACHED.search(error):
+def may_hide_own_cache(job: LocalJob) -> bool:
+    """Whether the attempt got HF_HUB_CACHE, although the job has chosen a path for each input. Blocks."""
+    inputs = job.spec.inputs
+    if not inputs or job.spec.own_hub_cache:
+        return False
+    has_paths = all(path != default_path(source.get("url", "")) for path, source in inputs.items())
+    return has_paths and os.path.lexists(job.folder / HUB_VIEW)
+
+
+def explain(output: str) -> list[job_warnings.JobWarning]:
+    """The warning for a failed attempt whose `output` shows a cache miss."""
+    if not _CACHE_MISS.search(output):
         return []
-    text = (
-        "an hf:// input with a path sets no HF_HUB_CACHE, so a program that sets HF_HOME does not find it by its name; "
-        "load it from its path, or give the input without a path"
-    )
-    return [job_warnings.INPUTS(text)]
-
-
-def _has_only_paths(job: LocalJob) -> bool:
-    """Whether the job has ``hf://`` inputs, and has chosen a path for each."""
-    defaults = {path: default_path(source.get("url", "")) for path, source in job.spec.inputs.items()}
-    return any(defaults.values()) and all(path != default for path, default in defaults.items())
+    return [job_warnings.HUB_CACHE_MISS(f"they set HF_HUB_CACHE, which overrides HF_HOME ({_ADVICE})")]
 
 
 def _inherited(job: LocalJob) -> dict[str, str]:

@@ -4,8 +4,8 @@ It is made of symbolic links to the inputs and to the job's usual cache, so the 
 enter a cache that other jobs read. The library accepts a file in ``snapshots`` without a blob, online and offline.
 The job's own downloads move to its usual cache afterwards.
 
-HF_HUB_CACHE overrides a cache that the program chooses. A job gets it only for an input without a path, which the
-program can find in no other way.
+No other job gets HF_HUB_CACHE, because it would override a cache that the program chooses. A container therefore
+reaches its user's cache through a link in the usual place.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from p2p.filestore.remote_fetch import Revision
-from p2p.runner.containers.hub_home import HOME_NAME, link_entries, mirror_of
+from p2p.runner.containers.hub_home import link_entries
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Tree
 from p2p.worker import job_moves
@@ -68,30 +68,13 @@ def keep(view: Path, base: Path) -> None:
         has_snapshot = any(path.is_relative_to(top / "snapshots") for path in own)  # or the library calls it corrupt
         for source in own if has_snapshot else ():
             if not os.path.lexists(target := base / source.relative_to(view)):
-                _move_whole(source, target)
-
-
-def keep_others(view: Path, base: Path) -> None:
-    """Like `keep`, for the new caches of other tools in the view's mirror."""
-    mirror = mirror_of(view)
-    home = mirror / HOME_NAME
-    if not home.is_dir() or home != home.resolve():
-        return
-    for folder, original in ((home, base.parent), (mirror, base.parent.parent)):
-        for source in folder.iterdir():
-            target = original / source.name
-            if source != home and not source.is_symlink() and not os.path.lexists(target):
-                _move_whole(source, target)
-
-
-def _move_whole(source: Path, target: Path) -> None:
-    target.parent.mkdir(parents=True, exist_ok=True)
-    draft = target.with_name(f"{secrets.token_hex(8)}.incomplete")  # it may be copied to another disk
-    try:
-        job_moves.move(source, draft)
-        draft.rename(target)
-    finally:
-        delete(draft)
+                target.parent.mkdir(parents=True, exist_ok=True)
+                draft = target.with_name(f"{secrets.token_hex(8)}.incomplete")  # it may be copied to another disk
+                try:
+                    job_moves.move(source, draft)
+                    draft.rename(target)
+                finally:
+                    draft.unlink(missing_ok=True)
 
 
 def _is_own(path: Path, top: Path) -> bool:

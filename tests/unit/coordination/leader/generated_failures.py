@@ -8,7 +8,7 @@ import random
 from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
-from coordination.job_warnings import UNPARSED_UUID
+from coordination.job_warnings import HUB_CACHE_MISS, UNPARSED_UUID
 from coordination.jobs.error_text import NO_INDEXES
 from coordination.leader.leases import Verdict
 from coordination.queue import commands as c
@@ -48,6 +48,7 @@ class Ending(NamedTuple):
 
 
 PORT_TAKEN = Ending("n1", "port_taken", None, "port 9999 is taken", False, False, "nothing", False, 0)
+CACHE_MISS = Ending("n1", "exit", 1, HUB_CACHE_MISS("a miss")["message"], False, True, "nothing", False, 0)
 
 
 def job_fields(rng: random.Random) -> dict[str, Any]:
@@ -97,7 +98,7 @@ async def play(
         fields |= {"spec": json.dumps(spec).encode(), "requires": '{"cpus":1.0}', "max_attempts": 3}
     leader.submit(id, **fields)
     record = leader.reader.job(id, history=False)
-    for ending in [PORT_TAKEN] * as_copy + endings(rng):
+    for ending in [PORT_TAKEN, CACHE_MISS] * as_copy + endings(rng):
         if record["state"] == "waiting":
             leader.clock.advance(MAX_BACKOFF_MS)
             leader.apply(c.Wake(leader.clock.now, 1))
@@ -138,5 +139,7 @@ async def _fail(leader: LeaderWithWorkers, id: str, ending: Ending, started_ms: 
     done = c.AttemptDone(
         id, attempt, ending.node, False, None, ending.error, ending.exit_code, retryable, started_ms, ending.cause
     )
+    if ending is CACHE_MISS:
+        done = done._replace(details={"warnings": [HUB_CACHE_MISS("a miss")]})
     checkpoint = b"[%d]" % attempt if ending.saves == "in the result" else None
     assert await leader.dispatcher.results.finish((done._replace(checkpoint=checkpoint),)) == [None]

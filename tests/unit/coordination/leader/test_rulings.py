@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from coordination.job_warnings import SAVE_INTERRUPTED, UNPARSED_UUID
+from coordination.causes import not_counted
+from coordination.job_warnings import HUB_CACHE_MISS, SAVE_INTERRUPTED, UNPARSED_UUID
 from coordination.jobs import outcome
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.leader.files.holders import FilesReport
@@ -284,6 +285,32 @@ async def test_job_that_needs_indexes_is_retried_immediately_on_a_node_that_has_
     await leader.start("n1")
     record = await leader.fail(error=f"exit code 1; {UNPARSED_UUID.prefix}it needs indexes, which {how}")
     assert (record["reason"], record["state"], record["placement_hints"] or {}) == ("retry: gpu_uuids", state, hints)
+
+
+@pytest.mark.parametrize(
+    ("body", "causes", "own_caches"),
+    [
+        (RUN, ["exit"] * 2, [False, True]),
+        ({"max_attempts": 1}, ["exit", "drained", "exit"], [False, True, True]),
+        ({}, ["exit"] * 4, [False, True, False, False]),
+    ],
+    ids=["run", "interrupted", "later attempts get the variable again"],
+)
+async def test_miss_in_the_hub_cache_is_repeated_once_without_using_an_attempt(
+    leader: Leader, body: dict[str, Any], causes: list[str], own_caches: list[bool]
+) -> None:
+    leader.add(**body, retry_backoff_seconds=0)
+    warning = HUB_CACHE_MISS("a file is missing")
+    for cause, has_own_cache in zip(causes, own_caches, strict=True):
+        (job,) = leader.apply(c.Claim(leader.clock.now, "n1", (c.Pick(1, None),)))
+        assert job.needs_own_hub_cache == has_own_cache
+        done = c.AttemptDone("a", job.attempt, "n1", False, None, f"boom; {warning['message']}", 1, True, 1, cause)
+        if not has_own_cache:
+            done = done._replace(details={"warnings": [warning]})
+        assert await leader.dispatcher.results.finish((done,)) == [None]
+    record = leader.reader.job("a")
+    assert (record["state"], record["uncounted_attempts"]) == ("failed", [1])
+    assert "saved" not in record["error"] + not_counted(record, 1)
 
 
 async def test_warning_about_an_interrupted_save_lasts_until_the_next_attempt_saves(leader: Leader) -> None:

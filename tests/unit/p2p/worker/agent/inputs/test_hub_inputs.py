@@ -155,23 +155,3 @@ def test_container_gets_a_link_and_no_variable(tmp_path: Path, monkeypatch: Any,
 def test_sbatch_in_a_job_does_not_export_the_cache_that_its_node_chose(home: str, sent: dict[str, str]) -> None:
     env = {hub_home.VARIABLE: "/of-node", "HF_HUB_CACHE": home}
     assert exported(["ALL"], env, read_by_script=(), shares_files=True).variables == sent
-
-
-@pytest.mark.parametrize("variable", ["XDG_CACHE_HOME", "HF_HOME"])
-def test_default_view_keeps_the_login_and_other_caches(tmp_path: Path, variable: str) -> None:
-    view, _ = view_over(tmp_path, {"version.txt": b"1"})
-    usual = tmp_path / "cache/huggingface/hub"
-    written(usual.parent, {"assets/old": b"old"})
-    env = {variable: str(usual.parent if variable == "HF_HOME" else tmp_path / "cache")}
-    changed = hub_home.make_default(view, usual, env)
-    seen = hub_home.locate(changed, tmp_path)
-    assert changed.keys() == env.keys() and seen.resolve() == view
-    assert not exported(
-        ["ALL"], changed | {hub_home.VARIABLE: str(view)}, read_by_script=(), shares_files=True
-    ).variables
-    assert (seen.parent / "assets/old").read_text() == "old"
-    (seen.parent / "token").write_text("login")
-    written(Path(changed[variable], "tool"), {"new": b"new"})
-    hub_view.keep_others(view, usual)
-    assert (usual.parent / "token").read_text() == "login"
-    assert Path(env[variable], "tool/new").read_text() == "new"
