@@ -70,9 +70,18 @@ def _run_pytest(folder: Path, arguments: Sequence[str]) -> None:
     """Its failures are in `release_plugin.RESULTS`."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     environment.pop("CI", None)  # it changes the format of pytest's messages
+    environment["PYTHONPATH"] = str(_expose_tests(folder))
     command = [sys.executable, "-m", "pytest", "-p", "release_plugin", *OPTIONS, *arguments]
     code = subprocess.run(command, cwd=folder, env=environment, check=False).returncode
     assert code in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED), f"pytest exited with {code}"
+
+
+def _expose_tests(folder: Path) -> Path:
+    """A folder with only the package `tests`. A job that unpickles a test's function must find the release's own."""
+    path = folder / ".path"
+    path.mkdir()
+    (path / "tests").symlink_to(folder / "tests")
+    return path
 
 
 @cache

@@ -41,6 +41,7 @@ DIFFERENCES = {
         r"\noffered\('ret?'\)": "Completion offers a command in its group. The old spelling still works.",
         r"\nnot wrong\nbody-bom: [^\n]*\nassert": "A body with a byte order mark is now accepted.",
         r"--gpus: cannot be combined with --file": "The combination is now allowed.",
+        r"reference_is_valid\n.*assert not \[\('404', [^,]*/pools/": "The test makes its pool from a removed constant.",
         r"\napi.operations - api.asked": "The test demands a call of every route, and routes were added.",
         r"an_old_attempt.*Differing items:\s+\{'timeline'[^\n]*\s+Use -v": "The new field `timeline` grows with time.",
     },
@@ -62,6 +63,7 @@ DIFFERENCES = {
         r"assert 'depends_on\[0\]' == 'depends_on'": "A single id is now read as a list.",
         r"\n\[set\(row\) for row in rows\] == \[\{'node', 'alert'": "Alerts also have `rank` and `over`.",
         r"wait_until\(lambda: 'waits for room' in": "This message was rewritten too.",
+        r"placement.md\]\nat >= 0.*fitsonnonode": "This message was rewritten too, and the search stops at it.",
         # Later releases contradict these results, and the later release stands.
         r"== \['n1', 'fan', 'critical'\]": "Since cbc1c88c, `alerts` prints paragraphs instead of a table.",
         r"a_retry_is_one\n[^\n]*(== 2|retry: memory_limit)": "Since cbc1c88c, a job over its limit is not retried.",
