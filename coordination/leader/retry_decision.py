@@ -272,6 +272,8 @@ class Failure(NamedTuple):
         """A second renewal must not erase the failure of the first repetition, or the job would never finish."""
         if self.done.cause != "exit" or not self.signs.missed_hub_cache or self.policy.is_interactive:
             return False
+        if self.policy.max_attempts == 1 or (self.is_listed and not self.is_own_error):  # its user forbids a retry
+            return False
         was_repeated = any(retry.cause == HUB_CACHE_MISS for retry in self.job.retries)
         return not (was_repeated and self.job.failures) and self.job.attempt < MAX_RENEWED_ATTEMPTS
 

@@ -126,7 +126,7 @@ import huggingface_hub
 assert open("set/rows.csv").read() == "row"
 huggingface_hub.hf_hub_download("org/own", "config.json", local_files_only=True)
 """
-    record = site.finish(program, inputs=WITH_PATH)
+    record = site.finish(program, inputs=WITH_PATH, max_attempts=2, retry_backoff_seconds=0)
     site.assert_restored(record, "LocalEntryNotFoundError")
     if site.build == PRESENT:
         assert "pass it with --env" in str(record["warnings"])
@@ -145,10 +145,15 @@ def test_only_a_cache_miss_beside_inputs_with_paths_is_repeated(site: Site) -> N
     if site.build != PRESENT:
         pytest.skip("earlier releases repeat nothing")
     misses = LOADS_BY_NAME.replace("org/set", "org/absent")
-    assert site.finish(misses, site.member, inputs=WITH_PATH)["attempt"] == 2
-    assert site.finish(misses, inputs=list(WITH_PATH.values()))["attempt"] == 1
-    assert site.finish(misses, inputs=WITH_PATH, env={"HF_HOME": "own"})["attempt"] == 1
-    assert site.finish("1 / 0", inputs=WITH_PATH)["attempt"] == 1
+
+    def attempts(program: str, **fields: object) -> int:
+        usual = {"inputs": WITH_PATH, "max_attempts": 2, "retry_backoff_seconds": 0}
+        return site.finish(program, site.member, **usual | fields)["attempt"]
+
+    assert attempts(misses) == 3
+    assert attempts(misses, max_attempts=1) == attempts(misses, no_retry_exit_codes=[1]) == 1
+    assert attempts(misses, inputs=list(WITH_PATH.values())) == 2
+    assert attempts(misses, env={"HF_HOME": "own"}) == attempts("1 / 0") == 2
 
 
 def test_member_binds_a_socket_in_the_resolved_temporary_folder(site: Site) -> None:

@@ -291,7 +291,7 @@ async def test_job_that_needs_indexes_is_retried_immediately_on_a_node_that_has_
     ("body", "causes", "own_caches"),
     [
         (RUN, ["exit"] * 2, [False, True]),
-        ({"max_attempts": 1}, ["exit", "drained", "exit"], [False, True, True]),
+        (RUN, ["exit", "drained", "exit"], [False, True, True]),
         ({}, ["exit"] * 4, [False, True, False, False]),
     ],
     ids=["run", "interrupted", "later attempts get the variable again"],
