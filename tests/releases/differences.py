@@ -50,10 +50,13 @@ DIFFERENCES = {
         ADDED_FIELDS: "The response has further fields, and the old ones are equal.",
         r"left set:\s+'number'\s+Use -v|diff: (\S+ \S+) 'number': \d+,([^\n]*) != \1\2": "Jobs also have a number.",
         r"more than 5 ids: '\)\n.*AssertionError: \(0,": "`1` was an ambiguous prefix, and is now a job's number.",
-        r"\nnot wrong\n([^\n]*no such endpoint[^\n]*\n)+assert": 'A "page" is now an "endpoint".',
+        r"\nnot wrong\n([^\n]*no such (endpoint|parameter)[^\n]*\n)+assert": "These errors were rewritten too.",
         r"is cut off: \{alone\}|== 'n1 drains: 1 job left": "These messages were rewritten too.",
         r"one more item: 'job_notifications'": "This daemon is new.",
         r"one more item: 'p2pctl: \w+ has left 1 file": "A note on standard error names the files to fetch.",
+        r"pool.shutdown\(cancel_futures=True\).*the test hangs|submits_last_is_sent\n.*too many values": (
+            "Since 75a3d704, an executor has workers and spares running calls. The later release stands."
+        ),
     },
     "0afae84": {
         r"\('[^']*jobs.yaml, line \d": "A place in a file is written as FILE:LINE.",

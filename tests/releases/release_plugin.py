@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ast
 import json
+import signal
 import sys
 from collections.abc import Generator
 from pathlib import Path
@@ -18,6 +19,7 @@ PLAN = "plan.json"
 RESULTS = "results.jsonl"
 BUILD_TEST = "tests/cluster/test_this_build.py::test_node_and_clients_are_this_build"
 MAX_MESSAGE_CHARS = 6_000
+HUNG_SECONDS = 600
 _HERE = Path(__file__).parent
 _failures: list[dict[str, Any]] = []
 
@@ -55,6 +57,17 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> Generator[None]:
     items[:] = kept
     yield
     items += [item for item in kept if item.nodeid == BUILD_TEST and item not in items]  # despite -k and -m
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call() -> Generator[None]:
+    """An old test may wait without a limit for something that this build never does."""
+    signal.signal(signal.SIGALRM, lambda *_: pytest.fail("the test hangs"))
+    signal.alarm(HUNG_SECONDS)
+    try:
+        return (yield)
+    finally:
+        signal.alarm(0)
 
 
 def pytest_collectreport(report: pytest.CollectReport) -> None:
