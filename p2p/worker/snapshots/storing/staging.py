@@ -11,7 +11,7 @@ import os
 import stat
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from functools import partial
+from functools import cached_property, partial
 from typing import NamedTuple
 
 from p2p.filestore.loans import LARGE_BYTES
@@ -113,12 +113,23 @@ class Staging:
         listed, now = self._files.listing[path], Stamp.of(os.fstat(handle))
         if path in self._growing and now.inode == listed.inode and now.size > listed.size:
             return self._growing[path].holds(handle)
+        if now.ctime_ns in self._ctimes[listed.inode]:
+            listed = listed._replace(ctime_ns=now.ctime_ns)
         return is_as_listed(handle, listed, self._places.locate(path))
+
+    @cached_property
+    def _ctimes(self) -> dict[int, list[int]]:
+        """By inode, one for each listed name. FUSE caches the status of each name, so after a new hard link the older
+        name still shows the previous ctime and link count."""
+        ctimes: dict[int, list[int]] = {}
+        for stamp in self._files.listing.values():
+            ctimes.setdefault(stamp.inode, []).append(stamp.ctime_ns)
+        return ctimes
 
     def link(self, path: bytes) -> bool:
         """A file that has other hard links may be the user's own, which must stay writable. A restricted job could
         keep a file open, and change it in the store."""
-        if self._places.job.is_restricted:
+        if self._places.job.is_restricted or len(self._ctimes[self._files.listing[path].inode]) > 1:
             return False
         location = self._places.locate(path)
         try:
