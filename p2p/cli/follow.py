@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 
 BRIEF_SECONDS = 10.0  # how long `Output.copy` retries: enough for an election or a restart
 PATIENCE_SECONDS = 120.0
+LAST_FILES_SECONDS = 15.0
 LOOK_SECONDS, QUICK_LOOK_SECONDS = 2.0, 0.15
 FIRST_LOOK_SECONDS = 0.01  # after the end of the output, which the result follows closely; doubled each time
 SLOW_AFTER_SECONDS = 5.0
@@ -240,7 +241,11 @@ def job_record(client: Client, job_id: str, contact: Contact, until: float | Non
 
 
 def when_stopped(client: Client, record: AnyRecord, say: Say, until: float | None) -> AnyRecord:
-    """The record of a finished job with its last files. A cancelled one is stopped only then, and may still save."""
+    """The record of a finished job with its last files. A cancelled one is stopped only then, and may still save. Its
+    user may have cancelled it because of a stalled link, so only a component is awaited for long."""
+    if not record.get("component"):
+        latest = time.monotonic() + LAST_FILES_SECONDS
+        until = latest if until is None else min(until, latest)
     if record.get("stopping_on"):
         say("waiting for the program to exit, and for its last files")
     while record.get("stopping_on") and not _is_past(until):

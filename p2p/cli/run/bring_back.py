@@ -21,10 +21,11 @@ from p2p.cli import job_specs, transfers
 from p2p.cli.client import Client
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
-from p2p.cli.run import earlier_runs, moved_versions
+from p2p.cli.run import earlier_runs
 from p2p.cli.run.job_changes import JobChanges, start_of
 from p2p.cli.run.ledger import Ledger, started_ns
 from p2p.cli.run.merge import Merge, Shortcut
+from p2p.cli.run.merging import moved_versions
 from p2p.cli.run.merging.apply import Merged
 from p2p.cli.run.merging.steps import Run
 from p2p.cli.run.run_folders import RUNS, folder_of
@@ -58,11 +59,13 @@ class Destination:
         """Brings back the files of a job or of a member. Raises CliError."""
         left = left_by(record, self._ledger.top, Choice())
         is_member = "." in record["id"]
+        if record.get("stopping_on"):
+            self._say(f"{record['id']} is still stopping; for its last files: p2pctl run --attach {self._number}")
         if left is None or not self._job.get("output_paths"):
             if self._job.get("output_paths") and not is_member and (staging := self._ledger.top / STAGING).exists():
                 with _local_errors(), self._ledger.updated(), suppress(BlockingIOError), locked(self._ledger.top):
                     shutil.rmtree(staging, ignore_errors=True)  # see `stage`; it stays if another fetch is using it
-            if not is_member:
+            if not is_member and not record.get("stopping_on"):
                 self._say(_why_nothing(record, left, self._number))
             return
         with _local_errors(), self._ledger.updated():
@@ -134,9 +137,7 @@ class Destination:
         if left.skips_end:
             rest = f"for those at its end: p2pctl fetch --failed {self._number} DIR"
             yield f"its last files may be half written, so only those of its last snapshot come back ({rest})"
-        elif record.get("stopping_on"):
-            yield f"the program is still stopping; for its last files, repeat: p2pctl run --attach {self._number}"
-        elif left.is_snapshot and not ((snapshot := record.get("snapshot")) and snapshot["final"]):
+        elif left.is_snapshot and not (record.get("stopping_on") or _has_final_snapshot(record)):
             yield "these are the files of the job's last snapshot; what it wrote after that was not stored"
         yield from self._warnings(changes)
 
@@ -246,6 +247,11 @@ def _undo(deleted: Collection[str], number: str, top: Path) -> str:
     is_plain = len(outermost) <= MOST_NAMED and all(_PLAIN.fullmatch(path) for path in outermost)
     patterns = [f"--include=/{path}" for path in outermost] if is_plain else []
     return shlex.join(["p2pctl", "fetch", "--code", *patterns, number, os.path.relpath(top, _here(top))])
+
+
+def _has_final_snapshot(record: AnyRecord) -> bool:
+    snapshot = record.get("snapshot")
+    return snapshot is not None and snapshot["final"]
 
 
 def _why_nothing(record: AnyRecord, left: Left | None, number: str) -> str:

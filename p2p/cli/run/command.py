@@ -106,7 +106,7 @@ def run(
     exit code is the program's. Ctrl-C leaves the job running. Without a cluster, a node is started on this machine.
 
     A project's first run prints each decision with the option that changes it, and later runs print what has changed.
-    --working-dir, --environment and --output accept `none`. Files that you have changed are never overwritten. As in a
+    --working-dir, --environment and --output accept `none`. Files that you edit during the job stay. As in a
     shell, NAME=VALUE before the command sets a variable.
     """
     within = time_of("within", options["within"])
@@ -180,7 +180,8 @@ def _attach(
     if outcome.is_over(record):
         for line in warnings_of(top, id.partition(".")[0]):
             say(line)
-        ledger.forget_start(id)
+        if not record.get("stopping_on"):
+            ledger.forget_start(id)
     else:
         say(f"job {short} is still {record['state']}; {_how_to_attach(call, short)}")
     return Answer({"jobs": [record], "exit_code": code}, shown, code)

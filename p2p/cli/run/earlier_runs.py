@@ -147,9 +147,6 @@ def revise(
     _remove(chosen, ledger, [*own, *apart], place)
     _add(chosen, ledger, sent)
     _forget_omissions(chosen, ledger, [*sent, *own, *apart])
-    if continues and (edited := [path for path in present if ledger.is_protected(path)]):
-        with ledger.updated():
-            ledger.continued |= {path: (ledger.top / path).lstat().st_mtime_ns for path in edited}
     own = list({*own, *ignored})
     if own and not has_chosen:
         yield (

@@ -35,7 +35,6 @@ class Ledger:
     the user's own files that they have changed. `moved` are the versions that later runs have displaced, by their
     paths in the folder `earlier`.
     `former` are `files` that a merge has removed. They count again if they return, as after an undo.
-    `continued` are those that the user has edited and then continued with, by their modification times.
     `results` are the latest attempts whose deletions were applied.
     `attempt_folders` has, by job, the paths at which it saw its folder on the node.
     `with_components` has the ids of the jobs that have components, by number, in the order of their return.
@@ -62,7 +61,6 @@ class Ledger:
             self.files.setdefault(path, self.former.pop(path))
         self.changed = {path: Brought(*row) for path, row in rest.get("changed", {}).items() if path not in self.files}
         self.moved = {place: Brought(*row) for place, row in rest.get("earlier", {}).items()}
-        self.continued: dict[str, int] = rest.get("continued", {})
         self.results: list[str] = rest.get("results", [])
         self.attempt_folders: dict[str, list[str]] = rest.get("attempt_folders", {})
         self.with_components: dict[str, str] = rest.get("with_components", {})
@@ -82,12 +80,6 @@ class Ledger:
         brought = self.files.get(path) or self.changed.get(path)
         return brought if brought is not None and self.is_unchanged(path) else None
 
-    def is_protected(self, path: str) -> bool:
-        """Whether the user has edited a job's file. Only a run that continues with the edit may replace it."""
-        if path not in self.files or self.is_unchanged(path):
-            return False
-        return self.continued.get(path) != (self.top / path).lstat().st_mtime_ns
-
     def note(self, path: str, brought: Brought) -> None:
         """Lists a path as it is now. Raises OSError."""
         status = os.lstat(f"{self.top}/{path}")
@@ -104,7 +96,6 @@ class Ledger:
     def forget(self, path: str) -> None:
         self.files.pop(path, None)
         self.changed.pop(path, None)
-        self.continued.pop(path, None)
 
     @contextmanager
     def updated(self) -> Iterator[None]:
@@ -122,7 +113,7 @@ class Ledger:
     def _write(self) -> None:
         jobs = {brought.job for brought in (*self.files.values(), *self.changed.values())}
         folders = {job: paths for job, paths in self.attempt_folders.items() if job in jobs}
-        rest: dict[str, Any] = {"changed": self.changed, "earlier": self.moved, "continued": self.continued}
+        rest: dict[str, Any] = {"changed": self.changed, "earlier": self.moved}
         rest["former"] = dict(list(self.former.items())[-MOST_FORMER:])
         rest |= {"results": self.results[-MOST_RESULTS:], "attempt_folders": folders}
         rest["with_components"] = {job: id for job, id in self.with_components.items() if job in jobs}

@@ -6,8 +6,10 @@ import sys
 
 import pytest
 
+from p2p.cli import follow
 from tests.support.inside import p2pctl
 from tests.support.nodes import wait_until
+from tests.support.patience import HUNG
 
 # A second signal during the save would cost the model.
 SAVES_ON_CTRL_C = """
@@ -27,7 +29,8 @@ COMMANDS = {
 
 
 @pytest.mark.parametrize("launcher", COMMANDS)
-def test_model_that_is_saved_on_ctrl_c_comes_back(running_node, tmp_path, launcher):
+def test_model_that_is_saved_on_ctrl_c_comes_back(running_node, tmp_path, launcher, monkeypatch):
+    monkeypatch.setattr(follow, "LAST_FILES_SECONDS", HUNG)
     (tmp_path / "train.py").write_text(SAVES_ON_CTRL_C)
     (tmp_path / "start.sh").write_text(f"{sys.executable} train.py\necho unreachable\n")
     started = p2pctl("run", "-d", "--", *COMMANDS[launcher], via=running_node, cwd=tmp_path)

@@ -20,6 +20,7 @@ from p2p.cli.run.job_changes import JobChanges
 from p2p.cli.run.ledger import Brought, Ledger
 from p2p.cli.run.local_project import LocalProject, move, set_status
 from p2p.cli.run.merging import databases
+from p2p.cli.run.merging.moved_versions import BEFORE, MovedVersions
 from p2p.cli.run.merging.observe import Observation, Origin, Stamp
 from p2p.cli.run.merging.steps import (
     Adopt,
@@ -35,7 +36,6 @@ from p2p.cli.run.merging.steps import (
     WriteApart,
     paths_of,
 )
-from p2p.cli.run.moved_versions import BEFORE, MovedVersions
 from p2p.cli.run.run_folders import RunFolders
 from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.tree import Entry
