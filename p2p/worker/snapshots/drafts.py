@@ -68,9 +68,19 @@ class EarlierState:
         return now.is_file and self._growth.is_log(path) and path not in self._growth.overwritten
 
     def _is_created_last(self, drafts: Set[bytes], others: Listing) -> bool:
-        """Equal times prove no order. The exception is a draft's directory, which its creation has changed."""
+        """Equal times prove no order. One exception is a draft's directory, which its creation has changed. The other
+        is ``X`` beside ``X.tmp``, with any new directories, because programs of release 0.4.0 rely on that."""
         births: list[int] = self._places.job.act(list, map(birth_time_ns, map(self._places.locate, drafts)))
-        born_ns, parents = min(births), set(map(parent_of, drafts))
-        times = (stamp.ctime_ns - (tick_ns(born_ns) if path in parents else 0) for path, stamp in others.items())
+        born_ns = min(births)
+        parents = set(map(parent_of, drafts))
+        finished = {path.removesuffix(b".tmp") for path in drafts} & others.keys()
+
+        def is_earlier(path: bytes, stamp: Stamp) -> bool:
+            if path in parents:
+                return stamp.ctime_ns < born_ns + tick_ns(born_ns)
+            if path in finished or (finished and stamp.is_directory):
+                return stamp.ctime_ns <= born_ns
+            return stamp.ctime_ns < born_ns
+
         is_recent = time.time_ns() - born_ns < timing.DEADLINE_SECONDS * SECOND_NS
-        return is_recent and max(times, default=0) < born_ns
+        return is_recent and all(is_earlier(path, stamp) for path, stamp in others.items())

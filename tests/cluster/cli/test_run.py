@@ -67,9 +67,7 @@ def test_crashes_after_new_checkpoints_do_not_count(node: NodeProcess, project: 
 def test_crash_is_resumed_under_any_name_and_a_draft_is_named(node: NodeProcess, project: Path, path: str) -> None:
     script = f"""
         test -e {path} && exec cat {path}*
-        mkdir -p out/resnet-new; echo 3 > {path}
-        until touch "$P2P_JOB_DIR/tick" && test "$P2P_JOB_DIR/tick" -nt {path}; do :; done  # equal times show no order
-        echo half > {path}.tmp; exit 1"""
+        mkdir -p out/resnet-new; echo 3 > {path}; echo half > {path}.tmp; exit 1"""
     said = run(node, project, "sh", "-c", script)
     assert (said.code, said.out) == (0, "3\n"), said.err
     assert f"'{path}.tmp'" in said.err
