@@ -70,10 +70,20 @@ def _run_pytest(folder: Path, arguments: Sequence[str]) -> None:
     """Its failures are in `release_plugin.RESULTS`."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     environment.pop("CI", None)  # it changes the format of pytest's messages
+    environment |= _own_home(folder)
     environment["PYTHONPATH"] = str(_expose_tests(folder))
     command = [sys.executable, "-m", "pytest", "-p", "release_plugin", *OPTIONS, *arguments]
     code = subprocess.run(command, cwd=folder, env=environment, check=False).returncode
     assert code in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED), f"pytest exited with {code}"
+
+
+def _own_home(folder: Path) -> dict[str, str]:
+    """Some tests offer the home folder to their node. The settings and caches of package managers stay in use."""
+    home = folder / ".home"
+    home.mkdir()
+    places = {"XDG_CONFIG_HOME": ".config", "XDG_CACHE_HOME": ".cache", "XDG_DATA_HOME": ".local/share"}
+    kept = {name: os.environ.get(name, str(Path.home() / place)) for name, place in places.items()}
+    return kept | {"HOME": str(home)}
 
 
 def _expose_tests(folder: Path) -> Path:
