@@ -133,7 +133,7 @@ class Destination:
             skipped = self._named(f"{path}/" for path in changes.skipped)
             yield f"repositories and tagged caches stay on the node: {skipped} (--output PATH keeps one)"
         if merged.unseen:
-            yield f"beside the job's files, and not given to it: {self._named(merged.unseen)}"
+            yield f"beside the job's files, and not uploaded: {self._named(merged.unseen)}"
         if left.skips_end:
             rest = f"for those at its end: p2pctl fetch --failed {self._number} DIR"
             yield f"its last files may be half written, so only those of its last snapshot come back ({rest})"
@@ -143,7 +143,7 @@ class Destination:
 
     def _moves(self, changes: JobChanges, merged: Merged) -> Iterator[str]:
         for folder, paths in _by_folder(merged.moved_untouched, _first_folder).items():
-            why = "because the job has written its own version (it was not given yours)"
+            why = "because the job has written its own version (yours was not uploaded)"
             yield f"moved your {self._named(paths)} to {shown(self._ledger.earlier / folder)}, {why}"
         if self._is_verbose:
             for folder, paths in _by_folder(merged.moved_uploads, _first_folder).items():

@@ -50,7 +50,7 @@ def name_ignored_files(opening: Opening, working: WorkingFolder, named: Collecti
     if found := [pattern for pattern in ignored if pattern.rstrip("/") not in named]:
         patterns = opening.new_first("ignored", found)
         fix = f"to send one, add {as_line(patterns[0])} to {OWN}"
-        opening.problem(f"ignored, so the job does not get: {_listed(opening, patterns)} ({fix})", f"ignored {found}")
+        opening.problem(f"ignored, so not uploaded: {_listed(opening, patterns)} ({fix})", f"ignored {found}")
 
 
 def name_variables(

@@ -282,8 +282,8 @@ class _Upload:
             self._opening.problem(f"too many paths are ignored to copy; if the job needs one, {ignored_files.REMEDY}")
             ignored = ignored._replace(patterns=[], withheld=[])
         elif ignored.patterns:
-            self._opening.problem(
-                "the command names the project's folder, so the job does get the ignored files "
+            self._opening.warning(
+                "the command names the project's folder, so the job gets the ignored files "
                 f"on a node where it can read that folder, with any checkpoints in them: {first_of(ignored.patterns)}"
             )
         flags["env"] = [*flags["env"], f"{ignored_files.VARIABLE}={ignored.packed()}"]
