@@ -1,7 +1,8 @@
-"""Rewrites a release's test files in two ways, so that one difference does not hide the others.
+"""Rewrites a release's test files in three ways, so that one difference does not hide the others.
 
 - An import of an internal name that no longer exists gets a placeholder, so that the file's other tests can run.
 - A failed assertion is recorded, and its test continues. `tests.releases.differences` judges the records.
+- The `EDITS` of that module are applied.
 """
 
 from __future__ import annotations
@@ -10,7 +11,8 @@ import ast
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.releases.selection import Suite, bound_name
+from tests.releases.differences import EDITS
+from tests.releases.selection import COMMITS, Suite, bound_name
 
 # Internal modules that the old test harnesses need, and their present names.
 MOVED = {
@@ -20,23 +22,36 @@ MOVED = {
     "p2p.nvml": "p2p.worker.gpu.nvml",
     "p2p.worker.nvml": "p2p.worker.gpu.nvml",
     "p2p.files": "p2p.transfer.sending",
+    "p2p.files.content": "p2p.transfer.content",
+    "p2p.tracing": "p2p.monitoring.tracing",
+    "p2p.fleet": "p2p.deploy",
+    "p2p.fleet.certificates": "p2p.deploy.certificates",
 }
+MOVED_NAMES = {"FATAL_XIDS": "p2p.worker.gpu.health", "trace": "coordination.reads"}
 
 
-def adapt(suite: Suite, path: Path) -> None:
-    tree = _Adapter(suite).visit(ast.parse(path.read_text()))
+def edited(commit: str, text: str) -> str:
+    for listed in COMMITS[: COMMITS.index(commit) + 1]:
+        for old, new in EDITS.get(listed, {}).items():
+            text = text.replace(old, new)
+    return text
+
+
+def adapt(suite: Suite, commit: str, path: Path) -> None:
+    tree = _Adapter(suite).visit(ast.parse(edited(commit, path.read_text())))
     path.write_text(ast.unparse(ast.fix_missing_locations(tree)))
 
 
 class _Adapter(ast.NodeTransformer):
     def __init__(self, suite: Suite) -> None:
         self._suite = suite
-        self._functions = [""]
+        self._in_test = [False]
 
     def visit_FunctionDef(self, node: ast.FunctionDef) -> ast.AST:
-        self._functions.append(node.name)
+        is_scene = any(ast.unparse(decorator).startswith("scene(") for decorator in node.decorator_list)
+        self._in_test.append(is_scene or node.name.startswith("test_"))
         self.generic_visit(node)
-        self._functions.pop()
+        self._in_test.pop()
         return node
 
     def visit_Import(self, node: ast.Import) -> ast.stmt:
@@ -47,7 +62,8 @@ class _Adapter(ast.NodeTransformer):
     def visit_ImportFrom(self, node: ast.ImportFrom) -> Iterator[ast.stmt]:
         module = node.module or ""
         for alias in node.names:
-            single = ast.ImportFrom(MOVED.get(module, module), [alias], node.level)
+            present = MOVED_NAMES.get(alias.name) or MOVED.get(module, module)
+            single = ast.ImportFrom(present, [alias], node.level)
             if self._suite.is_internal(module, alias.name):
                 placeholder = f"{bound_name(alias)} = __import__('unittest.mock').mock.MagicMock()"
                 yield _guarded(single, "ImportError", placeholder)
@@ -55,10 +71,10 @@ class _Adapter(ast.NodeTransformer):
                 yield single
 
     def visit_Assert(self, node: ast.Assert) -> Iterator[ast.stmt]:
-        """Outside a test function, only a search for a text or for keys may continue. Other assertions end waits."""
+        """Outside a test or a scene, only a search for a text or for keys may continue. Other assertions end waits."""
         for condition in _conditions(node.test):
             single = ast.Assert(condition, node.msg)
-            if self._functions[-1].startswith("test_") or _is_search(condition):
+            if self._in_test[-1] or _is_search(condition):
                 yield _recorded(single, condition)
             else:
                 yield single

@@ -18,14 +18,14 @@ import pytest
 
 from p2p.startup.code_digest import code_digest
 from tests.releases import release_plugin
-from tests.releases.adaptation import adapt
+from tests.releases.adaptation import adapt, edited
 from tests.releases.results import Results
 from tests.releases.selection import COMMITS, FOLDERS, Suite
 from tests.support.platforms.builds import unpack
 from tests.support.repository import GIT, ROOT
 
 BUILD = ("p2p", "coordination", "config", "scripts", "app.py", "constraints.txt", "SECURITY.md")
-TEST_CODE = ("*.py", "support/**/*.py", "cluster/**/*.py", "runbook/*.py")
+TEST_CODE = ("*.py", "support/**/*.py", "cluster/**/*.py", "runbook/*.py", "unit/**/file*/*.py")
 WHOLE_MESSAGES = ("-o", "truncation_limit_lines=0", "-o", "truncation_limit_chars=0")
 OPTIONS = ("-q", "--tb=short", "--no-summary", "--continue-on-collection-errors", *WHOLE_MESSAGES)
 PYTEST_SETTINGS = re.compile(r"^\[tool\.pytest\.ini_options\]\n.*?(?=^\[|\Z)", re.MULTILINE | re.DOTALL)
@@ -55,11 +55,11 @@ def prepare(commit: str, folder: Path, *, sample: str | None = None) -> None:
     for pattern in TEST_CODE:
         for path in (folder / "tests").glob(pattern):
             if path.with_name("__init__.py").exists():  # the others are programs that the tests submit
-                adapt(suite, path)
+                adapt(suite, commit, path)
     _replace_build(folder)
     for page, text in suite.pages.items():  # the guide for coding agents is inside a package
         page.parent.mkdir(parents=True, exist_ok=True)
-        page.write_text(text)
+        page.write_text(edited(commit, text))
     _share_history(folder)
     shutil.copy(release_plugin.__file__, folder)
     shutil.copy(Path(__file__).with_name("this_build.py"), folder / release_plugin.BUILD_TEST.partition("::")[0])

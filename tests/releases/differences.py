@@ -1,8 +1,8 @@
 """The accepted differences between the earlier releases' tests and this build.
 
-Each entry is a regular expression and a reason. It is searched for in one failure: the test's id, the assertion and its
-message, each on a new line. An entry is listed under the newest commit whose tests need it, and also applies to the
-earlier ones. It is an error if it explains no failure of that commit.
+An entry is listed under the newest commit whose tests need it, and also applies to the earlier ones. In the first three
+lists, it is a regular expression and a reason. It is searched for in one failure: the test's id, the assertion and its
+message, each on a new line. It is an error if it explains no failure of that commit.
 
 A change that breaks a user's program does not belong here (CONTRIBUTING.md, Compatibility).
 """
@@ -16,60 +16,153 @@ NOW_VALID = (
     r"|requires-(capability|label)-number)\]|\nstanding\(desk\) == before.*Omitting 3 .*'no_worker'"
 )
 
-DIFFERENCES = {
+
+def _any_of(*patterns: str) -> str:
+    return "|".join(patterns)
+
+
+WORDING = {
     "93d43de6": {
-        r"default_is_accepted.*one more item: \('POST', '/definition": "The test has no body for this new route.",
         r"path_of_the_guide\nPath\(path\).read_bytes": "The guide for coding agents has a new text.",
         r"only_what_has_changed\n.*(P2P_CONTINUE=true|too many values)": "A new warning names withheld files.",
-        r"is_not_overwritten\n('kept your report'|[^\n]*== 'mine)": (
-            "A corrected result: a file that is untouched since the submission is replaced, and moved aside."
-        ),
     },
     "2fa1dd11": {
-        r"(has no|4|of 3|between) members|next member waits|no member of rank": '"Member" is now only a role.',
-        r"\nnot wrong\njob-array-backwards: [^\n]*has no runs[^\n]*\nassert": '"Member" is now only a role.',
-        r"'attempt 2 follows attempt 1' in": "A retry is reported in one line, with its cause.",
-        r"attempt 1 is unreachable; retrying' is missing": "A retry is reported in one line, with its cause.",
-        r"'does not count, because it saved new work' in": 'It now says "no attempt is used up".',
+        _any_of(
+            r"(has no|4|of 3|between) members|next member waits|no member of rank",
+            r"\nnot wrong\njob-array-backwards: [^\n]*has no runs[^\n]*\nassert",
+        ): '"Member" is now only a role.',
+        _any_of(
+            r"'attempt 2 follows attempt 1' in",
+            r"attempt 1 is unreachable; retrying' is missing",
+            r"'does not count, because it saved new work' in",
+            r"it fits no other node than ' in",
+        ): "A retry is reported in one line, with its cause.",
         r"death_of_the_first_node\n[^\n]*is unavailable; using": "An unavailable node is reported once an hour.",
-        r"it fits no other node than ' in": 'It now says "it would fail again".',
         r"assert not \['attempt 2 is confined, because[^']*'\]": "This warning is new.",
         r"0 B sent; the cluster had the rest' in": "An upload of nothing is no longer reported.",
     },
     "75a3d704": {
-        r"did you mean 'leader'|p2pctl drain n1 --remove|'p2pctl schedules list'": "Hints name a command's group.",
-        r"\noffered\('ret?'\)": "Completion offers a command in its group. The old spelling still works.",
+        _any_of(
+            r"did you mean 'leader'|p2pctl drain n1 --remove|'p2pctl schedules list'",
+            r"p2pctl (uncordon n1|undrain n1|shell \{id\}|secrets set SOON|notify --email|port-forward web)' in",
+            r"\noffered\('ret?'\)",
+        ): "Hints and completion name a command's group. The old spelling still works.",
+        r"\(.no unfinished service 'web'": "The error for a finished service names its job.",
+    },
+    "cbc1c88c": {
+        ANY_MESSAGE: "The next release rewrote all messages in standard English.",
+        _any_of(
+            r"\nnot wrong\n([^\n]*no such (endpoint|parameter)[^\n]*\n)+assert",
+            r"is cut off: \{alone\}|== 'n1 drains: 1 job left",
+            r"'looking\|asking\|visiting'|'well: populating'",
+        ): "The same, where the assertion does not contain the words.",
+        r"one more item: 'p2pctl: \w+ has left 1 file": "A note on standard error names the files to fetch.",
+        r"models/best; freed|DUE TO TIME LIMIT": "These messages say more.",
+    },
+    "0afae84": {
+        _any_of(
+            r"\('[^']*jobs.yaml, line \d",
+            r"\nre.search\(bad.says",
+            r"'voters: h1, h2' in",
+            r"placement.md\]\nat >= 0.*fitsonnonode",
+        ): "These messages were rewritten too. The status and the field of an error are checked separately.",
+    },
+}
+
+# The old test demands that something does not exist, or is an error.
+ADDITIONS = {
+    "93d43de6": {
+        r"default_is_accepted.*item: \('POST', '/(definition|confinement)": "The test has no body for new routes.",
+    },
+    "75a3d704": {
         r"\nnot wrong\nbody-bom: [^\n]*\nassert": "A body with a byte order mark is now accepted.",
         r"--gpus: cannot be combined with --file": "The combination is now allowed.",
         r"reference_is_valid\n.*assert not \[\('404', [^,]*/pools/": "The test makes its pool from a removed constant.",
         r"\napi.operations - api.asked": "The test demands a call of every route, and routes were added.",
         r"an_old_attempt.*Differing items:\s+\{'timeline'[^\n]*\s+Use -v": "The new field `timeline` grows with time.",
+        r"in DaemonType\}\n(?!.*left set).*right set": "Daemons were added.",
     },
     "cbc1c88c": {
-        ANY_MESSAGE: "The next release rewrote all messages in standard English.",
         ADDED_FIELDS: "The response has further fields, and the old ones are equal.",
         r"left set:\s+'number'\s+Use -v|diff: (\S+ \S+) 'number': \d+,([^\n]*) != \1\2": "Jobs also have a number.",
         r"more than 5 ids: '\)\n.*AssertionError: \(0,": "`1` was an ambiguous prefix, and is now a job's number.",
-        r"\nnot wrong\n([^\n]*no such (endpoint|parameter)[^\n]*\n)+assert": "These errors were rewritten too.",
-        r"is cut off: \{alone\}|== 'n1 drains: 1 job left": "These messages were rewritten too.",
         r"one more item: 'job_notifications'": "This daemon is new.",
-        r"one more item: 'p2pctl: \w+ has left 1 file": "A note on standard error names the files to fetch.",
-        r"pool.shutdown\(cancel_futures=True\).*the test hangs|submits_last_is_sent\n.*too many values": (
-            "Since 75a3d704, an executor has workers and spares running calls. The later release stands."
-        ),
+        r"a_wheel_has_all.*(hydra_plugins/|left set:\s+')p2p.py": "The wheel also has a plugin for Hydra.",
+        r"left_is_kept_apart\n(.*not a final result|not \(tmp_path)": "`fetch` brings a failed job's files, and fails.",
     },
     "0afae84": {
-        r"\('[^']*jobs.yaml, line \d": "A place in a file is written as FILE:LINE.",
         r"is an array', f'\{array\}.INDEX'.*AssertionError: \(0,": "`logs` now accepts an array.",
-        r"\nre.search\(bad.says": "The details of errors were rewritten. Status and field are checked separately.",
+        r"another_token_is_given.*copied \S+/token from": "`fleet` fetches a missing token from a host.",
         NOW_VALID: "These requests are now valid, so their jobs wait for a worker.",
         r"assert 'depends_on\[0\]' == 'depends_on'": "A single id is now read as a list.",
         r"\n\[set\(row\) for row in rows\] == \[\{'node', 'alert'": "Alerts also have `rank` and `over`.",
-        r"wait_until\(lambda: 'waits for room' in": "This message was rewritten too.",
-        r"placement.md\]\nat >= 0.*fitsonnonode": "This message was rewritten too, and the search stops at it.",
-        # Later releases contradict these results, and the later release stands.
+        r"'result.json has NaN[^\n]* == None": "The replacement of NaN is reported as a warning.",
+    },
+}
+
+# A wrong result was corrected, or two releases contradict each other and the later one stands.
+SUPERSEDED = {
+    "93d43de6": {
+        r"is_not_overwritten\n('kept your report'|[^\n]*== 'mine)": (
+            "A file that is untouched since the submission is replaced, and moved aside."
+        ),
+    },
+    "75a3d704": {
+        r"test_empty_log_is_not_stored": "Since 2fa1dd11, the empty log of a lost node is returned as empty.",
+        r"== env\(None\) == \['1'": "Since 2fa1dd11, a request without a token sees no variable's value.",
+        r"role_of_its_user\n.*401 == 'member'": "Since 2fa1dd11, a new user does not inherit a deleted namesake's jobs.",
+    },
+    "cbc1c88c": {
+        r"submits_last_is_sent\n.*too many values": "Since 75a3d704, an executor has workers.",
+        r"'box-4'\]\[1:3\] == \['worker'": "Since 75a3d704, the fourth node is a standby.",
+        r"its_part_of_a_training\nsaid ==": "Since 75a3d704, a batch script runs on one node only, as in Slurm.",
+    },
+    "0afae84": {
         r"== \['n1', 'fan', 'critical'\]": "Since cbc1c88c, `alerts` prints paragraphs instead of a table.",
         r"a_retry_is_one\n[^\n]*(== 2|retry: memory_limit)": "Since cbc1c88c, a job over its limit is not retried.",
-        r"'result.json has NaN[^\n]* == None": "The replacement of NaN is reported as a warning.",
+    },
+}
+
+# Replacements in the source of a test or page that would otherwise wait forever, or stop before its other checks.
+EDITS = {
+    "75a3d704": {
+        # Since 2fa1dd11, a GPU on which a foreign process computes is not given out whole.
+        '{"gpus": 1, "gpu_memory_mb": 70_000,': '{"gpus": 1, "gpu_share": 0.9, "gpu_memory_mb": 70_000,',
+        '    gpu_node.change(lambda body: body["devices"][0].update(xids=[79]))': (
+            "    gpu_node.hold(1)\n    gpu_node.change(lambda body: body['devices'][0].update(xids=[79]))"
+        ),
+        # Internal names that have moved.
+        '"p2p.portable"': '"p2p.system.portable"',
+        "package.sources(ROOT)": "__import__('p2p.deploy.wheels').deploy.wheels.sources(ROOT)",
+    },
+    "cbc1c88c": {
+        # Since 2fa1dd11, a new fleet uses TLS unless its inventory says otherwise.
+        '"ssh_config": os.devnull,': '"ssh_config": os.devnull, "tls": False,',
+        # Since 75a3d704, a shutdown waits for the calls that are running.
+        "    pool.shutdown(cancel_futures=True)\n    assert waits.cancelled()\n": "    waits.cancel()\n",
+        # The data directory has more entries, among them jobs_file.json.
+        '("./jobs", "./runner")': '("./jobs/", "./runner/")',
+        "backup.tar.gz | sort | head -20": "backup.tar.gz | sort",
+        # Wording.
+        "refuses this node's token": "rejects this node's token",
+        "pauses: nothing is asked": "pause or resume refreshing",
+        "NO ANSWER": "NO RESPONSE",
+        "what follows is what it last told": "showing the last data received",
+        "nobody can be elected any more": "no leader can be elected",
+        "the certificate has been read again": "reloaded the certificate",
+    },
+    "0afae84": {
+        # Since 75a3d704, a removed host stays out until an admin readmits it.
+        'json("up")["nodes"])  # which waits for three': 'json("up", "--readmit", "h3")["nodes"])  # three',
+        # Debian 12's Python lacks this argument.
+        ', filter="data")': ")",
+        # The program that `fleet` runs on a host has no file name.
+        '"onhost.py" in line': '"onhost" in line',
+        # Wording.
+        "127.0.0.1 broke off the handshake: most likely it does not trust this node's": "this node's",
+        "nobody leads: nothing is accepted": "no leader: requests are rejected",
+        '"3/12"': '"step 3 of 12"',
+        "waits for room": "waits for resources",
+        "fits on none of 1 node,": "fits on no node,",
     },
 }

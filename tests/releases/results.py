@@ -12,9 +12,13 @@ from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 
-from tests.releases.differences import ANY_MESSAGE, DIFFERENCES
+from tests.releases.differences import ADDITIONS, ANY_MESSAGE, SUPERSEDED, WORDING
 from tests.releases.selection import COMMITS, PACKAGES
 from tests.support.platforms.builds import unpack
+
+DIFFERENCES = {
+    commit: WORDING.get(commit, {}) | ADDITIONS.get(commit, {}) | SUPERSEDED.get(commit, {}) for commit in COMMITS
+}
 
 
 @dataclass(frozen=True)

@@ -20,6 +20,12 @@ PAGES = ("README.md", "docs/**/*.md", "p2p/**/*.md", "tests/runbook/*.md")
 PACKAGES = ("p2p", "coordination", "config", "scripts", "app")
 COMMAND_LINE = "p2p.cli.main"
 IMPORT = re.compile(rf"from ((?:{'|'.join(PACKAGES)})\b[\w.]*) import (\w+(?:, \w+)*)")
+# Files and tests that depend on the implementation in ways that their imports do not show.
+WHITE_BOX = {
+    "test_new_job_field.py",  # edits our source
+    "test_quoted_messages.py",  # searches our source
+    "test_a_job_is_warned_and_puts_itself_back_into_the_queue",  # replaces a program that we no longer call
+}
 HARNESS = "tests.runbook.interpreter"  # it only preloads modules
 
 
@@ -32,11 +38,12 @@ class Definition:
     internals: set[str] = field(default_factory=set)
     names: dict[tuple[Path, str], int] = field(default_factory=dict)
     has_examples: bool = False
+    is_white_box: bool = False
 
     @property
     def is_black_box(self) -> bool:
         """Documented examples always count, even if their test prepares them with internal names."""
-        return self.has_examples or not self.internals
+        return not self.is_white_box and (self.has_examples or not self.internals)
 
     @property
     def fingerprint(self) -> str:
@@ -86,7 +93,7 @@ class Suite:
         return found
 
     def _define(self, path: Path, name: str) -> Definition:
-        definition = Definition()
+        definition = Definition(is_white_box=path.name in WHITE_BOX or name in WHITE_BOX)
         for start in (name, "pytestmark"):
             self._add_name(definition, path, start)
         page_names = tuple(text for text in definition.strings if text.endswith(".md"))
