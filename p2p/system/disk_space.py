@@ -1,0 +1,72 @@
+"""The size and the free space of a disk, for every guard of a node. Blocks, and raises OSError.
+
+``statvfs`` need not show a quota: a rented volume may report hundreds of free terabytes. A node therefore registers the
+quota of its volume here (`p2p.filestore.quota`). While no limit is known, the figures are those of the file system.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+from typing import NamedTuple, Protocol
+
+
+class Usage(NamedTuple):
+    """In bytes. `is_learned` means that the figures rest on a limit that the node has inferred, which may be wrong."""
+
+    total: int
+    used: int
+    free: int
+    is_learned: bool = False
+
+
+class Limit(Protocol):
+    device: int
+    is_suspected: bool
+
+    @property
+    def capacity(self) -> int | None: ...
+
+    def usage(self, *, learned: bool) -> Usage | None: ...
+    def check(self) -> bool: ...
+
+
+limits: list[Limit] = []  # one for each node in this process
+
+
+def usage(path: Path | str, *, learned: bool = True) -> Usage:
+    """Like `shutil.disk_usage`, but within the quota if the path is on the node's volume. A caller that deletes a
+    user's results passes ``learned=False``, which leaves out an inferred limit."""
+    disk = shutil.disk_usage(path)
+    quota = _quota_of(path, learned=learned)
+    if quota is None:
+        return Usage(disk.total, disk.used, disk.free)
+    return quota._replace(total=min(quota.total, disk.total), free=min(quota.free, disk.free))
+
+
+def free_beside(handle: int) -> int:
+    """The free bytes on the disk of an open file."""
+    disk = os.fstatvfs(handle)
+    free = disk.f_bavail * disk.f_frsize
+    quota = _quota_of(handle, learned=True)
+    return free if quota is None else min(free, quota.free)
+
+
+def suspect_quota() -> None:
+    """A write has failed for lack of space. The node will soon test whether a quota is the cause. Does not block."""
+    for limit in limits:
+        limit.is_suspected = True
+
+
+def check_quota() -> None:
+    """Like `suspect_quota`, but tests now, because the caller is about to delete what it has written."""
+    for limit in limits:
+        limit.check()
+
+
+def _quota_of(file: Path | str | int, *, learned: bool) -> Usage | None:
+    for limit in limits:
+        if limit.capacity is not None and os.stat(file).st_dev == limit.device:  # noqa: PTH116 - or a descriptor
+            return limit.usage(learned=learned)
+    return None
