@@ -8,8 +8,10 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 
 FROM system AS build
+# Extras of the package, such as s3,gs,az for cloud storage.
+ARG EXTRAS=
 COPY . /src
-RUN python3 -m venv /opt/p2p && /opt/p2p/bin/pip install --no-cache-dir --constraint /src/constraints.txt /src
+RUN python3 -m venv /opt/p2p && /opt/p2p/bin/pip install --no-cache-dir --constraint /src/constraints.txt "/src${EXTRAS:+[$EXTRAS]}"
 
 FROM system
 COPY --from=build /opt/p2p /opt/p2p
