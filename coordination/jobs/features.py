@@ -47,6 +47,9 @@ PINS = "image_pins"
 # Likewise: the worker can confine a job. `coordination.scheduling.trust` decides which jobs need that.
 CONFINE = "confine"
 CONFINE_ANY = "confine_any"  # the feature of the field `confine`: the worker follows `confined_because`
+# With `CONFINE`: whether a confined job can reach all Unix sockets of its user. Releases up to 0.4.0 advertise neither.
+OPEN_HOST = "open_host"
+CLOSED_HOST = "closed_host"
 # Added to the features of a worker that claims jobs through the HTTP API. Upgrading the cluster does not change it.
 EXTERNAL = "external_worker"
 

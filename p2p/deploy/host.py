@@ -29,7 +29,7 @@ ORDER_SECONDS = 60.0
 SLACK_SECONDS = 20.0
 
 # A rolling restart polls these read-only operations, so one long-lived process per host serves them all.
-READ_ONLY = frozenset({"credentials", "look", "pulse", "wait_ready", "log"})
+READ_ONLY = frozenset({"credentials", "look", "pulse", "wait_ready", "log", "examine_profile"})
 SHARING_A_PROCESS = READ_ONLY | {"network", "listen", "dial", "stop_listening"}  # `listen` lasts as long as its process
 
 Say = Callable[[str, str], None]  # (host, progress message)

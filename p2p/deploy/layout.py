@@ -84,7 +84,7 @@ class Layout:
             self.token: (f"{secrets.token}\n".encode(), 0o600),
             self.peers: (f"--peers {','.join(peers)}\n".encode() if peers else b"", 0o600),
             f"{self.dir}/config/env": (service.environment(self.plan.env).encode(), 0o600),
-            f"{self.dir}/fleet/run": (service.run_script(self.dir).encode(), 0o700),
+            f"{self.dir}/fleet/run": (service.run_script(self.dir, self.data).encode(), 0o700),
             f"{self.dir}/fleet/keeper.py": (_KEEPER, 0o600),
         }
         offered = dict(self.plan.resources)

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from coordination import confinement_gaps, removal
 from coordination.leader.files.departures import FOR_REMOVAL
-from p2p.deploy import hand_over, lock_out, login
+from p2p.deploy import hand_over, lock_out, login, open_hosts
 from p2p.deploy import package as packages
 from p2p.deploy.credentials import secrets_of, survey_of
 from p2p.deploy.host import Host, Say
@@ -64,8 +64,11 @@ class Fleet:
 # -- up --------------------------------------------------------------------------------------------------------------
 
 
-async def up(fleet: Fleet, package: Package, wheelhouse: Path | None, readmit: Set[str] = frozenset()) -> JsonObject:
-    """``{"hosts": {name: [what was changed]}, "changed", "notes", "login"}`` and the keys of `status`."""
+async def up(
+    fleet: Fleet, package: Package, wheelhouse: Path | None, readmit: Set[str] = frozenset(), *, apparmor: bool = False
+) -> JsonObject:
+    """``{"hosts": {name: [what was changed]}, "changed", "notes", "login"}``, and the keys of `status` and of
+    `open_hosts.find`."""
     async with fleet.pool() as pool:
         notes: list[str] = []
         await pool.provide_python(notes)
@@ -84,6 +87,8 @@ async def up(fleet: Fleet, package: Package, wheelhouse: Path | None, readmit: S
         await pool.all(lambda host: host.order("stop", seconds=240.0), shut_out)
         await _install_where_missing(pool, looks, package, wheelhouse, changes, notes)
         await pool.all(lambda host: _write_files(host, looks[host.name], secrets, changes[host.name], notes))
+        if apparmor:
+            notes += await open_hosts.install_profiles(pool, changes)
         await lock_out.readmit(pool, survey, returning, new_certificate=secrets.authority is not None)
         await pool.all(lambda host: _start(host, looks[host.name], changes[host.name], notes))
         await pool.all(lambda host: host.order("wait_ready", not_pid=None, within=fleet.wait_seconds))
@@ -93,7 +98,7 @@ async def up(fleet: Fleet, package: Package, wheelhouse: Path | None, readmit: S
         notes += _version_notes({host.plan.node_id for host in pool.hosts.values()}, nodes)
         await _wait_for_voters(fleet, pool)
         logged_in = await login.log_in(via, fleet.inventory, nodes)
-        table = await _status_table(pool)
+        table = await _status_table(pool) | await open_hosts.find(pool)
     changed = {name: what for name, what in changes.items() if what}
     return {"hosts": changes, "changed": bool(changed), "notes": notes, "login": logged_in, **table}
 
@@ -361,7 +366,7 @@ async def restart(fleet: Fleet, *, accept_pause: bool) -> JsonObject:
         await pool.all(lambda host: _prepare_restart(host, looks[host.name], secrets))
         roll = Roll(pool=pool, todo=frozenset(pool.hosts), wait_seconds=fleet.wait_seconds, accept_pause=accept_pause)
         await roll.run()
-        return {"done": roll.done, "notes": notes, **await _status_table(pool)}
+        return {"done": roll.done, "notes": notes, **await _status_table(pool), **await open_hosts.find(pool)}
 
 
 async def upgrade(fleet: Fleet, package: Package, wheelhouse: Path | None, *, accept_pause: bool) -> JsonObject:
@@ -391,7 +396,7 @@ async def upgrade(fleet: Fleet, package: Package, wheelhouse: Path | None, *, ac
         )
         await roll.run()
         await pool.all(lambda host: host.order("prune", keep=KEPT_RELEASES), todo)
-        table = await _status_table(pool)
+        table = await _status_table(pool) | await open_hosts.find(pool)
         notes += await _about_confinement(pool.hosts[todo[0]])
         return {"done": roll.done, "release": package.release, "notes": notes, **table}
 

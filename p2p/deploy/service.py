@@ -11,6 +11,8 @@ import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
+from p2p.deploy.onhost.apparmor import NAME_PREFIX
+
 UNIT_FILE = Path(__file__).resolve().parents[2] / "config/systemd/p2p-orchestrator.service"
 SUBGROUPS_SINCE = 254  # DelegateSubgroup=, RestartSteps=, RestartMaxDelaySec=
 _NEW_KEYS = ("Delegate", "DelegateSubgroup", "RestartSteps", "RestartMaxDelaySec")
@@ -73,12 +75,26 @@ def _with_directives(text: str, directives: dict[str, str | None]) -> str:
     return "\n".join(kept) + "\n"
 
 
-def run_script(folder: str) -> str:
-    """The script ``fleet/run``. It resolves ``current`` once, so a running node never imports another release."""
+def run_script(folder: str, data: str) -> str:
+    """The script ``fleet/run``. It resolves ``current`` once, so a running node never imports another release.
+
+    Service managers pass the script to ``/bin/sh``, which also works on a noexec mount, but attaches no AppArmor
+    profile. The script therefore executes itself if it has one. It does not while a runner without the profile
+    survives: the node tests what jobs can do in its own children, so it must have no permission that the runner lacks.
+    """
     quoted = shlex.quote(folder)
     return f"""#!/bin/sh
 # Becomes the node. Written by `p2pctl fleet`.
+[ "$1" != --label ] || exec cat /proc/self/attr/current
 cd {quoted} || exit 1
+if [ "$1" != --attached ] && fleet/run --label 2>/dev/null | grep -q ^{NAME_PREFIX}; then
+  variable=P2P_RUNNER_DIR=$(readlink -m {shlex.quote(data)}/runner)
+  runner=$(grep -lsxzF "$variable" /proc/[0-9]*/environ | head -n 1)
+  if [ -z "$runner" ] || grep -qs ^{NAME_PREFIX} "${{runner%/environ}}/attr/current"; then
+    exec fleet/run --attached
+  fi
+  echo "starting without the AppArmor profile, because the runner of earlier jobs lacks it" >&2
+fi
 set -a
 [ ! -r config/env ] || . ./config/env
 set +a

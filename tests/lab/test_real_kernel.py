@@ -39,19 +39,12 @@ EPOCHS = 10  # 50 take more than five minutes of emulation; test_kernels.py runs
 POLLS = 300  # only ends a wait that hangs
 
 
-class Guest:
-    """The node in the virtual machine, and the attributes that `Scene.table` reads."""
-
-    table = Scene.table
+class GuestNode:
+    """The node in the virtual machine."""
 
     def __init__(self, host, tokens):
-        self.lab, self.host, self._tokens = self, host, tokens
-        host.start_node()
-        self._wait_until(self._curl("/ready"))
-        pid, terminal = start_stand_ins(host)
-        script = "echo > ~/notes; echo $$ $P2P_JOB_DIR $HOME started; exec sleep infinity"
-        self.stand_ins = {host: (int(pid), terminal)}
-        self.jobs = {host: self.submit("mia", command=["sh", "-c", script], secrets=["HF_TOKEN"])}
+        self.host = host
+        self._tokens = tokens
 
     def p2pctl(self, user, arguments):
         variables = f"P2P_URL={URL} P2P_TLS_CA={CA} P2P_TOKEN={self._tokens[user]}"
@@ -90,6 +83,22 @@ class Guest:
 
     def _describe(self, job):
         return self.request(f"/jobs/{job}") + self.request(f"/jobs/{job}/logs?stream=stderr")
+
+
+class Guest(GuestNode):
+    """A started node, and the attributes that `Scene.table` reads."""
+
+    table = Scene.table
+
+    def __init__(self, host, tokens):
+        super().__init__(host, tokens)
+        self.lab = self
+        host.start_node()
+        self._wait_until(self._curl("/ready"))
+        pid, terminal = start_stand_ins(host)
+        script = "echo > ~/notes; echo $$ $P2P_JOB_DIR $HOME started; exec sleep infinity"
+        self.stand_ins = {host: (int(pid), terminal)}
+        self.jobs = {host: self.submit("mia", command=["sh", "-c", script], secrets=["HF_TOKEN"])}
 
 
 @pytest.fixture(scope="module")

@@ -35,10 +35,10 @@ class VirtualMachine:
 
     run, start_node = Machine.run, Machine.start_node
 
-    def __init__(self, spec: Spec, image: Path, folder: Path, *, has_user_namespaces: bool) -> None:
+    def __init__(self, spec: Spec, image: Path, folder: Path, *, has_user_namespaces: bool, linux: str = LINUX) -> None:
         self.spec, self.name, self.address = spec, spec.name, spec.address
         self._console = folder / "console.log"
-        kernel = debian_kernel()
+        kernel = debian_kernel(linux)
         settings = f"address={spec.address} environments={packages.ENVIRONMENTS_PREFIX}"
         settings += (
             f" user_namespaces={has_user_namespaces:d} console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests"
@@ -75,11 +75,11 @@ class VirtualMachine:
         self._qemu.wait()
         self._agent.close()
 
-    def attempt(self, script: str) -> subprocess.CompletedProcess[str]:
+    def attempt(self, script: str, *, as_root: bool = False) -> subprocess.CompletedProcess[str]:
         spec = self.spec
         variables = {"HOME": spec.home, "USER": spec.user, "PATH": disk.search_path(spec), "LANG": "C.UTF-8"}
         environment = ["env", "-i", f"--chdir={spec.home}", *(f"{name}={value}" for name, value in variables.items())]
-        request = [*environment, "bash", "--login", "-euo", "pipefail", "-c", script], spec.uid
+        request = [*environment, "bash", "--login", "-euo", "pipefail", "-c", script], 0 if as_root else spec.uid
         self._agent.write(json.dumps(request).encode() + b"\n")
         self._agent.flush()
         return subprocess.CompletedProcess(script, *self._receive())
@@ -100,14 +100,15 @@ class VirtualMachine:
             raise RuntimeError(f"{self.name} does not respond. Its console:\n{console}") from error
 
 
-def debian_kernel() -> Path:
+def debian_kernel(linux: str = LINUX) -> Path:
     """Return a folder with ``vmlinux``, and with ``modules`` whose names give the order in which to load them.
 
     Debian's package is only unpacked, so the kernel and the boot loader of this machine do not change.
     """
-    wanted = subprocess.run([needs("apt-cache"), "depends", "linux-image-amd64"], capture_output=True, text=True).stdout
-    if not (found := re.search(rf"linux-image-{re.escape(LINUX)}\.\S+", wanted)):
-        lack(f"apt does not offer Linux {LINUX} for amd64 (Debian 12: run .ci/packages qemu)")
+    package = "linux-image-amd64" if linux == LINUX else f"linux-image-{linux}-amd64"
+    wanted = subprocess.run([needs("apt-cache"), "depends", package], capture_output=True, text=True).stdout
+    if not (found := re.search(rf"linux-image-{re.escape(linux)}\.\S+", wanted)):
+        lack(f"apt does not offer Linux {linux} for amd64 (Debian 12: run .ci/packages qemu)")
     folder = packages.CACHE / found[0]
     with packages._locked(folder.name), tempfile.TemporaryDirectory(dir=packages.CACHE) as temporary:
         if not folder.exists():
@@ -116,18 +117,25 @@ def debian_kernel() -> Path:
             packages._run("dpkg", "--extract", *map(str, Path(temporary).glob("*.deb")), str(unpacked))
             (kept / "modules").mkdir(parents=True)
             packed = next(unpacked.glob("boot/vmlinuz-*")).read_bytes()  # the guest would take long to decompress it
-            (kept / "vmlinux").write_bytes(lzma.LZMADecompressor().decompress(packed[packed.index(XZ_MAGIC) :]))
-            files = {file.stem.replace("-", "_"): file for file in unpacked.rglob("*.ko")}
-            for number, name in enumerate(dict.fromkeys(_with_dependencies(MODULES, files))):
-                shutil.copy(files[name], kept / f"modules/{number:02}-{name}.ko")
+            if linux == LINUX:  # newer ones use Zstandard, which is fast
+                packed = lzma.LZMADecompressor().decompress(packed[packed.index(XZ_MAGIC) :])
+            (kept / "vmlinux").write_bytes(packed)
+            files = {file.name.partition(".")[0].replace("-", "_"): file for file in unpacked.rglob("*.ko*")}
+            loadable = tuple(name for name in MODULES if name in files)  # the others are built in
+            for number, name in enumerate(dict.fromkeys(_with_dependencies(loadable, files))):
+                (kept / f"modules/{number:02}-{name}.ko").write_bytes(_module(files[name]))
             kept.rename(folder)
     return folder
+
+
+def _module(file: Path) -> bytes:
+    return lzma.decompress(file.read_bytes()) if file.suffix == ".xz" else file.read_bytes()
 
 
 def _with_dependencies(names: tuple[str, ...], files: Mapping[str, Path]) -> list[str]:
     ordered = []
     for name in names:
-        listed = re.search(rb"\0depends=([^\0]*)", files[name].read_bytes())[1].decode().replace("-", "_")
+        listed = re.search(rb"\0depends=([^\0]*)", _module(files[name]))[1].decode().replace("-", "_")
         ordered += [*_with_dependencies(tuple(filter(None, listed.split(","))), files), name]
     return ordered
 

@@ -88,7 +88,7 @@ def about_member(client: Client, name: str) -> list[str]:
         if unable := [row["node"] for row in state["nodes"] if row["cannot_confine"] and row["allowed"] == is_allowed]:
             line += f", {effect} {shortened_list(unable)} (see {COMMAND})"
     running = [job["id"] for job in state["unconfined_jobs"] if job["user"] == name]
-    return [line, *confinement_gaps.warning(state), *_unconfined_jobs(running)]
+    return [line, *confinement_gaps.about_ways_out(state), *confinement_gaps.warning(state), *_unconfined_jobs(running)]
 
 
 def gaps_of(client: Client, node: str) -> list[str]:
@@ -141,6 +141,7 @@ def _shown(state: JsonObject) -> list[str | Table]:
         lines.append(f"voters on an older release: {older}; {effect}")
     return [
         *lines,
+        *confinement_gaps.about_ways_out(state),
         *confinement_gaps.warning(state),
         *_unconfined_jobs([job["id"] for job in state["unconfined_jobs"]]),
     ]
@@ -148,7 +149,7 @@ def _shown(state: JsonObject) -> list[str | Table]:
 
 def _verdict(row: JsonObject, *, is_on: bool) -> str:
     if not row["cannot_confine"]:
-        return "yes"
+        return "in part: the host is open" if row.get("open") else "yes"
     effect = "runs members' jobs unconfined" if row["allowed"] else "gets no member's job"
     return f"no, {row['cannot_confine']}" + (f"; it {effect}" if is_on else "")
 

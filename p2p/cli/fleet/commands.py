@@ -141,6 +141,14 @@ def up(
     wheelhouse: Wheelhouse = None,
     wait: Wait = WAIT_SECONDS,
     readmit: Annotated[str | None, option("--readmit", "HOST,HOST", "Removed hosts that may join again.")] = None,
+    apparmor: Annotated[
+        bool,
+        flag(
+            "--apparmor",
+            "Use sudo to install the AppArmor profile that confinement needs on Ubuntu 24.04. "
+            "Exit with 1 if jobs can still leave their confinement on a host.",
+        ),
+    ] = False,
 ) -> Answer:
     """Create a cluster: install the package, write the settings, start the nodes and log in. Safe to repeat.
 
@@ -155,14 +163,17 @@ def up(
     wanted = inventory.named("--readmit", readmit) if readmit is not None else set()
     if left_out := wanted - {host.name for host in inventory.chosen(hosts.limit, hosts.skip)}:
         raise Usage(f"--readmit: {', '.join(sorted(left_out))} is left out by --limit or --skip")
-    result = hosts.run(lambda fleet: orders.up(fleet, what, wheelhouse, wanted), wait=wait) | {"added": added}
+    result = hosts.run(lambda fleet: orders.up(fleet, what, wheelhouse, wanted, apparmor=apparmor), wait=wait)
+    result["added"] = added
     lines = [f"{name}: {', '.join(did)}" for name, did in sorted(result["hosts"].items()) if did]
     if not result["changed"] and not result["notes"]:
         lines.append("nothing to do: every host is up to date")
-    lines += result["notes"]
+    lines += map(terminal.plain, result["notes"])
     warnings = [*show.fault_tolerance(result), *output.tls_warning(inventory, result)]
+    warnings += output.open_hosts(inventory, result, tried_sudo=apparmor)
+    has_failed = apparmor and (result["open_hosts"] or result["unchecked_hosts"])
     steps = [*output.login(result["login"]), *output.next_steps(inventory, result)]
-    return Answer(result, [*lines, _table(result), *warnings, *steps])
+    return Answer(result, [*lines, _table(result), *warnings, *steps], 1 if has_failed else 0)
 
 
 @fleet_command()
@@ -189,7 +200,8 @@ def restart(hosts: Hosts, wait: Wait = WAIT_SECONDS, accept_pause: AcceptPause =
     nodes that replicate the queue).
     """
     result = hosts.run(lambda fleet: orders.restart(fleet, accept_pause=accept_pause), wait=wait)
-    return Answer(result, [*result["notes"], f"restarted: {', '.join(result['done'])}", _table(result)])
+    warnings = output.open_hosts(hosts.inventory, result)
+    return Answer(result, [*result["notes"], f"restarted: {', '.join(result['done'])}", _table(result), *warnings])
 
 
 @fleet_command()
@@ -211,7 +223,7 @@ def upgrade(
         if result["done"]
         else f"all have {result['release']}"
     )
-    return Answer(result, [*result["notes"], done, _table(result)])
+    return Answer(result, [*result["notes"], done, _table(result), *output.open_hosts(hosts.inventory, result)])
 
 
 @fleet_command()

@@ -16,7 +16,7 @@ from coordination.wording import clock
 from p2p.cli import transfers, units
 from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, listing, option
 from p2p.cli.client import ignoring
-from p2p.cli.fleet.output import KEPT, linked_folders
+from p2p.cli.fleet.output import KEPT, linked_folders, remaining_profile
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
 from p2p.deploy import inventory as inventories
@@ -100,6 +100,7 @@ def leave(
     except OrderError as error:
         raise Failed(error.sentence, error.hint) from None
     lines = [f"{left['node']}: stopped; deleted the token, the key and the queue"]
+    lines += remaining_profile(left["node"], left)
     if left["command"]:
         lines += [
             f"{KEPT}. If `p2pctl files missing` on an admin's machine lists nothing, delete them:",

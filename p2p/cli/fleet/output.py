@@ -1,4 +1,4 @@
-"""What ``p2pctl fleet`` prints about access to the cluster: the login, TLS, removed hosts, and commands to try."""
+"""What ``p2pctl fleet`` prints about access to the cluster: the login, TLS, open and removed hosts, and next steps."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import os
 import shlex
 from pathlib import Path
 
+from coordination import confinement_gaps
+from coordination.wording import plain
 from p2p.deploy.addresses import tunnel_port
 from p2p.deploy.inventory import Inventory, find
 from p2p.deploy.onhost.protocol import JsonObject
@@ -26,6 +28,41 @@ def tls_warning(inventory: Inventory, result: JsonObject) -> list[str]:
         f"warning: the cluster does not use TLS{because}, so its token and its jobs cross the network unencrypted",
         f"  to turn TLS on while jobs keep running, {first}: {switch}",
     ]
+
+
+def open_hosts(inventory: Inventory, result: JsonObject, *, tried_sudo: bool = False) -> list[str]:
+    """Names the hosts on which a job can leave its confinement, and says how to close each."""
+    option = _inventory_option(inventory)
+    found = result.get("open_hosts", {})
+    lines = [confinement_gaps.open_warning(list(found))] if found else []
+    busy = {row["host"] for row in result["nodes"] if row.get("jobs")}
+    hosts_by_command: dict[str, list[str]] = {}
+    for name, remedy in found.items():
+        restart = f"p2pctl fleet restart --limit {name}{option}"
+        if name in busy:
+            restart = (
+                f"p2pctl nodes drain {remedy['node']} --wait && {restart} && p2pctl nodes undrain {remedy['node']}"
+            )
+        if remedy["obstacle"]:
+            lines.append(f"  {name}: {remedy['obstacle']}")
+        elif remedy["attaches"]:
+            lines.append(f"  {name}: its AppArmor profile applies after a restart without running jobs: {restart}")
+        else:
+            hosts_by_command.setdefault(remedy["command"], []).append(name)
+    if hosts_by_command and not tried_sudo:
+        lines.append(
+            f"  to close Ubuntu hosts with an AppArmor profile, using sudo: p2pctl fleet up --apparmor{option}"
+        )
+    for command, names in hosts_by_command.items():
+        lines.append(
+            f"  to install the profile by hand, run this on {', '.join(names)}, and then p2pctl fleet restart{option}:"
+        )
+        lines.append(f"    {command}")
+    if found:
+        lines.append(f"  see {confinement_gaps.PAGE}")
+    for name, error in result.get("unchecked_hosts", {}).items():
+        lines.append(f"warning: it is not known whether a job can leave its confinement on {name} ({error})")
+    return [plain(line) for line in lines]
 
 
 def login(result: JsonObject) -> list[str]:
@@ -58,7 +95,18 @@ def removal(result: JsonObject) -> list[str]:
         lines.append(f"warning: {name} still has the cluster token, its key and any copy of the queue: {reason}")
     if kept:
         lines.append("  anyone who reads that disk is an admin until you change the token: p2pctl cluster token rotate")
+    for name, left in sorted(result["files"].items()):
+        lines += remaining_profile(name, left)
     return lines
+
+
+def remaining_profile(name: str, left: JsonObject) -> list[str]:
+    if not left["profile_command"]:
+        return []
+    return [
+        f"warning: {name} still has the node's AppArmor profile. To remove it, run there:",
+        f"  {plain(left['profile_command'])}",
+    ]
 
 
 def user_files(inventory: Inventory, result: JsonObject, *, erase: bool) -> list[str]:

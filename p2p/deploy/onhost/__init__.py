@@ -5,6 +5,7 @@ requests as JSON lines, ``{"op": …, "host": {…}, …}``. For each it prints 
 ``{"done": …}`` or ``{"failed": message, "hint": …}``.
 
     program.py ──> inspection.py     the host's current state and credentials ──> token.py
+              ├──> apparmor.py       the profile that allows user namespaces on Ubuntu
               ├──> erasure.py        deletes the credentials and the queue after a removal
               ├──> installation.py   a virtual environment per release
               ├──> lifecycle.py      starts, stops and restarts the node ──> service_managers.py
@@ -12,7 +13,7 @@ requests as JSON lines, ``{"op": …, "host": {…}, …}``. For each it prints 
               ├──> reachability.py   tests addresses between hosts
               └──> order_lock.py     excludes concurrent commands
 
-Apart from the systemd unit, all files are in the folder DIR:
+Apart from the systemd unit and that profile, all files are in the folder DIR:
 
     releases/NAME/     a virtual environment; `.complete` is written last
     python/            a Python that uv installed, if the host had no suitable one

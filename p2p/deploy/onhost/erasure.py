@@ -9,7 +9,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from p2p.deploy.onhost import processes
+from p2p.deploy.onhost import apparmor, processes
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import JsonObject, OrderError
 
@@ -38,6 +38,7 @@ def erase(host: LocalHost, cluster: str, files: bool = False) -> JsonObject:
 
     With `files`, also deletes stored files, job folders and logs. ``command`` is a shell command that deletes those
     that remain, and ``linked`` lists the folders that links made by hand lead to, which are never deleted.
+    ``profile_command`` removes the AppArmor profile, if that needs a password.
     """
     if processes.lock_holder(host.data / "node.lock") is not None:
         raise OrderError("its node is running again")
@@ -51,7 +52,11 @@ def erase(host: LocalHost, cluster: str, files: bool = False) -> JsonObject:
     if files and paths:
         subprocess.run(_delete_command(paths), shell=True, capture_output=True, check=False)  # noqa: S602 - quoted
         paths = [path for path in paths if os.path.lexists(path)]
-    return {"command": _delete_command(paths) if paths else None, "linked": linked}
+    return {
+        "command": _delete_command(paths) if paths else None,
+        "linked": linked,
+        "profile_command": apparmor.remove_profile(host),
+    }
 
 
 def _user_files(host: LocalHost) -> tuple[list[Path], list[str]]:

@@ -8,13 +8,24 @@ import signal
 import sys
 from collections.abc import Callable
 
-from p2p.deploy.onhost import erasure, inspection, installation, lifecycle, node_client, order_lock, reachability
+from p2p.deploy.onhost import (
+    apparmor,
+    erasure,
+    inspection,
+    installation,
+    lifecycle,
+    node_client,
+    order_lock,
+    reachability,
+)
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import SILENCE_SECONDS, JsonObject, OrderError, send
 
 ORDERS: dict[str, Callable[..., JsonObject]] = {
     order.__name__: order
     for order in (
+        apparmor.examine_profile,
+        apparmor.install_profile,
         inspection.credentials,
         erasure.erase,
         inspection.look,

@@ -10,11 +10,11 @@ import itertools
 import logging
 import os
 from collections.abc import Callable, Collection
-from typing import Annotated
+from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
 
-from coordination.jobs.features import CONFINE
+from coordination.jobs.features import CLOSED_HOST, CONFINE, OPEN_HOST
 from coordination.responses import says
 from p2p.system.tasks import in_thread
 from p2p.worker.confinement import homes, paths
@@ -38,6 +38,7 @@ class ConfinementReport(TypedDict):
     landlock: Annotated[int, says("version of the kernel's Landlock ABI; 0 if it has none")]
     obstacle: Annotated[str, says("why it cannot confine jobs; empty if it can")]
     gaps: Annotated[list[str], says("what a confined job can do here, and cannot on every host")]
+    open: NotRequired[Annotated[bool, says("whether a confined job can reach all Unix sockets of its Unix user")]]
     ways_out: Annotated[list[str], says("programs through whose sockets a confined job could leave its confinement")]
     problems: Annotated[list[str], says("what confined jobs lack here, and homes that are too large")]
 
@@ -59,14 +60,23 @@ class ConfinementWatch(AttemptHook):
         return self._site.obstacle or OLD_RUNNER * (bool(fields) and RUNNER_FIELD not in fields)
 
     def node_features(self) -> frozenset[str]:
-        return frozenset() if self.obstacle else frozenset({CONFINE})
+        if self.obstacle:
+            return frozenset()
+        return frozenset({CONFINE, OPEN_HOST if self._site.host.is_open else CLOSED_HOST})
 
     def report(self) -> ConfinementReport:
         site, obstacle = self._site, self.obstacle
         own = [NO_MPS] * self._has_mps + self._large_homes
         gaps, problems = ([], []) if obstacle else (site.gaps(), [*site.problems(), *own])
         ways = [] if obstacle else site.ways_out
-        return {"landlock": site.host.abi, "obstacle": obstacle, "gaps": gaps, "ways_out": ways, "problems": problems}
+        return {
+            "landlock": site.host.abi,
+            "obstacle": obstacle,
+            "gaps": gaps,
+            "open": site.host.is_open,
+            "ways_out": ways,
+            "problems": problems,
+        }
 
     async def prepare(self, job: LocalJob) -> None:
         if not job.spec.confined:

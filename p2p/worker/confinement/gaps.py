@@ -49,10 +49,10 @@ def of(host: Host, user: JobUser | None) -> Iterator[str]:
             "connect to Unix sockets in shared folders, among the software, in other jobs' folders and on network file "
             "systems, and to those that appear outside /run and /tmp after it has started (fixed in Linux 7.1)"
         )
-    elif host.abi < landlock.SOCKET_PATHS:
+    elif host.is_open:
         yield (
             "connect to every Unix socket that its Unix user can, and so leave its confinement wherever systemd, "
-            "Docker or tmux runs (allow user namespaces; on Ubuntu, kernel.apparmor_restrict_unprivileged_userns=0)"
+            "Docker or tmux runs (allow user namespaces; on Ubuntu: p2pctl fleet up --apparmor)"
         )
 
 
@@ -62,7 +62,7 @@ def ways_out(host: Host, user: JobUser | None, reachable: Collection[str] = ()) 
     found: list[str] = []
     if host.problem:
         return found
-    if not host.has_mounts and host.abi < landlock.SOCKET_PATHS:
+    if host.is_open:
         reachable = ["/"]
     uid = os.getuid() if user is None else user.uid
     with acting(user):

@@ -35,6 +35,11 @@ class Host(NamedTuple):
     def hides(self) -> bool:
         return self.replaces_root or self.covers_sockets
 
+    @property
+    def is_open(self) -> bool:
+        """Whether the best confinement that `examine` achieved leaves all Unix sockets of the job's user reachable."""
+        return not self.problem and not self.has_mounts and self.abi < landlock.SOCKET_PATHS
+
     def policy(self, user: JobUser | None) -> Policy:
         """The keys that are the same for every job."""
         return Policy(

@@ -106,7 +106,9 @@ def test_way_out_raises_an_alert_and_why_names_it(tmp_path):
     with socket.create_server(f"\0/tmp/dbus-{secrets.token_hex(4)}", family=socket.AF_UNIX), node:
         wait_until(lambda: "confinement is not complete on" in done(node, "cluster", "confinement").out)
         assert not has_alert()
-        member = done(node, "--json", "cluster", "users", "add", "ann").json["token"]
+        added = done(node, "--json", "cluster", "users", "add", "ann")
+        assert "may leave its confinement through D-Bus" in added.err
+        member = added.json["token"]
         wait_until(has_alert)
         job = done(node, "submit", "--no-cwd", "--", "true", token=member).out.strip()
         node.wait_for(job, "completed")

@@ -47,6 +47,8 @@ class ConfiningNode(TypedDict):
     node: str
     cannot_confine: Annotated[str | None, says("why it cannot confine a job; null if it can")]
     gaps: Annotated[list[str], says("what a confined job can do there, and cannot on every host")]
+    open: Annotated[bool, says("whether it reports that a confined job can reach all Unix sockets of its Unix user")]
+    ways_out: Annotated[list[str], says("programs through whose sockets a confined job could leave its confinement")]
     allowed: Annotated[bool, says("whether it or its pool is in `allowed`")]
     untrusted: Annotated[bool, says("whether it has a worker's credential in place of the cluster token")]
 
@@ -134,6 +136,8 @@ def _nodes(node: Context) -> list[ConfiningNode]:
             "node": name,
             "cannot_confine": _obstacle(capacity.free.features, node.cluster.capabilities_of(name)),
             "gaps": confinement.reported(node.cluster.capabilities_of(name), "gaps"),
+            "open": features.OPEN_HOST in capacity.free.features,
+            "ways_out": confinement.reported(node.cluster.capabilities_of(name), "ways_out"),
             "allowed": rounds.trust.allows(name, capacity.pool),
             "untrusted": name in rounds.trust.untrusted,
         }

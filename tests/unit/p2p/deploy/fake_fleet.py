@@ -71,6 +71,7 @@ class FakeMachine:
     jobs: list[str] = field(default_factory=list)  # running jobs
     runner: int | None = None
     tokens: list[str] = field(default_factory=list)  # those that rotations have given it
+    confinement: Json = field(default_factory=dict)  # its node's report
     off: bool = False
     port_taken: str | None = None
     lacks_venv: bool = False
@@ -204,7 +205,7 @@ class FakeFleet:
 
     def carry_out(self, machine: FakeMachine, order: Json) -> Iterator[str]:
         """Runs an operation and yields its output lines."""
-        if order["op"] not in ("credentials", "look", "pulse", "wait_ready", "ask"):
+        if order["op"] not in ("credentials", "look", "pulse", "wait_ready", "ask", "examine_profile"):
             self.did.append((machine.name, order["op"]))
         lines: list[str] = []
         with pytest.MonkeyPatch.context() as patch:
@@ -358,6 +359,7 @@ class FakeFleet:
             "version": machine.node.release.partition("-")[0] if machine.node else None,
             "draining": machine.draining is not None,
             "mark_reason": machine.draining,
+            "resources": {"confinement": machine.confinement},
             "running_jobs": len(machine.jobs),
         }
 
@@ -367,6 +369,7 @@ class FakeFleet:
             "role": "leader" if machine.name == self.leader else "follower",
             "leader_id": self.leader,
             "cluster_id": "0123456789abcdef",
+            "loops": {"WorkerPullLoop": {}},
             "journal": {"lag": 0},
             "peers": {name: self._member(name) for name in self.machines},
         }

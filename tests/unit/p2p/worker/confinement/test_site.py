@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from coordination.jobs.features import CONFINE
+from coordination.jobs.features import CLOSED_HOST, CONFINE, OPEN_HOST
 from coordination.scheduling.trust import Trust
 from p2p.cli.doctor import judge_work, reading
 from p2p.cli.doctor.facts import ConfinementFacts
@@ -81,13 +81,24 @@ def test_node_with_an_older_runner_neither_advertises_confinement_nor_starts_a_c
     worker, fields, failed = new_worker(), set(StartSpec._fields), []
     worker.site.obstacle = ""
     watch = ConfinementWatch(worker.site, lambda: fields, lambda: None)
-    assert watch.node_features() == {CONFINE}
+    assert CONFINE in watch.node_features()
     fields.remove("confinement")
     assert not watch.node_features()
     loop = SimpleNamespace(confinement=watch, _end_unstarted=lambda job, _, error: failed.append(error))
     jobs = [worker.job(), worker.job(confined=False)]
     assert WorkerPullLoop._without_unconfinable(loop, jobs) == jobs[1:]
     assert failed == [f"its node cannot confine it: {OLD_RUNNER}"]
+
+
+@pytest.mark.parametrize(("found", "is_open"), [(Host(4), True), (Host(4, True), False), (Host(9), False)])
+def test_host_is_open_by_its_trial_although_no_known_socket_exists(new_worker, monkeypatch, found, is_open):
+    monkeypatch.setattr(gaps, "_SOCKETS", {})
+    site = new_worker().site
+    site.host = found
+    site.refresh()
+    watch = ConfinementWatch(site, tuple, lambda: None)
+    assert watch.report()["open"] == is_open
+    assert watch.node_features() == {CONFINE, OPEN_HOST if is_open else CLOSED_HOST}
 
 
 def test_doctor_prints_what_stays_open_on_each_host(new_worker):
