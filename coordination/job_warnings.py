@@ -118,6 +118,7 @@ OLDER_SNAPSHOT = _kind(
 BEST_REPLACED = _kind("best_replaced", METRICS.prefix, "`path` may be worse than in `earlier_attempt`.", Trait.URGENT)
 FILES_OUTSIDE = _kind("files_outside", FILES_NOT_KEPT.prefix, "`paths` outside the project stay on `node`.", _FILES)
 HUB_CACHE_MISS = _kind("hub_cache_miss", INPUTS.prefix, "`HF_HUB_CACHE` may have hidden the program's cache.", _HINT)
+MIXED_GANG = _kind("mixed_gang", ENVIRONMENT.prefix, "The nodes of a gang differ in architecture.")
 NOT_FINITE = _kind("not_finite", "", "A number in `result.json` or `checkpoint.json` was replaced with null.")
 OVER_MEMORY = _kind("over_memory", "", "The job used `used_mb`, which is more than its limit.")
 OLDER_NODE = _kind("older_node", "", "The release of `node` keeps no outputs.")

@@ -595,6 +595,9 @@ class PlacementRounds:
         capacities = [self.capacities.get(worker) for worker, _ in decision.members]
         if all(capacity is None or GANG_KEY in capacity.free.features for capacity in capacities):
             meeting["key"] = secrets.token_hex(32)
+        architectures = {capacity.free.arch for capacity in capacities if capacity is not None} - {""}
+        if len(architectures) > 1:
+            meeting["architectures"] = sorted(architectures)
         routes, names = self.planner.gangs.routes, [worker for worker, _ in decision.members]
         if need_of(claimed.requires).routes != "ignore":
             if (by_rank := routes.addresses(names)) is not None:

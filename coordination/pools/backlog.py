@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from coordination.pools.facts import Room, Waiting
 from coordination.scheduling.fit import NO_END, Need, without_hints
@@ -38,13 +38,27 @@ class Backlog:
             counts = self._counts[lane.number] = before.get(lane.number) or deque()
             counts.append((now_ms, lane.undecided))
             if jobs := allowance.take(lane, _still_pending(counts, soon_ms)):
-                minds_routes = planner.gangs.pools_see_gaps and not planner.gangs.ignores_routes(lane.need)
-                found.append(Waiting(need, jobs, lane.bound_ms, planner.gangs.are_apart if minds_routes else None))
+                found.append(Waiting(need, jobs, lane.bound_ms, _apart_for(planner, lane, need, now_ms)))
         for lanes in planner.unplaceable:
             first, *others = (Waiting(without_hints(lane.need)[-1], 1, lane.bound_ms) for lane in lanes)
             if all(allowance.take(lane, 1) for lane in lanes):
                 found.append(first._replace(beside=tuple(others)))
         return found
+
+
+def _apart_for(planner: Planner, lane: Lane, need: Need, now_ms: int) -> Callable[[str, str], bool] | None:
+    """Tells whether two nodes cannot share this lane's gang. A machine that the gang will not use is not rented."""
+    gangs = planner.gangs
+    minds_routes = gangs.pools_see_gaps and not gangs.ignores_routes(lane.need)
+    if not gangs.architectures(lane.need, need, lane.bound_ms, now_ms).must_agree:
+        return gangs.are_apart if minds_routes else None
+    known = gangs.known_architectures()
+
+    def are_apart(first: str, second: str) -> bool:
+        differ = first in known and second in known and known[first] != known[second]
+        return differ or (minds_routes and gangs.are_apart(first, second))
+
+    return are_apart
 
 
 def free_soon(planner: Planner, name: str, now_ms: int, soon_ms: int) -> Room:

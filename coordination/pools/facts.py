@@ -13,8 +13,8 @@ from coordination.scheduling.trust import NO_RULES, Trust
 
 class Waiting(NamedTuple):
     """Equal pending jobs. `bound_ms` is how long each may run, or 0 if there is no limit. `are_apart` is set for
-    gangs that must avoid missing routes, and takes the names of two nodes. A job's other components are
-    `beside` it."""
+    gangs that must avoid missing routes or mixed architectures, and takes the names of two nodes. A job's other
+    components are `beside` it."""
 
     need: Need
     jobs: int

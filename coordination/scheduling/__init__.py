@@ -8,6 +8,7 @@ returns assignments, reservations and preemptions:
 3. `reservations` holds capacity for a job that fits nowhere yet, based on `running_usage`.
 4. `wall_time` keeps jobs off nodes that leave too soon, and `own_nodes` keeps them off pool nodes that are not needed.
 5. `gangs` keeps the members of a gang on nodes that can connect to each other, according to `routes`.
+   `architectures` keeps them on one kind of processor.
 6. `components` decides which copies of a job with components the planner sees (`component_lanes`), with `packing`.
 
 `pending_reasons` explains why a job waits. `failing_nodes` and `blame` decide whether a node causes failures, and

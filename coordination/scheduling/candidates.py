@@ -57,6 +57,8 @@ class Candidates:
         self.open: set[str] = set()
         self.pooled: set[str] = set()  # the nodes of pools
         self.with_end: set[str] = set()  # nodes that leave at a known time
+        self.architectures: list[str] = []  # of the nodes and the pools
+        self.pool_architectures: dict[str, str] = {}  # of each pool's latest node, which may be gone
         self.routes = Routes()
         self._ranks: OrderedDict[Need, _Rank] = OrderedDict()
         self._could: dict[Need, Need | None] = {}
@@ -91,6 +93,8 @@ class Candidates:
         self.nodes[node.name] = node
         (self.pooled.add if node.pool else self.pooled.discard)(node.name)
         (self.with_end.add if node.leaves_ms < NO_END else self.with_end.discard)(node.name)
+        if node.pool:
+            self.pool_architectures[node.pool] = node.arch
         self.forget_derived()
         return node
 
@@ -107,6 +111,8 @@ class Candidates:
         self._ranks.clear()
         self._could.clear()
         self._by_disk.clear()
+        reported = {node.arch for node in self.nodes.values()}.union(self.pool_architectures.values())
+        self.architectures = sorted(reported - {""})
         self.news.update(self.nodes)
 
     def set_open(self, name: str, on: bool) -> None:

@@ -23,6 +23,7 @@ from coordination.jobs.names import model_pattern
 WHOLE = 1000  # thousandths of one GPU, and of one core
 NO_END = 1 << 63  # later than any time plus any time limit
 POOL_LABEL = "pool"  # the node label whose value is the name of the pool that started the node
+ARCH_LABEL = "arch"  # the node label that defaults to its processor architecture
 MAX_KNOWN_NEEDS = 32_768
 MAX_ADMITTED = 4_096  # size of each node's cache for `admits`
 
@@ -57,6 +58,8 @@ class Offer:
     gpus: tuple[GpuOffer, ...] = ()
     labels: dict[str, str] = field(default_factory=dict)
     features: frozenset[str] = SECOND_RELEASE  # see `coordination.jobs.features`
+    arch: str = ""  # as `uname -m` prints it; "": not reported
+    unified_mb: int = 0  # the size of the one memory that holds both its RAM and its GPUs' memory; 0: they are separate
 
 
 Shape = dict[str, Any]
@@ -117,6 +120,11 @@ class Need:
     def gpu_milli(self) -> int:
         """GPU time it takes of one node, in thousandths of a GPU."""
         return self.gpus * self.share
+
+    @property
+    def all_memory_mb(self) -> int:
+        """The RAM and GPU memory that it requests of one node."""
+        return self.memory_mb + self.gpus * self.gpu_memory_mb
 
     @property
     def has_hints(self) -> bool:
@@ -257,6 +265,9 @@ class Node:
     features: frozenset[str] = SECOND_RELEASE
     pool: str = ""
     leaves_ms: int = NO_END
+    arch: str = ""
+    unified_mb: int = 0  # see `Offer`
+    unified_taken_mb: int = 0
 
     @classmethod
     def of(cls, free: Offer, total: Offer | None = None) -> Node:
@@ -282,18 +293,21 @@ class Node:
                     why="" if usable or now is None else now.why or "see p2pctl nodes gpus",
                 )
             )
+        automatic_labels = {ARCH_LABEL: free.arch} if free.arch else {}
         return cls(
             name=free.node,
             cpu_milli=_down(free.cpus),
             memory_mb=free.memory_mb,
             disk_mb=free.disk_mb,
             gpus=gpus,
-            labels=dict(free.labels),
+            labels=automatic_labels | free.labels,
             total_cpu_milli=_down(total.cpus),
             total_memory_mb=total.memory_mb,
             total_disk_mb=total.disk_mb,
             _number={gpu.uuid: n for n, gpu in enumerate(gpus)},
             features=free.features,
+            arch=free.arch,
+            unified_mb=total.unified_mb,
         )
 
     def same_kind(self, other: Node) -> bool:
@@ -302,6 +316,8 @@ class Node:
             self.labels == other.labels
             and self.features == other.features
             and self.pool == other.pool
+            and self.arch == other.arch
+            and self.unified_mb == other.unified_mb
             and (self.leaves_ms == NO_END) == (other.leaves_ms == NO_END)
             and self.total_cpu_milli == other.total_cpu_milli
             and self.total_memory_mb == other.total_memory_mb
@@ -317,6 +333,7 @@ class Node:
         """Copies the free resources from another node of the same kind."""
         self.cpu_milli, self.memory_mb, self.disk_mb = other.cpu_milli, other.memory_mb, other.disk_mb
         self.total_disk_mb, self.tags, self.leaves_ms = other.total_disk_mb, other.tags, other.leaves_ms
+        self.unified_taken_mb = other.unified_taken_mb
         for mine, its in zip(self.gpus, other.gpus, strict=True):
             mine.share, mine.memory_mb, mine.occupied, mine.why = its.share, its.memory_mb, its.occupied, its.why
         self.version += 1
@@ -340,6 +357,9 @@ class Node:
             self.features,
             self.pool,
             self.leaves_ms,
+            self.arch,
+            self.unified_mb,
+            self.unified_taken_mb,
         )
 
     # -- fitting -------------------------------------------------------------------------------------------------------
@@ -382,6 +402,8 @@ class Node:
             return None
         if need.ports and self.taken_ports(need):
             return None
+        if self.unified_mb and self.lacks_unified_memory(need):
+            return None
         wanted = need.gpus
         if not wanted:
             return []
@@ -390,6 +412,14 @@ class Node:
         if share == WHOLE and len(free) >= wanted:
             free = [n for n in free if not gpus[n].occupied]
         return free if len(free) >= wanted else None
+
+    def lacks_unified_memory(self, need: Need) -> bool:
+        """A job whose two requests add up to more than the whole memory gets all of it."""
+        return min(need.all_memory_mb, self.unified_mb) > self.unified_free_mb
+
+    @property
+    def unified_free_mb(self) -> int:
+        return max(self.unified_mb - self.unified_taken_mb, 0)
 
     def taken_ports(self, need: Need) -> list[int]:
         """Those of a component's ports that another job uses here."""
@@ -410,6 +440,8 @@ class Node:
         self.cpu_milli += sign * need.cpu_milli
         self.memory_mb += sign * need.memory_mb
         self.disk_mb += sign * need.disk_mb
+        if self.unified_mb:
+            self.unified_taken_mb -= sign * need.all_memory_mb
         for n in gpus:
             gpu = self.gpus[n]
             gpu.share += sign * need.share

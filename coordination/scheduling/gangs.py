@@ -15,6 +15,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
+from coordination.scheduling.architectures import Architectures
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fit import Need, Shape, without_hints
 from coordination.scheduling.routes import EVER, FRESH_MS, HUBS
@@ -47,6 +48,10 @@ class Gangs:
 
     def ignores_routes(self, need: Need) -> bool:
         return need.nodes == 1 or need.routes == "ignore" or (need in self.waits and self.waits[need].is_waived)
+
+    def architectures(self, need: Need, wanted: Need, bound_ms: int, now: int) -> Architectures:
+        """`wanted` is the need without the hints that too few nodes satisfy."""
+        return Architectures(self._candidates, wanted, bound_ms, now, connected=not self.ignores_routes(need))
 
     def may_start(self, need: Need, names: Sequence[str], now: int) -> bool:
         return self.ignores_routes(need) or self.routes.have_worked(names, now - FRESH_MS)
@@ -97,6 +102,12 @@ class Gangs:
     def are_apart(self, one: str, other: str) -> bool:
         """For two nodes, either of which may be a `new_node_of` a pool."""
         return other in self.routes.apart.get(one, ()) or (one, other) in self._pools_apart
+
+    def known_architectures(self) -> dict[str, str]:
+        """By the name of a node, or of a `new_node_of` a pool."""
+        known = {new_node_of(pool): arch for pool, arch in self._candidates.pool_architectures.items()}
+        known |= {name: node.arch for name, node in self._candidates.nodes.items()}
+        return {name: arch for name, arch in known.items() if arch}
 
     @property
     def pools_see_gaps(self) -> bool:

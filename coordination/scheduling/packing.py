@@ -37,6 +37,7 @@ class Room:
                 node.total_disk_mb,
             )
             node.tags = {}
+            node.unified_taken_mb = 0
             for gpu in node.gpus:
                 gpu.share, gpu.memory_mb = (0, 0) if gpu.why else (WHOLE, gpu.total_mb)
         return room

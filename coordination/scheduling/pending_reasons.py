@@ -11,6 +11,7 @@ from coordination.jobs.features import needed_by
 from coordination.jobs.names import shortened_list
 from coordination.jobs.records import JobRecord
 from coordination.reads.reader import NodeMark
+from coordination.scheduling.architectures import Architectures
 from coordination.scheduling.fit import Need, Node, Offer, need_of, without_hints
 from coordination.scheduling.gangs import Wait
 from coordination.scheduling.planner import SPARED_AFTER, Planner
@@ -95,6 +96,8 @@ class PendingReasons(NamedTuple):
         if total - failed < need.nodes:
             many = f"needs {need.nodes} nodes simultaneously, {total - failed} fit now; " if need.nodes > 1 else ""
             room = f"waits for resources: {many}{words}{excluded}{self._what_stays(record)}"
+        elif need.nodes > 1 and (mixed := self._mixed_now(need, wait, bound_ms)):
+            room = mixed
         elif need.nodes > 1 and need.routes != "ignore" and not wait.is_waived:
             room = self._routes_now(need, wait) or room
         elif need.nodes == 1:
@@ -113,6 +116,16 @@ class PendingReasons(NamedTuple):
             return text
         left = span(max(wait.starts_ms - self.now_ms, 0) / 1000)
         return f"{text}; it starts in {left} in case it needs no such route (--routes require or ignore)"
+
+    def _mixed_now(self, need: Need, wait: Wait, bound_ms: int) -> str:
+        """The reason of a gang for which enough nodes are free, but not of one architecture."""
+        connected = need.routes != "ignore" and not wait.is_waived
+        architectures = Architectures(self.planner.candidates, need, bound_ms, self.now_ms, connected=connected)
+        free = [node for node in self.nodes if node.fitting(need) is not None]
+        if not architectures.must_agree or architectures.narrow([node.name for node in free]):
+            return ""
+        described = shortened_list(f"{node.name} ({node.arch or 'unknown'})" for node in free)
+        return f"waits for resources: needs {need.nodes} nodes of one architecture, and only {described} fit now"
 
     def _routes_now(self, need: Need, wait: Wait) -> str:
         """What holds back a gang for which enough nodes are free."""

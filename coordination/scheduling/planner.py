@@ -801,12 +801,13 @@ class Planner:
         self, need: Need, candidates: Iterable[Candidate], lane: Lane, head: Head, this: _Round
     ) -> list[Candidate] | None:
         """The first `need.nodes` candidates on which the head has enough time and delays no reserved job; None if there
-        are fewer. Those of a gang must also have been shown to connect."""
+        are fewer. Those of a gang must also agree in architecture, and have been shown to connect."""
         key, nodes = self._key(lane, head, this), self.candidates.nodes
 
         def may_ignore(reservation: Reservation) -> bool:
             return (lane.completes and not reservation.preempts) or self._may_ignore(head, key, reservation, this)
 
+        architectures = self.gangs.architectures(lane.need, need, lane.bound_ms, this.now)
         found: list[Candidate] = []
         for candidate in candidates:
             if not may_run(lane.bound_ms, nodes[candidate.name], this.now):
@@ -814,14 +815,14 @@ class Planner:
             usable = self.reserved.usable(candidate, need, lane.number, this.now, lane.bound_ms, may_ignore)
             if usable is not None:
                 found.append(usable)
-                if len(found) == need.nodes and (
-                    need.nodes == 1 or self.gangs.may_start(lane.need, [one.name for one in found], this.now)
-                ):
+                is_enough = len(found) == need.nodes and not architectures.must_agree
+                if is_enough and self.gangs.may_start(lane.need, [member.name for member in found], this.now):
                     return found
         if len(found) < need.nodes:
             return None
         by_name = {one.name: one for one in found}
-        return [by_name[name] for name in self.gangs.choose(lane.need, list(by_name), this.now) or ()] or None
+        names = architectures.narrow(list(by_name))
+        return [by_name[name] for name in self.gangs.choose(lane.need, names, this.now) or ()] or None
 
     def _may_ignore(self, head: Head, key: Key, reservation: Reservation, this: _Round) -> bool:
         """Whether a job may ignore a reservation for another."""
@@ -1030,7 +1031,8 @@ class Planner:
                 if option is not None and may_run(lane.bound_ms, node, this.now + option.grace_ms + SETTLE_MS):
                     options.append(option)
         by_node = {option.node: option for option in sorted(options, key=lambda option: option[:4])}
-        best = [by_node[name] for name in self.gangs.choose(lane.need, list(by_node), this.now) or ()]
+        names = self.gangs.architectures(lane.need, need, lane.bound_ms, this.now).narrow(list(by_node))
+        best = [by_node[name] for name in self.gangs.choose(lane.need, names, this.now) or ()]
         victims = tuple(victim for option in best for victim in option.stopped)
         if not victims:
             if not best and self.gangs.is_measuring(lane.need):

@@ -79,6 +79,10 @@ def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
         found["anti_affinity"] = Miss(f"shares no node with another job of anti_affinity {need.anti_affinity}", 0, "")
     for port in () if idle else node.taken_ports(need)[:1]:
         found["ports"] = Miss(f"needs port {port}", 0, f"another job with components uses it on {node.name}")
+    if not idle and node.lacks_unified_memory(need):
+        wants = f"needs {size(need.all_memory_mb)} of RAM and GPU memory together"
+        has = f"{node.name} has one memory for both, of which {size(node.unified_free_mb)} is free"
+        found["unified memory"] = Miss(wants, node.unified_free_mb, has)
     if need.gpus:
         found |= _gpu_misses(need, node, idle=idle)
     if "gpu share" in found and (unhealthy := [gpu.why for gpu in node.gpus if gpu.why]):

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from coordination.scheduling.architectures import Architectures
 from coordination.scheduling.candidates import Candidate, Candidates
 from coordination.scheduling.fit import WHOLE, Need, Node
 from coordination.scheduling.running_usage import NEVER, Running, RunningUsage
@@ -135,14 +136,18 @@ class Reservations:
         the resources. A node is reserved for one job at a time, so that the next job is chosen as late as possible.
         `connected` rules out nodes that are apart, and `behind` allows a reservation behind the existing one."""
         own, earliest, routes = self.by_lane.get(lane), now, self._candidates.routes
+        architectures = Architectures(self._candidates, need, bound_ms, now, connected=connected)
         while True:
             nodes: Iterable[Node] = self._candidates.nodes.values()
             if self._candidates.with_end:
                 nodes = [node for node in nodes if may_run(bound_ms, node, earliest)]
-            if connected and routes.has_gaps:
+            if architectures.must_agree or (connected and routes.has_gaps):
                 every = self._best(nodes, need, len(self._candidates.nodes), now, own, behind=behind)
                 options = {option.name: option for option in every}
-                best = [options[name] for name in routes.group(list(options), need.nodes) or ()]
+                names = architectures.narrow(list(options))
+                if connected:
+                    names = routes.group(names, need.nodes) or []
+                best = [options[name] for name in names[: need.nodes]]
             else:
                 best = self._best(nodes, need, need.nodes, now, own, behind=behind)
             if len(best) < need.nodes:

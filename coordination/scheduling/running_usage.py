@@ -140,6 +140,7 @@ class RunningUsage:
         node.cpu_milli = min(node.cpu_milli, left.cpu_milli)
         node.memory_mb = min(node.memory_mb, left.memory_mb)
         node.disk_mb = min(node.disk_mb, left.disk_mb)
+        node.unified_taken_mb = left.unified_taken_mb
         for mine, its in zip(node.gpus, left.gpus, strict=True):
             mine.share, mine.memory_mb = min(mine.share, its.share), min(mine.memory_mb, its.memory_mb)
 

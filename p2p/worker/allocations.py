@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
@@ -12,6 +11,7 @@ from typing import Any
 
 from coordination.scheduling.fit import Offer, take
 from p2p.raft.storage.room import is_full, take_room
+from p2p.system import disk_space
 from p2p.system.job_user import JobUser
 from p2p.worker import folder_paths
 from p2p.worker.confinement.site import ConfinementSite
@@ -60,7 +60,9 @@ class Allocations:
     def total(self) -> Offer:
         """All resources, as if nothing ran. An unhealthy GPU offers nothing."""
         reading = self.read_gpus()
-        return self._total if reading is None else replace(self._total, gpus=reading.offers())
+        if reading is None:
+            return self._total
+        return replace(self._total, gpus=reading.offers(), unified_mb=reading.unified_mb)
 
     def free(self) -> Offer:
         """The total less what runs here, and less the GPU memory that other processes hold."""
@@ -125,7 +127,7 @@ class Allocations:
         free_mb = 0
         try:
             self.folder.mkdir(parents=True, exist_ok=True)
-            free_mb = shutil.disk_usage(self.folder).free >> 20
+            free_mb = disk_space.usage(self.folder).free >> 20
             if free_mb < SCARCE_MB:
                 take_room(self.folder, JOB_BYTES)
             self.disk_full = False

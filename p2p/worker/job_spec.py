@@ -34,6 +34,7 @@ class Gang(TypedDict):
     master_port: int
     key: NotRequired[str]
     missing_route: NotRequired[str]  # the gang was started in spite of it
+    architectures: NotRequired[list[str]]  # those of its nodes, if they differ
 
 
 class Input(TypedDict, total=False):

@@ -324,7 +324,14 @@ class LocalJob:
     @property
     def route_warnings(self) -> list[JobWarning]:
         gang = self.spec.gang
-        return [job_warnings.NO_ROUTE(gang["missing_route"])] if gang is not None and "missing_route" in gang else []
+        warnings = []
+        if gang is not None and "missing_route" in gang:
+            warnings.append(job_warnings.NO_ROUTE(gang["missing_route"]))
+        if gang is not None and "architectures" in gang:
+            names = " and ".join(gang["architectures"])
+            text = f"its nodes are {names}, so their packages may differ; to wait for equal ones, add --label arch=NAME"
+            warnings.append(job_warnings.MIXED_GANG(text))
+        return warnings
 
     @property
     def needs_preparation(self) -> bool:

@@ -6,6 +6,7 @@ GPUs are not read here, because a broken driver may block forever. `p2p.worker.g
 from __future__ import annotations
 
 import os
+import platform
 import shutil
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -89,6 +90,7 @@ class Resources:
     memory_mb: int
     disk_mb: int
     labels: dict[str, str] = field(default_factory=dict)
+    arch: str = field(default_factory=platform.machine)
     look: Callable[[], Reading] = Reading
     close: Callable[[], None] = lambda: None
     has_driver: bool = False  # its GPUs are neither declared nor replayed
@@ -101,6 +103,7 @@ class Resources:
             disk_mb=self.disk_mb,
             gpus=gpus.offers(),
             labels=self.labels,
+            arch=self.arch,
         )
 
 

@@ -110,7 +110,7 @@ SUPERSEDED = {
     "75a3d704": {
         r"test_empty_log_is_not_stored": "Since 2fa1dd11, the empty log of a lost node is returned as empty.",
         r"== env\(None\) == \['1'": "Since 2fa1dd11, a request without a token sees no variable's value.",
-        r"role_of_its_user\n.*401 == 'member'": "Since 2fa1dd11, a new user does not inherit a deleted namesake's jobs.",
+        r"role_of_its_user\n.*401 == 'member'": "Since 2fa1dd11, a new user inherits no job of a deleted namesake.",
     },
     "cbc1c88c": {
         r"submits_last_is_sent\n.*too many values": "Since 75a3d704, an executor has workers.",

@@ -19,6 +19,7 @@ from coordination.scheduling.fit import POOL_LABEL, GpuOffer, Offer
 
 MOST_JOBS, MOST_CPUS, MOST_ITEMS, MOST_CHARS = 256, 100_000, 256, 1_000
 _HOST = re.compile(r"[\w.:%-]{1,255}", re.ASCII)
+_ARCH = re.compile(r"\w{0,32}", re.ASCII)
 _VERSION = re.compile(r"[0-9]{1,3}\.[0-9]{1,3}")
 
 
@@ -40,6 +41,8 @@ def checked(capacity: WorkerCapacity, record: Mapping[str, Any]) -> WorkerCapaci
 def _offer(offer: Offer, record: Mapping[str, Any], pool: str) -> Offer:
     labels = {name: value for name, value in record.get("labels", offer.labels).items() if name != POOL_LABEL}
     require(abs(offer.cpus) <= MOST_CPUS, "cpus: is out of range")
+    require(_ARCH.fullmatch(offer.arch), "arch: must be like x86_64")
+    require(offer.unified_mb >= 0, "unified_mb: is out of range")
     require(max(map(len, (offer.gpus, labels, offer.features))) <= MOST_ITEMS, "room: a list is too long")
     require(max(map(len, (*labels, *labels.values(), *offer.features)), default=0) <= MOST_CHARS, "a text is too long")
     require(len({gpu.uuid for gpu in offer.gpus}) == len(offer.gpus), "gpus: a UUID is repeated")

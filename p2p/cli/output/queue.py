@@ -185,7 +185,7 @@ def nodes(data: JsonObject) -> Shown:
                 _gib(has.get("memory_mb")),
                 _gib(has.get("disk_mb")),
                 _gpus(has.get("gpus") or []),
-                " ".join(f"{k}={v}" for k, v in sorted((has.get("labels") or {}).items())) or "-",
+                _labels(has),
                 str(node["alerts"]) if node.get("alerts") is not None else "-",
                 node.get("address") or "-",
             ]
@@ -195,6 +195,13 @@ def nodes(data: JsonObject) -> Shown:
     table = Table(head, rows, wide=("LABELS", "GPUS"), spare=spare, least={"GPUS": 24})
     leaving = departures({name: node.get("departure") for name, node in members.items()})
     return [table, *removed_lines(listed.keys() - members.keys()), *leaving, *_copy(data)]
+
+
+def _labels(resources: JsonObject) -> str:
+    labels = dict(sorted((resources.get("labels") or {}).items()))
+    if "arch" in resources:
+        labels.setdefault("arch", resources["arch"])
+    return " ".join(f"{name}={value}" for name, value in labels.items()) or "-"
 
 
 def by_number(name: str) -> list[tuple[int, str]]:

@@ -40,6 +40,7 @@ class Resources(TypedDict):
     disk_mb: int
     gpus: list[GpuRecord]
     labels: dict[str, str]
+    arch: NotRequired[Annotated[str, says("its processor architecture, which is the default of its label `arch`")]]
     gpu_error: Annotated[str | None, says("why its GPUs cannot be read")]
     gpus_left_out: NotRequired[Annotated[str | None, says("how its own CUDA_VISIBLE_DEVICES limits its GPUs")]]
     gpu_driver: str | None
@@ -105,6 +106,7 @@ class NodeInfo:
             "disk_mb": self.resources.disk_mb,
             "gpus": gpus.described(),
             "labels": self.resources.labels,
+            "arch": self.resources.arch,
             "gpu_error": gpus.error,
             "gpus_left_out": gpus.left_out,
             "gpu_driver": gpus.driver,

@@ -654,6 +654,10 @@ def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
         message["unhealthy"] = unhealthy
     if capacity.pool or capacity.host or capacity.leaves_in_ms is not None:
         message |= {"pool": capacity.pool, "host": capacity.host, "leaves_in_ms": capacity.leaves_in_ms}
+    if capacity.free.arch:
+        message["arch"] = capacity.free.arch
+    if capacity.free.unified_mb:
+        message["unified_mb"] = capacity.free.unified_mb
     if capacity.exits:
         message["exits"] = capacity.exits
     return message if capacity.disk_room is None else {**message, "disk_room": capacity.disk_room}
@@ -665,10 +669,12 @@ def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
     # The first two releases send no features. Only the second one sends ports.
     features = frozenset(map(str, body.get("features", SECOND_RELEASE if "ports" in body else FIRST_RELEASE)))
     unhealthy = {uuid: str(why) for uuid, why in dict(body.get("unhealthy", {})).items()}
+    arch = str(body.get("arch", ""))
+    unified_mb = int(body.get("unified_mb", 0))
 
     def marked(offer: Offer) -> Offer:
         gpus = tuple(replace(gpu, alone=gpu.uuid in alone, why=unhealthy.get(gpu.uuid, "")) for gpu in offer.gpus)
-        return replace(offer, gpus=gpus, features=features)
+        return replace(offer, gpus=gpus, features=features, arch=arch, unified_mb=unified_mb)
 
     occupied = {uuid: (str(by), float(share)) for uuid, (by, share) in dict(body.get("occupied", {})).items()}
     gpus = tuple(
@@ -686,13 +692,13 @@ def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
 
 
 def pack_capacity(capacity: WorkerCapacity) -> Any:
-    """The capacity in its first wire format, which lacks ports, features, and a GPU's `alone`, `occupied` and `why`."""
+    """The capacity in its first wire format, without the fields that `capacity_message` adds."""
     return [_packed(capacity.free), _packed(capacity.total) if capacity.total is not None else None, capacity.max_jobs]
 
 
 def _packed(offer: Offer) -> dict[str, Any]:
     packed = asdict(offer)
-    del packed["features"]
+    del packed["features"], packed["arch"], packed["unified_mb"]
     for gpu in packed["gpus"]:
         del gpu["alone"], gpu["why"]
         if gpu.pop("occupied"):  # an older leader then places only fractional jobs there

@@ -58,6 +58,7 @@ class Gpu:
     reserved_mb: int = 0
     used_mb: int = 0
     lends_memory: bool = False  # `used_mb` includes what the operating system uses: unified or coherent memory, WSL2
+    unified_mb: int = 0  # the size of the machine's memory, if that includes this GPU's
     compute_capability: str = "0.0"
     numa_node: int = -1
     links: tuple[str, ...] = ()  # uuids of its NVLink peers
@@ -127,6 +128,10 @@ class Reading:
     unusable: str | None = None  # why new processes cannot use the GPUs, although running ones can
     slots: tuple[Slot, ...] = ()  # all GPUs of the machine, by index
     left_out: str | None = None  # how the node's CUDA_VISIBLE_DEVICES has narrowed `gpus`; it follows the node's name
+
+    @property
+    def unified_mb(self) -> int:
+        return max((gpu.unified_mb for gpu in self.gpus), default=0)
 
     def by_uuid(self, uuid: str) -> Gpu | None:
         return next((gpu for gpu in self.gpus if gpu.uuid == uuid), None)

@@ -191,11 +191,13 @@ class NvmlReader:
     def _part(self, handle: Any, fixed: _Fixed, **known: Any) -> Gpu:
         memory = self._memory(handle, whole=known.get("parent") is None)
         reserved = memory.get("reserved", 0)
+        is_unified = "unified" in memory or fixed.is_numa_node
         return Gpu(
             memory_mb=memory["total"] // MIB,
             reserved_mb=reserved // MIB,
             used_mb=max(memory["total"] - memory["free"] - reserved, 0) // MIB,
-            lends_memory=IS_WSL or "unified" in memory or fixed.is_numa_node,
+            lends_memory=IS_WSL or is_unified,
+            unified_mb=self._nvml.machine_memory()[0] // MIB if is_unified else 0,
             numa_node=fixed.numa_node,
             holders=self._holders(handle),
             **known,

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from coordination import job_warnings
-from coordination.jobs.features import ROUTE_CHECKS
+from coordination.jobs.features import FEATURES, ROUTE_CHECKS
 from coordination.leader import route_checks
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.route_checks import Listener, ProbeResult
@@ -82,6 +82,20 @@ async def test_missing_route_is_named_while_the_gang_waits_and_after_it_has_star
     ((job,), _), _ = await asyncio.gather(*claims(leader, "a", "b"))
     warning = _warning_of(Allocations("a", box("a"), tmp_path, 1).add(job))
     assert warning == job_warnings.NO_ROUTE("a cannot connect to b (lan: no response)")
+
+
+async def test_gang_says_why_it_waits_for_one_architecture_and_warns_if_it_mixes_them(leader, tmp_path):
+    placement = leader.dispatcher.placement
+    for name, arch, free_cpus in (("a", "aarch64", 8), ("b", "x86_64", 8), ("c", "x86_64", 0)):
+        total = replace(box(name), arch=arch, features=frozenset(FEATURES))
+        placement.update_capacity(WorkerCapacity(replace(total, cpus=free_cpus), total, 8))
+    spec = b'{"command":["true"],"nodes":2}'
+    leader.submit("g", requires='{"nodes":2,"routes":"ignore"}', spec=spec)
+    leader.submit("mixed", requires='{"nodes":2,"not_nodes":["c"],"routes":"ignore"}', spec=spec)
+    ((job,), _), _ = await asyncio.gather(*(placement.claim(name, wait_seconds=3_600) for name in "ab"))
+    assert job["id"] == "mixed"
+    assert "aarch64 and x86_64" in str(_warning_of(Allocations("a", box("a"), tmp_path, 1).add(job)))
+    assert "2 nodes of one architecture, and only a (aarch64), b (x86_64) fit now" in why(leader)
 
 
 async def test_gang_avoids_a_worker_that_does_not_respond_to_its_summons(leader):
