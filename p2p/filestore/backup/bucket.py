@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from config.urls import without_passwords
-from p2p.filestore.remote_fetch import install_command, shown
+from p2p.filestore.drivers import missing_driver_message
+from p2p.filestore.remote_fetch import shown
 from p2p.system import portable
 from p2p.system.disk import write_private
 
@@ -137,8 +138,8 @@ class _Remote:
 
             system, top = url_to_fs(self._url, use_listings_cache=False)
         except ImportError:
-            install = install_command(self._url)
-            raise BucketError(f"{self.name} needs a driver that is not installed: {install}") from None
+            scheme = self._url.rpartition("://")[0].rpartition("::")[2]  # the last of a chain names the store
+            raise BucketError(f"{self.name}: {missing_driver_message(scheme)}") from None
         return system, top.rstrip("/")
 
     @contextmanager
