@@ -1,4 +1,8 @@
-"""Installs, switches and prunes releases on this host."""
+"""Installs, switches and prunes releases on this host.
+
+A new release has every storage driver of the current one, however that was installed. Otherwise its installation fails,
+before any node restarts. Other packages that were added by hand are not kept, and are named.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +11,7 @@ import json
 import os
 import platform
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -23,6 +28,11 @@ NEEDED_MB, NEEDED_MB_REUSING = 600, 40  # with dependencies; without
 PIP_SECONDS = 900
 OLDEST_GLIBC = (2, 28)  # of the wheels of apsw
 KEPT_RELEASES = 2  # besides the current one
+REUSED_PATHS = "p2p_reused_packages.pth"
+HUB_DRIVER = "huggingface_hub"
+# These repeat `p2p.filestore.drivers`, which is not sent to the host.
+OLDEST_DRIVERS = {HUB_DRIVER: "0.24", "s3fs": "2024.2", "gcsfs": "2024.2", "adlfs": "2024.2"}
+DRIVER_OF_EXTRA = {"s3": "s3fs", "gs": "gcsfs", "az": "adlfs"}
 
 
 def free_mb(path: Path) -> int:
@@ -44,6 +54,14 @@ def complete_releases(host: LocalHost) -> Iterator[str]:
         yield from (entry.name for entry in host.releases.iterdir() if (entry / ".complete").exists())
 
 
+def extras_of(folder: Path) -> list[str]:
+    """The extras that a release was installed with. Earlier versions did not record them."""
+    try:
+        return list(json.loads((folder / ".complete").read_bytes()).get("extras", []))
+    except (OSError, ValueError):
+        return []
+
+
 def release_of(host: LocalHost, node_pid: int | None) -> str | None:
     """The release that the node was started from. `current` may have been switched since."""
     with contextlib.suppress(OSError, ValueError):
@@ -60,10 +78,13 @@ def install(
     reuse: bool,
     wheelhouse: str | None,
 ) -> JsonObject:
-    """Creates the release's virtual environment, and removes it again on failure."""
+    """Creates the release's virtual environment, and removes it again on failure. An existing one gains new extras."""
     folder = host.releases / release
     if (folder / ".complete").exists():
-        return {"changed": False}
+        if reuse or set(extras) <= set(extras_of(folder)):
+            return {"changed": False}
+        _add_extras(host, folder, requirement, extras, wheelhouse)
+        return {"changed": True}
     error = disk_full_error(host.dir, free_mb(host.dir), reuse=reuse)
     if error is not None:
         raise error
@@ -71,12 +92,87 @@ def install(
         shutil.rmtree(folder, ignore_errors=True)  # left by an interrupted command
         try:
             _make_environment(folder, requirement, extras, reuse, wheelhouse)
-            _flush(folder)
-            (folder / ".complete").write_text(json.dumps({"requirement": requirement, "at": time.time()}))
+            _keep_drivers(host.current, folder, reuse, wheelhouse)
+            _mark_complete(folder, requirement, [] if reuse else extras)
         except BaseException:
             shutil.rmtree(folder, ignore_errors=True)
             raise
+    _report_dropped_packages(host.current, folder)
+    if reuse:
+        _report_missing_drivers(folder, extras)
     return {"changed": True}
+
+
+def _add_extras(host: LocalHost, folder: Path, requirement: str, extras: list[str], wheelhouse: str | None) -> None:
+    """The node may be running from this folder. It imports a driver on first use, so it needs no restart."""
+    with _installation_lock(host):
+        report_progress(f"installing the extras {', '.join(extras)}")
+        drivers = _driver_requirements(_packages(folder))
+        _pip_install(folder, [*_index_options(wheelhouse), _with_extras(requirement, extras), *drivers])
+        _mark_complete(folder, requirement, extras)
+    if host.has_job_user:
+        open_to_job_user(host)
+
+
+def _keep_drivers(old: Path, new: Path, reuse: bool, wheelhouse: str | None) -> None:
+    present = _packages(new)
+    missing = sorted((_packages(old) - present).intersection(OLDEST_DRIVERS))
+    if not missing:
+        return
+    names = " ".join(missing)
+    report_progress(f"keeping the drivers of the current release: {names}")
+    requirements = _driver_requirements(present.union(missing))  # together, since they must agree on fsspec's version
+    try:
+        _pip_install(new, [*_index_options(None if reuse else wheelhouse), *requirements])
+    except OrderError as error:
+        provide = f"install {names} for {sys.executable}" if reuse else f"provide the wheels of `pip download {names}`"
+        remove = shlex.join([str(old / "bin/python"), "-m", "pip", "uninstall", "--yes", *missing])
+        raise OrderError(
+            f"the new release would lose {names}: {error.sentence}", f"{provide}, or run on this host: `{remove}`"
+        ) from None
+
+
+def _driver_requirements(packages: set[str]) -> list[str]:
+    return [f"{name}>={version}" for name, version in OLDEST_DRIVERS.items() if name in packages]
+
+
+def _packages(environment: Path, having: str = "METADATA") -> set[str]:
+    """The environment's own packages that have this file in their metadata."""
+    files = environment.glob(f"lib/python*/site-packages/*.dist-info/{having}")
+    return {_package_name(file.parent) for file in files}
+
+
+def _package_name(dist_info: Path) -> str:
+    return dist_info.name.partition("-")[0].lower().replace(".", "_")
+
+
+def _reused_packages(environment: Path) -> set[str]:
+    packages: set[str] = set()
+    for listing in environment.glob(f"lib/python*/site-packages/{REUSED_PATHS}"):
+        for folder in listing.read_text().splitlines():
+            packages.update(_package_name(info) for info in Path(folder).glob("*.*-info"))
+    return packages
+
+
+def _report_dropped_packages(old: Path, new: Path) -> None:
+    """An installer marks the packages that a user has named with the file REQUESTED."""
+    dropped = _packages(old, "REQUESTED") - _packages(new) - _reused_packages(new) - {"pip", "setuptools"}
+    if dropped:
+        report_progress(f"warning: packages that were added by hand are not in {new}: {', '.join(sorted(dropped))}")
+
+
+def _report_missing_drivers(folder: Path, extras: list[str]) -> None:
+    """Reusing packages installs no dependency, and the node starts without its drivers."""
+    wanted = {HUB_DRIVER, *(DRIVER_OF_EXTRA[extra] for extra in extras if extra in DRIVER_OF_EXTRA)}
+    reused = _reused_packages(folder)
+    missing = ", ".join(sorted(wanted - reused - _packages(folder)))
+    if reused and missing:
+        report_progress(f"warning: {sys.executable} lacks {missing}, so this node cannot open the URLs that need it")
+
+
+def _mark_complete(folder: Path, requirement: str, extras: list[str]) -> None:
+    _flush(folder)
+    (folder / ".complete").write_text(json.dumps({"requirement": requirement, "extras": extras, "at": time.time()}))
 
 
 def open_to_job_user(host: LocalHost) -> None:
@@ -118,19 +214,36 @@ def _make_environment(folder: Path, requirement: str, extras: list[str], reuse: 
     folder.parent.mkdir(parents=True, exist_ok=True)
     _run([python, "-m", "venv", *(["--without-pip"] if reuse else []), str(folder)])
     new_python = folder / "bin/python"
-    options = ["--no-deps", "--no-index", "--ignore-installed"] if reuse else []
+    options = ["--no-deps", "--no-index", "--ignore-installed"] if reuse else _index_options(wheelhouse)
     if reuse:
         _see_packages_of(python, new_python)
-    elif wheelhouse is not None:
-        options = ["--no-index", "--find-links", wheelhouse]
-    package = f"{requirement}[{','.join(extras)}]" if extras else requirement
     report_progress(f"installing {Path(requirement).name}")
-    pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-input", "--no-cache-dir"]
-    pip.append("--no-compile")  # Python compiles the modules that the node imports
-    _run([str(new_python), *pip, *options, package])
+    _pip_install(folder, [*options, _with_extras(requirement, extras)])
     report_progress("checking the installation")
     check = "import gc; gc.disable(); import p2p.main; gc.freeze()"  # faster without garbage collection
     _run([str(new_python), "-P", "-c", check])
+
+
+def _with_extras(requirement: str, extras: list[str]) -> str:
+    """`requirement` is the path of a wheel, or ``NAME==VERSION``."""
+    if not extras:
+        return requirement
+    brackets = f"[{','.join(extras)}]"
+    if requirement.endswith(".whl"):
+        return requirement + brackets
+    return requirement.replace("==", f"{brackets}==")
+
+
+def _index_options(wheelhouse: str | None) -> list[str]:
+    return [] if wheelhouse is None else ["--no-index", "--find-links", wheelhouse]
+
+
+def _pip_install(environment: Path, arguments: list[str]) -> None:
+    pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-input", "--no-cache-dir"]
+    pip.append("--no-compile")  # Python compiles the modules that the node imports
+    output = _run([str(environment / "bin/python"), *pip, *arguments])
+    for extra in sorted(set(re.findall(r"orchestrator \S+ does not provide the extra '(.+)'", output))):
+        report_progress(f"warning: this release has no extra {extra!r}")
 
 
 def _see_packages_of(python: str, new_python: Path) -> None:
@@ -140,10 +253,10 @@ def _see_packages_of(python: str, new_python: Path) -> None:
     paths = subprocess.run([python, "-c", program], capture_output=True, text=True, check=True).stdout
     program = "import sysconfig; print(sysconfig.get_paths()['purelib'])"
     folder = subprocess.run([str(new_python), "-c", program], capture_output=True, text=True, check=True).stdout.strip()
-    Path(folder, "p2p_reused_packages.pth").write_text(paths)
+    Path(folder, REUSED_PATHS).write_text(paths)
 
 
-def _run(command: list[str]) -> None:
+def _run(command: list[str]) -> str:
     try:
         done = subprocess.run(command, capture_output=True, text=True, timeout=PIP_SECONDS, check=False)
     except subprocess.TimeoutExpired:
@@ -152,6 +265,7 @@ def _run(command: list[str]) -> None:
         ) from None
     if done.returncode:
         raise _explained(command, done.stdout + done.stderr)
+    return done.stdout + done.stderr
 
 
 def _explained(command: list[str], output: str) -> OrderError:

@@ -33,6 +33,7 @@ from p2p.system import locks
 KEPT_SECONDS = 30 * 86_400
 LOCK_SECONDS = 600.0  # after this wait, a machine installs the release itself
 RELEASE = "current"
+_ONLY_FOR_URLS = re.compile(r"(huggingface[-_]hub|fsspec)\b")  # a node runs without these requirements
 _ENTRY = re.compile(r"[0-9a-f]{16}\.\w+")
 
 
@@ -42,14 +43,16 @@ def environment(wheel: bytes, extras: list[str], *, cache: Path | None, fallback
     `fallback` is the node's own directory, for a machine on which the cache is unusable.
     """
     file_name, requirements = _described(wheel)
-    reuse = not extras and all(map(_is_installed, [*requirements, "pip"]))
+    missing = [requirement for requirement in [*requirements, "pip"] if not _is_installed(requirement)]
+    can_reuse = not extras and all(_ONLY_FOR_URLS.match(requirement) for requirement in missing)
+    reuse = can_reuse and not missing
     python = (sys.executable, sys.version, platform.machine(), platform.libc_ver())
     key = hashlib.sha256(wheel + repr((python, sorted(extras), reuse)).encode()).hexdigest()[:16]
     link = _usable(cache, fallback) / key
     if not _is_complete(link):
         with _locked(link.with_suffix(".lock")):
             if not _is_complete(link):
-                built = _install(link, wheel, file_name, extras, reuse=reuse)
+                built = _install(link, wheel, file_name, extras, reuse=reuse, can_reuse=can_reuse)
                 _publish(built, link)
                 _prune(link.parent)
     found = link.resolve()
@@ -120,7 +123,8 @@ def _locked(path: Path) -> Iterator[None]:
         yield
 
 
-def _install(link: Path, wheel: bytes, file_name: str, extras: list[str], *, reuse: bool) -> Path:
+def _install(link: Path, wheel: bytes, file_name: str, extras: list[str], *, reuse: bool, can_reuse: bool) -> Path:
+    """With `can_reuse`, each way to install falls back to the other. An offline machine thus joins without drivers."""
     folder = Path(tempfile.mkdtemp(prefix=f"{link.name}.", dir=link.parent))
     spec = {"dir": folder, "data_dir": folder, "node_id": "", "address": "", "port": 0, "service": "", "unit": ""}
     host = LocalHost(spec, 0o022)
@@ -131,10 +135,11 @@ def _install(link: Path, wheel: bytes, file_name: str, extras: list[str], *, reu
             try:
                 installation.install(host, RELEASE, str(folder / file_name), extras, reuse, None)
             except OrderError as error:
-                if not reuse:
+                if not can_reuse:
                     raise
-                report_progress(f"the packages of {sys.executable} cannot be reused: {error.sentence}")
-                installation.install(host, RELEASE, str(folder / file_name), extras, False, None)
+                outcome = "cannot be reused" if reuse else "are used instead"
+                report_progress(f"the packages of {sys.executable} {outcome}: {error.sentence}")
+                installation.install(host, RELEASE, str(folder / file_name), extras, not reuse, None)
     except BaseException:
         shutil.rmtree(folder, ignore_errors=True)
         raise

@@ -24,11 +24,11 @@ from tests.support.patience import HUNG
 pytestmark = pytest.mark.system
 
 
-def wheel(version="1"):
+def wheel(version="1", requirement="pytest>=1"):
     packed = io.BytesIO()
     with zipfile.ZipFile(packed, "w") as archive:
         archive.writestr(
-            zipfile.ZipInfo(f"p2p_orchestrator-{version}.dist-info/METADATA"), "Requires-Dist: pytest>=1\n"
+            zipfile.ZipInfo(f"p2p_orchestrator-{version}.dist-info/METADATA"), f"Requires-Dist: {requirement}\n"
         )
     return packed.getvalue()
 
@@ -88,6 +88,17 @@ def test_failed_reuse_falls_back_to_a_full_installation_and_a_failure_leaves_not
     with pytest.raises(OrderError):
         environment(tmp_path)
     assert pip.reused == [True, False] and not installations(tmp_path)
+
+
+def test_offline_machine_that_lacks_only_the_driver_of_the_hub_reuses_its_packages(tmp_path, pip, capsys):
+    def fail_to_download(reuse):
+        if not reuse:
+            raise OrderError("pip cannot find a dependency")
+
+    pip.before = fail_to_download
+    release_cache.environment(wheel(requirement="huggingface-hub>=10"), [], cache=tmp_path, fallback=tmp_path)
+    assert pip.reused == [False, True]
+    assert "are used instead: pip cannot find" in capsys.readouterr().out
 
 
 def test_purged_environment_is_installed_again_and_unused_ones_are_deleted(tmp_path, pip):
