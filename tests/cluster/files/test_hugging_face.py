@@ -257,7 +257,8 @@ def test_guide(hub: Hub, tmp_path: Path) -> None:
     (tmp_path / "bin/python").write_text(f'#!/bin/sh\nexec {sys.executable} "$@"\n')
     (tmp_path / "bin/python").chmod(0o755)
     with Page("docs/guides/hugging-face.md") as page:
-        script = "\n".join(page.take("bash")).replace("hf_0123456789abcdef", KEY)
+        _, *blocks = page.take("bash")  # test_lora_example.py runs the first
+    script = "\n".join(blocks).replace("hf_0123456789abcdef", KEY)
     node = NodeProcess(tmp_path / "node", ["--no-populate"])
     node.environment = environment(hub, node.folder) | {"PATH": f"{tmp_path}/bin:{os.environ['PATH']}"}
     with node:
@@ -265,7 +266,7 @@ def test_guide(hub: Hub, tmp_path: Path) -> None:
         subprocess.run(load("openai-community/gpt2"), env=os.environ | laptop, check=True, capture_output=True)
         script = script.replace("~/.cache", laptop["XDG_CACHE_HOME"])
         said = run(script, project, P2P_URL=node.url, PATH=forked_shell.search_path(), **laptop)
-    assert said.count(f"{SIZE} bytes\n") >= 3
+    assert said.count(f"{SIZE} bytes\n") >= 2
     assert sorted(path.name for path in project.iterdir()) == ["result", "train.py"], "no cache is downloaded"
     assert hub.sent["meta-llama/Llama-3.2-1B"] == SIZE
-    assert hub.sent["openai-community/gpt2"] == 2 * SIZE, "once for the node, and once for the laptop"
+    assert hub.sent["openai-community/gpt2"] == SIZE, "only for the laptop"
