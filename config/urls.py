@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
+import zlib
 from urllib.parse import urlsplit
 
 USER_AGENT = "p2p-orchestrator"  # for other people's servers; Cloudflare rejects the default of urllib
+MAX_NAME_BYTES = 255  # of a file on Linux
 _PASSWORD = re.compile(r"(://[^/?#:]*:)[^/?#]*@")
 _TOKEN = re.compile(r"(https?://)[^/?#:]+@", re.IGNORECASE)  # in other schemes, a name alone is a user or a container
 _PASSWORD_IN_WORD = re.compile(r"(://[^/?#:\s]*:)[^/?#\s]*@")
@@ -32,7 +34,11 @@ def is_of_hub(url: str) -> bool:
 
 def default_path(url: str) -> str | None:
     """Where a job gets an ``hf://`` input that has no path. A directory above it would come back with the outputs."""
-    return ".hf-" + url.removeprefix("hf://").strip("/").replace("/", "--") if is_of_hub(url) else None
+    if not is_of_hub(url):
+        return None
+    name = ".hf-" + url.removeprefix("hf://").strip("/").replace("/", "--")
+    encoded = name.encode(errors="replace")
+    return name if len(encoded) <= MAX_NAME_BYTES else f"{name[:50]}-{zlib.crc32(encoded):08x}"
 
 
 def check_http_url(url: str) -> None:

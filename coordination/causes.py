@@ -22,6 +22,7 @@ HUNG = "hung"  # the cause of an attempt that was stopped because it made no pro
 MEMBER_LOST = "member_lost"  # the cause of a gang whose member failed while another member's node was silent
 GPU_UUIDS = "gpu_uuids"  # a job with this cause in its history gets GPU indexes
 HUB_CACHE_MISS = "hub_cache_miss"  # after this cause, hf:// inputs do not set HF_HUB_CACHE
+INPUT_NOT_FOUND = "input_not_found"  # the hub does not have an hf:// input, so the job is not retried
 PORT_TAKEN = "port_taken"  # the cause of a component's attempt whose node could not give it a port
 NEED_DOWN = "need_down"  # the cause of an attempt that failed while a component that it needs was not ready
 COMPONENT_FAILED = "component_failed"  # the cause of a job whose other component has failed
@@ -62,6 +63,7 @@ CAUSES = {
     "preempted": "it was preempted by more urgent work",
     "drained": "its node was drained",
     "files_missing": "its files were unavailable",
+    INPUT_NOT_FOUND: "one of its inputs was not found",
     "outputs_not_stored": "its outputs could not be stored",
     "no_source_files": "it cannot get the files of another job",
     "not_published": "its outputs could not be published",

@@ -233,11 +233,26 @@ def _input_name(text: str) -> str:
 def inputs_by_path(value: Any) -> Any:
     """Turns a list of names into paths of the same names."""
     if isinstance(value, str | list):
-        names = listed(value)
+        names = [name for given in one_or_many(value) for name in _input_names(given)] if value else []
         if any("://" in str(name) and not default_path(str(name)) for name in names):
             raise ValueError("a URL needs a path: {data/images: https://…}")
         return {default_path(str(name)) or str(name).partition("@")[0]: name for name in names}
     return value
+
+
+def _input_names(given: Any) -> Any:
+    """Splits a text at commas, except at those between the braces of an ``hf://`` pattern."""
+    if not isinstance(given, str) or "hf://" not in given:
+        return listed([given])
+    names = []
+    start = 0
+    depth = 0
+    for at, character in enumerate(given):
+        depth += {"{": 1, "}": -1}.get(character, 0)
+        if character == "," and depth <= 0:
+            names.append(given[start:at].strip())
+            start = at + 1
+    return [*names, given[start:].strip()]
 
 
 def secrets_by_variable(value: Any) -> Any:

@@ -2,6 +2,7 @@
 
 ``https://`` and ``http://`` name a single file, and ``user:password@`` is sent as basic authentication. Other URLs go
 through fsspec and may name folders. A *mark* identifies a version, so that unchanged content is not fetched again.
+Repositories on the Hugging Face hub have their own program, `p2p.worker.agent.inputs.hub_fetch`.
 """
 
 from __future__ import annotations
@@ -20,13 +21,15 @@ import sys
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
 from config.urls import USER_AGENT, without_passwords
 from coordination.wording import span
+from p2p.filestore.drivers import missing_driver_message
 from p2p.system.retry_after import seconds_of
 
 ORDER, CONTENT, ANSWER = "order.json", "content", "answer.json"
@@ -35,9 +38,12 @@ TRIES = 5  # in a row without progress; each try resumes the last
 MAX_WAIT_SECONDS, SHORT_WAIT_SECONDS = 600.0, 10.0  # in all, for the pauses that a server requests between those tries
 SILENCE_SECONDS, PROBE_SECONDS = 60.0, 5.0
 NOT_FOUND, UNREACHABLE, BUSY = "not found", "unreachable", "busy"  # causes of a failure
+MISNAMED = "misnamed"  # the hub shows no such repository, revision or file; it may show one to another login
+NO_ROOM = "no room"  # on this node's disk
 PIECE_BYTES = 64 << 10  # less than this does not count as progress
 _RANGE = re.compile(r"bytes (\d{1,20})-\d+/(\d{1,20})?")
-_DRIVERS = {"s3": "s3fs", "gs": "gcsfs", "gcs": "gcsfs", "hf": "huggingface_hub", "az": "adlfs", "abfs": "adlfs"}
+_SHORT_NAME_AT_REVISION = re.compile(r"hf://(?!hf_)[\w.-]+@")  # as in hf://gpt2@main; a token starts with hf_
+_CLOUD_SCHEMES = ("s3", "gs", "gcs", "hf", "az", "abfs")
 # The metadata keys that identify a file's version.
 _MARKS = ("etag", "md5hash", "blob_id", "generation", "lastmodified", "last_modified", "updated", "mtime", "created")
 Revision = list[str]  # of an hf:// URL: the repository's folder in a cache, the revision, its commit, and the path
@@ -54,13 +60,14 @@ class CannotFetch(Exception):
 def shown(url: str) -> str:
     """The URL without credentials, query or fragment."""
     parts = urlsplit(url)
-    return parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment="").geturl()
+    netloc = parts.netloc if _SHORT_NAME_AT_REVISION.match(url) else parts.netloc.rpartition("@")[2]
+    return parts._replace(netloc=netloc, query="", fragment="").geturl()
 
 
 def is_remote(url: str) -> bool:
     """Whether a URL certainly names no file of this machine. fsspec chains file systems with ``::``."""
     scheme = urlsplit(url).scheme
-    return scheme in ("http", "https") or (scheme in _DRIVERS and "::" not in url)
+    return scheme in ("http", "https") or (scheme in _CLOUD_SCHEMES and "::" not in url)
 
 
 def fetch(url: str, target: Path, mark: str) -> str | None:
@@ -137,7 +144,7 @@ def _fetch_file(url: str, target: Path, mark: str) -> str | None:
                 raise CannotFetch(f"{shown(url)}: {problem}", NOT_FOUND if status in (404, 410) else "") from None
         except (OSError, http.client.HTTPException) as error:
             problem = str(error)
-            if getattr(error, "errno", None) == errno.ENOSPC:
+            if getattr(error, "errno", None) in (errno.ENOSPC, errno.EDQUOT):
                 break
         have, failures = target.stat().st_size, failures + 1
         if have >= furthest + PIECE_BYTES:  # bytes that a server sends again are no progress
@@ -184,12 +191,6 @@ def _read(given: Mapping[str, str]) -> tuple[str, dict[str, str]]:
     return json.dumps(known) if known else "", {"If-Range": same, "Range": ""} if same else {}
 
 
-def install_command(url: str) -> str:
-    """The command that installs the driver for a URL into this Python environment."""
-    packages = " ".join(filter(None, ("fsspec", _DRIVERS.get(urlsplit(url).scheme))))
-    return f"uv pip install --python {sys.executable} {packages}"
-
-
 def _fetch_by_driver(url: str, target: Path, mark: str) -> str | None:
     """s3fs and adlfs read public data without credentials only on request. gcsfs and the hub's driver do it unasked."""
     try:
@@ -214,11 +215,9 @@ def _fetch_with(options: dict[str, Any], url: str, target: Path, mark: str) -> s
 
         system, top = url_to_fs(url, **options)
     except ImportError:
-        install = install_command(url)
-        raise CannotFetch(f"{scheme}:// needs a driver in the Python environment of this node: {install}") from None
+        raise CannotFetch(missing_driver_message(scheme)) from None
     if type(getattr(system, "sync_credential", None)).__name__ == "DefaultAzureCredential":
         system.sync_credential.get_token("https://storage.azure.com/.default")  # a request would retry this for minutes
-    named, top, revision = _pinned(system, top) if scheme == "hf" else (top, top, "")
     try:
         found: dict[str, dict[str, Any]] | list[str] = system.find(top, detail=True)
     except Exception as error:  # a public file is often in a bucket that only its owner may list
@@ -231,9 +230,9 @@ def _fetch_with(options: dict[str, Any], url: str, target: Path, mark: str) -> s
     files = {name: info for name, info in found.items() if not name.endswith("/")}  # some stores keep folders as files
     if not files:
         raise CannotFetch(f"{shown(url)}: no files found")
-    new = _mark_of({name.replace(top, named, 1): info for name, info in files.items()}) + revision
-    if new.partition(" ")[0] == mark.partition(" ")[0]:
-        return None if new == mark else new
+    new = mark_of(files)
+    if new == mark:
+        return None
     if system.isfile(top):
         system.get_file(top, str(target))
         return new
@@ -244,19 +243,6 @@ def _fetch_with(options: dict[str, Any], url: str, target: Path, mark: str) -> s
     return new
 
 
-def _pinned(system: Any, path: str) -> tuple[str, str, str]:
-    """The driver's spelling of a path on the hub, the same path in the current commit, and the end of its mark."""
-    from huggingface_hub import HfApi
-
-    found = system.resolve_path(path)
-    if not hasattr(found, "repo_id"):  # a bucket has no commits
-        return path, path, ""
-    kind, name, inside = f"{found.repo_type}s", found.repo_id, found.path_in_repo
-    commit = HfApi().repo_info(name, repo_type=found.repo_type, revision=found.revision).sha
-    revision = json.dumps([f"{kind}/{name}".replace("/", "--"), found.revision, commit, inside])
-    return found.unresolve(), f"{kind}/{name}@{commit}/{inside}".removeprefix("models/").rstrip("/"), f" {revision}"
-
-
 def _inside(target: Path, name: str) -> Path:
     """Rejects keys that would escape the folder."""
     if {"", ".", ".."}.intersection(name.split("/")) or "\0" in name:
@@ -264,7 +250,7 @@ def _inside(target: Path, name: str) -> Path:
     return target / name
 
 
-def _mark_of(files: Mapping[str, Mapping[str, Any]]) -> str:
+def mark_of(files: Mapping[str, Mapping[str, Any]]) -> str:
     """A hash of the names, sizes and versions."""
     state = [
         (name, info.get("size"), [str(value) for key, value in sorted(info.items()) if key.lower() in _MARKS])
@@ -277,14 +263,23 @@ def main() -> int:
     """Reads `ORDER` and writes `ANSWER` in the given folder. The URL may hold a password, so it is not an argument."""
     folder = Path(sys.argv[1])
     url, mark, probes = json.loads((folder / ORDER).read_text(encoding="utf-8"))
+    write_answer(folder, url, partial(_carry_out, folder, url, mark, probes=probes))
+    return 0
+
+
+def _carry_out(folder: Path, url: str, mark: str, *, probes: bool) -> dict[str, Any]:
+    if probes:
+        probe(url)
+    new = fetch(url, folder / CONTENT, mark)
+    return {"changed": (folder / CONTENT).exists() and new is not None, "mark": new or mark}
+
+
+def write_answer(folder: Path, url: str, work: Callable[[], dict[str, Any]]) -> None:
+    """Writes the result of `work`, or why it failed."""
     try:
-        if probes:
-            probe(url)
-        new = fetch(url, folder / CONTENT, mark)
-        answer = {"changed": (folder / CONTENT).exists() and new is not None, "mark": new or mark}
+        answer = work()
     except CannotFetch as error:
         answer = {"problem": without_passwords(str(error)), "cause": error.cause}
     except Exception as error:  # each driver has its own exceptions
         answer = {"problem": without_passwords(f"{shown(url)}: {type(error).__name__}: {error}")}
     (folder / ANSWER).write_text(json.dumps(answer), encoding="utf-8")
-    return 0

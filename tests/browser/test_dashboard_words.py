@@ -74,6 +74,7 @@ def test_claimed_job_shows_the_step_of_its_preparation(says: Says) -> None:
         "waiting for another job on this node to prepare it (setup)": "running setup",
         "pulling its image environment:1": "pulling image",
         "downloading s3://data/environment.tar": "downloading inputs",
+        "checking its input s3://data/environment.tar": "preparing inputs",
         None: "starting",
     }
     jobs = [{"state": "claimed", "progress": {"preparing": words}} for words in steps]

@@ -361,8 +361,8 @@ FAULTS: dict[str, Fault] = {
     "every node waits for a busy server in turn": Fault(
         "87d2c2e2",
         "p2p/worker/agent/inputs/remote.py",
-        "not in (NOT_FOUND, BUSY)",
-        "!= NOT_FOUND",
+        "not in (NOT_FOUND, BUSY, NO_ROOM)",
+        "not in (NOT_FOUND, NO_ROOM)",
         "tests/unit/p2p/worker/agent/inputs/test_shared_urls.py::test_no_other_node_is_asked_after_a_long_wait_for_the_server",
     ),
     "a node keeps running after its gossip has stopped": Fault(

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination import job_warnings
-from coordination.causes import IDLE, SERVICE_EXITED, STOPPED_EARLY
+from coordination.causes import IDLE, INPUT_NOT_FOUND, SERVICE_EXITED, STOPPED_EARLY
 from coordination.job_warnings import JobWarning, Trait, has
 from coordination.jobs import error_text
 from coordination.jobs.values import ignored_files
@@ -277,7 +277,7 @@ def result_of(
         result=result,
         error=error,
         exit_code=code,
-        retryable=cause != SECRET_MISSING,
+        retryable=cause not in (SECRET_MISSING, INPUT_NOT_FOUND),
         started_ms=report.started_ms or 0,
         cause=cause,
         gpu_memory_mb=allocations.smallest_gpu_mb(job),

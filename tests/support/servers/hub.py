@@ -8,11 +8,13 @@ import re
 from collections import Counter
 from collections.abc import Mapping
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from threading import Lock, Thread
+from threading import Event, Lock, Thread
 from typing import Any, Self
 from urllib.parse import parse_qs, unquote, urlsplit
 
+LFS_BYTES = 1_000  # files of this size are listed as stored in LFS
 _API = re.compile(r"/api/(?:models/|(datasets/))([^/]+/[^/]+)(?:/(revision|tree|paths-info)/([^/]+)(?:/(.*))?)?")
+_ALIAS = re.compile(r"(/api/models/|/)([^/]+)(?=/(?:revision|tree|resolve)/|$)")
 _FILE = re.compile(r"/(datasets/)?([^/]+/[^/]+)/(resolve)/([^/]+)/(.+)")
 
 
@@ -26,6 +28,11 @@ class Hub(ThreadingHTTPServer):
         self.commits: dict[str, dict[str, str]] = {}  # by repository and revision
         self.files: dict[str, Mapping[str, bytes]] = {}  # by commit
         self.gates: dict[str, str] = {}  # the token of each gated repository
+        self.aliases: dict[str, str] = {}  # short names, which redirect to their repositories
+        self.downloads = Counter[str]()  # by path
+        self.broken: set[str] = set()  # paths whose download fails
+        self.corrupt: set[str] = set()  # paths that are sent with wrong bytes
+        self.held: dict[str, Event] = {}  # paths whose download waits for an event
         self._thread = Thread(target=self.serve_forever, args=(0.05,))
 
     def __enter__(self) -> Self:
@@ -33,6 +40,8 @@ class Hub(ThreadingHTTPServer):
         return self
 
     def __exit__(self, *_: object) -> None:
+        for release in self.held.values():
+            release.set()
         self.shutdown()
         self._thread.join()
         self.server_close()
@@ -55,12 +64,20 @@ def _digest(content: bytes) -> str:
     return hashlib.sha1(content, usedforsecurity=False).hexdigest()
 
 
+def _entry(path: str, content: bytes) -> dict[str, Any]:
+    entry: dict[str, Any] = {"type": "file", "path": path, "size": len(content)}
+    blob = content
+    if len(content) >= LFS_BYTES:
+        sha256 = hashlib.sha256(content).hexdigest()
+        blob = f"oid sha256:{sha256}".encode()
+        entry["lfs"] = {"oid": sha256, "size": len(content), "pointerSize": len(blob)}
+    return entry | {"oid": _digest(b"blob %d\0" % len(blob) + blob)}
+
+
 def _listing(files: Mapping[str, bytes]) -> dict[str, dict[str, Any]]:
     folders = {path.rsplit("/", up)[0] for path in files for up in range(1, path.count("/") + 1)}
     found = {path: {"type": "directory", "path": path, "oid": _digest(path.encode())} for path in folders}
-    return found | {
-        path: {"type": "file", "path": path, "oid": _digest(data), "size": len(data)} for path, data in files.items()
-    }
+    return found | {path: _entry(path, content) for path, content in files.items()}
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -72,6 +89,9 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         hub, url = self.server, urlsplit(self.path)
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        alias = _ALIAS.match(self.path)
+        if alias and alias[2] in hub.aliases:
+            return self._send(307, b"", {"Location": alias[1] + hub.aliases[alias[2]] + self.path[alias.end() :]})
         match = _API.fullmatch(url.path) or _FILE.fullmatch(url.path)
         if match is None or (repository := (match[1] or "") + match[2]) not in hub.commits:
             return self._error(404, "RepoNotFound")
@@ -80,7 +100,7 @@ class _Handler(BaseHTTPRequestHandler):
         files, path = hub.files[commit], unquote(match[5] or "")
         listing = _listing(files)
         if match[3] == "resolve":
-            return self._file(repository, commit, files.get(path))
+            return self._file(repository, commit, path)
         if match[3] == "paths-info":
             asked = json.loads(body) if body.startswith(b"{") else parse_qs(body.decode())
             return self._json([listing[one] for one in asked["paths"] if one in listing])
@@ -94,15 +114,24 @@ class _Handler(BaseHTTPRequestHandler):
 
     do_HEAD = do_POST = do_GET
 
-    def _file(self, repository: str, commit: str, content: bytes | None) -> None:
+    def _file(self, repository: str, commit: str, path: str) -> None:
         hub = self.server
+        content = hub.files[commit].get(path)
         if repository in hub.gates and self.headers.get("Authorization") != f"Bearer {hub.gates[repository]}":
             return self._error(401, "GatedRepo")
         if content is None:
             return self._send(404, b"", {"X-Error-Code": "EntryNotFound", "X-Repo-Commit": commit})
+        headers = {"X-Repo-Commit": commit, "ETag": f'"{_digest(content)}"'}
+        if self.command == "HEAD":
+            return self._send(200, content, headers)
+        if path in hub.held:
+            hub.held[path].wait()
+        if path in hub.broken:
+            return self._send(500, b"", {})
         with hub.counting:
-            hub.sent[repository] += len(content) * (self.command == "GET")
-        return self._send(200, content, {"X-Repo-Commit": commit, "ETag": f'"{_digest(content)}"'})
+            hub.sent[repository] += len(content)
+            hub.downloads[path] += 1
+        return self._send(200, bytes(len(content)) if path in hub.corrupt else content, headers)
 
     def _json(self, value: object) -> None:
         self._send(200, json.dumps(value).encode(), {"Content-Type": "application/json"})

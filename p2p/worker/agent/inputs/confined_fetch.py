@@ -1,4 +1,4 @@
-"""Runs `remote_fetch` for a confined job, in its process. `url_access` has chosen the variables.
+"""Runs `remote_fetch` or `hub_fetch` for a confined job, in its process. `url_access` has chosen the variables.
 
 Addresses are checked when a socket connects, which covers every driver, redirect and DNS record. The proxies and
 endpoints that the node's operator has named may be on any address.
@@ -21,7 +21,8 @@ from p2p.filestore import remote_fetch
 from p2p.filestore.remote_fetch import CannotFetch
 from p2p.runner.confinement import behalf
 from p2p.system.reach import Reach
-from p2p.worker.agent.inputs import url_scope
+from p2p.worker.agent.inputs import hub_fetch, url_scope
+from p2p.worker.agent.inputs.hub_listing import HUB_ORDER
 
 REACH = "reach.json"  # beside the order, for a file of the host
 DENIED = "denied"  # the cause of a failure
@@ -54,4 +55,4 @@ def main() -> int:
     if (folder / REACH).exists():
         readable = json.loads((folder / REACH).read_bytes())
         behalf.restrict(Reach(tuple(readable), (str(folder.resolve()),)))
-    return remote_fetch.main()
+    return hub_fetch.main() if (folder / HUB_ORDER).exists() else remote_fetch.main()

@@ -17,19 +17,21 @@ from functools import partial
 from typing import NamedTuple
 
 from config.urls import is_of_hub
+from coordination.causes import INPUT_NOT_FOUND
 from coordination.jobs.lane import url_tag
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.remote_fetch import BUSY, NOT_FOUND, UNREACHABLE, Revision, shown
+from p2p.filestore.remote_fetch import BUSY, MISNAMED, NO_ROOM, NOT_FOUND, UNREACHABLE, Revision, shown
 from p2p.filestore.shared_work import SharedWork
 from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
 from p2p.transfer.content import digest_of
 from p2p.transfer.download import Unavailable
-from p2p.worker.agent.inputs import url_access, url_scope
+from p2p.worker.agent.inputs import hub_urls, url_access, url_scope
 from p2p.worker.agent.inputs.confined_fetch import DENIED
+from p2p.worker.agent.inputs.hub_download import HubDownload, HubRequest
 from p2p.worker.agent.inputs.url_access import OF_NODE, PUBLIC, Access
 from p2p.worker.agent.inputs.url_download import DownloadFailed, download
-from p2p.worker.agent.inputs.url_helpers import Errands, Helpers
-from p2p.worker.hooks import Denied
+from p2p.worker.agent.inputs.url_helpers import Errands, Helpers, NotHelped
+from p2p.worker.hooks import CannotStart, Denied
 from p2p.worker.job_spec import Input
 from p2p.worker.local_job import LocalJob
 
@@ -37,6 +39,15 @@ log = logging.getLogger(__name__)
 
 FRESH_SECONDS = 60.0  # so that the jobs of an array, which start in quick succession, get the same files
 UNMARKED_SECONDS = 3_600.0  # for a server that offers no way to detect changes
+MOST_RELATED = 2  # other inputs from the same repository that are searched for files; each may be read in full
+LABEL = "input "  # in the cache, before the URL
+
+
+class InputNotFound(CannotStart):
+    """Every node that reached the hub was told that the input does not exist."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, INPUT_NOT_FOUND)
 
 
 class Copy(NamedTuple):
@@ -77,11 +88,17 @@ class _Remote:
             self.newest = copy
         return copy.is_fresh()
 
-    def tell(self, detail: str = "") -> None:
-        detail = detail.replace(f"its input {shown(self.url)}", "it")
-        self.doing = f"downloading {shown(self.url)}" + (f" ({detail})" if detail else "")
+    @property
+    def label(self) -> str:
+        return LABEL + shown(self.url)
+
+    def report(self, doing: str) -> None:
+        self.doing = doing
         for job in self.jobs:
-            job.doing = self.doing
+            job.doing = doing
+
+    def report_helper(self, node: str) -> None:
+        self.report(f"waiting for node {node} to prepare its {self.label}")
 
 
 class RemoteInputs:
@@ -101,7 +118,7 @@ class RemoteInputs:
 
     async def brought(self, job: LocalJob) -> dict[str, Input]:
         """Fetches the URL inputs, and returns all inputs with the roots of their trees. Raises Unavailable and
-        Denied."""
+        CannotStart."""
         return {
             path: {**one, "root": await self._root_for(job, one["url"])} if "url" in one else one
             for path, one in job.spec.inputs.items()
@@ -121,14 +138,14 @@ class RemoteInputs:
         access = await self._files.run(url_access.of, job, url) if job.spec.confined else OF_NODE
         own = url_access.with_own_credentials(job, url) if access == OF_NODE and is_of_hub(url) else None
         if own is not None and not self._cache.entries(self._remote(url, own).key):
-            with suppress(Unavailable):
+            with suppress(Unavailable, InputNotFound):
                 return await self._root_of(job, self._remote(url, access))
         return await self._root_of(job, self._remote(url, own or access))
 
     async def _root_of(self, job: LocalJob, remote: _Remote) -> str:
         url, remote = remote.url, self._remotes.setdefault(remote.key, remote)
         remote.jobs.append(job)
-        job.doing = remote.doing or f"downloading {shown(url)}"
+        job.doing = remote.doing or f"checking its {remote.label}"
         try:
             copy = Copy.of(await self._fetches.result(remote.key, partial(self._bring, remote)))
             self._given = [*(one for one in self._given if not one[0].ended), (job, url, copy)]
@@ -146,22 +163,31 @@ class RemoteInputs:
             failure = error
         if failure.cause == DENIED:
             raise Denied(f"its input {shown(remote.url)} is not downloaded for a confined job: {failure}")
-        if may_ask and failure.cause not in (NOT_FOUND, BUSY):  # each helper would wait for a busy server again
+        causes: set[str] = set()  # of the failures on other nodes
+        # Each helper would wait for a busy server again, and its copy would need the same room here.
+        if may_ask and failure.cause not in (NOT_FOUND, BUSY, NO_ROOM):
             try:
-                node, cached = await self._helpers.ask(remote.key, remote.url, lambda n: remote.tell(f"on node {n}"))
-                return await self._get(remote, partial(self._adopt, Copy.of(cached), node))
+                node, cached = await self._helpers.ask(remote.key, remote.url, remote.report_helper)
+                return await self._get(remote, partial(self._adopt, remote, Copy.of(cached), node))
             except Unavailable as error:
                 others = f"; {error}"
+                causes = error.causes if isinstance(error, NotHelped) else {""}
         if remote.newest is not None:
             log.warning("using the cached copy: %s", failure)
             with suppress(Unavailable):
-                return await self._get(remote, partial(self._adopt, remote.newest))
+                return await self._get(remote, partial(self._adopt, remote, remote.newest))
+        advice = url_access.advice(remote.url, remote.access)
+        if {failure.cause, *causes} - {UNREACHABLE} == {MISNAMED}:
+            details = "" if failure.cause == MISNAMED else others
+            raise InputNotFound(f"{failure}{details}{advice}")
         if failure.cause == UNREACHABLE:  # so far this node has only tried to connect once
             try:
                 return await self._get(remote, partial(self._download, remote, probe=False))
             except DownloadFailed as error:
                 failure = error
-        parts = str(failure), others, url_access.advice(remote.url, remote.access)
+        if failure.cause == NO_ROOM:
+            raise failure
+        parts = str(failure), others, advice
         raise Unavailable("".join(part.removesuffix(".") for part in parts))
 
     async def _for_other_node(self, key: str, url: str) -> Cached:
@@ -169,36 +195,56 @@ class RemoteInputs:
         remote = self._remote(url, OF_NODE)
         remote = remote if remote.key == key else self._remote(url, PUBLIC)
         if not remote.shared or remote.key != key:
-            raise Unavailable("it does not share this URL, or is set up for another server")
+            raise DownloadFailed("it does not share this URL, or is set up for another server", UNREACHABLE)
         return await self._get(remote, partial(self._download, remote, probe=True))
 
     async def _get(self, remote: _Remote, make: Callable[[], Awaitable[Cached]]) -> Cached:
-        label, tag = f"input {shown(remote.url)}", url_tag(remote.url)
-        wanted = Wanted(remote.key, label, remote.shared, remote.accept, tag, remote.tell, replaces=True)
+        tag = url_tag(remote.url)
+        wanted = Wanted(remote.key, remote.label, remote.shared, remote.accept, tag, remote.report, replaces=True)
         cached = await self._cache.get(wanted, make)
         remote.root = cached.root
         return cached
 
     async def _download(self, remote: _Remote, *, probe: bool) -> Cached:
         """Asks the server, which sends the content only if no node has it."""
-        remote.tell()
+        remote.report(f"checking its {remote.label}")
         if remote.access == OF_NODE:
             remote.newest = remote.newest or await self._files.run(self._of_older_release, remote.url)
         known = remote.newest
-        fetch = partial(download, self._files, remote.url, probe=probe, access=remote.access, on_wait=remote.tell)
+        fetch = partial(self._fetch, remote, probe=probe)
         if probe and self._helpers.are_needed_for(remote.url):
             raise DownloadFailed(f"{shown(remote.url)}: this node could not download from there recently", UNREACHABLE)
         root, mark = await fetch(known.mark if known else "")
         if root is None and known is not None:
             if await self._files.is_on_a_node(known.root):  # a copy would wait a minute for a dead node
                 with suppress(Unavailable):
-                    return await self._adopt(known._replace(mark=mark))
+                    return await self._adopt(remote, known._replace(mark=mark))
             root, mark = await fetch("")
         if root is None:
             raise DownloadFailed(f"{shown(remote.url)}: the server sent no content")
         return Copy(root, mark, 0.0).checked_now()
 
-    async def _adopt(self, copy: Copy, *nodes: str) -> Cached:
+    async def _fetch(self, remote: _Remote, mark: str, *, probe: bool) -> tuple[str | None, str]:
+        url = remote.url
+        if not hub_urls.is_repository(url):
+            return await download(self._files, url, mark, probe=probe, access=remote.access, report=remote.report)
+        previous_root = remote.newest.root if remote.newest else ""
+        related_roots = await self._files.run(self._related_roots, remote)
+        request = HubRequest(url, remote.key, remote.shared, remote.access, probe, previous_root, related_roots)
+        return await HubDownload(self._files, self._cache, request, remote.report).run(mark)
+
+    def _related_roots(self, remote: _Remote) -> list[str]:
+        """This node's latest inputs from the same repository that were downloaded with the same rights."""
+        roots = []
+        for entry in sorted(self._files.store.cached.by_id().values(), key=lambda entry: -entry.used_at):
+            url = entry.label.removeprefix(LABEL)
+            if hub_urls.are_of_one_repository(url, remote.url) and entry.key == self._remote(url, remote.access).key:
+                roots.append(entry.root)
+        return [root for root in roots if remote.newest is None or root != remote.newest.root][:MOST_RELATED]
+
+    async def _adopt(self, remote: _Remote, copy: Copy, *nodes: str) -> Cached:
+        if not self._files.store.has(copy.root):
+            remote.report(f"copying its {remote.label} from another node")
         await self._files.ensure(copy.root, hints=nodes)
         return copy.checked_now()
 

@@ -19,11 +19,20 @@ from p2p.filestore.remote_fetch import shown
 from p2p.filestore.tree_cache import Cached
 from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable
+from p2p.worker.agent.inputs.url_download import DownloadFailed
 
 PATH = "/trees/download"
 MOST_ASKED = 8  # nodes per download; the next attempt asks others first
 REMEMBER_SECONDS = 600.0  # for this long after it was helped, a node does not try that server itself
 UNWANTED_SECONDS = 30.0  # a download for another node is cancelled if that node does not poll for this long
+
+
+class NotHelped(Unavailable):
+    """`causes` are those of the helpers' `DownloadFailed`. An older release reports ""."""
+
+    def __init__(self, message: str, causes: set[str]) -> None:
+        super().__init__(message)
+        self.causes = causes
 
 
 class Helpers:
@@ -38,10 +47,11 @@ class Helpers:
         return _server(url) in self._helped and time.monotonic() - self._helped[_server(url)][1] < REMEMBER_SECONDS
 
     async def ask(self, key: str, url: str, on_ask: Callable[[str], None]) -> tuple[str, Cached]:
-        """Returns a node that has the URL's current content, and its entry. Raises Unavailable with the reasons."""
+        """Returns a node that has the URL's current content, and its entry. Raises NotHelped with the reasons."""
         last, since = self._helped.get(_server(url), ("", 0.0))
         since = since if self.are_needed_for(url) else time.monotonic()
         nodes, reasons = self._files.others(), {}
+        causes: set[str] = set()
         random.shuffle(nodes)
         nodes.sort(key=lambda node: (node != last, self._failed_at.get(node, 0.0)))
         for node in nodes[:MOST_ASKED]:
@@ -51,9 +61,10 @@ class Helpers:
                 self._helped[_server(url)] = node, since
                 return node, Cached(answer["root"], answer["note"].encode())
             self._failed_at[node], reasons[node] = time.monotonic(), answer["problem"].removeprefix(f"{shown(url)}: ")
+            causes.add(answer.get("cause", ""))
         self._helped.pop(_server(url), None)
         by_reason = {why: [node for node in reasons if reasons[node] == why] for why in reasons.values()}
-        raise Unavailable("; ".join(f"on {', '.join(sorted(some))}: {why}" for why, some in by_reason.items()))
+        raise NotHelped("; ".join(f"on {', '.join(sorted(some))}: {why}" for why, some in by_reason.items()), causes)
 
     async def _poll(self, node: str, body: bytes) -> dict[str, Any]:
         try:
@@ -79,7 +90,7 @@ class Errands:
         self._timers: dict[tuple[str, str], asyncio.TimerHandle] = {}
 
     async def poll(self, node: str, key: str, url: str) -> dict[str, str]:
-        """Returns ``{"root", "note"}`` or ``{"problem"}``, or nothing while the download continues."""
+        """Returns ``{"root", "note"}`` or ``{"problem", "cause"}``, or nothing while the download continues."""
         errand = node, key
         if errand not in self._tasks:
             self._tasks[errand] = asyncio.create_task(self._fetch(key, url), name=f"download-{key[:12]}")
@@ -95,6 +106,8 @@ class Errands:
             return {"problem": "the download was cancelled"}
         try:
             return {"root": task.result().root, "note": task.result().note.decode()}
+        except DownloadFailed as error:
+            return {"problem": str(error), "cause": error.cause}
         except (Unavailable, OSError) as error:
             return {"problem": str(error)}
 

@@ -17,6 +17,7 @@ from coordination.leader.files.holders import FileHolders
 from p2p.filestore.cache_reports import CacheReports
 from p2p.filestore.store import Store
 from p2p.transfer.download import Unavailable
+from p2p.transfer.tree import Tree
 
 
 class CacheLeader:
@@ -55,6 +56,7 @@ class FilesOnThreads:
         self.settings = FileSettings()
         self.errands: Any = None
         self.fetches = SimpleNamespace(left={}, end_unwanted=lambda root: None)
+        self.make_room: Callable[[int], None] = lambda size: None
         self.on_change = self.on_cached = lambda: None
 
     async def run(self, work: Callable[..., Any], *arguments: Any) -> Any:
@@ -71,6 +73,9 @@ class FilesOnThreads:
 
     async def is_on_a_node(self, root: str) -> bool:
         return any(files.store.has(root) for files in self.leader.nodes.values())
+
+    async def listed_anywhere(self, root: str) -> Tree:
+        return next(files.store.tree(root) for files in self.leader.nodes.values() if files.store.has(root))
 
     async def ensure(self, root: str, *, hints: Collection[str] = ()) -> None:
         for source in (self.store, *(self.leader.nodes[node].store for node in (*hints, *self.others()))):

@@ -1,12 +1,10 @@
-"""``hf://`` inputs: their download with the real driver, and the view in which a job sees them."""
+"""The view in which a job sees its ``hf://`` inputs."""
 
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import threading
-from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -21,10 +19,7 @@ from p2p.system.tasks import cancel_all
 from p2p.transfer.sending.scan import scan
 from p2p.worker.agent.inputs import hub_caches, hub_view
 from p2p.worker.agent.inputs.hub_caches import HubCaches
-from p2p.worker.agent.inputs.url_download import download
 from p2p.worker.job_spec import ClaimedSpec
-from tests.support.servers.hub import Hub
-from tests.unit.p2p.filestore.on_threads import FilesOnThreads
 from tests.unit.p2p.transfer.trees import written
 
 REPOSITORY, COMMIT, OLDER = "models--org--model", "c" * 40, "0" * 40
@@ -33,31 +28,6 @@ REPOSITORY, COMMIT, OLDER = "models--org--model", "c" * 40, "0" * 40
 def test_url_without_a_path_gets_one_that_needs_no_parent_directory() -> None:
     url = "hf://org/model@v2"
     assert units.inputs([url]) == inputs_by_path([url]) == {".hf-org--model@v2": url}
-
-
-@pytest.fixture
-def hub(monkeypatch: pytest.MonkeyPatch) -> Iterator[Hub]:
-    with Hub() as hub:
-        for name, value in hub.variables.items():
-            monkeypatch.setenv(name, value)
-        yield hub
-
-
-@pytest.fixture
-async def files(tmp_path: Path) -> AsyncIterator[Any]:
-    files = FilesOnThreads(tmp_path / "files")
-    yield files
-    files.stop()
-
-
-@pytest.mark.system
-async def test_unchanged_files_are_not_downloaded_for_a_new_commit_or_after_an_upgrade(hub: Hub, files: Any) -> None:
-    hub.push("org/model", {"weights": b"123"})
-    mark = (await download(files, "hf://org/model", "", probe=False, on_wait=print))[1]
-    commit, of_older_release = hub.push("org/model", {"weights": b"123"}), mark.partition(" ")[0]
-    root, mark = await download(files, "hf://org/model", of_older_release, probe=False, on_wait=print)
-    assert (root, hub.sent["org/model"]) == (None, 3)
-    assert json.loads(mark.partition(" ")[2]) == [REPOSITORY, "main", commit, ""]
 
 
 def view_over(folder: Path, cached: dict[str, bytes], inside: str = "") -> tuple[Path, Path]:

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from p2p.filestore import remote_fetch
+from p2p.filestore.drivers import missing_driver_message
 from p2p.filestore.tree_cache import TreeCache
 from p2p.transfer.download import Unavailable
 from p2p.worker.agent.inputs import remote as remote_inputs
@@ -106,7 +107,7 @@ async def test_a_file_is_fetched_once_and_again_when_it_has_changed(
     jobs = [job_with(with_credentials(url, "ann:s3cret")) for _ in range(10)]
     url, bringing = jobs[0].spec.inputs["data"]["url"], asyncio.gather(*map(remote.brought, jobs))
     await asyncio.sleep(0)
-    assert {job.doing for job in jobs} == {f"downloading {server.url}/data.csv"}
+    assert {job.doing for job in jobs} == {f"checking its input {server.url}/data.csv"}
     found = await bringing
     assert {job.doing for job in jobs} == {""}
     assert len({one["data"]["root"] for one in found}) == 1
@@ -251,4 +252,4 @@ def test_a_missing_driver_is_named_with_how_to_install_it(tmp_path: Path, monkey
     monkeypatch.setitem(sys.modules, "fsspec.core", None)
     with pytest.raises(remote_fetch.CannotFetch) as caught:
         remote_fetch.fetch("s3://bucket/data", tmp_path / "content", "")
-    assert str(caught.value).endswith(f"uv pip install --python {sys.executable} fsspec s3fs")
+    assert str(caught.value) == missing_driver_message("s3")

@@ -87,7 +87,7 @@ async def test_advice_follows_one_full_stop(world, monkeypatch):
     async def refuse(*_: Any, **__: Any) -> None:
         raise DownloadFailed("no access to config.json.")
 
-    monkeypatch.setattr(remote, "download", refuse)
+    monkeypatch.setattr(remote.HubDownload, "run", refuse)
     with pytest.raises(
         Unavailable, match=r"^no access to config\.json; on n2, n3: no access to config\.json\. A gated"
     ):

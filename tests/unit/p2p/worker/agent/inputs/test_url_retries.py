@@ -179,7 +179,8 @@ async def test_job_shows_why_it_waits_and_can_be_cancelled(server, tmp_path):
     bringing = asyncio.create_task(RemoteInputs(files, TreeCache(files)).brought(job))
     try:
         await until(lambda: "(" in job.doing or bringing.done())
-        assert job.doing == f"downloading {server.url} (the server responded with 429, and asked to wait for 8 min)"
+        reason = "the server responded with 429, and asked to wait for 8 min"
+        assert job.doing == f"waiting for its input {server.url} ({reason})"
     finally:
         bringing.cancel()
         await asyncio.gather(bringing, return_exceptions=True)
