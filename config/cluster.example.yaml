@@ -135,6 +135,7 @@ spot_notices:                     # the notice that a cloud reclaims this machin
 files:                            # the replicated file store (docs/concepts/files.md)
   copies: 2                       # number of nodes that store each file
   replace_after_seconds: 15       # how long a node may be absent before its files are replicated elsewhere
+  capacity_mb: null               # such as 90G: this node's part of a disk quota that df does not show
   disk_share: 0.5                 # fraction of this node's disk for the file store
   keep_unused_hours: 24           # how long unreferenced files are kept
   bandwidth_mb: 0                 # limit on this node's downloads, in MB/s; 0: no limit

@@ -349,6 +349,13 @@ class FileSettings(Section):
         description="how long a node may be absent before its files are replicated elsewhere; raise it if slow "
         "reboots cause copying; files without another copy count as lost after twice this time",
     )
+    capacity_mb: int | None = Field(
+        None,
+        gt=0,
+        le=1 << 40,
+        description="space for this node's data, caches and jobs on a volume whose quota `df` does not show: the quota "
+        "less your other files; null: the size of the disk",
+    )
     disk_share: float = Field(0.5, gt=0, le=1, description="fraction of this node's disk for the file store")
     keep_unused_hours: float = Field(24, ge=0, description="how long unreferenced files are kept after their last use")
     bandwidth_mb: float = Field(0, ge=0, description="limit on this node's file downloads, per second; 0: no limit")

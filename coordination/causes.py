@@ -18,6 +18,7 @@ STOPPED_EARLY = "stopped_early"  # the cause of an attempt that was stopped by `
 STOPPED_EARLY_REASON = "stopped early"  # the start of that job's reason
 SERVICE_EXITED = "service_exited"  # the cause of a service's attempt that exited with code 0
 GPU_FAILED = "gpu_failed"  # the cause of an attempt whose GPU has failed, or could not be opened
+DISK_QUOTA = "disk_quota"  # the cause of an attempt that failed while its node's volume was at its quota
 HUNG = "hung"  # the cause of an attempt that was stopped because it made no progress
 MEMBER_LOST = "member_lost"  # the cause of a gang whose member failed while another member's node was silent
 GPU_UUIDS = "gpu_uuids"  # a job with this cause in its history gets GPU indexes
@@ -47,6 +48,7 @@ CAUSES = {
     "out_of_memory": "its machine ran out of memory",
     "gpu_memory": "its GPU had too little free memory",
     GPU_FAILED: "its GPU failed",
+    DISK_QUOTA: "its node's disk quota was exceeded",
     "spawn_failed": "its process could not be started",
     "runner_lost": "its runner was lost",
     "runner_stopped": "its runner was stopped",

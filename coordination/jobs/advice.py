@@ -20,6 +20,7 @@ _BY_CAUSE = {
     "setup_failed": "correct the job's packages or setup, and run it again; the full output: p2pctl logs {job}",
     "image_missing": "check the image's name, and that its registry lets the nodes pull it",
     "secret_missing": "check the secret's name with p2pctl jobs secrets list",
+    causes.DISK_QUOTA: "the disk quota of {node} was exceeded: free space (p2pctl files usage), or raise the quota",
     causes.HUNG: "to see where it hung: p2pctl logs {job} --stack",
     **dict.fromkeys((*causes.HOST_LOST, causes.MEMBER_LOST, causes.GPU_FAILED), _RETRY),
 }

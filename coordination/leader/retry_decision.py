@@ -12,6 +12,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from coordination.causes import (
+    DISK_QUOTA,
     GPU_FAILED,
     GPU_UUIDS,
     HOST_LOST,
@@ -35,7 +36,7 @@ NOT_RESUMED = "not_resumed"  # replaces the cause "exit", for which the queue wo
 LOST = HOST_LOST | {MEMBER_LOST}
 MEMORY = frozenset({"memory_limit", "out_of_memory"})
 STOPPED_WORKING = frozenset({"exit", HUNG, "no_sign_of_life"})
-CRASHES = STOPPED_WORKING | MEMORY | {"cuda_oom"}
+CRASHES = STOPPED_WORKING | MEMORY | {"cuda_oom", DISK_QUOTA}
 INTERRUPTIONS = LOST | c.UNSPENT | {GPU_FAILED}
 KILLED = frozenset({128 + signal.SIGKILL, 128 + signal.SIGTERM})  # by something other than the program
 _NODE_MAY_SUIT = STOPPED_WORKING | LOST | {GPU_FAILED, "timeout", "memory_limit"}
@@ -83,7 +84,7 @@ RULES = (
          "It missed a file in the `HF_HUB_CACHE` that `PATH=hf://` inputs set. It is repeated once without that.",
          lambda f: f.needs_own_hub_cache, cause=HUB_CACHE_MISS),
     Rule("listed_code", Outcome.FAILS, "`--no-retry-on` lists its exit code.",
-         lambda f: f.is_listed and not f.is_own_error),
+         lambda f: f.is_listed and not f.is_own_error, cause="exit"),  # the only cause for which the queue reads codes
     Rule("interactive", Outcome.FAILS, "It is interactive, and has started.",
          lambda f: f.policy.is_interactive and f.has_started),
     Rule("interrupted", Outcome.RENEWS, "It saved new work, and then lost its machine or GPU, or was preempted.",
@@ -106,6 +107,8 @@ RULES = (
          ending=lambda f: f"it crashed {MAX_CRASHES} times within an hour, although it saved a checkpoint each time"),
     Rule("crashed", Outcome.RENEWS, "Under `run`, it saved new work, and then crashed or hung.",
          lambda f: f.has_crashed_after_work),
+    Rule("disk_quota", Outcome.COUNTS, "Its node's disk quota was exceeded.",
+         lambda f: f.done.cause == DISK_QUOTA),
     Rule("not_resumed", Outcome.COUNTS, "Under `run`, it seems to have started over, then saved and crashed.",
          lambda f: f.is_own_error and f.job.started_over and f.job.saved and f.has_attempt_left and not f.would_recur,
          cause=NOT_RESUMED),
@@ -171,7 +174,7 @@ class Failure(NamedTuple):
 
     @property
     def exit_code(self) -> int | None:
-        return self.done.exit_code if self.done.cause == "exit" else None
+        return self.done.exit_code if self.done.cause in ("exit", DISK_QUOTA) else None
 
     @property
     def signal_code(self) -> int | None:
@@ -179,7 +182,7 @@ class Failure(NamedTuple):
         if self.done.cause == "timeout" and not self.is_lapse:
             return 128 + signal.SIGTERM  # regardless of how the job handles the signal
         code = self.done.exit_code or 0
-        return 128 - code if code < 0 and self.done.cause in ("exit", *MEMORY) else None
+        return 128 - code if code < 0 and self.done.cause in ("exit", DISK_QUOTA, *MEMORY) else None
 
     @property
     def is_listed(self) -> bool:

@@ -7,7 +7,6 @@ first, and nothing that a job uses.
 from __future__ import annotations
 
 import math
-import shutil
 import threading
 import time
 from collections.abc import Callable, Collection
@@ -19,6 +18,7 @@ from p2p.filestore.cache_entries import CacheEntry
 from p2p.filestore.keeper import ASK_AT_ONCE, NO_LEADER
 from p2p.filestore.package_caches import Deletable, PackageCaches
 from p2p.filestore.store import Missing, Store
+from p2p.system import disk_space
 
 MOST_ENTRIES = 10_000
 RECENT_SECONDS = 60.0  # the limit spares what was used within this time, so that a sweep builds its environment once
@@ -41,7 +41,7 @@ class CacheLimits:
         self._lock = threading.Lock()
         self._sizes: dict[str, int] = {}  # by root: the bytes that no more recently used entry has
         self._package_bytes = 0
-        self.limit_bytes = int(shutil.disk_usage(store.folder).total * settings.cache_disk_share)
+        self.limit_bytes = int(disk_space.usage(store.folder).total * settings.cache_disk_share)
         self.packages: PackageCaches | None = None
         self.knows_jobs: Callable[[], bool] = lambda: True  # False until a worker has restored its running jobs
 
@@ -53,7 +53,7 @@ class CacheLimits:
 
     def trim(self) -> None:
         """Applies the limit, and gives way if the disk or the store is nearly full."""
-        disk = shutil.disk_usage(self._store.folder)
+        disk = disk_space.usage(self._store.folder)
         self.limit_bytes = int(disk.total * self._settings.cache_disk_share)
         wanted_free = max(min(int(disk.total * SHORT_SHARE), SHORT_BYTES), 2 * self._reserve)
 
@@ -73,7 +73,7 @@ class CacheLimits:
             self._shrink(lacking)
 
     def _short_of(self, free_bytes: float) -> int:
-        return int(min(free_bytes, 1 << 62) - shutil.disk_usage(self._store.folder).free)
+        return int(min(free_bytes, 1 << 62) - disk_space.usage(self._store.folder).free)
 
     def _shrink(self, lacking: Callable[[], int], *, recent_seconds: float = 0.0, script_seconds: float = 0.0) -> int:
         with self._lock:

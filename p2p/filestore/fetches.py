@@ -6,6 +6,7 @@ Runs on the event loop, while `download` transfers the bytes on separate threads
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import threading
 import time
@@ -19,6 +20,7 @@ from p2p.filestore import local_parts
 from p2p.filestore.keeper import COMING_SECONDS
 from p2p.filestore.priorities import Priority
 from p2p.filestore.store import Incoming, Missing, Store
+from p2p.system import disk_space
 from p2p.system.tasks import cancel_all
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.download import LOOK_SECONDS, Download, Pace, Unavailable, fetch_tree
@@ -108,8 +110,9 @@ class Fetches:
 
     def _ended(self, fetch: Fetch, task: asyncio.Task[None]) -> None:
         self._forget(fetch)
-        if not task.cancelled():
-            task.exception()  # there may be no waiter left
+        error = None if task.cancelled() else task.exception()  # there may be no waiter left
+        if isinstance(error, OSError) and error.errno == errno.EDQUOT:
+            disk_space.suspect_quota()
 
     def _forget(self, fetch: Fetch) -> None:
         if self._under_way.get(fetch.root) is fetch:

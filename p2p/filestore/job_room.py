@@ -7,14 +7,14 @@ something is seen to write, and the free space is near the reserve:
 1. Deleted files that are still lent, and copies of files that a job still has, which become `loans`.
 2. Large trees of which another node has a real copy. The leader repairs them elsewhere, so they also go before the
    next save of a program that has saved repeatedly.
-3. Below the reserve: spare snapshots, and the only copies of the running jobs' own.
+3. Below the reserve: spare snapshots, and the only copies of the running jobs' own. A learned quota may be wrong, so it
+   takes an only copy only from a job that is being retried.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-import shutil
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -27,6 +27,7 @@ from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from p2p.filestore.keeper import Keeper, size_text
 from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.store import Missing, Store
+from p2p.system import disk_space
 
 log = logging.getLogger(__name__)
 
@@ -35,6 +36,7 @@ MARGIN_SHARE, MARGIN_BYTES = 0.05, 4 << 30  # the smaller is kept free for what 
 BUSY_SECONDS, CALM_SECONDS = 0.1, 1.0  # between looks at the disk
 CALM_BYTES = 20 << 30  # with this much to spare, no program can fill the disk between two looks
 WRITE_BYTES = 2 << 20  # when this much less is free, something is writing
+LEAST_RESERVE_BYTES = 2 << 20  # so that a job can start
 FUTILE_SHARE = 0.05  # of the time is spent on trying again, while not enough room can be made
 
 
@@ -45,6 +47,12 @@ class Tenant(Protocol):
     def expected_bytes(self) -> int: ...
 
     @property
+    def save_bytes(self) -> int: ...
+
+    @property
+    def is_retry(self) -> bool: ...
+
+    @property
     def saves_repeatedly(self) -> bool: ...
 
     def trim(self, *, is_short: bool) -> None: ...
@@ -52,26 +60,35 @@ class Tenant(Protocol):
     def give_up(self) -> bool: ...
 
 
+class Finished(Protocol):
+    """The folders of finished attempts that may be deleted (`p2p.worker.agent.disk_guard`)."""
+
+    def size(self) -> int: ...
+    def delete(self, size: int) -> int: ...
+
+
 class JobRoom:
     """`holders` lists the nodes that stay and may have a tree, other than the given ones. The worker sets `tenants`,
-    and `lenders`, which are the folders of its attempts."""
+    `finished`, and `lenders`, which are the folders of its attempts."""
 
     def __init__(
         self, store: Store, keeper: Keeper, holders: Callable[[str, Collection[str]], Sequence[Address]], reserve: int
     ) -> None:
         self._store, self._keeper, self._holders, self._reserve = store, keeper, holders, reserve
         self.tenants: Sequence[Tenant] = ()
+        self.finished: Finished | None = None
         self.lenders: Collection[str] | None = None
         self.gave_way_at = -math.inf  # when a loan was last ended for its space
         self._lock = threading.Lock()
+        self._deleting_folders = threading.Lock()
         self._most_free = self._most_unclaimed = 0  # since `tidy` last saw a write
         self._pinned: dict[str, int] = {}  # for the loan of each deleted file: the most that was free since
         self._margin = self._planned_free = 0  # for an unforeseen write; and what the next saves will leave
-        self._most_margin = min(int(shutil.disk_usage(store.folder).total * MARGIN_SHARE), MARGIN_BYTES)
+        self._learned_total: int | None = None  # when `tidy` last looked
         self._retry_at, self._delay = 0.0, BUSY_SECONDS
 
-    def _free(self) -> int:
-        return shutil.disk_usage(self._store.folder).free
+    def _free(self, *, learned: bool = True) -> int:
+        return disk_space.usage(self._store.folder, learned=learned).free
 
     def _lacking(self, size: int) -> int:
         return self._reserve + size + self._keeper.coming_bytes() - self._free()
@@ -79,11 +96,13 @@ class JobRoom:
     def look(self) -> float:
         """Does what cannot wait for a leader or another node. Returns the seconds until the next look."""
         keeper, expected = self._keeper, sum(tenant.expected_bytes for tenant in self.tenants)
-        unclaimed = self._free() - keeper.coming_bytes()
+        disk = disk_space.usage(self._store.folder)
+        unclaimed = disk.free - keeper.coming_bytes()
         # The jobs' files are scanned less often than the disk, so a save in progress must not count twice.
         self._planned_free = max(unclaimed - expected, self._planned_free if expected == keeper.for_jobs else 0)
         is_foreseen = self._reserve <= self._planned_free <= unclaimed + WRITE_BYTES
-        keeper.for_jobs, self._margin = expected, 0 if is_foreseen else self._most_margin
+        keeper.for_jobs = expected
+        self._margin = 0 if is_foreseen else min(int(disk.total * MARGIN_SHARE), MARGIN_BYTES)
         deleted, least = self._store.loans.deleted(), self._reserve + self._margin
         self._retry_at = 0.0 if deleted.keys() - self._pinned.keys() else self._retry_at
         self._pinned = {id: max(free, self._pinned.get(id, 0)) for id, free in deleted.items()}
@@ -111,13 +130,18 @@ class JobRoom:
             if self._free() < self._reserve:
                 self._keeper.free_spare(self._reserve - self._free())
             for tenant in self.tenants:
-                while self._free() < self._reserve and tenant.give_up():
+                while self._free(learned=tenant.is_retry) < self._reserve and tenant.give_up():
                     self._store.sweep()
         return self._delay
 
     def _sees_write(self) -> bool:
         """Whether space was taken by something other than this node's downloads, which have their room."""
-        free = self._free()
+        disk = disk_space.usage(self._store.folder)
+        free = disk.free
+        learned_total = disk.total if disk.is_learned else None
+        if learned_total != self._learned_total:  # less is free, although nothing was written
+            self._learned_total = learned_total
+            self._most_free = 0
         unclaimed = free - self._keeper.coming_bytes()
         if is_writing := min(self._most_free - free, self._most_unclaimed - unclaimed) >= WRITE_BYTES:
             self._most_free = self._most_unclaimed = 0
@@ -141,6 +165,26 @@ class JobRoom:
                 if step():
                     self._store.sweep()
             return self._lacking(size) <= 0
+
+    def free_folders(self, free_bytes: int) -> None:
+        """Deletes the folders of finished attempts until this much is free. If they cannot meet the request, they are
+        deleted only to restore the reserve."""
+        with self._deleting_folders:
+            free = self._free()
+            if self.finished is None or free >= free_bytes:
+                return
+            reserve = max(self._reserve, LEAST_RESERVE_BYTES)
+            goal = free_bytes if free + self.finished.size() >= free_bytes else reserve
+            if goal > free and (deleted := self.finished.delete(goal - free)):
+                log.warning("the disk is short of space, so %d folders of finished attempts were deleted", deleted)
+
+    def attainable_bytes(self, cache_bytes: int) -> int:
+        """The room that this node could make for a job's files. It counts all trees and caches, although some are
+        needed, so it errs towards trying the node. That includes an earlier snapshot of the job, whose unchanged files
+        take no further space."""
+        folders = 0 if self.finished is None else self.finished.size()
+        own = self._store.used_bytes + cache_bytes + folders
+        return min(self._keeper.free_bytes() + own, self._keeper.share_bytes())
 
     def has_own_files(self, root: str) -> bool:
         """Whether dropping a tree may free much. A job may have mounted a tree that has a folder."""

@@ -22,7 +22,6 @@ loosened a few minutes after they have arrived (`objects`).
 from __future__ import annotations
 
 import errno
-import shutil
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -34,6 +33,7 @@ from coordination.errors import OutcomeUnknown, Refused
 from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.snapshot_space import SnapshotSpace
 from p2p.filestore.store import Held, Store
+from p2p.system import disk_space
 from p2p.transfer import packs
 from p2p.transfer.download import Pace
 
@@ -120,7 +120,7 @@ class Keeper:
 
     def share_bytes(self) -> int:
         """The number of bytes that the store may use."""
-        return int(shutil.disk_usage(self._store.folder).total * self._settings.disk_share)
+        return int(disk_space.usage(self._store.folder).total * self._settings.disk_share)
 
     def make_room(self, size: int) -> None:
         """Frees space for `size` bytes, or raises NoRoom."""
@@ -145,7 +145,7 @@ class Keeper:
     def free_unneeded(self, size: int) -> None:
         """Deletes up to `size` bytes that no job or name needs."""
         with self._lock:
-            wanted, free = self._room() + size, shutil.disk_usage(self._store.folder).free
+            wanted, free = self._room() + size, disk_space.usage(self._store.folder).free
             self._free_unneeded(wanted)
             self._free_disk(free + size)  # the room may be limited by the store's share instead
 
@@ -196,8 +196,10 @@ class Keeper:
         return max(self._room(self.for_jobs), 0)
 
     def lacking_bytes(self) -> int:
-        """How much space only the deletion of needed trees can free. Raises one of `NO_LEADER`."""
-        room, (refused, refused_at) = self._room(), self._refused
+        """How much space only the deletion of needed trees can free. A learned quota may be wrong, so it does not
+        count. Raises one of `NO_LEADER`."""
+        room = self._room(learned=False)
+        refused, refused_at = self._refused
         if room >= refused or self._now() - refused_at >= REFUSED_SECONDS:
             refused, self._refused = 0, (0, refused_at)
         lacking = max(int(LOW_SPACE * (self._store.used_bytes + room)), refused) - room
@@ -212,9 +214,10 @@ class Keeper:
             lacking -= sum(one.size for one in page if one.root not in needed)
         return max(lacking, 0)
 
-    def _room(self, kept: int = 0) -> int:
-        on_disk = shutil.disk_usage(self._store.folder).free - self._reserve - kept
-        return min(on_disk, self.share_bytes() - self._store.used_bytes)
+    def _room(self, kept: int = 0, *, learned: bool = True) -> int:
+        disk = disk_space.usage(self._store.folder, learned=learned)
+        share = int(disk.total * self._settings.disk_share)
+        return min(disk.free - self._reserve - kept, share - self._store.used_bytes)
 
     def coming_bytes(self, *, but: int = 0) -> int:
         """The bytes that other arrivals still need. The caller's own arrival, which lacks `but` bytes, is excluded."""

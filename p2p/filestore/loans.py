@@ -18,7 +18,7 @@ from pathlib import Path
 
 import msgpack
 
-from p2p.system import syscalls
+from p2p.system import disk_space, syscalls
 from p2p.system.disk import open_unnoticed, write_private
 from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES, count_chunks, digest_of, read_fully
 from p2p.transfer.tree import Entry
@@ -143,7 +143,13 @@ class Loans:
         """The loans that alone keep their files on a disk, each with the bytes that are free on that disk."""
         with self._lock:
             gone = {id: loan.handle for id, loan in self._by_id.items() if not os.fstat(loan.handle).st_nlink}
-            return {id: (disk := os.fstatvfs(handle)).f_bavail * disk.f_frsize for id, handle in gone.items()}
+            return {id: disk_space.free_beside(handle) for id, handle in gone.items()}
+
+    def unlinked_bytes(self, device: int) -> int:
+        """The space that those files take on one disk."""
+        with self._lock:
+            files = [os.fstat(loan.handle) for loan in self._by_id.values()]
+        return sum(file.st_blocks * 512 for file in files if not file.st_nlink and file.st_dev == device)
 
     def release(self, roots: Collection[str]) -> None:
         """Ends the loans that only these trees rely on."""

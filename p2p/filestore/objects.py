@@ -26,6 +26,7 @@ from typing import NamedTuple
 
 from p2p.filestore.flush import sync_all
 from p2p.filestore.loans import Loans
+from p2p.system import disk_space
 from p2p.system.portable import READ_NO_FOLLOW
 from p2p.transfer.content import digest_of, read_chunks, read_fully
 from p2p.transfer.durable import delete
@@ -219,7 +220,7 @@ class ObjectFiles:
         """Whether that many more bytes and files leave the disk far from full."""
         disk = os.statvfs(self._folder)
         has_inodes = not disk.f_files or disk.f_favail - files >= SPARE_INODES  # btrfs has no fixed number
-        return has_inodes and disk.f_bavail * disk.f_frsize - size >= SPARE_BYTES
+        return has_inodes and disk_space.usage(self._folder).free - size >= SPARE_BYTES
 
     def loosen(self, pack: str) -> list[str]:
         """Gives the objects of a pack their own files, and deletes it. If some are damaged, it changes nothing and

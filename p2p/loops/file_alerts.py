@@ -9,7 +9,6 @@ about running jobs whose snapshots fail.
 from __future__ import annotations
 
 import asyncio
-import shutil
 import time
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
@@ -34,6 +33,7 @@ from coordination.scheduling.space import shortage
 from coordination.wording import few
 from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
+from p2p.system import disk_space
 
 EXPIRY_SECONDS = 60.0
 INTERVAL_SECONDS, LOSS_SECONDS, SOON_SECONDS = 30.0, 5.0, 2.0
@@ -194,7 +194,7 @@ class FileAlertsLoop(Loop):
 
     async def _look_at_disk(self) -> None:
         store, share = self._files.store, self._files.settings.disk_share
-        disk = await asyncio.to_thread(shutil.disk_usage, store.folder)
+        disk = await asyncio.to_thread(disk_space.usage, store.folder)
         used, now = store.used_bytes, self._monotonic()
         if used <= share * disk.total:
             self._over_since = None

@@ -58,6 +58,7 @@ class FileKeeperLoop(Loop):
 
     def _free_disk(self, size: int) -> None:
         self._files.free_disk(size)  # the worker sets it later
+        self._room.free_folders(size)
 
     def _needed(self, roots: Collection[str]) -> set[str]:
         return self._from_thread(lambda: self._files.leader.needed_files(list(roots)))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -11,6 +10,7 @@ from pathlib import Path
 import psutil
 
 from p2p.loops.base import Loop
+from p2p.system import disk_space
 from p2p.worker import cgroups
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.usage_history import INTERVAL_SECONDS, GpuUse, Sample, UsageHistory
@@ -42,7 +42,7 @@ class NodeHistoryLoop(Loop):
 
     def _measure(self, running_jobs: int, gpus: dict[str, GpuUse]) -> Sample:
         try:
-            disk = shutil.disk_usage(self._data_dir).free // MIB
+            disk = disk_space.usage(self._data_dir).free // MIB
         except OSError:
             disk = None  # the file system is gone, which other parts of the node report
         memory = psutil.virtual_memory()

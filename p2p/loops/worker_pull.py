@@ -41,6 +41,7 @@ from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.agent.job_secrets import JobSecrets
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.outputs.undeclared import watch_unprotected
+from p2p.worker.agent.quota_faults import QuotaFaults
 from p2p.worker.agent.resume_reports import ResumeReports, record_restore
 from p2p.worker.agent.route_checks import RouteChecks
 from p2p.worker.allocations import Allocations
@@ -92,6 +93,7 @@ class WorkerPullLoop(Loop):
         files: JobFiles | None = None,
         logs: JobLogs | None = None,
         site: Site | None = None,
+        quota_faults: QuotaFaults | None = None,
     ) -> None:
         """`pause` sleeps for up to the given seconds, and may return early when the leader changes."""
         super().__init__(RETRY_SECONDS)
@@ -114,6 +116,7 @@ class WorkerPullLoop(Loop):
         self._exits = Exits(allocations, files.expected if files is not None else {})
         self.files, self._logs = files, logs
         self.gpu_faults = files.snapshots.gpu_faults if files is not None else GpuFaults()
+        self._quota_faults = quota_faults
         self._secrets = JobSecrets(allocations.node, dispatcher, self.runner, self.until_answered)
         if files is not None:
             files.fetch_secrets = self._secrets.fetch
@@ -231,6 +234,7 @@ class WorkerPullLoop(Loop):
     def _tasks(self) -> list[tuple[str, Callable[[], Awaitable[None]]]]:
         """What runs while the runner is connected, by name."""
         files, logs = self.files, self._logs
+        quota = self._quota_faults
         return [
             ("pull", self._pull),
             ("beat", self._heartbeats.run),
@@ -241,6 +245,7 @@ class WorkerPullLoop(Loop):
             ("resumes", self._resumes.run),
             ("notes", self._notes.run),
             ("faults", lambda: self.gpu_faults.run(self._on_report)),
+            *([("quota", lambda: quota.run(self._on_report))] if quota is not None else []),
             ("report", self._report),
             ("exits", lambda: self._capacity.report_exits(self._exits)),
             *([("logs", logs.run)] if logs is not None else []),
@@ -364,6 +369,8 @@ class WorkerPullLoop(Loop):
                 for hook in self.hooks.attempts:
                     hook.watch(job)
             if report.state in ("exited", "forgotten"):
+                if self._quota_faults is not None and self._quota_faults.holds(job, report):
+                    continue
                 if job.gpus and not job.ended:
                     if self.gpu_faults.holds(job, report):
                         continue

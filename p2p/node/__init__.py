@@ -39,6 +39,7 @@ class Node(NodeParts):
         await consensus.open_queue(self)  # peer client, journal, queue state and dispatcher
         credentials.enforce_lock_out(self)
         await host.open_files(self)
+        await host.watch_quota(self)
         await credentials.follow_rotations(self)
         reporting.build_status(self)
         daemons.build(self)

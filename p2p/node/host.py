@@ -10,14 +10,17 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from p2p.access import untrusted
+from p2p.filestore import job_storage
 from p2p.filestore.backup.archive import Archive
 from p2p.filestore.backup.bucket import open_bucket
 from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.quota.limit import TURN_SECONDS, Quota
 from p2p.filestore.store import Store
 from p2p.node.parts import NodeParts, StartError, log
 from p2p.node.shutdown import ShutdownRequested
 from p2p.raft.storage import lock
 from p2p.raft.storage.room import is_full
+from p2p.system import disk_space
 from p2p.system.job_user import Unusable
 from p2p.system.locks import CannotLock
 from p2p.worker import job_site
@@ -73,6 +76,28 @@ async def open_files(node: NodeParts) -> None:
     node.on_stop.append(node.files.stop)
     if settings.archive.url is not None:
         node.files.archive = Archive(open_bucket(settings.archive.url, must_exist=True))
+
+
+async def watch_quota(node: NodeParts) -> None:
+    settings = node.settings
+    store = node.files.store
+    folders = [settings.data_dir, *(settings.data_dir / name for name in job_storage.FOLDERS)]
+    if node.job_site.commands is not None:
+        folders.append(node.job_site.commands.parent)
+    declared_bytes = None if settings.files.capacity_mb is None else settings.files.capacity_mb << 20
+    quota = await asyncio.to_thread(Quota, store.folder, folders, declared_bytes, store.loans.unlinked_bytes)
+    node.quota = quota
+    disk_space.limits.append(quota)
+    node.on_stop.append(lambda: asyncio.to_thread(quota.close))
+    node.on_stop.append(lambda: disk_space.limits.remove(quota))
+
+    async def watch() -> None:
+        while True:
+            if quota.is_suspected or quota.capacity is not None:
+                await asyncio.to_thread(quota.turn)
+            await asyncio.sleep(TURN_SECONDS)
+
+    node.files.spawn(watch(), "disk-quota")
 
 
 async def _wait_for(node: NodeParts, what: str, attempt: Callable[[], T | None]) -> T:

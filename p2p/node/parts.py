@@ -30,6 +30,7 @@ from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient
 from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.quota.limit import Quota
 from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.base import Loop
 from p2p.loops.departure import DepartureLoop
@@ -83,6 +84,7 @@ class NodeParts:
     secrets: Secrets
     leadership_change: LeadershipChange
     files: NodeFiles  # host
+    quota: Quota  # host
     job_site: JobSite
     job_credentials: JobCredentials | None = None  # worker; only with a token
     operations: Operations  # daemons

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import shutil
 import socket
 from collections.abc import Sequence
 
@@ -22,6 +21,7 @@ from p2p.node import worker
 from p2p.node.feature import NodeFeature
 from p2p.node.parts import NodeParts
 from p2p.raft.driver import NotLeader
+from p2p.system import disk_space
 from p2p.worker.allocations import attempt_folder
 from p2p.worker.job_folders import Cleaned
 
@@ -105,7 +105,7 @@ async def _clean(node: NodeParts, *, all_caches: bool) -> Cleaned:
     """Deletes caches and then the directories of finished jobs, for ``/clean``."""
     loop, folder, caches = node.info.worker(), node.settings.data_dir, node.files.caches
     assert caches is not None
-    disk = await asyncio.to_thread(shutil.disk_usage, folder)
+    disk = await asyncio.to_thread(disk_space.usage, folder)
     wanted = max(disk.total // 10, 2 * node.settings.queue.min_free_disk_mb << 20)
     freed = await node.files.run(caches.clean, math.inf if all_caches else wanted)
     node.files.on_change()
@@ -114,7 +114,7 @@ async def _clean(node: NodeParts, *, all_caches: bool) -> Cleaned:
         "folders": await loop.make_room(wanted) if loop is not None else 0,
         "cache_freed_bytes": freed,
         "cache_bytes": caches.used_bytes,
-        "free_mb": (await asyncio.to_thread(shutil.disk_usage, folder)).free >> 20,
+        "free_mb": (await asyncio.to_thread(disk_space.usage, folder)).free >> 20,
     }
 
 

@@ -28,7 +28,7 @@ from p2p.node.parts import NodeParts, log
 from p2p.worker import gang_interface, job_site, log_limits, user_processes
 from p2p.worker.agent.capacity import Site
 from p2p.worker.agent.confinement_watch import ConfinementWatch
-from p2p.worker.agent.disk_room import DiskRoom
+from p2p.worker.agent.disk_guard import DiskGuard
 from p2p.worker.agent.inputs.hub_caches import HubCaches
 from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.agent.inputs.work_folder import WorkFolders
@@ -37,6 +37,7 @@ from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.outputs.session_files import places_of
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.agent.prefetch import Prefetcher
+from p2p.worker.agent.quota_faults import QuotaFaults
 from p2p.worker.agent.route_checks import RouteChecks
 from p2p.worker.allocations import Allocations
 from p2p.worker.confinement import homes
@@ -115,6 +116,9 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
     start_specs.hooks.attempts.append(Prefetcher(leader, node.files, files.work, allocations, start_specs.hooks))
     recent = log_limits.recent_bytes(settings.work.log_cap_mb)
     logs = JobLogs(node.files, allocations, leader.keep_logs, lambda: not voters_below(node.cluster, KEEPING), recent)
+    room = node.files.room
+    assert room is not None
+    node.quota.has_jobs = lambda: bool(allocations.jobs)
     worker = WorkerPullLoop(
         leader,
         allocations,
@@ -127,8 +131,9 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
         files=files,
         logs=logs,
         site=site,
+        quota_faults=QuotaFaults(node.quota, room, allocations.jobs),
     )
-    worker.hooks.attempts.append(DiskRoom(node.files, allocations, logs, settings.queue.min_free_disk_mb << 20))
+    worker.hooks.attempts.append(DiskGuard(node.files, room, allocations, logs))
     if (provider := settings.spot_notices.provider) or settings.work.drain_on_sigterm or settings.work.ends_at:
         leader.notice_seconds = PROVIDERS[provider].usual_seconds if provider else settings.work.notice_seconds
     if node.job_site.confinement is not None:

@@ -20,6 +20,7 @@ from coordination.job_warnings import first_of
 from coordination.jobs.values import ignored_files
 from coordination.jobs.values.ignored_files import REMEDY, VARIABLE, IgnoredFiles
 from coordination.wording import size_of
+from p2p.system import disk_space
 from p2p.transfer.durable import delete
 from p2p.transfer.sending import credentials
 from p2p.transfer.sending.choose import MARKS, NEVER_SENT, OF_A_NODE, folders_above
@@ -64,7 +65,7 @@ class Copier:
         self._skipped = {*ignored.withheld, *map(posixpath.normpath, inputs)}
         self._work = work.resolve()
         self._stop = stop
-        self._free_bytes = min(MAX_BYTES, int(MAX_SHARE_OF_FREE_DISK * shutil.disk_usage(work).free))
+        self._free_bytes = min(MAX_BYTES, int(MAX_SHARE_OF_FREE_DISK * disk_space.usage(work).free))
         self._credentials: list[str] = []
         self.copied: dict[bytes, tuple[int, int]] = {}
 

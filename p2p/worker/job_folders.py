@@ -19,6 +19,7 @@ from typing import Annotated, NamedTuple, NotRequired
 from typing_extensions import TypedDict
 
 from coordination.responses import says
+from p2p.system import disk_space
 from p2p.transfer.durable import delete
 from p2p.worker import folder_paths
 
@@ -66,6 +67,14 @@ def protect(folder: Path) -> None:
         folder.chmod(stat.S_IMODE(folder.stat().st_mode) | stat.S_ISUID)
 
 
+def release(folder: Path) -> None:
+    """Makes a folder `disposable` immediately, although it has an only copy."""
+    with suppress(OSError):
+        status = folder.stat()
+        folder.chmod(stat.S_IMODE(status.st_mode) & ~stat.S_ISGID)
+        os.utime(folder, (status.st_atime, status.st_mtime - YOUNGEST_SECONDS))
+
+
 class JobFolders:
     """The job folders under `root`. Not thread-safe."""
 
@@ -84,9 +93,9 @@ class JobFolders:
     def make_room(self, busy: Collection[str], free_bytes: int) -> int:
         """Deletes folders not named in `busy` until `free_bytes` are free, and returns how many. Even the newest are
         deleted, because they may be what fills the disk."""
-        disk = os.statvfs(self._root)
+        disk = disk_space.usage(self._root)
         found = self._ended(busy, youngest_seconds=0.0)
-        return self._keep_only(found, _without(self._measure(found), free_bytes - disk.f_bavail * disk.f_frsize))
+        return self._keep_only(found, _without(self._measure(found), free_bytes - disk.free))
 
     def disposable(self, busy: Collection[str]) -> dict[Ended, int]:
         """The folders without an only copy, newest first, and the bytes that deleting each would free. A folder of the
@@ -131,11 +140,11 @@ class JobFolders:
         """The folders that fit into this share of the disk, newest first."""
         if not ended:
             return ()
-        disk = os.statvfs(self._root)
+        disk = disk_space.usage(self._root, learned=False)
         sizes = self._measure(ended)
-        is_short = disk.f_bavail < disk.f_blocks * SHORT_DISK_SHARE
+        is_short = disk.free < disk.total * SHORT_DISK_SHARE
         used = sum(size for folder, size in sizes.items() if is_short or not folder.has_results)
-        return _without(sizes, used - int(disk.f_blocks * disk.f_frsize * disk_share))
+        return _without(sizes, used - int(disk.total * disk_share))
 
     def _measure(self, ended: list[Ended]) -> dict[Ended, int]:
         known = self._sizes

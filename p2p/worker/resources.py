@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import platform
-import shutil
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -20,6 +19,7 @@ from config import typed
 from config.access import with_home
 from config.documents import Unreadable
 from coordination.scheduling.fit import Offer
+from p2p.system import disk_space
 from p2p.worker import cgroups
 from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading, Slot
 from p2p.worker.gpu.library import Library
@@ -114,7 +114,7 @@ def detect(data_dir: Path, override: Path | None) -> Resources:
     found = Resources(
         cpus=file.cpus or _cpus(limits),
         memory_mb=file.memory_mb or _memory_mb(limits),
-        disk_mb=file.disk_mb or shutil.disk_usage(data_dir).free // MIB,
+        disk_mb=file.disk_mb or disk_space.usage(data_dir, learned=False).free // MIB,
         labels=file.labels,
     )
     is_detected = file.gpus is None and file.fixture is None

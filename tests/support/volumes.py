@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
+import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from p2p.system.disk import write_atomically
 from tests.support.platforms.mounts import mounted
 from tests.support.platforms.programs import lack, needs
 
@@ -37,3 +40,24 @@ def exfat(folder: Path) -> Iterator[Path]:
         if error:
             lack(f"exFAT cannot be mounted: {error}")
         yield folder
+
+
+@contextmanager
+def hidden_quota(folder: Path, size: int, **options: bool) -> Iterator[Callable[..., None]]:
+    """An empty volume that reports 500 free TB, and fails with EDQUOT beyond `size` bytes. Yields a function that takes
+    a new size and options (see `quota_fs`)."""
+    backing = folder.with_suffix(".backing")
+    limits = folder.with_suffix(".json")
+
+    def set_quota(size: int, **options: bool) -> None:
+        write_atomically(limits, json.dumps({"bytes": size, **options}).encode())
+
+    folder.mkdir(parents=True)
+    backing.mkdir()
+    set_quota(size, **options)
+    program = str(Path(__file__).with_name("quota_fs.py"))
+    with mounted(folder, "-I", program, str(limits), str(backing), program="/usr/bin/python3") as error:
+        if error:
+            lack(f"a FUSE volume cannot be mounted (Debian: apt install python3-fusepy): {error}")
+        yield set_quota
+    shutil.rmtree(backing, ignore_errors=True)

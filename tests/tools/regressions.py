@@ -671,9 +671,9 @@ FAULTS: dict[str, Fault] = {
     ),
     "a hopeless request deletes all finished folders": Fault(
         "1159b1c5",
-        "p2p/worker/agent/disk_room.py",
-        ">= free_bytes else self._reserve",
-        ">= 0 else self._reserve",
+        "p2p/filestore/job_room.py",
+        ">= free_bytes else reserve",
+        ">= 0 else reserve",
         "tests/unit/p2p/worker/agent/test_disk_room.py::test_folders_are_deleted_only_if_that_meets_the_request",
     ),
     "a job completes with outputs that no node has": Fault(

@@ -35,6 +35,7 @@ from p2p.cli.doctor.judge_populator import populator
 STUCK_TURNS, STUCK_SECONDS = 10.0, 120.0  # stuck after this many intervals without an iteration, and this long
 STARTING_SECONDS = 10.0
 DISK_LOW_MB, DISK_SCARCE_MB = 256, 1024  # the default of queue.min_free_disk_mb, and four times that
+DISK_IMPLAUSIBLE_MB = 100 << 20  # few machines have 100 TB to themselves
 ARCHIVE_BEHIND_SECONDS = 600.0
 MAX_LISTED = 5
 FAILING, FAILED_SECONDS = 5, 30.0  # total failed iterations, and the maximum age of the last failure
@@ -97,7 +98,7 @@ def _loop(name: str, loop: LoopFacts, report: SelfReport, *, known_dead: bool, s
 
 
 def disk(c: ClusterFacts) -> list[Finding]:
-    """Disks that are nearly full: by the node's own alert, which knows its limit, or else by the free space."""
+    """Disks that are implausibly large, or nearly full: by the node's own alert, or else by the free space."""
     fix = see(OPERATIONS, "A full disk")
     found, reported = [], set()
     for alert in c.alerts:
@@ -107,6 +108,9 @@ def disk(c: ClusterFacts) -> list[Finding]:
             found.append(problem("disk", says, fix, alert.node))
     for report in _reports(c):
         free = report.disk_free_mb
+        if free is not None and free >= DISK_IMPLAUSIBLE_MB:
+            says = f"its disk reports {free >> 20:,} TB free, as a shared volume does that hides your quota"
+            found.append(warning("disk", says, "set files.capacity_mb to the space that the node may use", report.node))
         if free is None or report.node in reported or free >= DISK_SCARCE_MB:
             continue
         finding = problem if free < DISK_LOW_MB else warning

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 
 from config.settings import Settings
 from coordination.alert_catalogue import DAEMON_STOPPED, DISK_LOW, FITS_NOWHERE, NODE_DEAD, QUEUE_DEPTH, AlertName
@@ -20,6 +19,7 @@ from p2p.loops.base import Loop
 from p2p.monitoring.alerting.detectors import idle_fleet
 from p2p.monitoring.alerting.detectors.dead_nodes import DeadNodeProbe, DeadNodes
 from p2p.monitoring.alerting.detectors.odd_nodes import OddNodes
+from p2p.system import disk_space
 
 GATHER_SECONDS = 1.0  # batches membership changes, such as a thousand nodes returning
 _OF_NODES = frozenset({E.NODE_JOINED, E.NODE_DEAD})
@@ -72,7 +72,7 @@ class HealthMonitorLoop(Loop):
         await self._odd_nodes.look(now_ms, leads=self._dispatcher.leads)
         stopped = idle_fleet.stopped_daemons(self._node, await self._operations.daemons(), now_ms)
         self._alerts.reconcile(DAEMON_STOPPED.source, stopped, now_ms)
-        free_mb = (await asyncio.to_thread(shutil.disk_usage, self._data_dir)).free >> 20
+        free_mb = (await asyncio.to_thread(disk_space.usage, self._data_dir)).free >> 20
         self._dispatcher.submitter.disk_low = free_mb < self._min_free_disk_mb
         low = (
             f"the disk of {self._node} is nearly full: {free_mb} MB are free under {self._data_dir}, and below "

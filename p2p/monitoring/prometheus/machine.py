@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections import Counter
 
 from coordination.alert_catalogue import SEVERITIES
@@ -11,6 +10,7 @@ from p2p.loops.file_alerts import FileAlertsLoop
 from p2p.monitoring.prometheus.catalogue import NOTICES, TRACES
 from p2p.monitoring.prometheus.parts import Parts
 from p2p.monitoring.prometheus.renderer import Renderer
+from p2p.system import disk_space
 
 MIB = 1 << 20
 
@@ -77,7 +77,7 @@ def add_http(parts: Parts, page: Renderer) -> None:
 
 def add_disk(parts: Parts, page: Renderer) -> None:
     """Calls the file system, so it must not run on the event loop."""
-    disk = shutil.disk_usage(parts.node.settings.data_dir)
+    disk = disk_space.usage(parts.node.settings.data_dir)
     page.add("p2p_disk_free_bytes", disk.free)
     page.add("p2p_disk_size_bytes", disk.total)
     page.add("p2p_disk_low", parts.node.dispatcher.submitter.disk_low)

@@ -14,6 +14,7 @@ from typing import TypeVar
 
 from p2p.raft.journal.snapshot import reserve
 from p2p.raft.storage import DiskFull
+from p2p.system import disk_space
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -53,6 +54,7 @@ class FullDiskRetry:
             except Exception as error:
                 if not is_full(error):
                     raise
+                disk_space.suspect_quota()
                 if self.trouble is None:
                     log.critical("the disk is full, and this node can neither lead nor vote until it is not: %s", error)
                     self._set_trouble(FULL)

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination import job_warnings
-from coordination.causes import IDLE, INPUT_NOT_FOUND, SERVICE_EXITED, STOPPED_EARLY
+from coordination.causes import DISK_QUOTA, IDLE, INPUT_NOT_FOUND, SERVICE_EXITED, STOPPED_EARLY
 from coordination.job_warnings import JobWarning, Trait, has
 from coordination.jobs import error_text
 from coordination.jobs.values import ignored_files
@@ -252,6 +252,8 @@ def result_of(
     cause = OUTPUTS_NOT_STORED if outcome.storage_failure else report.reason or "exit"
     if cause == "exit" and not ok and _ran_out_of_gpu_memory(job, ending):
         cause = "cuda_oom"
+    if cause == "exit" and outcome.exceeded_quota:
+        cause = DISK_QUOTA
     if not ok and cause == "exit" and job.gpus:
         warnings[:0] = gpu_names.explain(job.spec, allocations.read_gpus(), _last_output(job))
     if not ok and cause == "exit" and hub_caches.may_hide_own_cache(job):

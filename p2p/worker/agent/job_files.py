@@ -11,6 +11,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
+from pathlib import Path
 
 from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY
@@ -26,6 +27,7 @@ from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable
 from p2p.transfer.sending import outside_links
 from p2p.transfer.tree import BadTree
+from p2p.worker import job_folders
 from p2p.worker.agent import reach_checks
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
 from p2p.worker.agent.outputs.job_outputs import outputs_of
@@ -62,6 +64,7 @@ class JobFiles:
         self._files, self.snapshots, self.work, self._hooks = files, snapshots, work, hooks
         self.outside = OutsideFiles(self.undeclared, lambda: snapshots.runner_pid())  # noqa: PLW0108 - it is set later
         self._tasks: dict[Key, asyncio.Task[None]] = {}
+        self._left_at_quota: dict[str, Path] = {}  # attempts' folders, by job; see `_leave_at_quota`
         self.expected: dict[Key, bytes] = {}  # packed outputs, which clients may download while they are copied
         self.fetch_secrets: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `JobSecrets.fetch`
         self.record_resume: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `record_restore`
@@ -108,6 +111,10 @@ class JobFiles:
         await ready(job, problem)
 
     async def _make_folder(self, job: LocalJob) -> None:
+        earlier = self._left_at_quota.pop(job.id, None)
+        if earlier is not None and self._files.room is not None:
+            await self._files.run(job_folders.release, earlier)
+            await self._files.run(self._files.room.make, 0, ())
         await self.work.make(job)
         if job.spec.links:  # after the inputs, so that none is written through a link
             await self._files.run(_create_links, job)
@@ -230,6 +237,8 @@ class JobFiles:
             if not final.interruption:
                 self._expect(job, report, summary(final.outputs), summary(final.project) if final.project else None)
 
+        if job.outcome.met_unknown_quota and not self.snapshots.other_nodes() and self.snapshots.has_recorded(job):
+            return None, [self._leave_at_quota(job)]
         final, warnings = None, []
         if await self._files.run(self.snapshots.has_files, job):
             final = await self.snapshots.finish(job, report, completed=completed(report), on_stored=expect)
@@ -247,6 +256,12 @@ class JobFiles:
             fetch = f"p2pctl fetch --attempt {job.attempt} {job.id}"
             warnings.append(job_warnings.NOT_RESTORED(f"{fetch} downloads them{advice}", attempt=job.attempt))
         return outputs, [*more, *warnings]
+
+    def _leave_at_quota(self, job: LocalJob) -> JobWarning:
+        """Stored outputs would take the room that the retry needs, and no other node can hold them."""
+        self._left_at_quota[job.id] = job.folder
+        problem = f"the disk quota was exceeded; they stay in {job.folder} on node {self._files.node} until a retry"
+        return job_warnings.OUTPUTS_DROPPED(problem, node=self._files.node, folder=job.directory)
 
     async def stop(self) -> None:
         """Interrupted work is started again when the worker returns."""

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import hashlib
 import secrets
-import shutil
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
@@ -16,6 +15,7 @@ from pathlib import Path
 from p2p.filestore.keeper import size_text
 from p2p.filestore.package_caches import Deletable, measure_folder
 from p2p.runner.linux.processes import boot_id
+from p2p.system import disk_space
 from p2p.transfer.durable import delete
 
 CACHE, DELETED, TEMPORARY = ".cache", ".deleted-", ".tmp-"
@@ -48,7 +48,7 @@ def _delete(cache: Path, in_use: Callable[[], Collection[str | None]]) -> bool:
 def too_large(homes: Path) -> list[str]:
     """A message for each home that takes much of the disk. It has no exact size, because a change is gossiped."""
     with suppress(OSError):
-        limit = int(shutil.disk_usage(homes).total * LARGE_SHARE)
+        limit = int(disk_space.usage(homes).total * LARGE_SHARE)
         large = (one for one in sorted(homes.iterdir()) if measure_folder(one)[1] > limit)
         return [
             f"a member's /tmp, {one}, takes more than {size_text(limit)}, and is emptied only after a reboot"

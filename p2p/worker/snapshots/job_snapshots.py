@@ -47,7 +47,6 @@ from p2p.worker.snapshots.restoring import resuming, same_path, snapshot_restore
 from p2p.worker.snapshots.resume_check.checks import ResumeChecks
 from p2p.worker.snapshots.resume_check.first_access import FirstAccess
 from p2p.worker.snapshots.snapshot_copies import SnapshotCopies, Withdrawn
-from p2p.worker.snapshots.storing import disk_guard
 from p2p.worker.snapshots.storing.capture import STAGING, Capture
 from p2p.worker.snapshots.storing.own_copies import OwnCopies
 from p2p.worker.snapshots.taken import Final, Taken, large_objects
@@ -109,7 +108,6 @@ class JobSnapshots:
         self._attempts: dict[Key, _Attempt] = {}
         self._running: Collection[LocalJob] = ()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._guard: asyncio.Task[None] | None = None
         self._leader_clock = 0.0  # seconds that the leader's clock is ahead of this node's
         self.runner_pid: Callable[[], int | None] = lambda: None
         self.resume_checks, self.gpu_faults = ResumeChecks(), GpuFaults()
@@ -209,7 +207,7 @@ class JobSnapshots:
         for job in await asyncio.to_thread(list, filter(self.has_files, unknown)) if unknown else ():
             if not job.ended:
                 await self._attempt(job)
-        self._guard_disk(jobs)
+        self._name_tenants(jobs)
         now, due = time.monotonic(), []
         for attempt in filter(None, (self._attempts.get(job.key) for job in running if not job.ended)):
             job, copies = attempt.job, attempt.copies
@@ -221,13 +219,10 @@ class JobSnapshots:
         if due:
             await self._offer(due)
 
-    def _guard_disk(self, jobs: Collection[LocalJob]) -> None:
+    def _name_tenants(self, jobs: Collection[LocalJob]) -> None:
         if (room := self._files.room) is not None:
             room.tenants = [one.own for one in self._attempts.values() if one.own is not None and not one.job.ended]
             room.lenders = {job.directory for job in jobs}
-            if jobs and (self._guard is None or self._guard.done()):
-                guard = disk_guard.guard(self._files, room, lambda: bool(room.lenders))
-                self._guard = spawn(self._tasks, guard, name="disk-guard")
 
     def has_files(self, job: LocalJob) -> bool:
         """Whether a job has something to keep. A member of a gang must also report having nothing. Blocks."""
@@ -464,6 +459,13 @@ class JobSnapshots:
                 if isinstance(error, Refused) and error.status in PREDATES_SNAPSHOTS:
                     return False
             await asyncio.sleep(AGAIN_SECONDS)
+
+    def has_recorded(self, job: LocalJob) -> bool:
+        """Whether the leader has recorded a snapshot of this attempt, and this node has its newest one."""
+        attempt = self._attempts.get(job.key)
+        if attempt is None or attempt.own is None:
+            return False
+        return attempt.copies.recorded_at > -math.inf and not attempt.own.lacks_newest
 
     def is_futile(self, job: LocalJob) -> bool:
         """Whether the attempt's gang waits to restart without its last files."""

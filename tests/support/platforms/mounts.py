@@ -8,13 +8,13 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-SCRIPT = 'mount "$@" >&2 && echo made && { read -r _; umount --lazy "$0"; }'  # lazy: a failed test may leave it busy
+SCRIPT = '"$@" >&2 && echo made && { read -r _; umount --lazy "$0"; }'  # lazy: a failed test may leave it busy
 
 
 @contextlib.contextmanager
-def mounted(folder: Path, *what: str) -> Iterator[str]:
-    """Mounts `what` (arguments of mount) on the folder. Yields the error, or an empty string on success."""
-    command = ["sh", "-c", SCRIPT, str(folder), *what, str(folder)]
+def mounted(folder: Path, *what: str, program: str = "mount") -> Iterator[str]:
+    """Mounts `what` (arguments of `program`) on the folder. Yields the error, or an empty string on success."""
+    command = ["sh", "-c", SCRIPT, str(folder), program, *what, str(folder)]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, cwd="/", stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True) as keeper:
         assert keeper.stdin is not None and keeper.stdout is not None and keeper.stderr is not None

@@ -6,7 +6,6 @@ The leader serves both, and calls ``/peer/usage`` and ``/trees/free`` on each no
 from __future__ import annotations
 
 import asyncio
-import shutil
 import time
 from collections.abc import Collection, Mapping
 from contextlib import closing, suppress
@@ -35,6 +34,7 @@ from p2p.api.server.policy import LOCAL, MEMBER, NODE, VIEWER, Policy, Routes
 from p2p.api.server.relay import ask
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
 from p2p.cluster.releases import voters_below
+from p2p.system import disk_space
 from p2p.system.tasks import spawn
 from p2p.worker.job_folders import delete_attempts
 
@@ -128,7 +128,7 @@ async def usage_of_node(request: web.Request) -> Json[_OwnUsage]:
 
 async def _usage_here(node_context: Context) -> _OwnUsage:
     files = node_context.files
-    disk = await asyncio.to_thread(shutil.disk_usage, files.store.folder)
+    disk = await asyncio.to_thread(disk_space.usage, files.store.folder)
     largest = sorted(files.store.held(), key=lambda held: -held.size)[:LARGE_TREES]
     return {
         "used_bytes": files.store.used_bytes,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from contextlib import suppress
 from typing import Annotated, Any
 from urllib.parse import quote
@@ -33,6 +32,7 @@ from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import FRESHNESS, Json, Relayed, fresh, integer, operation, string
 from p2p.api.server.policy import LOCAL, MEMBER, VIEWER, Policy, Routes
 from p2p.api.server.relay import elsewhere, relay
+from p2p.system import disk_space
 
 routes = Routes(tag="files")
 
@@ -231,7 +231,7 @@ async def room(request: web.Request) -> Json[NodeFilesRoom] | Relayed:
     node, files = request.match_info["id"], context(request).files
     if elsewhere(request, node, field="id") is not None:
         return await relay(request, node, f"/nodes/{quote(node, safe='')}/files")
-    disk = await files.run(shutil.disk_usage, files.store.folder)
+    disk = await files.run(disk_space.usage, files.store.folder)
     body: NodeFilesRoom = {
         "node": node,
         "trees": len(files.store.held()),

@@ -7,6 +7,7 @@ held in memory. One request transfers at most `MOST_BYTES`, which limits the los
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
@@ -18,6 +19,7 @@ from p2p.api.server.context import context
 from p2p.api.server.errors import Problem
 from p2p.filestore.store import BadPart
 from p2p.raft.storage.room import is_full
+from p2p.system import disk_space
 from p2p.transfer.content import digest_of
 from p2p.transfer.parts import BadParts, Parts
 from p2p.transfer.tree import MAX_BYTES, ROOT, BadTree, Tree, decode
@@ -119,6 +121,8 @@ def disk_errors() -> Iterator[None]:
     except OSError as error:
         if not is_full(error):
             raise
+        if error.errno == errno.EDQUOT:
+            disk_space.suspect_quota()
         raise Problem(507, f"there is no room for these files here: {error.strerror}") from None
 
 

@@ -22,7 +22,6 @@ import errno
 import mmap
 import os
 import secrets
-import shutil
 import tempfile
 import threading
 import time
@@ -37,6 +36,7 @@ import msgpack
 from p2p.filestore.keeper import NoRoom
 from p2p.filestore.store import Store
 from p2p.runner.confinement import behalf
+from p2p.system import disk_space
 from p2p.system.reach import Reach
 from p2p.transfer.content import digest_of
 from p2p.transfer.durable import delete
@@ -207,10 +207,10 @@ class InputCopies:
         with self._lock:
             names = [name for name in self._idle() if name.endswith("+") or not parked_only]
         for name in names:
-            if shutil.disk_usage(self._jobs).free >= free_bytes:
+            if disk_space.usage(self._jobs).free >= free_bytes:
                 break
             self._drop(name)
-        return max(free_bytes - shutil.disk_usage(self._jobs).free, 0) if self._jobs.exists() else 0
+        return max(free_bytes - disk_space.usage(self._jobs).free, 0) if self._jobs.exists() else 0
 
     def _drop(self, name: str) -> None:
         with self._idle_copy(name) as copy:
@@ -221,7 +221,7 @@ class InputCopies:
         """Parks idle copies, and deletes those that are old or take scarce space."""
         if not self._folder.exists():
             return
-        self.free(int(shutil.disk_usage(self._jobs).total * FREE_SHARE))
+        self.free(int(disk_space.usage(self._jobs).total * FREE_SHARE))
         with self._lock:
             idle, names = self._idle(), [path.name for path in self._folder.iterdir()]
             tokens = self._moving.union(name.split("+")[1] for name in names if "+" in name)
@@ -278,7 +278,7 @@ def _move(copy: Copy, top: bytes) -> dict[bytes, Stamp]:
         try:
             job_moves.rename(source, _at(top, path))
         except OSError as error:  # the attempt's folder is being deleted, or the job has made a directory read-only
-            if error.errno == errno.ENOSPC:
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 raise
         else:
             moved[path] = _stamp(_at(top, path))

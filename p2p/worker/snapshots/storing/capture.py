@@ -18,6 +18,7 @@ from itertools import zip_longest
 
 from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.store import Missing, Store
+from p2p.system import disk_space
 from p2p.transfer.content import digests_of, read_chunks
 from p2p.transfer.durable import delete
 from p2p.transfer.sending.scan import THREADS, scan
@@ -68,6 +69,10 @@ class Capture:
         files = Files(listing, staging, self._places.job.seen_paths())
         try:
             yield files
+        except OSError as error:
+            if error.errno == errno.EDQUOT:
+                disk_space.check_quota()
+            raise
         finally:
             files.opened.close()
             self.store.loans.release([staging.name])

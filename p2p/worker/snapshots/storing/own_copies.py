@@ -37,6 +37,14 @@ class OwnCopies:
         return self._capture.saves.expected_bytes if self._capture.shares_disk else 0
 
     @property
+    def save_bytes(self) -> int:
+        return self._capture.saves.size
+
+    @property
+    def is_retry(self) -> bool:
+        return self._job.attempt > 1
+
+    @property
     def saves_repeatedly(self) -> bool:
         return self._capture.saves.is_repeated
 

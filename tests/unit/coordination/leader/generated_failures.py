@@ -25,6 +25,7 @@ RESULTS = [
     *((cause, -9, "killed") for cause in ("hung", "memory_limit", "out_of_memory", "gpu_failed", "timeout")),
     *((cause, None, "stopped") for cause in ("preempted", "drained", "machine_restarted", "secret_missing")),
     ("cuda_oom", 1, "CUDA out of memory"),
+    ("disk_quota", 1, "boom"),
     ("setup_failed", None, "make"),
     ("spawn_failed", 127, "no such program"),
     ("spawn_failed", 126, "cannot enter the directory '/data'"),

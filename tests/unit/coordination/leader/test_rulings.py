@@ -313,6 +313,17 @@ async def test_miss_in_the_hub_cache_is_repeated_once_without_using_an_attempt(
     assert "saved" not in record["error"] + not_counted(record, 1)
 
 
+@pytest.mark.parametrize(("body", "attempts"), [(RUN, 3), ({"no_retry_exit_codes": [1]}, 1), ({"max_attempts": 1}, 1)])
+async def test_failure_at_a_disk_quota_is_retried_unless_the_user_forbids_it(
+    leader: Leader, body: dict[str, Any], attempts: int
+) -> None:
+    leader.add(**body, retry_backoff_seconds=0)
+    for attempt in range(1, attempts + 1):
+        await leader.start("n1")
+        record = await leader.fail("disk_quota")
+        assert (record["state"] == "failed") == (attempt == attempts)
+
+
 async def test_warning_about_an_interrupted_save_lasts_until_the_next_attempt_saves(leader: Leader) -> None:
     leader.add()
     await leader.start("n1")

@@ -419,6 +419,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "n2",
         "100 MB are free",
     ),
+    "disk huge": (cluster(member("n2", says={"disk_free_mb": 500 << 20})), "disk", WARNING, "n2", "500 TB free"),
     "disk soon": (cluster(member("n2", says={"disk_free_mb": 700})), "disk", WARNING, "n2", "700 MB are free"),
     "no workers, work waits": (
         cluster(*(member(n, works=False) for n in NODES), queue=QueueFacts(pending=3)),

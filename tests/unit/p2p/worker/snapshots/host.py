@@ -59,7 +59,9 @@ class Host:
                 pytest.skip("the temporary folder is not on a local disk")
         self.folder, self.total, self.peak = folder / "host", int(saves * SAVE) + RESERVE, 0.0
         self.other, self.other_nodes = Store(folder / "other"), other_nodes
-        monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(total=self.total, free=self.free()))
+        monkeypatch.setattr(
+            shutil, "disk_usage", lambda path: SimpleNamespace(total=self.total, used=0, free=self.free())
+        )
         monkeypatch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_bavail=self.free(), f_frsize=1, f_flag=0))
         monkeypatch.setattr(job_room, "_is_at", lambda addresses, root: self.other.keeps(root))
         self.store = Store(self.folder / "store")

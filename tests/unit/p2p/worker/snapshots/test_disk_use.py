@@ -11,6 +11,7 @@ from coordination.queue.tables.snapshots import COMPLETED
 from p2p.filestore import job_room
 from p2p.filestore.keeper import NoRoom
 from p2p.filestore.store import Store
+from p2p.system import disk_space
 from p2p.transfer.sending.scan import scan
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.restore import Restore, contents_of
@@ -252,3 +253,20 @@ def test_crashed_attempt_leaves_no_loan_of_a_file_that_it_still_has(tmp_path, mo
     assert len(host.store.loans) == 1
     assert host.attempt.end(is_unsynced=True).interruption
     assert len(host.store.loans) == 0
+
+
+@pytest.mark.parametrize("attempt", [1, 2])
+def test_learned_quota_takes_an_only_snapshot_only_from_a_retry(tmp_path, monkeypatch, attempt):
+    host = Host(tmp_path, monkeypatch, other_nodes=0)
+    host.attempt.job.attempt = attempt
+    host.write("last.bin", weights(1))
+    root = host.snapshot().snapshot.whole.root
+    host.attempt.delete("last.bin")
+
+    def quota(file, *, learned):
+        used = host.total - host.free()
+        return disk_space.Usage(2 * SAVE, used, max(2 * SAVE - used, 0), is_learned=True) if learned else None
+
+    monkeypatch.setattr(disk_space, "_quota_of", quota)
+    host.write("next.bin", weights(2))
+    assert host.store.has(root) == (attempt == 1)

@@ -1,0 +1,95 @@
+"""Runs `p2p.filestore.job_room` on a worker, and gives it the folders of finished attempts to delete."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+from p2p.filestore.job_room import CALM_SECONDS, JobRoom
+from p2p.filestore.node_files import NodeFiles
+from p2p.worker.agent.logs.job_logs import JobLogs
+from p2p.worker.allocations import JOB_BYTES, Allocations
+from p2p.worker.hooks import AttemptHook
+from p2p.worker.job_folders import JobFolders
+from p2p.worker.log_trees import written_in
+
+log = logging.getLogger(__name__)
+
+MEASURE_SECONDS = 10.0
+BUSY_SHARE = 0.01  # the largest share of time for measuring
+
+
+class DiskGuard(AttemptHook):
+    def __init__(self, files: NodeFiles, room: JobRoom, allocations: Allocations, logs: JobLogs) -> None:
+        self._files = files
+        self._room = room
+        self._allocations = allocations
+        self._logs = logs
+        self._finished = FinishedFolders(allocations, logs)
+        self._drops = files.store.drops  # when the leader was last notified
+
+    async def run(self) -> None:
+        """The parts run side by side, because making room may wait for a leader."""
+        await asyncio.gather(self._measure(), self._repeat(self._room.look), self._repeat(self._room.tidy))
+
+    async def _measure(self) -> None:
+        files = self._files
+        while True:
+            seconds = 0.0
+            with suppress(OSError):  # the last measurement stays
+                await self._logs.load()
+                self._room.finished = self._finished  # only now is it known which folders are in use
+                began = time.monotonic()
+                cache_bytes = files.caches.used_bytes if files.caches is not None else 0
+                self._allocations.disk_room = await files.run(self._room.attainable_bytes, cache_bytes)
+                seconds = time.monotonic() - began
+                if self._allocations.disk_full:
+                    await files.run(files.make_room, JOB_BYTES)
+            await asyncio.sleep(max(MEASURE_SECONDS, seconds / BUSY_SHARE))
+
+    async def _repeat(self, step: Callable[[], float]) -> None:
+        had_attempts = True
+        while True:
+            has_attempts = bool(self._allocations.jobs or self._room.lenders)
+            delay = CALM_SECONDS
+            if has_attempts or had_attempts:  # one more step finds that no room is needed
+                delay = await self._step(step)
+            had_attempts = has_attempts
+            await asyncio.sleep(delay)
+
+    async def _step(self, step: Callable[[], float]) -> float:
+        try:
+            delay = await self._files.run(step)
+        except Exception as error:
+            log.warning("cannot make room for the running jobs: %s", error, exc_info=not isinstance(error, OSError))
+            delay = CALM_SECONDS
+        if self._drops != self._files.store.drops:
+            self._drops = self._files.store.drops
+            self._files.on_change()
+        return delay
+
+
+class FinishedFolders:
+    """The folders of finished attempts that hold no only copy. Blocks; thread-safe."""
+
+    def __init__(self, allocations: Allocations, logs: JobLogs) -> None:
+        self._allocations = allocations
+        self._logs = logs
+        self._folders = JobFolders(allocations.folder)
+        self._lock = threading.Lock()
+
+    def size(self) -> int:
+        with self._lock:
+            return sum(self._folders.disposable(self._allocations.busy_folders()).values())
+
+    def delete(self, size: int) -> int:
+        """Frees `size` bytes, and returns how many folders that took. Logs that are not stored yet stay."""
+        with self._lock:
+            sizes = self._folders.disposable(self._allocations.busy_folders())
+            unstored = [self._allocations.attempt_folder(*key) for key in list(self._logs.unstored)]
+            logs = {folder.name: tuple(file.name for file in written_in(str(folder))) for folder in unstored}
+            return self._folders.dispose(sizes, size, logs)

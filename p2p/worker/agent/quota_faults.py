@@ -1,0 +1,130 @@
+"""Decides whether an attempt failed because the node's volume had reached a disk quota.
+
+The program's message proves nothing: `torch.save` hides the error number, a full volume takes no log, and the quota may
+be another volume's. So the node writes to its own volume after a failure. The message only chooses how much it writes,
+because some programs delete their partial file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import re
+import time
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from signal import SIGHUP, SIGKILL, SIGTERM
+
+from p2p.filestore.job_room import JobRoom
+from p2p.filestore.loans import LARGE_BYTES
+from p2p.filestore.quota.limit import FULL_BYTES, TURN_SECONDS, Quota
+from p2p.runner.client import AttemptReport
+from p2p.runner.linux.processes import read_stat
+from p2p.system.tasks import wait_for_event
+from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.snapshots.places import Places
+
+BRIEF_MS = 1_000  # briefer attempts share one test a second, so that they are not slowed down
+EXIT_SECONDS = 10.0  # a program may take this long to exit after a failed write
+LONG_SECONDS = 60.0  # a job that runs this long may fill the volume without any save
+LEAST_SAVE_BYTES = 256 << 20  # assumed for a save that was not measured
+LARGE_TEST_SHARE = 0.05  # the largest share of time for large tests that find nothing
+_FAILED_WRITE = re.compile(r"quota ?exceeded|EDQUOT|(errno|os error) 122|file write failed|unexpected pos", re.I)
+
+
+class QuotaFaults:
+    """Used only on the event loop. `jobs` are the node's attempts."""
+
+    def __init__(self, quota: Quota, room: JobRoom, jobs: Mapping[Key, LocalJob]) -> None:
+        self._quota = quota
+        self._room = room
+        self._jobs = jobs
+        self._held: dict[Key, tuple[LocalJob, AttemptReport]] = {}
+        self._added = asyncio.Event()
+        self._exited: set[Key] = set()  # whose exit the runner had not reported at the last look
+        self._tested_at = -math.inf
+        self._large_test_at = -math.inf  # the earliest time of the next
+
+    def holds(self, job: LocalJob, report: AttemptReport) -> bool:
+        """Whether an exit must wait until `run` has tested the volume."""
+        if job.ended or job.outcome.exceeded_quota is not None or (report.reason == "exit" and report.exit_code == 0):
+            return False
+        is_hinted = _mentions_failed_write(report)
+        if report.reason != "exit" or report.signal in (SIGHUP, SIGKILL, SIGTERM):
+            self._quota.is_suspected |= is_hinted
+            return False
+        is_brief = (report.ended_ms or 0) - (report.started_ms or 0) < BRIEF_MS
+        is_tested = time.monotonic() - self._tested_at < TURN_SECONDS and not self._was_refused(report)
+        if is_brief and is_tested and not is_hinted:
+            return False
+        self._held[job.key] = job, report
+        self._added.set()
+        return True
+
+    async def run(self, release: Callable[[list[AttemptReport]], None]) -> None:
+        """Examines the exits that are held, and passes them to `release`."""
+        while True:
+            while self._held:
+                held = list(self._held.values())
+                await asyncio.to_thread(self._examine, held)
+                for job, report in held:
+                    job.outcome.exceeded_quota = self._was_refused(report)
+                    is_new = _unix_ms(self._quota.learned_at) >= (report.started_ms or 0)
+                    job.outcome.met_unknown_quota = job.outcome.exceeded_quota and is_new
+                    del self._held[job.key]
+                release([report for _, report in held])
+            self._added.clear()
+            await wait_for_event(self._added, TURN_SECONDS)
+            running = [job for job in self._jobs.values() if job.started_ms is not None and not job.ended]
+            if running and not self._held:
+                await asyncio.to_thread(self._look, running)
+
+    def _examine(self, held: Collection[tuple[LocalJob, AttemptReport]]) -> None:
+        began = time.monotonic()
+        unexplained = [report for _, report in held if not self._was_refused(report)]
+        is_large = began >= self._large_test_at and any(map(_mentions_failed_write, unexplained))
+        size = max(self._largest_save(), LEAST_SAVE_BYTES) if is_large else FULL_BYTES
+        self._count_outputs(list(self._jobs.values()))
+        if not unexplained or self._quota.check(size):
+            self._quota.drop_ballast()
+        elif is_large:
+            self._large_test_at = began + (time.monotonic() - began) / LARGE_TEST_SHARE
+        self._tested_at = time.monotonic()
+
+    def _look(self, running: Collection[LocalJob]) -> None:
+        """The runner reports an exit only once it has recorded it, which it cannot do on a full volume."""
+        exited = {job.key for job in running if job.pid is not None and read_stat(job.pid) is None}
+        is_stuck = bool(exited & self._exited) and time.monotonic() - self._tested_at >= EXIT_SECONDS
+        self._exited = exited
+        if is_stuck or self._quota.capacity is not None:
+            self._count_outputs(running)
+        if is_stuck:
+            self._tested_at = time.monotonic()
+            if self._quota.check():
+                self._quota.drop_ballast()
+        longest_seconds = time.time() - min(job.started_ms or 0 for job in running) / 1000
+        may_fill = longest_seconds >= LONG_SECONDS or self._largest_save() >= LARGE_BYTES
+        if may_fill and time.monotonic() - self._quota.refused_at >= LONG_SECONDS:
+            self._quota.keep_ballast()
+
+    def _count_outputs(self, jobs: Collection[LocalJob]) -> None:
+        """A confined job must not choose what the node counts."""
+        writers = [job for job in jobs if job.spec.output_paths and job.started_ms and not job.spec.confined]
+        with suppress(OSError):
+            self._quota.count_also(place.path for job in writers for place in Places(job).declared)
+
+    def _largest_save(self) -> int:
+        return max((tenant.save_bytes for tenant in self._room.tenants), default=0)
+
+    def _was_refused(self, report: AttemptReport) -> bool:
+        """Whether the node got EDQUOT shortly before the attempt's exit, or since."""
+        since_ms = max(report.started_ms or 0, (report.ended_ms or 0) - EXIT_SECONDS * 1000)
+        return _unix_ms(self._quota.refused_at) >= since_ms
+
+
+def _unix_ms(monotonic: float) -> float:
+    return (monotonic + time.time() - time.monotonic()) * 1000
+
+
+def _mentions_failed_write(report: AttemptReport) -> bool:
+    return _FAILED_WRITE.search(report.error or "") is not None
