@@ -5,8 +5,8 @@ inputs (`p2p.worker.hooks.Setup`). Start there. It goes through these steps:
 
 1. `recipes` turns the job's fields into a shell script, and `uv_run` does so for a ``uv run`` command.
    `poetry`, `conda` and `pixi` have the scripts for those tools, and `requirements` chooses between uv and pip.
-2. `reuse` decides whether an earlier `result` fits, by the files of the `project` and by the `host`. It also fits
-   the project with the `locks` that its build has written.
+2. `reuse` decides whether an earlier `result` fits, by the files of the `project`, the `host` and the `gpu_target`.
+   It also fits the project with the `locks` that its build has written.
 3. Otherwise `runs` starts one `build` for all jobs that wait, and shows them its output. The build runs the script in
    a `scratch` copy of the job's folder, with the caches of `installers`. `failure` finds the cause of an error in the
    output, and `capture` stores what the script changed as a tree.

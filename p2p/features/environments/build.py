@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.features.environments import activation, capture, installers, modules
+from p2p.features.environments import activation, capture, gpu_target, installers, modules
 from p2p.features.environments.host import Python, Pythons
 from p2p.features.environments.installers import BuildCaches
 from p2p.features.environments.project import Project, Reads
@@ -51,11 +51,13 @@ class BuildFailed(Exception):
 
 
 class Built(NamedTuple):
-    root: str
+    """What a build has turned out to depend on."""
+
     reads: Reads | None  # None if they are unknown
     ran_code: bool  # of packages or of the user, which may read any variable
     python: Python | None  # that its virtual environment needs
     width: int  # of its path
+    target: str  # see `gpu_target`; empty if it was built without a GPU, or by a release that did not record it
 
 
 @dataclass(frozen=True)
@@ -69,21 +71,24 @@ class Site:
 
 
 class Build:
-    """One run of `recipe` below `folder`, whose output goes to the file `scratch.LOG` there."""
+    """One run of `recipe` below `folder`, whose output goes to the file `scratch.LOG` there. `target` is the job's
+    `gpu_target`."""
 
-    def __init__(self, site: Site, recipe: Recipe, project: Project, job: LocalJob, folder: Path) -> None:
+    def __init__(self, site: Site, recipe: Recipe, project: Project, job: LocalJob, folder: Path, target: str) -> None:
         self._site, self._files, self._recipe, self._project = site, site.files, recipe, project
         self._scratch = Scratch(job, folder)
         self.job = self._scratch.job
         self._work, self._user = self.job.work, job.user
         self._links = job.spec.links
-        self._caches, self._own_caches = site.caches.of(job), False
+        self._target = target
+        self._caches = site.caches.of(job, target)
+        self._own_caches = False
         # What the build is doing, with its progress. It blocks.
         self.phase: Callable[[], str] = lambda: "" if recipe.tool is Tool.SHELL else "installing packages"
 
     async def run(
         self, variables: str, memory_mb: int, base: Callable[[], None], inputs: Callable[[], None] | None
-    ) -> Built:
+    ) -> tuple[str, Built]:
         """`base` and `inputs` put files into the directory: those of `base` become part of the result. `variables` is
         a digest of the job's variables. Raises BuildFailed. After a success, the caller deletes `job.folder`."""
         with ExitStack() as held:
@@ -123,13 +128,16 @@ class Build:
 
     def _variables(self) -> dict[str, str]:
         env = shared_variables(self._site.environment(self.job))
+        by_target: dict[str, str] = {}
+        if self.job.launch.container is None:  # the caches in a container do not outlast it
+            by_target = self.job.act(partial(self._caches.in_caches_of_jobs, is_uv=self._recipe.tool is Tool.UV), env)
         if self._recipe.tool is Tool.SHELL:
-            return env
+            return env | by_target
         caches = self._caches.variables(env) if self._user is None or self.job.confinement is not None else {}
         self._own_caches = bool(caches)
         if self._recipe.follows_pip:
             env |= self.job.act(installers.from_pip, env)
-        return env | caches | requirements.variables() | {"P2P_BUILD_DIR": self.job.directory}
+        return env | by_target | caches | requirements.variables() | {"P2P_BUILD_DIR": self.job.directory}
 
     async def _run_script(self, env: Mapping[str, str], memory_mb: int, *, has_inputs: bool) -> None:
         recipe, seconds = self._recipe, self.job.spec.timeout_seconds
@@ -202,8 +210,8 @@ class Build:
         folders = [path[:-1] for path in paths if path.endswith(b"/") and self._recipe.tool is not Tool.SHELL]
         return self._project.own_reads(Reads({*paths, *changed}, folders))
 
-    def _store(self, env: Mapping[str, str], changed: capture.Changes) -> Built:
-        work, is_uv = self._work, self._recipe.tool is Tool.UV
+    def _store(self, env: Mapping[str, str], changed: capture.Changes) -> tuple[str, Built]:
+        work = self._work
         size, sizes = sum(status.st_size for status in changed.written.values()), list[int]()
         total = size_text(size)
         if size >= FLUSHED_BYTES and not self.job.is_restricted:  # the disk can write while this thread hashes
@@ -218,6 +226,11 @@ class Build:
             raise BuildFailed(f"left files that cannot be stored ({error})") from None
         self.phase = lambda: f"storing {scanned.tree.files:,} files, {total}"
         self._files.store.add(scanned.tree, scanned.files, link=not self.job.is_restricted)
+        return scanned.tree.root, self._built(env, changed)
+
+    def _built(self, env: Mapping[str, str], changed: capture.Changes) -> Built:
+        work = self._work
+        is_uv = self._recipe.tool is Tool.UV
         written = (path for path, status in changed.written.items() if not stat.S_ISDIR(status.st_mode))
         # The tracer watches directories, and misses a file that is mounted on its own.
         mounted = (
@@ -229,9 +242,21 @@ class Build:
         tops = [work / os.fsdecode(top) for top in changed.environments]
         pythons = self._site.pythons.of(self.job)
         python = pythons.add(str(tops[0] / "bin/python"), env, self.job) if is_uv and tops else None
-        has_hooks = self._recipe.runs_code or reads is None or any(path.endswith(_BUILD_HOOKS) for path in reads.files)
-        ran_code = not (is_uv and self._own_caches) or has_hooks or self.job.act(self._caches.has_built_any, tops)
-        return Built(scanned.tree.root, reads, ran_code, python, len(os.fsencode(work)))
+        width = len(os.fsencode(work))
+        if self._has_built_from_source(reads, tops):
+            return Built(reads, True, python, width, self._target)
+        if is_uv and self._own_caches and reads is not None and not self.job.act(installers.has_used_pip, tops):
+            return Built(reads, False, python, width, gpu_target.ANY)
+        # No cache of the node shows what these installers have built.
+        target = self._target if self.job.act(gpu_target.has_source_builds, tops) else gpu_target.ANY
+        return Built(reads, True, python, width, target)
+
+    def _has_built_from_source(self, reads: Reads | None, tops: Sequence[Path]) -> bool:
+        if self._recipe.tool is Tool.SHELL or self._recipe.runs_code:
+            return True
+        if reads is not None and any(path.endswith(_BUILD_HOOKS) for path in reads.files):
+            return True
+        return self._recipe.tool is Tool.UV and self._own_caches and self.job.act(self._caches.has_built_any, tops)
 
     def _activation(self) -> dict[str, str]:
         before, after = (self.job.folder / name for name in (activation.BEFORE, activation.AFTER))

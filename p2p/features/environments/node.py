@@ -12,7 +12,14 @@ from p2p.node.parts import NodeParts
 def _register_worker(node: NodeParts, worker: WorkerPullLoop) -> None:
     assert worker.files is not None
     folder = (node.settings.data_dir / SETUP).resolve()
-    worker.hooks.setup = JobSetup(node.files, worker.files.work, worker.start_specs, folder, node.settings.work)
+    worker.hooks.setup = JobSetup(
+        node.files,
+        worker.files.work,
+        worker.start_specs,
+        folder,
+        node.settings.work,
+        lambda: worker.allocations.total.gpus,
+    )
 
 
 FEATURE = NodeFeature(register_worker=_register_worker)

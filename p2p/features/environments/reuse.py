@@ -10,14 +10,13 @@ import os
 import re
 import zlib
 from collections.abc import Callable
-from typing import Any
 
 import msgpack
 
 from coordination.jobs.cache_keys import TRACE_VARIABLE
 from coordination.jobs.limits import INPUT_MODE
 from p2p.features.containers.launch import image_of
-from p2p.features.environments import host, installers, result
+from p2p.features.environments import gpu_target, host, installers, result
 from p2p.features.environments.build import Built
 from p2p.features.environments.host import Python
 from p2p.features.environments.project import Project, Reads, digest
@@ -30,8 +29,8 @@ _NEEDS_QUOTES = re.compile(r"[^\w/.+-]")
 
 
 class Reuse:
-    """For one job and one recipe. Creating it blocks. `base` identifies what the recipe builds upon, and `find_python`
-    is `Pythons.find` for the job."""
+    """For one job and one recipe. Creating it blocks. `base` identifies what the recipe builds upon, `target` is the
+    job's `gpu_target`, and `find_python` is `Pythons.find` for the job."""
 
     def __init__(
         self,
@@ -39,9 +38,11 @@ class Reuse:
         recipe: Recipe,
         project: Project,
         base: str,
+        target: str,
         find_python: Callable[[Python, bool], Python | None] = lambda wanted, exact: None,
     ) -> None:
         self._project, self._find_python, self._width = project, find_python, len(os.fsencode(job.work))
+        self.target = target
         spec, names = job.spec, list(map(os.fsdecode, recipe.defined_by))
         values = {name: text for name, text in spec.env.items() if name not in (TRACE_VARIABLE, INPUT_MODE)}
         if job.secrets is not None:
@@ -64,38 +65,54 @@ class Reuse:
             *["confined"] * spec.confined,  # the keys of other jobs stay as they were
         )
         # Jobs for which this is equal would run exactly the same build.
-        self.identity = digest(self.key, self._digest(None, ran_code=True))
+        self.identity = digest(self.key, project.digest_of(None), self.variables, target)
 
-    def _digest(self, reads: Reads | None, *, ran_code: bool) -> str:
-        return digest(self._project.digest_of(reads), ran_code and (self.variables, host.toolchain()))
+    def _digest(self, built: Built) -> str:
+        """Earlier releases do not know targets. They get another digest for a result that has one, and reject it."""
+        parts = [self._project.digest_of(built.reads), built.ran_code and (self.variables, host.toolchain())]
+        if built.target not in ("", gpu_target.ANY):
+            parts.append(built.target)
+        return digest(*parts)
 
-    def cached(self, built: Built) -> Cached:
+    def cached(self, root: str, built: Built) -> Cached:
         """A build that has read too many files to list depends on all."""
-        for reads in (built.reads, None):
-            fields = (reads, built.ran_code, self._digest(reads, ran_code=built.ran_code), built.python, built.width)
-            note = zlib.compress(msgpack.packb(fields, unicode_errors="surrogateescape"))
-            if len(note) <= MAX_NOTE_BYTES:
-                break
-        return Cached(built.root, note)
+        note = _encode(built, self._digest(built))
+        if len(note) > MAX_NOTE_BYTES:
+            built = built._replace(reads=None)
+            note = _encode(built, self._digest(built))
+        return Cached(root, note)
 
     def adopted(self, cached: Cached) -> Cached:
         """An entry that this job accepts, for a result that was built for another project."""
-        reads, ran_code, _, python, width = _fields(cached)
-        return self.cached(Built(cached.root, reads and Reads(*reads), ran_code, python and Python(*python), width))
+        return self.cached(cached.root, built_of(cached))
 
     def accepts(self, cached: Cached) -> bool:
-        """Blocks."""
-        reads, ran_code, expected, python, width = _fields(cached)
-        is_current = self._digest(reads and Reads(*reads), ran_code=ran_code) == expected
-        return is_current and width >= self._width and (python is None or self.python_for(cached) is not None)
+        """A job without GPUs runs no kernels, so any target suits it. Blocks."""
+        built, expected = _decode(cached.note)
+        if self.target and built.target not in (self.target, gpu_target.ANY):
+            return False
+        if self._digest(built) != expected or built.width < self._width:
+            return False
+        return built.python is None or self._find_python(built.python, self._is_exact) is not None
 
-    def python_for(self, cached: Cached, *, own: bool = False) -> Python | None:
-        """This host's interpreter for a result. `own` allows one that was unknown before the build. Blocks."""
-        wanted = _fields(cached)[3]
-        if wanted is None:
+    def python_for(self, built: Built) -> Python | None:
+        """This host's interpreter for a result that the job has accepted or built. Blocks."""
+        if built.python is None:
             return None
-        return self._find_python(Python(*wanted), self._is_exact) or (Python(*wanted) if own else None)
+        return self._find_python(built.python, self._is_exact) or built.python
 
 
-def _fields(cached: Cached) -> Any:
-    return msgpack.unpackb(zlib.decompress(cached.note), unicode_errors="surrogateescape")
+def built_of(cached: Cached) -> Built:
+    return _decode(cached.note)[0]
+
+
+def _encode(built: Built, expected: str) -> bytes:
+    """Earlier releases need exactly five fields. They only test whether the second is true, so it holds the target."""
+    fields = (built.reads, built.ran_code and (built.target or True), expected, built.python, built.width)
+    return zlib.compress(msgpack.packb(fields, unicode_errors="surrogateescape"))
+
+
+def _decode(note: bytes) -> tuple[Built, str]:
+    reads, ran_code, expected, python, width = msgpack.unpackb(zlib.decompress(note), unicode_errors="surrogateescape")
+    target = "" if ran_code is True else ran_code or gpu_target.ANY
+    return Built(reads and Reads(*reads), bool(ran_code), python and Python(*python), width, target), expected

@@ -170,20 +170,20 @@ class Runs:
             await cancel_all([capper])
 
     async def _build(self, order: Order, run: _Run) -> Cached:
-        build = run.build = Build(self._site, order.recipe, order.project, order.job, run.folder)
+        build = run.build = Build(self._site, order.recipe, order.project, order.job, run.folder, order.reuse.target)
         limit_mb = memory_limit_mb(order.job.shape, self._settings) if self._settings.memory_policy == "kill" else 0
-        built = await build.run(
+        root, built = await build.run(
             order.reuse.variables,
             limit_mb if order.recipe.tool is Tool.SHELL else limit_mb and max(limit_mb, INSTALLER_MB),
             partial(order.base, build.job),
             partial(order.inputs, build.job) if order.inputs is not None else None,
         )
-        if (held := self._files.store.find(built.root)) is not None and held.files >= MANY_FILES:
+        if (held := self._files.store.find(root)) is not None and held.files >= MANY_FILES:
             spawn(self._deleting, self._delete_later(build.job.folder), name="setup-delete")
         else:
             await self._files.run(delete, build.job.folder)
         self._files.on_change()
-        cached = order.reuse.cached(built)
+        cached = order.reuse.cached(root, built)
         if order.on_built is not None:
             await order.on_built(cached)
         return cached

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import threading
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache, partial
@@ -13,16 +13,17 @@ from pathlib import Path
 
 from config.settings import WorkerSettings
 from coordination import job_warnings
+from coordination.scheduling.fit import GpuOffer
 from coordination.wording import last_line
-from p2p.features.environments import earlier_bytecode, installers, locks, recipes
-from p2p.features.environments.build import Site
+from p2p.features.environments import earlier_bytecode, gpu_target, installers, locks, recipes
+from p2p.features.environments.build import Built, Site
 from p2p.features.environments.host import Pythons
 from p2p.features.environments.late_bytecode import LateBytecode
 from p2p.features.environments.placer import EnvironmentPlacer
 from p2p.features.environments.project import Project
-from p2p.features.environments.recipes import NoRecipe
+from p2p.features.environments.recipes import NoRecipe, Tool
 from p2p.features.environments.result import Prepared, Result
-from p2p.features.environments.reuse import Reuse
+from p2p.features.environments.reuse import Reuse, built_of
 from p2p.features.environments.runs import Order, Runs, SetupFailed
 from p2p.filestore.keeper import NoRoom
 from p2p.filestore.node_files import NodeFiles
@@ -39,18 +40,29 @@ DECODED_RESULTS = 8
 PLACING_SECONDS = 0.5  # a shorter placing is not reported
 PYTHONS = "pythons"
 _EXCEPTION = re.compile(r"\w+Error: ")
+_CHOSEN_CACHE = (
+    "a package was built from source, and the cache in UV_CACHE_DIR may have had a build for another GPU model. "
+    "Unset UV_CACHE_DIR, so that each model gets its own cache"
+)
 
 
 class JobSetup(Setup):
-    """Runs builds below `folder`. Use on the event loop."""
+    """Runs builds below `folder`. `gpus` returns those of the node. Use on the event loop."""
 
     def __init__(
-        self, files: NodeFiles, work: WorkFolders, start_specs: StartSpecs, folder: Path, settings: WorkerSettings
+        self,
+        files: NodeFiles,
+        work: WorkFolders,
+        start_specs: StartSpecs,
+        folder: Path,
+        settings: WorkerSettings,
+        gpus: Callable[[], Iterable[GpuOffer]] = tuple,
     ) -> None:
         def environment(job: LocalJob) -> Mapping[str, str]:
             return start_specs.environment_of(job, str(job.work))
 
         self._files, self._cache = files, work.cache
+        self._gpus = gpus
         self._placer = EnvironmentPlacer(files.store, work.copies, environment)
         self._place_inputs = partial(work.place_inputs, stop=threading.Event())
         self._site = Site(files, installers.BuildCaches(folder), Pythons(folder / PYTHONS), environment)
@@ -107,7 +119,14 @@ class JobSetup(Setup):
         return await self._files.run(self._prepared, order, await self._runs.result(order))
 
     def _prepared(self, order: Order, cached: Cached) -> Prepared:
-        return Prepared(self._load(cached.root), order.reuse.python_for(cached, own=True), order.recipe.command)
+        return self._for_job(order, self._load(cached.root), built_of(cached))
+
+    def _for_job(self, order: Order, result: Result, built: Built) -> Prepared:
+        job = order.job
+        is_for_gpu = bool(job.gpus) and order.recipe.tool is Tool.UV and built.target != gpu_target.ANY
+        if is_for_gpu and self._site.caches.of(job, built.target).has_chosen_uv_cache(self._site.environment(job)):
+            result = result._replace(warnings=[*result.warnings, _CHOSEN_CACHE])
+        return Prepared(result, order.reuse.python_for(built), order.recipe.command)
 
     async def _with_bytecode(self, order: Order, prepared: Prepared) -> Prepared:
         if not (root := await self.bytecode.root_for(order.job, prepared, order.wanted)):
@@ -177,7 +196,7 @@ class JobSetup(Setup):
         if recipe is None:
             return None
         pythons = partial(self._site.pythons.of(job).find, env=self._site.environment(job), job=job)
-        return Order(job, recipe, project, Reuse(job, recipe, project, "", pythons))
+        return Order(job, recipe, project, Reuse(job, recipe, project, "", gpu_target.of(job, self._gpus()), pythons))
 
     def _order_setup(self, job: LocalJob, inputs: Mapping[str, str], base: Prepared | None) -> Order:
         project = self._project(job, inputs)
@@ -187,7 +206,7 @@ class JobSetup(Setup):
         if base is not None:
             recipe = replace(recipe, variables=base.result.manifest.variables)
         upon = "" if base is None else f"{base.result.tree.root} {base.python}"
-        order = Order(job, recipe, project, Reuse(job, recipe, project, upon))
+        order = Order(job, recipe, project, Reuse(job, recipe, project, upon, gpu_target.of(job, self._gpus())))
         return order._replace(
             base=partial(self._placer.copy, prepared=base) if base is not None else order.base,
             inputs=partial(self._place_inputs, inputs=inputs) if inputs else None,

@@ -90,6 +90,7 @@ import os, zipfile
 def build_wheel(folder, config_settings=None, metadata_directory=None):
     with zipfile.ZipFile(f"{folder}/flavoured-1.0-py3-none-any.whl", "w") as wheel:
         wheel.writestr("flavoured.py", f"FLAVOUR = {os.environ.get('FLAVOUR')!r}")
+        wheel.writestr("kernels.py", f"print({os.environ.get('CUDA_VISIBLE_DEVICES')!r})")
         wheel.write("PKG-INFO", "flavoured-1.0.dist-info/METADATA")
         wheel.writestr("flavoured-1.0.dist-info/WHEEL", "Wheel-Version: 1.0\\nRoot-Is-Purelib: true\\n")
         wheel.writestr("flavoured-1.0.dist-info/RECORD", "")
@@ -109,7 +110,8 @@ def make_pip_wheel(folder: Path) -> str:
 
 
 def make_source_package(folder: Path) -> None:
-    """Writes the package `flavoured`, whose build copies the variable FLAVOUR into its module."""
+    """Writes the package `flavoured`, whose build copies the variable FLAVOUR into its module. Its module
+    `kernels` prints the GPUs that the build saw."""
     files = {
         "PKG-INFO": "Metadata-Version: 2.2\nName: flavoured\nVersion: 1.0\n",
         "pyproject.toml": '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]\n',

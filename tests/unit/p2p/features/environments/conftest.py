@@ -9,7 +9,7 @@ import subprocess
 import pytest
 
 from config.settings import WorkerSettings
-from coordination.scheduling.fit import Offer
+from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.features.environments.worker import JobSetup
 from p2p.filestore.tree_cache import TreeCache
 from p2p.transfer.sending.scan import scan
@@ -20,6 +20,14 @@ from p2p.worker.hooks import Hooks
 from p2p.worker.phases import Phase
 from p2p.worker.start_specs import StartSpecs
 from tests.unit.p2p.filestore.on_threads import CacheLeader, FilesOnThreads
+
+GPUS = (
+    GpuOffer(uuid="a100", model="A100", compute_capability="8.0"),
+    GpuOffer(uuid="a30", model="A30", compute_capability="8.0"),
+    GpuOffer(uuid="h100", model="H100", compute_capability="9.0"),
+    GpuOffer(uuid="declared-t4", model="Tesla T4"),
+    GpuOffer(uuid="declared-l4", model="L4"),
+)
 
 
 class Node:
@@ -38,7 +46,9 @@ class Node:
         self.start_specs = StartSpecs(self.allocations, hooks, "http://x", self.commands)
         self.cache = TreeCache(self.files)
         self.work = WorkFolders(self.files, self.cache, self.allocations, hooks)
-        self.setup = JobSetup(self.files, self.work, self.start_specs, self.folder / "setup", WorkerSettings(**work))
+        self.setup = JobSetup(
+            self.files, self.work, self.start_specs, self.folder / "setup", WorkerSettings(**work), lambda: GPUS
+        )
         hooks.setup = self.setup
 
     def put(self, content):
