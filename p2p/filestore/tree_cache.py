@@ -32,6 +32,7 @@ MAX_NOTE_BYTES = 32 << 10
 POLL_SECONDS = 0.2  # while another node makes an entry
 RENEW_SECONDS = 1.0  # while this node does; much less than `cached_trees.TURN_MS`
 LEADERLESS_SECONDS = 30.0  # without a leader for this long, a node makes the entry although another may be making it
+SPARE_SECONDS = 600.0  # that a second copy waits for the node that is still storing the entry
 STALLED_SECONDS = 3.0  # a copy without progress is given up after this long, if none of its sources is alive
 
 
@@ -93,21 +94,34 @@ class TreeCache:
             asyncio.get_running_loop().call_soon(self._entries.release, wanted.key)
 
     async def copy(self, wanted: Wanted, bring: Callable[[str], Awaitable[None]], *, if_single: bool) -> Cached | None:
-        """Like `get`, but neither makes an entry nor waits for another node to make it. `bring` downloads a tree. With
-        `if_single`, an entry that several nodes have is not copied."""
+        """Like `get`, but makes no entry. `bring` downloads a tree. With `if_single`, an entry that several nodes have
+        is not copied, and one that another node is making is waited for."""
+        if if_single:
+            await self._wait_for_maker(wanted)
         async with self._turn(wanted):
             if (cached := await self._local(wanted)) is not None:
                 return cached
-            try:
-                offers = (await self._ask(wanted, WANTS) or Turn()).offers
-            finally:
-                await self._ask(wanted, DONE)
-            offer = await self._first_accepted(wanted, offers)
+            offer = await self._first_accepted(wanted, (await self._look(wanted)).offers)
             if offer is None or (if_single and len(offer.nodes) > 1):
                 return None
             self._announce(wanted, f"copying its {wanted.label} from another node")
             await bring(offer.root)
             return await self._record(wanted, Cached(offer.root, offer.note))
+
+    async def _wait_for_maker(self, wanted: Wanted) -> None:
+        deadline = time.monotonic() + SPARE_SECONDS
+        while time.monotonic() < deadline:
+            async with self._turn(wanted):
+                if (await self._look(wanted)).maker in ("", self._files.node):
+                    return
+            await asyncio.sleep(POLL_SECONDS)
+
+    async def _look(self, wanted: Wanted) -> Turn:
+        """Asks the leader about a key without keeping its turn."""
+        try:
+            return await self._ask(wanted, WANTS) or Turn()
+        finally:
+            await self._ask(wanted, DONE)
 
     async def add(self, wanted: Wanted, cached: Cached) -> None:
         """Adds an entry for a tree that is in this node's store."""

@@ -58,20 +58,21 @@ def command_line(
     return [sys.executable, "-I", "-S", str(LAUNCHER), json.dumps(plan), *command]
 
 
-def probe(lower: Path, scratch: Path) -> str:
+def probe(lower: Path, scratch: Path, *, is_volatile: bool = False) -> str:
     """Mounts the directory `lower` in `scratch` and writes to it. Returns why that fails, or "". Blocks.
 
-    The unmount flushes the whole file system, so call this before writing a job's files.
+    The unmount flushes the whole file system unless the mount `is_volatile`, so call this before writing a job's files.
     """
     (scratch / "target").mkdir(parents=True, exist_ok=True)
-    return _try(command_line([Mount(str(lower), str(scratch / "target"), str(scratch))], "/", ()))
+    mount = Mount(str(lower), str(scratch / "target"), str(scratch), is_volatile=is_volatile)
+    return _try(command_line([mount], "/", ()))
 
 
 def can_mount(lower: Path, jobs: Path) -> bool:
     """Like `probe`, for a job whose folder in `jobs` need not exist. Blocks."""
     scratch = Path(tempfile.mkdtemp(prefix=".probe-", dir=jobs))
     try:
-        return not probe(lower, scratch)
+        return not probe(lower, scratch, is_volatile=True)
     finally:
         delete(scratch)
 

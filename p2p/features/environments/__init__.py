@@ -9,7 +9,7 @@ inputs (`p2p.worker.hooks.Setup`). Start there. It goes through these steps:
    It also fits the project with the `locks` that its build has written.
 3. Otherwise `runs` starts one `build` for all jobs that wait, and shows them its output. The build runs the script in
    a `scratch` copy of the job's folder, with the caches of `installers`. `failure` finds the cause of an error in the
-   output, and `capture` stores what the script changed as a tree.
+   output, and `capture` lists what the script changed. `installation` stores that as a tree, while the first jobs run.
 4. `late_bytecode` gets the bytecode of the result's `modules`, or has it compiled while the job runs. Meanwhile,
    `earlier_bytecode` passes on what Python has compiled in the previous job.
 5. `placer` mounts or copies the result into the job's folder and adapts it to that path. `activation` gives the job

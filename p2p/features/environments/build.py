@@ -1,4 +1,4 @@
-"""Runs a recipe once, in a copy of the job's folder, and adds its result to the store."""
+"""Runs a recipe once, in a copy of the job's folder, and finds what it has made and what that depends on."""
 
 from __future__ import annotations
 
@@ -8,24 +8,22 @@ import stat
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 from p2p.features.environments import activation, capture, gpu_target, installers, modules
 from p2p.features.environments.host import Python, Pythons
+from p2p.features.environments.installation import FOLDER, Installation
 from p2p.features.environments.installers import BuildCaches
 from p2p.features.environments.project import Project, Reads
 from p2p.features.environments.recipes import Recipe, Tool
 from p2p.features.environments.requirements import recipe as requirements
 from p2p.features.environments.scratch import Scratch, shared_variables
-from p2p.filestore.flush import sync_file_system
-from p2p.filestore.keeper import size_text
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.unpack import fill
 from p2p.system.job_user import acting
-from p2p.system.tasks import start_thread
 from p2p.transfer.content import read_fully
 from p2p.transfer.durable import delete
 from p2p.transfer.sending import outside_links
@@ -36,7 +34,7 @@ from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import last_bytes, opened
 
 FOLDERS, OPENED, COMPILED = "folders", "opened", "compiled"
-FLUSHED_BYTES = ACTIVATION_BYTES = 16 << 20
+ACTIVATION_BYTES = 16 << 20
 _SHELL = 'command -v bash > /dev/null && exec bash "$@"; exec /bin/sh "$@"'
 _BUILD_HOOKS = (b"setup.py", b"hatch_build.py", b"pdm_build.py")
 
@@ -88,9 +86,9 @@ class Build:
 
     async def run(
         self, variables: str, memory_mb: int, base: Callable[[], None], inputs: Callable[[], None] | None
-    ) -> tuple[str, Built]:
+    ) -> tuple[Installation, Built]:
         """`base` and `inputs` put files into the directory: those of `base` become part of the result. `variables` is
-        a digest of the job's variables. Raises BuildFailed. After a success, the caller deletes `job.folder`."""
+        a digest of the job's variables. Raises BuildFailed. After a success, the caller discards the files."""
         with ExitStack() as held:
             try:
                 before = await self._files.run(self._lay_out, base, inputs)
@@ -103,7 +101,7 @@ class Build:
                 changed = await self._files.run(self._changes, before)
                 if await self._compile(env, changed):
                     changed = await self._files.run(self._changes, before)
-                return await self._files.run(self._store, env, changed)
+                return await self._files.run(self._finish, env, changed)
             except BaseException:
                 await self._files.run(delete, self.job.folder)
                 raise
@@ -210,23 +208,21 @@ class Build:
         folders = [path[:-1] for path in paths if path.endswith(b"/") and self._recipe.tool is not Tool.SHELL]
         return self._project.own_reads(Reads({*paths, *changed}, folders))
 
-    def _store(self, env: Mapping[str, str], changed: capture.Changes) -> tuple[str, Built]:
-        work = self._work
-        size, sizes = sum(status.st_size for status in changed.written.values()), list[int]()
-        total = size_text(size)
-        if size >= FLUSHED_BYTES and not self.job.is_restricted:  # the disk can write while this thread hashes
-            start_thread(sync_file_system, self._files.store.folder, name="environment-flush")
-        self.phase = lambda: f"hashing {size_text(sum(sizes))} of {total}"
+    def _finish(self, env: Mapping[str, str], changed: capture.Changes) -> tuple[Installation, Built]:
+        self.phase = lambda: "listing its files"
         if not self.job.is_restricted and not self._own_caches:
-            capture.unlink_from_others(work, changed)
+            capture.unlink_from_others(self._work, changed)
         variables = {**self._recipe.variables, **self._activation()}
+        built = self._built(env, changed)
         try:
-            scanned = self.job.act(capture.tree, work, changed, variables, sizes.append)
+            result = self.job.act(capture.describe, self._work, changed, variables)
         except BadTree as error:
             raise BuildFailed(f"left files that cannot be stored ({error})") from None
-        self.phase = lambda: f"storing {scanned.tree.files:,} files, {total}"
-        self._files.store.add(scanned.tree, scanned.files, link=not self.job.is_restricted)
-        return scanned.tree.root, self._built(env, changed)
+        moved = replace(self.job, directory=str(self.job.folder.with_name(FOLDER)))
+        self.job.folder.rename(moved.folder)
+        installation = Installation(self._files.store, moved, changed, result)
+        self.phase = installation.phase
+        return installation, built
 
     def _built(self, env: Mapping[str, str], changed: capture.Changes) -> Built:
         work = self._work

@@ -1,4 +1,4 @@
-"""Finds what a build has changed in its directory, and makes a tree of it. Blocks."""
+"""Finds what a build has changed in its directory, and lists it. Blocks."""
 
 from __future__ import annotations
 
@@ -6,14 +6,17 @@ import mmap
 import os
 import shutil
 import stat
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.features.environments.result import MANIFEST, Manifest
+from p2p.features.environments import locks
+from p2p.features.environments.result import MANIFEST, WARNINGS, Manifest, Result
 from p2p.system.portable import READ_NO_FOLLOW
-from p2p.transfer.sending.scan import Scanned, all_files, leads_out, scan
-from p2p.worker.reports.small_files import write_new
+from p2p.transfer.content import DIGEST_BYTES, count_chunks
+from p2p.transfer.sending.scan import all_files, leads_out, scan
+from p2p.transfer.tree import Entry, Tree, tree_of
+from p2p.worker.reports.small_files import last_bytes, write_new
 
 _MARKS = (b"/pyvenv.cfg", b"/conda-meta/history")
 _SMALL_BYTES = 1 << 20
@@ -62,10 +65,11 @@ def unlink_from_others(work: Path, changed: Changes) -> None:
             file = work / os.fsdecode(path)
             shutil.copy(file, draft := work.parent / "copy")
             draft.replace(file)
+            changed.written[path] = file.lstat()
 
 
-def tree(work: Path, changed: Changes, variables: Mapping[str, str], done: Callable[[int], None]) -> Scanned:
-    """Writes the manifest, and hashes it with the changed files. `done` gets the size of each. Raises BadTree."""
+def describe(work: Path, changed: Changes, variables: Mapping[str, str]) -> Result:
+    """Writes the manifest, and lists it with the changed files. Updates `changed`. Raises BadTree."""
     top = os.fsencode(work)
     links = {
         path: os.readlink(top + b"/" + path)  # noqa: PTH115 - bytes
@@ -77,7 +81,38 @@ def tree(work: Path, changed: Changes, variables: Mapping[str, str], done: Calla
     deleted = _with_deleted_folders(work, changed.deleted)
     manifest = Manifest(top, changed.environments, deleted, links, sorted(relocated), dict(variables))
     write_new(work / os.fsdecode(MANIFEST), manifest.packed())
-    return scan(work, {MANIFEST, *changed.written.keys() - links.keys()}, done)
+    changed.written[MANIFEST] = (work / os.fsdecode(MANIFEST)).lstat()
+    tree = _listing(work, {path: status for path, status in changed.written.items() if path not in links})
+    _make_links_relative(work, tree, changed)
+    warnings = last_bytes(work / os.fsdecode(WARNINGS), _SMALL_BYTES) if WARNINGS in changed.written else b""
+    return Result.of(tree, manifest, warnings)
+
+
+def _listing(work: Path, written: Mapping[bytes, os.stat_result]) -> Tree:
+    """A tree in which only lock files are hashed. The digests of all other files are zeros."""
+    unhashed = {
+        path: Entry(
+            path,
+            stat.S_IFREG | status.st_mode & 0o777,
+            status.st_size,
+            bytes(count_chunks(status.st_size) * DIGEST_BYTES),
+        )
+        for path, status in written.items()
+        if stat.S_ISREG(status.st_mode) and not locks.is_lock(path)
+    }
+    return tree_of([*unhashed.values(), *scan(work, written.keys() - unhashed.keys()).tree.entries])
+
+
+def _make_links_relative(work: Path, tree: Tree, changed: Changes) -> None:
+    """Gives links the targets that they have in the tree, so that they work at any path of the directory."""
+    for entry in tree.entries:
+        if not entry.is_link:
+            continue
+        link = work / os.fsdecode(entry.path)
+        if os.readlink(bytes(link)) != entry.content:  # noqa: PTH115 - bytes
+            link.unlink()
+            link.symlink_to(os.fsdecode(entry.content))
+            changed.written[entry.path] = link.lstat()
 
 
 def _with_deleted_folders(work: Path, deleted: Iterable[bytes]) -> list[bytes]:

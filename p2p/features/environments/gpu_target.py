@@ -1,7 +1,7 @@
 """The GPUs for which a build compiles, and the packages that may depend on them.
 
-PyTorch's extensions and ``nvcc -arch=native`` compile only for the GPUs that they see. Many packages leave their kernels
-out if they see none, so even a source build that yields pure Python depends on the GPUs.
+PyTorch's extensions and ``nvcc -arch=native`` compile only for the GPUs that they see. Many packages leave their
+kernels out if they see none, so even a source build that yields pure Python depends on the GPUs.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def of(job: LocalJob, gpus: Iterable[GpuOffer]) -> str:
     `gpus` are those of the node. A job that is only being prefetched has none yet, and is expected to get them all."""
     if job.gpus:
         gpus = [gpu for gpu in gpus if gpu.uuid in job.gpus]
-    elif not job.shape["gpus"]:
+    elif not job.spec.requires.get("gpus"):
         return ""
     return "gpu-" + "+".join(sorted(set(map(_name, gpus))))
 

@@ -72,21 +72,28 @@ class LateBytecode:
 
     async def root_for(self, job: LocalJob, prepared: Prepared, wanted: Wanted) -> str:
         """The root of the result's bytecode, or "" if it needs none or must do without. `wanted` is the result's."""
-        key, began = _key(job, prepared.result), time.monotonic()
-        self._failed_at = {one: at for one, at in self._failed_at.items() if began - at < RETRY_SECONDS}
-        if not prepared.result.uncompiled or key in self._failed_at:
+        began = time.monotonic()
+        if (getting := self.begin(job, prepared, wanted)) is None:
             return ""
-        label = f"bytecode of {wanted.label}"
-        if (getting := self._getting.get(key)) is None:
-            getting = self._getting[key] = _Getting()
-            own = Wanted(key, label, wanted.shared, tag=wanted.tag, on_wait=getting.on_wait)
-            getting.task = asyncio.create_task(self._get(own, getting, job, prepared), name=f"bytecode-{key[:12]}")
         while not await wait_for_event(getting.may_start, SHOW_SECONDS):
             if getting.copying:
                 job.doing = getting.copying
             elif time.monotonic() - began >= ASK_SECONDS:
                 break
         return getting.root
+
+    def begin(self, job: LocalJob, prepared: Prepared, wanted: Wanted) -> _Getting | None:
+        """Starts to get the result's bytecode, unless that has begun, is not needed or has failed recently."""
+        now = time.monotonic()
+        self._failed_at = {key: at for key, at in self._failed_at.items() if now - at < RETRY_SECONDS}
+        key = _key(job, prepared.result)
+        if not prepared.result.uncompiled or key in self._failed_at:
+            return None
+        if (getting := self._getting.get(key)) is None:
+            getting = self._getting[key] = _Getting()
+            own = Wanted(key, f"bytecode of {wanted.label}", wanted.shared, tag=wanted.tag, on_wait=getting.on_wait)
+            getting.task = asyncio.create_task(self._get(own, getting, job, prepared), name=f"bytecode-{key[:12]}")
+        return getting
 
     def start_without(self, job: LocalJob, result: Result) -> LocalJob | None:
         """Notes that a job starts before the tree is ready. Returns the latest such job that has finished."""

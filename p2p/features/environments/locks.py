@@ -29,5 +29,9 @@ def without_uploaded(project: Project, result: Result) -> Result:
     return result._replace(private=Tree(entries, result.private.raw + b" without locks"))
 
 
+def is_lock(path: bytes) -> bool:
+    return path.rpartition(b"/")[2] in _NAMES
+
+
 def _of(result: Result) -> list[Entry]:
-    return [entry for entry in result.private.entries if entry.is_file and entry.path.rpartition(b"/")[2] in _NAMES]
+    return [entry for entry in result.private.entries if entry.is_file and is_lock(entry.path)]

@@ -3,7 +3,7 @@ Python, and activates it. Blocks.
 
 The environments in a result are overlays of the node's one copy if the host and the job allow that. Otherwise they are
 private copies, which pass from job to job (`p2p.worker.agent.inputs.copies`). Either way, a job's writes reach no
-other job.
+other job. Until a result is stored, its files come from its `installation`.
 """
 
 from __future__ import annotations
@@ -14,12 +14,15 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from p2p.features.environments import activation
 from p2p.features.environments.host import Python
+from p2p.features.environments.installation import Installation
 from p2p.features.environments.result import INTERPRETER, Prepared, Result
 from p2p.filestore.store import Store
+from p2p.filestore.unpack import Write, fill
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Entry
 from p2p.worker import input_notes, mount_rules, overlays
@@ -43,10 +46,28 @@ class EnvironmentPlacer:
     def place(self, job: LocalJob, prepared: Prepared, stop: threading.Event) -> None:
         """Raises Missing, NoRoom, PathBlocked and Stopped."""
         self.tidy()
-        result = prepared.result
-        job.act(_write_private_files, self._store, result, job.work, prepared.python, stop)
-        if not self._mount(job, prepared):
+        job.act(_write_private_files, self._store.copy_object, prepared.result, job.work, prepared.python, stop)
+        if layers := self.lower_layers(job, prepared):
+            self._mount(job, prepared, layers, prepared.result.tree.root)
+        else:
             self._copy_environments(job, prepared, None if job.user else job.folder.name, stop)
+        self._finish(job, prepared)
+
+    def place_unstored(self, job: LocalJob, prepared: Prepared, source: Installation, stop: threading.Event) -> None:
+        """As `place`."""
+        self.tidy()
+        result = prepared.result
+        act = partial(job.act, reads=source.job.folder)
+        act(_write_private_files, source.copy_file, result, job.work, prepared.python, stop)
+        if not job.is_restricted and self._can_overlay(job, result):
+            self._mount(job, prepared, [source.lower_layer()], source.name)
+        else:
+            act(remove_conflicts, result.shared, job.work)
+            act(fill, result.shared, job.work, source.copy_file)
+        self._finish(job, prepared)
+
+    def _finish(self, job: LocalJob, prepared: Prepared) -> None:
+        result = prepared.result
         self._activate(job, prepared)
         tops = tuple(top + b"/" for top in result.manifest.environments)
         if large := [one.path for one in result.relocated if one.size >= LARGE_BYTES and one.path.startswith(tops)]:
@@ -55,7 +76,14 @@ class EnvironmentPlacer:
 
     def copy(self, build: LocalJob, prepared: Prepared) -> None:
         """Like `place`, for a setup that runs in an environment and may change it."""
-        build.act(_write_private_files, self._store, prepared.result, build.work, prepared.python, threading.Event())
+        build.act(
+            _write_private_files,
+            self._store.copy_object,
+            prepared.result,
+            build.work,
+            prepared.python,
+            threading.Event(),
+        )
         self._copy_environments(build, prepared, None, threading.Event())
         self._activate(build, prepared)
 
@@ -68,33 +96,33 @@ class EnvironmentPlacer:
     def lower_layers(self, job: LocalJob, prepared: Prepared) -> list[Path]:
         """Makes the folders that the job's overlays show: the result's, and that of its bytecode if there is any.
         Returns none if the job cannot have overlays."""
-        result = prepared.result
-        mode, tops = mount_rules.mode_of(job), [os.fsdecode(top) for top in result.manifest.environments]
-        is_wanted = mode == "overlay" or (mode == "auto" and result.shared.size >= MOUNTED_BYTES)
-        if not tops or not is_wanted or _overlaps(job, tops) or mount_rules.obstacle_in_job(job, mode):
+        if not self._can_overlay(job, prepared.result):
             return []
-        self._can_mount = self._can_mount or overlays.can_mount(self._store.folders.resolve(), job.folder.parent)
-        if not self._can_mount:
-            return []
-        lower = self._store.shared_folder(result.tree).resolve()
+        lower = self._store.shared_folder(prepared.result.tree).resolve()
         return [lower] if prepared.bytecode is None else [lower, self._store.shared_folder(prepared.bytecode).resolve()]
 
-    def _mount(self, job: LocalJob, prepared: Prepared) -> bool:
-        """Adds the environments to `job.launch.mounts`. Returns False if the job must get copies instead."""
-        if not (layers := self.lower_layers(job, prepared)):
+    def _can_overlay(self, job: LocalJob, result: Result) -> bool:
+        mode = mount_rules.mode_of(job)
+        tops = [os.fsdecode(top) for top in result.manifest.environments]
+        is_wanted = mode == "overlay" or (mode == "auto" and result.shared.size >= MOUNTED_BYTES)
+        if not tops or not is_wanted or _overlaps(job, tops) or mount_rules.obstacle_in_job(job, mode):
             return False
+        self._can_mount = self._can_mount or overlays.can_mount(self._store.folders.resolve(), job.folder.parent)
+        return self._can_mount
+
+    def _mount(self, job: LocalJob, prepared: Prepared, layers: list[Path], root: str) -> None:
+        """Adds the environments to `job.launch.mounts`, and notes that the job uses `root`."""
         mounted = {}
         for top in map(os.fsdecode, prepared.result.manifest.environments):
             (target := make_parents(job.work, top)).mkdir(exist_ok=True)
             mount = overlays.Mount(
                 str(layers[0] / top), str(target), str(mount_rules.next_scratch(job)), is_volatile=True
             )
-            mounted[top] = prepared.result.tree.root
+            mounted[top] = root
             if prepared.bytecode is not None and (layers[1] / top).is_dir():
                 mount, mounted[f"{top}/**/*.pyc"] = mount._replace(beneath=str(layers[1] / top)), prepared.bytecode.root
             job.launch.mounts.append(mount)
         input_notes.write(job.folder, InputNotes([], mounted))
-        return True
 
     def _activate(self, job: LocalJob, prepared: Prepared) -> None:
         env, given = self._environment(job), job.spec.env
@@ -129,7 +157,7 @@ def _overlaps(job: LocalJob, tops: list[str]) -> bool:
 
 
 def _write_private_files(
-    store: Store, result: Result, work: Path, python: Python | None, stop: threading.Event
+    write: Write, result: Result, work: Path, python: Python | None, stop: threading.Event
 ) -> None:
     """Writes everything but `result.shared`. `python` replaces the interpreter of the virtual environments.
 
@@ -145,7 +173,7 @@ def _write_private_files(
         target = _place(work, entry.path)
         if entry.is_file:
             delete(target)
-            store.copy_object(entry, target)
+            write(entry, target)
             if entry.path in relocated:
                 _relocate(target, entry, manifest.built_in, os.fsencode(work), python)
             os.utime(target, (now, now))

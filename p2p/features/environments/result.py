@@ -60,15 +60,22 @@ class Result(NamedTuple):
             raise Missing("the manifest of an environment is damaged on this disk")
         raw = store.read_object(stored.object, stored.size)
         manifest = Manifest(*msgpack.unpackb(raw, unicode_errors="surrogateescape"))
+        texts = (store.read_object(entry.object, entry.size) for entry in tree.entries if entry.path == WARNINGS)
+        return cls.of(tree, manifest, b"".join(texts))
+
+    @classmethod
+    def of(cls, tree: Tree, manifest: Manifest, warnings: bytes) -> Result:
         tops, moved = tuple(top + b"/" for top in manifest.environments), set(manifest.relocated)
         plain = [one for one in tree.entries if one.path not in moved and one.path not in (MANIFEST, WARNINGS)]
-        texts = (store.read_object(one.object, one.size) for one in tree.entries if one.path == WARNINGS)
-        warnings = b"".join(texts).decode(errors="replace").splitlines()
-        # The parts are never encoded. Their `raw` only gives each a root of its own.
-        shared = Tree(tuple(entry for entry in plain if entry.path.startswith(tops)), f"{root} shared".encode())
-        private = Tree(tuple(entry for entry in plain if not entry.path.startswith(tops)), f"{root} private".encode())
+        # The parts are never encoded. Their `raw` only gives each a root of its own, by which a job's copy passes to
+        # the next job. The build's random path is known before its files are hashed.
+        shared = Tree(tuple(entry for entry in plain if entry.path.startswith(tops)), manifest.built_in + b" shared")
+        private = Tree(
+            tuple(entry for entry in plain if not entry.path.startswith(tops)), manifest.built_in + b" private"
+        )
         relocated = [entry for entry in tree.entries if entry.path in moved]
-        return cls(tree, manifest, shared, private, relocated, warnings, _uncompiled(shared, manifest))
+        lines = warnings.decode(errors="replace").splitlines()
+        return cls(tree, manifest, shared, private, relocated, lines, _uncompiled(shared, manifest))
 
 
 def _uncompiled(shared: Tree, manifest: Manifest) -> dict[bytes, tuple[str, list[Entry]]]:

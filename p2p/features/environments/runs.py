@@ -3,6 +3,9 @@
 Jobs that would run the same build wait for one run, and see its output in their stderr. The run is killed when the last
 of them is cancelled, when it exceeds the first one's limits, or when the node stops. A failure is remembered, so that
 the next jobs fail immediately with the same message.
+
+A large result is handed to the waiting jobs as `Unstored`. The run then belongs to the node, and keeps its turn in the
+cache until the result is stored. Later jobs and other nodes wait for that, and build only if it fails.
 """
 
 from __future__ import annotations
@@ -14,16 +17,17 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from config.settings import WorkerSettings
 from coordination.jobs.lane import environment_tag
 from coordination.queue.commands import SETUP_FAILED
-from p2p.features.environments.build import Build, BuildFailed, Site
+from p2p.features.environments.build import Build, BuildFailed, Built, Site
 from p2p.features.environments.failure import Output
+from p2p.features.environments.installation import FOLDER, Installation
 from p2p.features.environments.late_bytecode import DELAY_SECONDS
 from p2p.features.environments.project import Project
 from p2p.features.environments.recipes import Recipe, Tool
@@ -36,7 +40,7 @@ from p2p.runner import logs
 from p2p.runner.linux.posix_spawn import LOG_FLAGS
 from p2p.runner.stream import Stream, gap_notice
 from p2p.system.job_user import acting
-from p2p.system.tasks import cancel_all, spawn
+from p2p.system.tasks import cancel_all, spawn, wait_for_event
 from p2p.transfer.durable import delete
 from p2p.worker.hooks import CannotStart
 from p2p.worker.local_job import Key, LocalJob
@@ -47,6 +51,7 @@ KEPT_SECONDS = 7 * 86_400.0  # for logs, and for the folders in which earlier re
 FOLLOW_SECONDS = 0.1
 INSTALLER_MB = 4_096  # the least memory limit for installing packages, since a job's request is for its own program
 MANY_FILES = 1_000  # the directory of such a build is deleted after its jobs have started
+HEAD_START_SECONDS = 10.0  # the longest that storing waits for the first jobs to get their files
 MOST_SHOWN = 200  # characters of the command in an error
 _WITHOUT_INPUTS = b"[p2p: the setup failed without reading an input; running it again without the inputs]\n"
 
@@ -67,6 +72,7 @@ class Order(NamedTuple):
     base: Callable[[LocalJob], None] = lambda build: None
     inputs: Callable[[LocalJob], None] | None = None
     on_built: Callable[[Cached], Awaitable[None]] | None = None  # before the result is cached
+    may_start_early: bool = False  # the job can use an `Unstored` result
 
     @property
     def wanted(self) -> Wanted:
@@ -76,14 +82,35 @@ class Order(NamedTuple):
 
 
 @dataclass
+class Unstored:
+    """The result of a build while `storing` runs. Its files stay until all `readers` have left."""
+
+    installation: Installation
+    built: Built
+    storing: asyncio.Task[Cached]
+    readers: set[Key] = field(default_factory=set)
+    is_placed: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def leave(self, job: LocalJob) -> None:
+        self.readers.discard(job.key)
+        if not self.readers:
+            self.is_placed.set()
+
+
+@dataclass
 class _Run:
     folder: Path
     doing: str = ""
     build: Build | None = None  # while it runs
+    unstored: Unstored | None = None  # once the waiting jobs have it
     root: str = ""  # of its result
     failure: str = ""
     output: Output | None = None  # after a failure
     failed_at: float = 0.0  # monotonic
+
+    @property
+    def has_outcome(self) -> bool:
+        return bool(self.unstored or self.root or self.failure)
 
 
 class Runs:
@@ -91,35 +118,45 @@ class Runs:
 
     def __init__(self, site: Site, cache: TreeCache, folder: Path, settings: WorkerSettings) -> None:
         self._site, self._files, self._cache, self._folder, self._settings = site, site.files, cache, folder, settings
-        self._work = SharedWork[Cached]()
+        self._work = SharedWork[Cached | Unstored]()
         self._runs: dict[Key, dict[str, _Run]] = {}  # of the jobs that are being prepared, by `Reuse.identity`
         self._failures: dict[str, _Run] = {}
-        self._deleting: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[Any]] = set()
         self.busy: set[str] = set()  # names of folders
 
-    async def result(self, order: Order) -> Cached:
-        """Its tree is among the `roots` until `release`. Raises SetupFailed."""
+    async def result(self, order: Order) -> Cached | Unstored:
+        """A cached tree is among the `roots` until `release`. Raises SetupFailed."""
+        while True:
+            found = await self._join(order)
+            if isinstance(found, Cached) or (order.may_start_early and order.job.key in found.readers):
+                return found
+            found.leave(order.job)
+
+    async def _join(self, order: Order) -> Cached | Unstored:
         identity, log = order.reuse.identity, _LiveLog(order.job, self._settings.log_cap_mb << 20)
         self._failures = {
             key: run for key, run in self._failures.items() if time.monotonic() - run.failed_at < REMEMBERED_SECONDS
         }
         going = (runs[identity] for runs in self._runs.values() if identity in runs and identity in self._work)
-        run = self._failures.get(identity) or next((one for one in going if not (one.root or one.failure)), None)
+        run = self._failures.get(identity) or next((run for run in going if not run.has_outcome), None)
         run = self._runs.setdefault(order.job.key, {})[identity] = run or _Run(self._folder / secrets.token_hex(6))
         follower = asyncio.create_task(self._follow(run, order.job, log), name=f"setup-log-{order.job.id}")
         try:
             if run.failure:
                 raise SetupFailed(run.failure, run.output)
-            cached = await self._work.result(identity, partial(self._get, order, run))
-            run.root = cached.root
-            return cached
+            found = await self._work.result(identity, partial(self._get_early, order, run))
+            if isinstance(found, Cached):
+                run.root = found.root
+            return found
         finally:
             await cancel_all([follower])
             if run.doing:
                 await self._files.run(log.copy_from, run.folder / LOG)
 
     def release(self, job: LocalJob) -> None:
-        self._runs.pop(job.key, None)
+        for run in self._runs.pop(job.key, {}).values():
+            if run.unstored is not None:
+                run.unstored.leave(job)
 
     def roots(self) -> set[str]:
         """Thread-safe."""
@@ -132,12 +169,33 @@ class Runs:
             job.doing = ": ".join(filter(None, [run.doing or "getting its environment", phase]))
             await self._files.run(log.copy_from, run.folder / LOG)
 
-    async def _get(self, order: Order, run: _Run) -> Cached:
+    async def _get_early(self, order: Order, run: _Run) -> Cached | Unstored:
+        """Waits for `_get`, or leaves it running in the background once it has an `Unstored` result."""
+        if run.doing:  # it was cancelled just before this job joined, and its files may still be there
+            run.folder = self._folder / secrets.token_hex(6)
+        early = asyncio.Future[Unstored]()
+        getting = spawn(self._tasks, self._get(order, run, early), name="setup-get")
+        outcomes: list[asyncio.Future[Any]] = [getting, early]
+        try:
+            await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
+        except asyncio.CancelledError:
+            await cancel_all([getting])
+            raise
+        if getting.done():
+            return getting.result()
+        run.unstored = early.result()
+        waiting = [key for key, runs in self._runs.items() if runs.get(order.reuse.identity) is run]
+        # A confined job needs a copy now, but may have an overlay of the stored result.
+        run.unstored.readers.update(waiting[:1] if order.job.spec.confined else waiting)
+        return run.unstored
+
+    async def _get(self, order: Order, run: _Run, early: asyncio.Future[Unstored]) -> Cached:
         def on_wait(what: str) -> None:
             run.doing = what
 
         try:
-            cached = await self._cache.get(order.wanted._replace(on_wait=on_wait), partial(self._make, order, run))
+            make = partial(self._make, order, run, early)
+            cached = await self._cache.get(order.wanted._replace(on_wait=on_wait), make)
         except BuildFailed as error:
             output, is_setup = await self._files.run(Output.read, run.folder / LOG), order.recipe.tool is Tool.SHELL
             line = f": {(order.job.spec.setup or '')[:MOST_SHOWN]}" if is_setup else ""
@@ -149,9 +207,42 @@ class Runs:
         run.root = cached.root
         return cached
 
-    async def _make(self, order: Order, run: _Run) -> Cached:
-        run.doing = "running its setup" if order.recipe.tool is Tool.SHELL else f"building its {order.recipe.label}"
+    async def _make(self, order: Order, run: _Run, early: asyncio.Future[Unstored]) -> Cached:
         self.busy.add(run.folder.name)
+        try:
+            installation, built = await self._install(order, run)
+        except BaseException:
+            run.build = None
+            self.busy.discard(run.folder.name)
+            raise
+        try:
+            if order.may_start_early and await self._files.run(installation.suits_early_start):
+                await self._hand_over(order, installation, built, early)
+            root = await self._files.run(installation.store)
+        finally:
+            run.build = None
+            if early.done() or installation.result.tree.files >= MANY_FILES:
+                spawn(self._tasks, self._discard_later(run, installation), name="setup-delete")
+            else:
+                await self._discard(installation)
+        self._files.on_change()
+        cached = order.reuse.cached(root, built)
+        if order.on_built is not None:
+            await order.on_built(cached)
+        return cached
+
+    async def _hand_over(
+        self, order: Order, installation: Installation, built: Built, early: asyncio.Future[Unstored]
+    ) -> None:
+        storing = asyncio.current_task()
+        assert storing is not None
+        unstored = Unstored(installation, built, storing)
+        early.set_result(unstored)
+        if order.job.nodes == 1:  # the other members of a gang are waiting for the stored result
+            await wait_for_event(unstored.is_placed, HEAD_START_SECONDS)
+
+    async def _install(self, order: Order, run: _Run) -> tuple[Installation, Built]:
+        run.doing = "running its setup" if order.recipe.tool is Tool.SHELL else f"building its {order.recipe.label}"
         capper = asyncio.create_task(self._cap_log(run.folder / LOG), name="setup-log-cap")
         try:
             return await self._build(order, run)
@@ -165,35 +256,34 @@ class Runs:
             except BuildFailed:
                 raise first from None
         finally:
-            run.build = None
-            self.busy.discard(run.folder.name)
             await cancel_all([capper])
 
-    async def _build(self, order: Order, run: _Run) -> Cached:
+    async def _build(self, order: Order, run: _Run) -> tuple[Installation, Built]:
         build = run.build = Build(self._site, order.recipe, order.project, order.job, run.folder, order.reuse.target)
         limit_mb = memory_limit_mb(order.job.shape, self._settings) if self._settings.memory_policy == "kill" else 0
-        root, built = await build.run(
+        return await build.run(
             order.reuse.variables,
             limit_mb if order.recipe.tool is Tool.SHELL else limit_mb and max(limit_mb, INSTALLER_MB),
             partial(order.base, build.job),
             partial(order.inputs, build.job) if order.inputs is not None else None,
         )
-        if (held := self._files.store.find(root)) is not None and held.files >= MANY_FILES:
-            spawn(self._deleting, self._delete_later(build.job.folder), name="setup-delete")
-        else:
-            await self._files.run(delete, build.job.folder)
-        self._files.on_change()
-        cached = order.reuse.cached(root, built)
-        if order.on_built is not None:
-            await order.on_built(cached)
-        return cached
 
-    async def _delete_later(self, folder: Path) -> None:
-        await asyncio.sleep(DELAY_SECONDS)
-        await self._files.run(delete, folder)
+    async def _discard_later(self, run: _Run, installation: Installation) -> None:
+        if run.unstored is not None and run.unstored.readers:
+            await run.unstored.is_placed.wait()
+        if installation.result.tree.files >= MANY_FILES:
+            await asyncio.sleep(DELAY_SECONDS)
+        await self._discard(installation)
+
+    async def _discard(self, installation: Installation) -> None:
+        try:
+            await self._files.run(installation.discard)
+        finally:
+            self.busy.discard(installation.name)
 
     async def stop(self) -> None:
-        await cancel_all(self._deleting)
+        await cancel_all(self._tasks)
+        await cancel_all(self._tasks)  # the deletions that those have started
 
     async def _cap_log(self, log: Path) -> None:
         cap = logs.StreamCap(str(log), self._settings.log_cap_mb << 20)
@@ -202,13 +292,20 @@ class Runs:
             await asyncio.sleep(pause)
 
     def tidy(self) -> None:
-        """Deletes the directories of interrupted builds, and old logs. Blocks."""
+        """Deletes the directories of builds that are neither running nor mounted, and old logs. Blocks."""
         with suppress(FileNotFoundError):
-            for folder in list(self._folder.iterdir()):
-                if folder.is_dir() and folder.name not in (BUILD_CACHES, *self.busy):
-                    is_old = time.time() - folder.stat().st_mtime > KEPT_SECONDS
-                    for path in [folder] if is_old else folder.glob("_*"):
-                        delete(path)
+            folders = [folder for folder in list(self._folder.iterdir()) if folder.is_dir()]
+            # In this order, because a job notes its mount before the build stops being busy.
+            kept = {BUILD_CACHES, *self.busy}
+            if any((folder / FOLDER).exists() for folder in folders):
+                kept.update(root for roots in self._cache.in_use for root in roots())
+            for folder in folders:
+                if folder.name in kept:
+                    continue
+                if time.time() - folder.stat().st_mtime > KEPT_SECONDS:
+                    delete(folder)
+                for path in (*folder.glob("_*"), folder / FOLDER):
+                    delete(path)
 
 
 class _LiveLog:

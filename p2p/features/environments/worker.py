@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import re
 import threading
 from collections.abc import Callable, Iterable, Mapping
@@ -10,6 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache, partial
 from pathlib import Path
+from typing import NamedTuple
 
 from config.settings import WorkerSettings
 from coordination import job_warnings
@@ -24,10 +26,12 @@ from p2p.features.environments.project import Project
 from p2p.features.environments.recipes import NoRecipe, Tool
 from p2p.features.environments.result import Prepared, Result
 from p2p.features.environments.reuse import Reuse, built_of
-from p2p.features.environments.runs import Order, Runs, SetupFailed
+from p2p.features.environments.runs import Order, Runs, SetupFailed, Unstored
 from p2p.filestore.keeper import NoRoom
 from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.store import Missing
 from p2p.filestore.tree_cache import Cached
+from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.tree import BadTree
 from p2p.worker.agent.inputs.input_paths import PathBlocked
 from p2p.worker.agent.inputs.work_folder import WorkFolders, placing
@@ -35,6 +39,8 @@ from p2p.worker.hooks import Ahead, Setup
 from p2p.worker.job_environment import VENV
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.start_specs import StartSpecs
+
+log = logging.getLogger(__name__)
 
 DECODED_RESULTS = 8
 PLACING_SECONDS = 0.5  # a shorter placing is not reported
@@ -44,6 +50,12 @@ _CHOSEN_CACHE = (
     "a package was built from source, and the cache in UV_CACHE_DIR may have had a build for another GPU model. "
     "Unset UV_CACHE_DIR, so that each model gets its own cache"
 )
+
+
+class _Obtained(NamedTuple):
+    order: Order
+    prepared: Prepared
+    unstored: Unstored | None = None
 
 
 class JobSetup(Setup):
@@ -69,6 +81,8 @@ class JobSetup(Setup):
         self._runs = Runs(self._site, work.cache, folder, settings)
         self.bytecode = LateBytecode(self._site, work.cache, folder, self._runs.busy)
         self._bytecode_roots: dict[Key, str] = {}  # of the jobs that are being prepared
+        self._early_roots: dict[Key, tuple[LocalJob, str]] = {}  # of the jobs that have mounted an `Unstored` result
+        self.storing: set[asyncio.Task[None]] = set()
         self._load = lru_cache(DECODED_RESULTS)(partial(Result.load, files.store))
 
     async def install(self, job: LocalJob, inputs: Mapping[str, str], stop: threading.Event) -> None:
@@ -78,21 +92,26 @@ class JobSetup(Setup):
         job.outcome.environment_warnings = []
         try:
             order = await self._files.run(self._order_environment, job)
-            prepared = await self._environment(order) if order is not None else None
-            _warn(job, prepared.result.warnings if prepared is not None else ())
+            found = await self._environment(order) if order is not None else None
+            base = found.prepared if found is not None else None
+            _warn(job, base.result.warnings if base is not None else ())
             if job.spec.setup:
-                order = await self._files.run(self._order_setup, job, inputs, prepared)
-                prepared = await self._obtain(order)
-            if order is not None and prepared is not None:
-                await self._give(job, await self._with_bytecode(order, prepared), stop)
+                order = await self._files.run(self._order_setup, job, inputs, base)
+                found = await self._obtain(order._replace(may_start_early=True))
+            if found is not None:
+                await self._give(found, stop)
         except NoRecipe as error:
             raise SetupFailed(str(error)) from None
         finally:
             job.doing = "placing its inputs" if job.doing and inputs else ""
 
-    async def _environment(self, order: Order) -> Prepared | None:
+    async def _environment(self, order: Order) -> _Obtained | None:
+        """The key of a setup contains the root of its environment, so that must be stored first."""
+        order = order._replace(
+            on_built=partial(self._cache_with_locks, order), may_start_early=not order.job.spec.setup
+        )
         try:
-            prepared = await self._obtain(order._replace(on_built=partial(self._cache_with_locks, order)))
+            found = await self._obtain(order)
         except SetupFailed as error:
             if not order.recipe.is_optional:
                 raise
@@ -102,7 +121,8 @@ class JobSetup(Setup):
             if output is not None and output.cause and not _EXCEPTION.match(end := last_line(output.tail)):
                 order.job.outcome.known_failure = end, output.cause
             return None
-        return prepared._replace(result=locks.without_uploaded(order.project, prepared.result))
+        result = locks.without_uploaded(order.project, found.prepared.result)
+        return found._replace(prepared=found.prepared._replace(result=result))
 
     async def _cache_with_locks(self, order: Order, cached: Cached) -> None:
         """Caches a new result also for the project with the lock files that its build has written."""
@@ -115,8 +135,12 @@ class JobSetup(Setup):
             if (later := await self._files.run(self._order_for, order.job, project)) is not None:
                 await self._cache.add(later.wanted, await self._files.run(later.reuse.adopted, cached))
 
-    async def _obtain(self, order: Order) -> Prepared:
-        return await self._files.run(self._prepared, order, await self._runs.result(order))
+    async def _obtain(self, order: Order) -> _Obtained:
+        found = await self._runs.result(order)
+        if isinstance(found, Cached):
+            return _Obtained(order, await self._files.run(self._prepared, order, found))
+        prepared = await self._files.run(self._for_job, order, found.installation.result, found.built)
+        return _Obtained(order, prepared, found)
 
     def _prepared(self, order: Order, cached: Cached) -> Prepared:
         return self._for_job(order, self._load(cached.root), built_of(cached))
@@ -134,22 +158,52 @@ class JobSetup(Setup):
         self._bytecode_roots[order.job.key] = root
         return prepared._replace(bytecode=await self._files.run(self.bytecode.tree, root))
 
-    async def _give(self, job: LocalJob, prepared: Prepared, stop: threading.Event) -> None:
+    async def _give(self, found: _Obtained, stop: threading.Event) -> None:
+        order, prepared, unstored = found
+        job = order.job
+        if unstored is not None:
+            spawn(self.storing, self._after_storing(order, unstored), name=f"setup-stored-{job.id}")
+            await self._place(
+                job, prepared, partial(self._placer.place_unstored, job, prepared, unstored.installation, stop)
+            )
+            unstored.leave(job)
+            return
+        prepared = await self._with_bytecode(order, prepared)
+        earlier = self.bytecode.start_without(job, prepared.result) if prepared.bytecode is None else None
+        await self._place(job, prepared, partial(self._placer.place, job, prepared, stop))
+        if earlier is not None:
+            act = partial(job.act, writes=earlier.folder)
+            await self._files.run(act, earlier_bytecode.move, prepared.result, earlier.work, job.work)
+
+    async def _place(self, job: LocalJob, prepared: Prepared, place: Callable[[], None]) -> None:
         def report() -> None:
             job.doing = f"placing the {prepared.result.tree.files:,} files of its environment"
 
-        earlier = self.bytecode.start_without(job, prepared.result) if prepared.bytecode is None else None
+        def place_or_clean_up() -> None:
+            with placing(job, "its environment cannot be placed: ", PathBlocked, NoRoom):
+                place()
+
         later = asyncio.get_running_loop().call_later(PLACING_SECONDS, report)
         try:
-            await self._files.run(self._place, job, prepared, earlier, stop)
+            await self._files.run(place_or_clean_up)
         finally:
             later.cancel()
 
-    def _place(self, job: LocalJob, prepared: Prepared, earlier: LocalJob | None, stop: threading.Event) -> None:
-        with placing(job, "its environment cannot be placed: ", PathBlocked, NoRoom):
-            self._placer.place(job, prepared, stop)
-        if earlier is not None:
-            job.act(earlier_bytecode.move, prepared.result, earlier.work, job.work, writes=earlier.folder)
+    async def _after_storing(self, order: Order, unstored: Unstored) -> None:
+        """Does for a job that has started early what others get before their start."""
+        job = order.job
+        try:
+            cached = await asyncio.shield(unstored.storing)
+            if unstored.installation.is_mounted:  # evicting the result would free no space
+                self._early_roots[job.key] = job, cached.root
+            prepared = await self._files.run(self._prepared, order, cached)
+        except (OSError, Missing) as error:
+            warning = f"its {order.recipe.label} could not be stored, so the next job builds it again: {error}"
+            log.warning("job %s: %s", job.id, job.reportable(warning))
+            _warn(job, [warning])
+            return
+        self.bytecode.begin(job, prepared, order.wanted)
+        self.bytecode.start_without(job, prepared.result)
 
     async def prefetch(self, job: LocalJob, ahead: Ahead) -> None:
         """A `setup` is not shared between nodes, so only the environment is copied."""
@@ -172,13 +226,18 @@ class JobSetup(Setup):
         self._bytecode_roots.pop(job.key, None)
 
     def roots_in_use(self) -> set[str]:
-        return self._runs.roots().union(list(self._bytecode_roots.values()))
+        early = [root for job, root in list(self._early_roots.values()) if not job.ended]
+        return self._runs.roots().union(early, list(self._bytecode_roots.values()))
 
     async def stop(self) -> None:
+        await cancel_all(self.storing)
         await self.bytecode.stop()
         await self._runs.stop()
 
     def tidy(self) -> None:
+        for job, _ in list(self._early_roots.values()):
+            if job.ended:
+                self._early_roots.pop(job.key, None)
         self._runs.tidy()
         self._placer.tidy()
 

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from p2p.features.environments.installation import LARGE_BYTES
 from tests.cluster.access.test_job_user import USER, needs_root, public, public_python
 from tests.support import cli
 from tests.support.nodes import NodeProcess, wait_until
@@ -74,6 +75,34 @@ def test_job_runs_its_setup_resumes_and_brings_its_files_back(site: Site, tmp_pa
     said = site.p2pctl("run", *options, "--", "sh", "-ec", script, cwd=tmp_path)
     assert said.code == 0, said.err
     assert (tmp_path / "out/model").read_text() == f"{site.uid}\nbuilt\n"
+
+
+@pytest.mark.parametrize("place", ["host", "image"])
+def test_first_job_of_a_large_result_changes_only_its_own_copy(site: Site, tmp_path: Path, place: str) -> None:
+    (tmp_path / "note").touch()
+    setup = "echo building; mkdir e; touch e/pyvenv.cfg; echo built | tee made > e/made; "
+    setup += f"head -c {LARGE_BYTES} /dev/zero > e/large"
+    options = (
+        "--working-dir",
+        ".",
+        "--max-attempts",
+        "1",
+        "--setup",
+        setup,
+        *("--image", site.image) * (place == "image"),
+    )
+    for builds in (1, 0):
+        said = site.p2pctl(
+            "submit",
+            "--wait",
+            *options,
+            "--",
+            "sh",
+            "-ec",
+            "cat made e/made; echo mine | tee made > e/made",
+            cwd=tmp_path,
+        )
+        assert (said.code, said.out, said.err.splitlines().count("building")) == (0, "built\nbuilt\n", builds), said.err
 
 
 @pytest.mark.parametrize("place", ["host", "image"])

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from p2p.features.environments import capture, late_bytecode, modules, runs
+from p2p.features.environments import capture, installation, late_bytecode, modules, runs
 from p2p.features.environments.build import Build
 from p2p.worker import overlays
 from p2p.worker.agent.inputs import copies
@@ -150,7 +150,7 @@ async def test_build_reports_its_phases(nodes, monkeypatch):
     monkeypatch.setattr(modules, "FEW", 10_000)
     builds, job = [], node.job(**JOB)
     monkeypatch.setattr(runs, "Build", lambda *arguments: builds.append(Build(*arguments)) or builds[0])
-    for owner, name in ((capture, "changes"), (capture, "tree"), (node.files.store, "add")):
+    for owner, name in ((capture, "changes"), (installation, "scan"), (node.files.store, "add")):
         report_before(owner, name)
     await node.work.make(job)
     assert re.fullmatch(

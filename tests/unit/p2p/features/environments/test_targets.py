@@ -27,6 +27,7 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 
+@pytest.mark.campaign("libraries")
 async def test_source_build_is_shared_only_by_gpus_of_one_compute_capability(make_node):
     first, second = make_node("n1"), make_node("n2")
     first.project = second.project = {"requirements.txt": "flavoured"}
@@ -53,7 +54,7 @@ async def test_setup_gets_no_cached_wheel_of_another_gpu(node, index, tmp_path, 
         assert await node.run(KERNELS, setup=setup, gpus=[gpu], env=env) == gpu
 
 
-@pytest.mark.parametrize("has_chosen_cache", [False, True])
+@pytest.mark.parametrize("has_chosen_cache", [False, pytest.param(True, marks=pytest.mark.campaign("libraries"))])
 async def test_environment_of_wheels_is_shared_by_all_gpus(node, tmp_path, has_chosen_cache):
     node.project["requirements.txt"] = "tiny"
     env = {"UV_CACHE_DIR": str(tmp_path / "chosen")} if has_chosen_cache else {}
@@ -61,6 +62,7 @@ async def test_environment_of_wheels_is_shared_by_all_gpus(node, tmp_path, has_c
     assert node.builds == 1
 
 
+@pytest.mark.campaign("libraries")
 async def test_source_build_in_a_chosen_uv_cache_gets_a_warning(node, tmp_path):
     node.project["requirements.txt"] = "flavoured"
     job = node.job(gpus=["h100"], env={"UV_CACHE_DIR": str(tmp_path / "chosen")}, **REQUIREMENTS)
