@@ -941,6 +941,30 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/features/environments/test_environments.py::"
         "test_lock_file_that_a_build_wrote_causes_no_second_build",
     ),
+    "a source build serves another GPU model": Fault(
+        "2fece863",
+        "p2p/features/environments/reuse.py",
+        "if self.target and built.target not in",
+        "if False and built.target not in",
+        "tests/unit/p2p/features/environments/test_targets.py::"
+        "test_concurrent_jobs_on_different_gpus_share_neither_a_build_nor_its_wheels",
+    ),
+    "uv reuses a wheel that it built for another GPU model": Fault(
+        "2fece863",
+        "p2p/features/environments/installers.py",
+        "if self._target else tool",
+        "if False else tool",
+        "tests/unit/p2p/features/environments/test_targets.py::"
+        "test_concurrent_jobs_on_different_gpus_share_neither_a_build_nor_its_wheels",
+    ),
+    "a restarted node deletes the environment of a first job": Fault(
+        "f841ad41",
+        "p2p/features/environments/runs.py",
+        "if any((folder / FOLDER).exists() for folder in folders):",
+        "if False:",
+        "tests/unit/p2p/features/environments/test_early_start.py::"
+        "test_interrupted_storing_spares_the_running_job_and_the_next_one_builds",
+    ),
     "the second job compiles its imports again": Fault(
         "86714104",
         "p2p/features/environments/worker.py",
