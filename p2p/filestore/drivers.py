@@ -31,7 +31,7 @@ class Driver(NamedTuple):
 
 
 DRIVERS = (
-    Driver("huggingface_hub", "0.24", None, ("hf",)),
+    Driver("huggingface_hub", "0.25", None, ("hf",)),
     Driver("s3fs", "2024.2", "s3", ("s3", "s3a")),
     Driver("gcsfs", "2024.2", "gs", ("gs", "gcs")),
     Driver("adlfs", "2024.2", "az", ("az", "abfs", "abfss")),

@@ -31,7 +31,7 @@ KEPT_RELEASES = 2  # besides the current one
 REUSED_PATHS = "p2p_reused_packages.pth"
 HUB_DRIVER = "huggingface_hub"
 # These repeat `p2p.filestore.drivers`, which is not sent to the host.
-OLDEST_DRIVERS = {HUB_DRIVER: "0.24", "s3fs": "2024.2", "gcsfs": "2024.2", "adlfs": "2024.2"}
+OLDEST_DRIVERS = {HUB_DRIVER: "0.25", "s3fs": "2024.2", "gcsfs": "2024.2", "adlfs": "2024.2"}
 DRIVER_OF_EXTRA = {"s3": "s3fs", "gs": "gcsfs", "az": "adlfs"}
 
 
