@@ -2582,6 +2582,15 @@ FAULTS: dict[str, Fault] = {
         "if True:",
         "tests/unit/p2p/worker/agent/test_prefetch.py::test_copy_of_a_corrupt_object_is_not_given_to_a_job",
     ),
+    # Drivers of URLs
+    "an upgrade loses the drivers that were installed by hand": Fault(
+        "5db68f64",
+        "p2p/deploy/onhost/installation.py",
+        "_keep_drivers(host.current, folder, reuse, wheelhouse)",
+        "pass",
+        "tests/unit/p2p/deploy/test_kept_drivers.py"
+        "::test_upgrade_keeps_a_driver_that_was_installed_by_hand_and_names_other_packages",
+    ),
     # Tags of images
     "an outage of the registry replaces a job's image": Fault(
         "b198b899",
