@@ -85,7 +85,7 @@ def main() -> None:
     packages = [options.torch, *LIBRARIES]
     timings = defaultdict[str, list[Timing]](list)
     try:
-        subprocess.run([sys.executable, "-m", "pip", "download", "-qd", folder / "index", *packages], check=True)
+        subprocess.run([sys.executable, "-m", "pip", "download", "-qqd", folder / "index", *packages], check=True)
         builds = {options.before: node_prefix(options.before, folder / "before")} if options.before else {}
         builds["now"] = []
         project = folder / "project"
@@ -94,10 +94,11 @@ def main() -> None:
         with Index(folder / "index") as index:
             os.environ.update(PIP_CONFIG_FILE=os.devnull, PIP_FIND_LINKS="", PIP_INDEX_URL=index.url)
             for number, mode, name in product(range(options.runs), ("overlay", "copy"), builds):
-                timings[f"{mode}, {name}"].append(
-                    first_job(folder / f"{name}-{mode}-{number}", project, mode, builds[name])
-                )
-                _delete_large_files(folder / f"{name}-{mode}-{number}")
+                node_folder = folder / f"{name}-{mode}-{number}"
+                timing = first_job(node_folder, project, mode, builds[name])
+                print(f"{mode}, {name}: {timing}", file=sys.stderr)
+                timings[f"{mode}, {name}"].append(timing)
+                _delete_large_files(node_folder)
     finally:
         shutil.rmtree(folder, ignore_errors=True)
     medians = {name: Timing(*map(statistics.median, zip(*runs, strict=True))) for name, runs in timings.items()}
