@@ -3,8 +3,8 @@
 A node is *suspected* long before its leases lapse. The likely next host of each of its jobs then gets a `Hint`, and
 placement prefers that host. A hint reserves nothing and is not journaled. `p2p.worker.agent.prefetch` acts on it.
 
-An environment is only on the nodes that have used it, and would be lost with the only one. The next host of a job that
-has a snapshot therefore also gets one hint while all is well, for which it copies just the environment.
+An environment or an ``hf://`` input is only on the nodes that have used it, and would be lost with the only one. The
+next host of a job that has a snapshot therefore also gets one hint while all is well, for which it copies just those.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from itertools import chain, islice
 from typing import Any, NamedTuple
 
+from config.urls import is_of_hub
 from coordination.jobs.features import EXTERNAL, needed_by
 from coordination.jobs.lane import runs_uv, with_features
 from coordination.leader import trust_rules
@@ -235,7 +236,7 @@ class NextHosts:
         node = self._leader.rounds.planner.candidates.nodes.get(name)
         return node is not None and EXTERNAL not in node.features and not self._is_silent(name)
 
-    # -- spare copies of environments --------------------------------------------------------------------------------
+    # -- spare copies of environments and models ---------------------------------------------------------------------
 
     def _next_spare(self, at_risk: Collection[str]) -> list[str]:
         """At most one job, which has run for a lease and can resume."""
@@ -250,7 +251,9 @@ class NextHosts:
 
     def _offer_spare(self, claimed: Claimed, leaving: Collection[str]) -> None:
         job, need = _hinted(claimed._replace(snapshots=())), self._need(claimed)
-        if job.get("image") or not (job.get("working_dir") and (job.get("environment") or runs_uv(job["command"]))):
+        has_environment = job.get("working_dir") and (job.get("environment") or runs_uv(job["command"]))
+        has_model = any(is_of_hub(given.get("url", "")) for given in (job.get("inputs") or {}).values())
+        if not has_model and (job.get("image") or not has_environment):
             return
         excluded = {*leaving, *self._spares, *(lease.worker for lease in self._leader.leases.members(claimed.id))}
         nodes = self._leader.rounds.planner.candidates.nodes.values()

@@ -55,7 +55,7 @@ class Ahead(Protocol):
 
     @property
     def is_spare(self) -> bool:
-        """Whether only a second copy of the job's environment is wanted."""
+        """Whether only a second copy of the job's environment and models is wanted."""
 
     async def bring(self, root: str) -> None:
         """Downloads a tree. Raises Unavailable."""

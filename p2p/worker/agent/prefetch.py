@@ -26,6 +26,7 @@ from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.download import Unavailable
 from p2p.transfer.tree import Tree
 from p2p.worker import mount_rules, overlays
+from p2p.worker.agent import spare_models
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.inputs.copies import LARGE_BYTES, REUSED_BYTES, disk_bytes
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
@@ -191,7 +192,9 @@ class Prefetcher(AttemptHook):
 
     async def _fetch_spare(self, one: Prefetch) -> None:
         async with self._spare_turn:
-            await _timed(one, "environment", self._environment(one))
+            if not one.hint.job.get("image"):
+                await _timed(one, "environment", self._environment(one))
+            await _timed(one, "models", spare_models.copy(self._work.cache, one.job, one))
 
     async def _snapshot(self, one: Prefetch) -> None:
         roots = [member["root"] for snapshot in one.job.spec.snapshots for member in snapshot["members"]]

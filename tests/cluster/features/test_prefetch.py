@@ -6,6 +6,7 @@ import pytest
 
 from tests.cluster.features.test_job_setup import send
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
+from tests.support.servers.hub import Hub
 from tests.support.servers.package_index import Index, make_wheel
 
 PROGRAM = """
@@ -46,3 +47,23 @@ def test_job_resumes_from_a_prefetched_snapshot_in_an_environment_that_only_its_
         assert leader.request("POST", f"/jobs/{job}/release")[0] == 200
         assert leader.wait_for(job, "completed", "failed")["result"] in ready
         wait_until(lambda: not any(spare.data.glob("files/ready/*")))
+
+
+@pytest.mark.campaign("libraries")
+def test_model_that_only_the_lost_node_had_used_is_not_downloaded_again(tmp_path):
+    settings = {**QUICK, "queue": {"lease_seconds": 4, "heartbeat_seconds": 0.25}}
+    cluster = ClusterProcesses(tmp_path, 1, flags=["--no-populate"], settings=settings, each={"n1": ["--no-worker"]})
+    with cluster, Hub() as hub:
+        hub.push("org/model", {"model.safetensors": b"weights"})
+        workers = [cluster.make(name, "--no-voter", "--peers", cluster.peers()) for name in "ab"]
+        for node in cluster.all:
+            node.environment = hub.variables
+        leader = cluster.start()["n1"]
+        script = 'cd "$P2P_CHECKPOINT_DIR"; [ -e saved ] || { echo 1 > saved; sleep 600; }'
+        job = leader.submit(command=["sh", "-c", script], inputs=["hf://org/model"], retry_backoff_seconds=0)
+        lost = cluster[leader.wait_for(job, "running")["worker"]]
+        (spare,) = (node for node in workers if node is not lost)
+        wait_until(lambda: any(spare.data.glob("files/cache/*")))
+        lost.destroy()
+        assert leader.wait_for(job, "completed", "failed")["state"] == "completed"
+        assert hub.sent["org/model"] == len(b"weights")

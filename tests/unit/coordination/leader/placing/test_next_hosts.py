@@ -191,3 +191,11 @@ async def test_environment_of_a_long_job_with_a_snapshot_is_offered_to_another_n
     assert await leader.pass_time(10, "w") == {"a": ["saves"]}
     assert leader.hints["a"][0].is_spare
     assert await leader.pass_time(1_000, "w") == {}
+
+
+async def test_model_of_a_long_job_without_an_environment_is_offered_to_another_node(leader):
+    await leader.start("saves", "w", spec={**SPEC, "inputs": {"model": {"url": "hf://org/model"}}})
+    await leader.add(box("a"))
+    await leader.save("saves", "w")
+    assert await leader.pass_time(LEASE - 10, "w") == {}
+    assert await leader.pass_time(10, "w") == {"a": ["saves"]}

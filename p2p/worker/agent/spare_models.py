@@ -1,0 +1,26 @@
+"""Copies a running job's ``hf://`` inputs from the only node that has them, so that they outlive that node.
+
+It never contacts the hub. A prefetch has no secrets, so it does not find what was downloaded with a job's own token.
+"""
+
+from __future__ import annotations
+
+import os
+
+from config.urls import is_of_hub
+from coordination.jobs.lane import url_tag
+from p2p.filestore.remote_fetch import shown
+from p2p.filestore.tree_cache import TreeCache, Wanted
+from p2p.worker.agent.inputs import url_access, url_scope
+from p2p.worker.agent.inputs.remote import LABEL
+from p2p.worker.hooks import Ahead
+from p2p.worker.local_job import LocalJob
+
+
+async def copy(cache: TreeCache, job: LocalJob, ahead: Ahead) -> None:
+    access = url_access.PUBLIC if job.spec.confined else url_access.OF_NODE
+    urls = [given.get("url", "") for given in job.spec.inputs.values()]
+    for url in filter(is_of_hub, urls):
+        key = url_scope.key_of(url, os.environ, access.scope)
+        wanted = Wanted(key, LABEL + shown(url), shared=True, tag=url_tag(url))
+        await cache.copy(wanted, ahead.bring, if_single=True)
