@@ -248,6 +248,7 @@ class QueueState:
         self._tell = self._events.tell
         self._bulk = Bulk(self._run, self._q)
         self._held: dict[str, _Row] = {}  # cached rows of jobs in progress; see `_row`
+        self.is_behind = self._has_deferred_work()  # as of the last commit, because other threads wait for it
         self._clear_deltas()
 
     def _migrate(self) -> None:
@@ -299,6 +300,7 @@ class QueueState:
             raise
         self.applied_index, self.applied_term, self.mark = self._index, self._term, self._mark
         self.parts.committed()
+        self.is_behind = self._has_deferred_work()
         if self._notifications.take_added() and self.on_notification is not None:
             self.on_notification()
         return results
@@ -762,8 +764,7 @@ class QueueState:
         """The number of array members that have not been created yet. Thread-safe."""
         return self._arrays.to_come
 
-    @property
-    def is_behind(self) -> bool:
+    def _has_deferred_work(self) -> bool:
         """Whether earlier entries have deferred work: batch parts, array members, or dependents to release."""
         return bool(self._arrays.with_work) or self._deps.behind or self.parts.left
 

@@ -223,6 +223,22 @@ def test_unfinished_dependency_work_survives_a_restart(tmp_path: Path, monkeypat
     queue.state.close()
 
 
+def test_work_counts_as_deferred_until_readers_can_see_it(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dependencies, "MOST_RELEASED", 2)
+    first = submit(queue, [{}])
+    submit(queue, [{"depends_on": first}] * 3)
+    queue.cancel(*first)
+    before_commit = []
+
+    def entries() -> Iterator[tuple[int, int, bytes]]:
+        yield len(queue.entries) + 1, 1, c.encode(c.Wake(queue.now, 1))
+        before_commit.append(queue.state.is_behind)
+
+    queue.state.apply_batch(entries())
+    assert before_commit == [True]
+    assert not queue.state.is_behind
+
+
 def test_array_waits_for_dependencies_that_are_resolved_later(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dependencies, "MOST_READ", 0)
     first = submit(queue, [{}] * 2)
