@@ -78,12 +78,15 @@ def _run_pytest(folder: Path, arguments: Sequence[str]) -> None:
 
 
 def _own_home(folder: Path) -> dict[str, str]:
-    """Some tests offer the home folder to their node. The settings and caches of package managers stay in use."""
+    """Some tests store logins in it, or offer it to their node. Package managers keep their settings and caches."""
     home = folder / ".home"
-    home.mkdir()
-    places = {"XDG_CONFIG_HOME": ".config", "XDG_CACHE_HOME": ".cache", "XDG_DATA_HOME": ".local/share"}
+    settings = home / ".config"
+    settings.mkdir(parents=True)
+    for tool in ("pip", "uv"):
+        (settings / tool).symlink_to(Path(os.environ.get("XDG_CONFIG_HOME", Path.home() / ".config"), tool))
+    places = {"XDG_CACHE_HOME": ".cache", "XDG_DATA_HOME": ".local/share"}
     kept = {name: os.environ.get(name, str(Path.home() / place)) for name, place in places.items()}
-    return kept | {"HOME": str(home)}
+    return kept | {"HOME": str(home), "XDG_CONFIG_HOME": str(settings)}
 
 
 def _expose_tests(folder: Path) -> Path:

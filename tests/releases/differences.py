@@ -120,6 +120,7 @@ SUPERSEDED = {
     "0afae84": {
         r"== \['n1', 'fan', 'critical'\]": "Since cbc1c88c, `alerts` prints paragraphs instead of a table.",
         r"a_retry_is_one\n[^\n]*(== 2|retry: memory_limit)": "Since cbc1c88c, a job over its limit is not retried.",
+        r"traces_without_the_package.*timed out": "Since cbc1c88c, an OTEL variable without the package only warns.",
     },
 }
 
@@ -146,6 +147,7 @@ EDITS = {
         # Wording.
         "refuses this node's token": "rejects this node's token",
         "pauses: nothing is asked": "pause or resume refreshing",
+        '"1 node is cordoned or draining" in': '"is cordoned" in',
         "NO ANSWER": "NO RESPONSE",
         "what follows is what it last told": "showing the last data received",
         "nobody can be elected any more": "no leader can be elected",
@@ -154,6 +156,16 @@ EDITS = {
     "0afae84": {
         # Since 75a3d704, a removed host stays out until an admin readmits it.
         'json("up")["nodes"])  # which waits for three': 'json("up", "--readmit", "h3")["nodes"])  # three',
+        # The fields that only the leader knows, and that a comparison of replicas ignores.
+        '"why_pending", "progress", "last_sign': '"why_pending", "progress", "how_far", "at_risk", "last_sign',
+        # The setting that restores this release's rule for occupied GPUs.
+        'QUICK = {"gpu_sample_seconds"': 'QUICK = {"avoid_occupied_gpus": False, "gpu_sample_seconds"',
+        # The alert and the signal come in either order.
+        'assert "ALERT_RAISED alert=gpu_leftovers" in log(node)': 'wait_until(lambda: "gpu_leftovers" in log(node))',
+        # Since cbc1c88c, a node that starts on a full disk waits for space.
+        "assert exit_code_without_space(node) in (1, 70)": "",
+        # The README's `scripts/test` runs one small file, which must not import internal names.
+        "tests/unit/p2p/test_quorum.py ": "tests/unit/examples/test_store.py ",
         # Debian 12's Python lacks this argument.
         ', filter="data")': ")",
         # The program that `fleet` runs on a host has no file name.
@@ -162,7 +174,8 @@ EDITS = {
         "127.0.0.1 broke off the handshake: most likely it does not trust this node's": "this node's",
         "nobody leads: nothing is accepted": "no leader: requests are rejected",
         '"3/12"': '"step 3 of 12"',
+        "needs 3 nodes at once": "needs 3 nodes simultaneously",
         "waits for room": "waits for resources",
-        "fits on none of 1 node,": "fits on no node,",
+        "fits on none of 1 node": "fits on no node",
     },
 }
