@@ -36,7 +36,7 @@ def builds(cluster):
 
 def test_gang_builds_once_and_no_member_sees_the_patch_of_another(cluster, fields):
     before = builds(cluster)
-    job = cluster["n1"].submit(command=["sh", "-ec", f"{SHOW}; {PATCH}"], requires={"nodes": 3}, **fields)
+    job = cluster["n1"].submit(command=["sh", "-ec", f"{SHOW}; {PATCH}"], nodes=3, **fields)
     assert cluster["n1"].wait_for(job, "completed", "failed")["exit_code"] == 0
     assert [output(node, job) for node in cluster.all] == ["tiny\n"] * 3
     assert builds(cluster) == before + 1
