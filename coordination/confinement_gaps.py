@@ -8,6 +8,7 @@ from typing import Any
 from coordination.wording import few, plain
 
 MOST_NAMED = 50
+AVOID = "to keep such jobs off open hosts: p2pctl cluster confinement on --avoid-open-hosts"
 PAGE = "docs/concepts/confinement.md#open-hosts"
 
 
@@ -22,10 +23,17 @@ def about_ways_out(state: Mapping[str, Any]) -> list[str]:
     if not state["enabled"]:
         return []
     lines = []
-    if open_hosts := [row["node"] for row in state["nodes"] if row.get("open")]:
+    used = [row for row in state["nodes"] if not row.get("avoided")]
+    if avoided := [row["node"] for row in state["nodes"] if row.get("avoided")]:
+        nodes = few(avoided, MOST_NAMED)
+        lines.append(f"members' jobs do not start on hosts that are open, or whose node is too old to check: {nodes}")
+    if open_hosts := [row["node"] for row in used if row.get("open")]:
         lines.append(open_warning(open_hosts))
+        if not state.get("avoid_open_hosts"):
+            lines.append(f"  {AVOID}")
+    if avoided or open_hosts:
         lines.append(f"  to close a fleet's Ubuntu hosts: p2pctl fleet up --apparmor; for others, see {PAGE}")
-    if others := [row for row in state["nodes"] if row.get("ways_out") and not row.get("open")]:
+    if others := [row for row in used if row.get("ways_out") and not row.get("open")]:
         nodes = few([row["node"] for row in others], MOST_NAMED)
         programs = few(sorted({program for row in others for program in row["ways_out"]}))
         lines.append(f"warning: on {nodes}, a member's job may leave its confinement through {programs}")

@@ -53,8 +53,9 @@ CLOSED_HOST = "closed_host"
 # Added to the features of a worker that claims jobs through the HTTP API. Upgrading the cluster does not change it.
 EXTERNAL = "external_worker"
 
-# The leader grants these two, whatever a node advertises (`coordination.scheduling.trust`).
+# The leader grants these three, whatever a node advertises (`coordination.scheduling.trust`).
 TAKES_MEMBERS, TRUSTED = "takes_members", "trusted"
+NO_WAY_OUT = "no_way_out"
 
 # Advertised like features, but they depend on the machine, so no upgrade provides them.
 ENGINE, ENGINE_GPUS = "container_engine", "container_gpus"

@@ -19,8 +19,21 @@ from config import json_text
 
 ONE_CPU = "one_cpu"  # in a job's spec: it has asked for the default number of CPUs, which its lane omits
 HINTS = ("avoid", "last_resort", "gpu_memory_above_mb")
+UNTRUSTED_CODE = "untrusted_code"  # see `commands.Release`. It is shown with the hints, but placement never ignores it
 # The keys that are not submitted requirements.
-_OWN = ("lane", "user", "nodes", "prefer", "files", "features", "secrets", "lacks_room", "part_of", *HINTS)
+_OWN = (
+    "lane",
+    "user",
+    "nodes",
+    "prefer",
+    "files",
+    "features",
+    "secrets",
+    "lacks_room",
+    "part_of",
+    UNTRUSTED_CODE,
+    *HINTS,
+)
 
 
 class LaneKey(NamedTuple):
@@ -79,6 +92,11 @@ def secrets_of(text: str) -> tuple[str, ...]:
     return tuple(json_text.read(text).get("secrets", ()))
 
 
+@lru_cache(maxsize=32_768)
+def runs_untrusted_code(text: str) -> bool:
+    return UNTRUSTED_CODE in json_text.read(text)
+
+
 def with_features(text: str, features: Collection[str]) -> str:
     """The lane of jobs that also need these features (`coordination.jobs.features`)."""
     return _with_features(text, frozenset(features)) if features else text
@@ -106,7 +124,7 @@ def shown_requires(text: str) -> dict[str, Any]:
 def shown_hints(text: str) -> dict[str, Any]:
     """The hints of failed attempts: which workers the job avoids, how large its GPUs must be."""
     lane = json.loads(text)
-    return {name: lane[name] for name in HINTS if name in lane}
+    return {name: lane[name] for name in (*HINTS, UNTRUSTED_CODE) if name in lane}
 
 
 def environment_tag(

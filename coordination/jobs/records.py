@@ -324,7 +324,11 @@ class _QueuedJob(TypedDict):
     group: str
     requires: Annotated[dict[str, Any], says("requirements as submitted, without defaults")]
     placement_hints: Annotated[
-        dict[str, Any], says("soft requirements added after failures: nodes to avoid, more GPU memory")
+        dict[str, Any],
+        says(
+            "soft requirements added after failures: nodes to avoid, more GPU memory; "
+            "also `untrusted_code`, if the job was kept off an open host"
+        ),
     ]
     worker: Annotated[str | None, says("the assigned node; for a gang, the node of rank 0")]
     attempt: Annotated[int, says("number of the newest attempt; 0 if the job was never placed")]

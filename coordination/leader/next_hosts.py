@@ -228,7 +228,9 @@ class NextHosts:
     def _need(self, job: Claimed) -> Need:
         """The lane lists neither the features for restoring a snapshot, nor those of `trust`."""
         sent = for_worker(job, ())
-        return need_of(with_features(job.requires, needed_by(sent) | self._leader.rounds.trust.of_job(sent)))
+        trust = self._leader.rounds.trust
+        features = needed_by(sent) | trust.of_job(sent) | trust_rules.needs_of_code(job, trust)
+        return need_of(with_features(job.requires, features))
 
     def _may_fetch(self, name: str) -> bool:
         if name in self._leader.untrusted_nodes():

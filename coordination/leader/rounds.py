@@ -15,18 +15,21 @@ import asyncio
 import json
 import secrets
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, NamedTuple, cast
 
 from config import json_text
+from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.features import FEATURES, GANG_KEY, needed_by
 from coordination.jobs.fields import ALWAYS_SENT, SENT
 from coordination.jobs.lane import ONE_CPU, Head, lane_key, with_features
 from coordination.leader import trust_rules
 from coordination.leader.endings import Endings
 from coordination.leader.leases import Exit, Lease, LeaseTable
+from coordination.leader.proposals import entry_slices
 from coordination.leader.route_checks import RouteChecks
 from coordination.queue import commands as c
 from coordination.queue import traits
@@ -99,6 +102,7 @@ class PlacementRounds:
         lanes: Callable[[int, int], Awaitable[ChangedLanes]],
         propose: Callable[[c.Command], Awaitable[Any]],
         give_back: Callable[[list[str], str], Awaitable[Any]],
+        level: Callable[[], int],
         mono_ms: Callable[[], int],
         now_ms: Callable[[], int],
         arrived: Callable[[Need, int], None] = lambda need, nodes: None,
@@ -108,6 +112,7 @@ class PlacementRounds:
         is called for every placed job."""
         self.planner, self._leases = planner, leases
         self._lanes, self._propose, self._give_back = lanes, propose, give_back
+        self._level = level
         self._mono_ms, self._now_ms, self._arrived = mono_ms, now_ms, arrived
         self.capacities: dict[str, WorkerCapacity] = {}
         self._leaves_ms: dict[str, int] = {}  # monotonic; of the workers that report `leaves_in_ms`
@@ -293,7 +298,7 @@ class PlacementRounds:
         before, self.trust, self._trust_version = self.trust, trust, version
         for worker in before.untrusted - trust.untrusted:
             self.forget(worker)  # its credential has ended, but its last claim may still be parked
-        if (before.confined_users, before.secrets) != (trust.confined_users, trust.secrets):
+        if not trust.has_same_needs(before):
             self._needs_changed = True
             self.late_features.clear()
         self._stale.update(self.capacities if before.allowed != trust.allowed else trust.untrusted - before.untrusted)
@@ -536,6 +541,8 @@ class PlacementRounds:
                     self._lanes_upto = 0  # the job may still be pending
         self._hold_back(jobs, self._forbidden(jobs, claimed.values()), "its worker may not run it")
         self._hold_back(jobs, self._unsupported(jobs), "its worker needs an upgrade to run it")
+        if self.trust.restricts_untrusted_code:
+            self._keep_off_open_hosts(jobs, claimed.values())
         causes = {job.id: cause for job in claimed.values() if (cause := trust_rules.cause_of(job))}
         if self.trust.confined_users or causes:
             self._confine(jobs, causes)
@@ -547,8 +554,29 @@ class PlacementRounds:
         """Releases the `unfit` jobs, and removes them from those of every worker."""
         if unfit:
             self._own(self._take_back(unfit, reason))
-            ids = {job["id"] for job in unfit}
-            jobs.update({worker: [job for job in its if job["id"] not in ids] for worker, its in jobs.items()})
+            _drop(jobs, {job["id"] for job in unfit})
+
+    def _keep_off_open_hosts(self, jobs: dict[str, list[dict[str, Any]]], claimed: Iterable[Claimed]) -> None:
+        """Like `_hold_back`. Only its claim shows that an attempt may run untrusted code. The job then gets a lane of
+        its own, because it may wait for long, and `late_features` would make similar jobs wait with it."""
+        needs = {job.id: trust_rules.needs_of_code(job, self.trust) for job in claimed}
+        unfit = {
+            job["id"]: job for worker, its in jobs.items() for job in its if needs[job["id"]] - self.features_of(worker)
+        }
+        if not unfit:
+            return
+        if self._level() < c.OPEN_HOSTS:  # an older voter has joined, so the queue cannot mark the lanes
+            for id, job in unfit.items():
+                self.late_features.add(job, needs[id])
+            self._needs_changed = True
+        self._own(self._release_untrusted(tuple(unfit)))
+        _drop(jobs, unfit)
+
+    async def _release_untrusted(self, ids: tuple[str, ...]) -> None:
+        reason = "it may run untrusted code, and its host may be open"
+        with suppress(Refused, OutcomeUnknown):  # the next heartbeat of their workers gives them back
+            for some in entry_slices(ids):
+                await self._propose(c.Release(self._now_ms(), some, reason, skip_invalid=True, untrusted_code=True))
 
     def _forbidden(self, jobs: Mapping[str, list[dict[str, Any]]], claimed: Iterable[Claimed]) -> list[dict[str, Any]]:
         """Of the claimed jobs, by worker, those that `trust` keeps off their worker. Either the rules have changed
@@ -663,6 +691,10 @@ class PlacementRounds:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
+
+
+def _drop(jobs: dict[str, list[dict[str, Any]]], ids: Container[str]) -> None:
+    jobs.update({worker: [job for job in its if job["id"] not in ids] for worker, its in jobs.items()})
 
 
 async def _all(answers: list[Awaitable[Any]]) -> list[Any]:

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.job_warnings import MOST_NAMED, first_of
-from coordination.jobs.features import CONFINE, CONFINE_ANY
+from coordination.jobs.features import CONFINE, CONFINE_ANY, NO_WAY_OUT
 from coordination.jobs.lane import with_features
 from coordination.queue import commands as c
 from coordination.queue import origins, specs
@@ -44,6 +44,7 @@ def stored(reader: QueueReader) -> tuple[int, Trust]:
         allowed=frozenset(record.get("allowed", ())),
         untrusted=frozenset(access.names(UNTRUSTED_NODE)),
         confines_code=bool(record.get("enabled") and record.get("untrusted_code")),
+        avoids_open_hosts=bool(record.get("enabled") and record.get("avoid_open_hosts")),
         secrets={secret: secret in marked for secret in secrets if secret[1] in names},
     )
 
@@ -98,12 +99,23 @@ class Cause(NamedTuple):
 
 
 def cause_of(job: Claimed) -> Cause | None:
+    if b'"confine":' in job.spec and specs.parsed(job.spec).get("confine"):
+        return Cause("it was submitted with `confine`")
+    return _untrusted_origin(job)
+
+
+def needs_of_code(job: Claimed, trust: Trust) -> frozenset[str]:
+    """The features that an attempt needs because of where its code may come from."""
+    if trust.restricts_untrusted_code and _untrusted_origin(job):
+        return frozenset({NO_WAY_OUT})
+    return frozenset()
+
+
+def _untrusted_origin(job: Claimed) -> Cause | None:
     """An attempt that the queue has not examined, such as a future one, is assumed to restore its job's files."""
-    if origins.ANY not in job.spec and b'"confine":' not in job.spec:
+    if origins.ANY not in job.spec:
         return None
     spec = specs.parsed(job.spec)
-    if spec.get("confine"):
-        return Cause("it was submitted with `confine`")
     if author := spec.get(origins.AUTHOR):
         remedy = f"if you trust its code, pass the output of `p2pctl job {job.id} --spec` to `p2pctl submit --file`"
         return Cause(f"it reruns a job of the member {author}", remedy)

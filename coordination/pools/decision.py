@@ -119,6 +119,7 @@ class _Turn:
 
     def follow_demand(self) -> None:
         self._note_who_confines()
+        self._note_open_pools()
         templates = {name: template(pool, self._facts.trust) for name, pool in self._pools.items()}
         for machine in self._in(State.READY):
             self._check_fit(machine, templates[machine.pool])
@@ -176,6 +177,15 @@ class _Turn:
         for pool in list(self._pools.values()) if self._facts.trust.confined_users else ():
             if answers := {self._facts.node(one).can_confine for one in self._in(State.READY, pool=pool)} - {None}:
                 self._change(pool.name, cannot_confine=not any(answers))
+
+    def _note_open_pools(self) -> None:
+        """Otherwise a pool would keep renting open hosts for jobs that avoid them."""
+        if not self._facts.trust.avoids_open_hosts:
+            return
+        for pool in list(self._pools.values()):
+            nodes = map(self._facts.node, self._in(State.READY, pool=pool))
+            if answers := {node.is_closed for node in nodes} - {None}:
+                self._change(pool.name, is_open=not any(answers))
 
     def _check_fit(self, machine: Machine, expected: Room) -> None:
         """Without this, a pool whose nodes offer less than it declares would rent useless machines without end."""

@@ -60,6 +60,7 @@ class NodeFacts(NamedTuple):
     is_safe_to_stop: bool = False
     had_notice: bool = False  # its provider has announced that it ends
     can_confine: bool | None = None  # None: not known
+    is_closed: bool | None = None  # whether it advertises `CLOSED_HOST`; None: not known
 
 
 class Listing(NamedTuple):

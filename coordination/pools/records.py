@@ -64,6 +64,7 @@ class Pool:
     failed_ms: int = 0
     error: str = ""  # why the last of them failed
     cannot_confine: bool = False  # its last machines could not confine members' jobs
+    is_open: bool = False  # its last machines were not closed hosts, while the cluster avoided open ones
     losses: Losses = field(default_factory=Losses)
 
     @property

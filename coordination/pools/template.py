@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coordination.jobs.features import CONFINE, FEATURES, GANG_KEY, OF_MACHINE, TRUSTED
+from coordination.jobs.features import CLOSED_HOST, CONFINE, FEATURES, GANG_KEY, OF_MACHINE, TRUSTED
 from coordination.pools.facts import Room
 from coordination.pools.records import Pool
 from coordination.scheduling.fit import POOL_LABEL, GpuOffer, Node, Offer
@@ -29,6 +29,8 @@ def template(pool: Pool, trust: Trust = NO_RULES) -> Room:
         for number in range(resources.gpus)
     )
     advertised = frozenset({*FEATURES, *OF_MACHINE, GANG_KEY, *([] if pool.cannot_confine else [CONFINE])})
+    if not (pool.is_open or pool.cannot_confine):
+        advertised |= {CLOSED_HOST}
     features = trust.of_node(new_node_of(pool.name), pool.name, advertised)
     offer = Offer(
         node=new_node_of(pool.name),

@@ -56,11 +56,12 @@ FIRST_COPIES = 27  # a `Submit` whose first component is an array. A voter of a 
 WAITING_COPIES = 27  # `NoteWaiting`
 CONTINUED_COPIES = 28  # no new entry, but a leader of a lower level rejects `continues` in a component
 STOP_SIGNALS = 28  # no new entry, but a leader of a lower level would not pass on the signal of a cancellation
+OPEN_HOSTS = 29  # `Release.untrusted_code`; a leader of a lower level would also place members' jobs on open hosts
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(CONTINUED_COPIES, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(OPEN_HOSTS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
-    "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},
+    "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5, "untrusted_code": OPEN_HOSTS},
     "Cancel": {"ask": 2, "asked_ms": 3},
     "Retry": {"ask": 2, "asked_ms": 3, "lost": KEEPING, "rerun": KEEPING},
     "Prune": {"made_before_ms": 2, "only": KEEPING, "only_until_ms": KEEPING},
@@ -508,6 +509,7 @@ class Release:
     ask: str = ""
     asked_ms: int = 0
     skip_invalid: bool = False
+    untrusted_code: bool = False  # marks their lanes, so that placement can keep these jobs alone off open hosts
 
 
 @dataclass(frozen=True, slots=True)

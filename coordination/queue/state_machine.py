@@ -27,6 +27,7 @@ from coordination.errors import Refused
 from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.jobs.field_types import is_exit_code_of
+from coordination.jobs.lane import UNTRUSTED_CODE
 from coordination.jobs.states import FINISHED, IN_PROGRESS, NOT_STARTED, JobState
 from coordination.jobs.values import services
 from coordination.queue import commands as c
@@ -1459,10 +1460,18 @@ class QueueState:
                 continue
             if len(command.ids) == 1 and not command.skip_invalid and self._is_interactive(row):
                 return Refused(409, f"{retry.RUNS_ONCE}; cancel job {job_id} instead", field="id")
+            if command.untrusted_code:
+                row = self._mark_untrusted_code(row)
             self._release(row, command.reason)
             released.append(job_id)
         self._remember(command.key, digest, released)
         return released
+
+    def _mark_untrusted_code(self, row: _Row) -> _Row:
+        hints = _Hints(*cast(Any, self._run(self._q["job_hints"], (row.seq,)).fetchone()))
+        lane = self.lanes.requires[row.shape]
+        marked = _canonical(json.loads(lane) | {UNTRUSTED_CODE: True})
+        return self._reshape(row, marked, asked=hints.asked or lane, failed_on=hints.failed_on)
 
     def _is_interactive(self, row: _Row) -> bool:
         return traits.is_interactive(self.lanes.requires[row.shape])

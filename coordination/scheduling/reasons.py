@@ -9,7 +9,15 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from coordination.job_warnings import first_of
-from coordination.jobs.features import EXTERNAL, OF_MACHINE, TAKES_MEMBERS, TRUSTED, describe, lacks_only_runner
+from coordination.jobs.features import (
+    EXTERNAL,
+    NO_WAY_OUT,
+    OF_MACHINE,
+    TAKES_MEMBERS,
+    TRUSTED,
+    describe,
+    lacks_only_runner,
+)
 from coordination.jobs.names import shortened_list
 from coordination.scheduling.fit import WHOLE, Gpu, Need, Node, may_combine
 from coordination.scheduling.trust import ALLOW
@@ -37,6 +45,12 @@ _OF_TRUST = {
         "needs a node that can confine a member's job",
         0,
         f"{{}} cannot, and an admin can let a node or pool run it unconfined with `{ALLOW} NAME`",
+    ),
+    NO_WAY_OUT: Miss(
+        "needs a host on which it cannot leave its confinement, because the cluster keeps members' jobs and untrusted "
+        "code off open hosts",
+        0,
+        "open or unchecked: {}; see `p2pctl cluster confinement`",
     ),
     TRUSTED: Miss(
         "needs a trusted node, because it runs p2pctl, or it or one of its secrets is trusted-only", 0, "untrusted: {}"

@@ -1260,6 +1260,13 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/features/environments/test_environments.py::test_failures_name_their_cause",
     ),
     # The switch of confinement
+    "fleet up does not name an open host": Fault(
+        "77ece302",
+        "p2p/cli/fleet/commands.py",
+        "warnings += output.open_hosts(inventory, result, tried_sudo=apparmor)",
+        "pass",
+        "tests/unit/p2p/deploy/test_open_hosts.py::test_up_names_the_open_host_and_only_prints_the_command",
+    ),
     "a job is sent to a node that may not run it if the rules change while its claim is committed": Fault(
         "a667d6b0",
         "coordination/leader/rounds.py",

@@ -42,22 +42,41 @@ def on(
     untrusted_code: Annotated[
         bool, flag("--untrusted-code", "Also confine jobs that may run code of an untrusted node or a member.")
     ] = False,
+    avoid_open_hosts: Annotated[
+        bool,
+        flag(
+            "--avoid-open-hosts",
+            "Keep members' jobs and untrusted code off hosts where they can leave their confinement. "
+            "Implies --untrusted-code.",
+        ),
+    ] = False,
 ) -> Answer:
     """Confine the jobs of users who are not admins, and give new pools and invites a worker's credential.
 
     Running attempts, and existing pools and machines, stay as they are. Every voter must run this release.
     --untrusted-code covers jobs that start from files of an untrusted node, and an admin's reruns of members' jobs.
     """
-    return _request(call, {"enabled": True} | ({"untrusted_code": True} if untrusted_code else {}))
+    change = {"enabled": True}
+    if untrusted_code or avoid_open_hosts:
+        change["untrusted_code"] = True
+    if avoid_open_hosts:
+        change["avoid_open_hosts"] = True
+    return _request(call, change)
 
 
 @command(app, "off")
 def off(
     call: Call,
     untrusted_code: Annotated[bool, flag("--untrusted-code", "Only undo `on --untrusted-code`.")] = False,
+    avoid_open_hosts: Annotated[bool, flag("--avoid-open-hosts", "Only let jobs run on open hosts again.")] = False,
 ) -> Answer:
     """Stop confining members' jobs. Any member can then read the cluster token and become an admin."""
-    return _request(call, {"untrusted_code" if untrusted_code else "enabled": False})
+    change = {}
+    if untrusted_code:
+        change["untrusted_code"] = False
+    if avoid_open_hosts:
+        change["avoid_open_hosts"] = False
+    return _request(call, change or {"enabled": False})
 
 
 @command(app, "allow")
@@ -65,6 +84,7 @@ def allow(call: Call, name: Name) -> Answer:
     """Let a node, or the machines of a pool, run members' jobs unconfined if it cannot confine them.
 
     Such a job can read everything that the node can, including its token and the secrets of other jobs there.
+    The node or pool is also exempt from `on --avoid-open-hosts`.
     """
     return _request(call, {"allow": name})
 
@@ -122,6 +142,8 @@ def _shown(state: JsonObject) -> list[str | Table]:
     if state["enabled"]:
         effect = "are confined" if state.get("untrusted_code") else f"only get a warning; to confine them: {TURN_ON}"
         lines.append(f"jobs that start from files of an untrusted node, and admins' reruns of members' jobs, {effect}")
+        if state.get("avoid_open_hosts"):
+            lines.append(f"new attempts of confined jobs avoid open hosts; to exempt one: {COMMAND} allow NAME")
     rows = [
         [row["node"], "worker's" if row["untrusted"] else "cluster token", _verdict(row, is_on=state["enabled"])]
         for row in state["nodes"]

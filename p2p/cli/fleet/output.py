@@ -59,7 +59,7 @@ def open_hosts(inventory: Inventory, result: JsonObject, *, tried_sudo: bool = F
         )
         lines.append(f"    {command}")
     if found:
-        lines.append(f"  see {confinement_gaps.PAGE}")
+        lines.append(f"  {confinement_gaps.AVOID} (see {confinement_gaps.PAGE})")
     for name, error in result.get("unchecked_hosts", {}).items():
         lines.append(f"warning: it is not known whether a job can leave its confinement on {name} ({error})")
     return [plain(line) for line in lines]

@@ -53,7 +53,8 @@ class Observer:
                 is_drained=bool(maintenance.removal_ms(name)),
                 is_safe_to_stop=self._is_safe_to_stop(name),
                 had_notice=name in with_notice,
-                can_confine=self._can_confine(name),
+                can_confine=self._advertises(name, features.CONFINE),
+                is_closed=self._advertises(name, features.CLOSED_HOST),
             )
             for name in names
         }
@@ -75,12 +76,12 @@ class Observer:
         """The running nodes that say that they belong to a pool."""
         return [member.node for member in self._cluster.members() if member.state.here and "pool" in member.meta]
 
-    def _can_confine(self, name: str) -> bool | None:
+    def _advertises(self, name: str, feature: str) -> bool | None:
         """A machine of an older release says nothing about the next one."""
         capacity = self._dispatcher.rounds.capacities.get(name)
         if capacity is None or not features.knows_confinement(capacity.free.features):
             return None
-        return features.CONFINE in capacity.free.features
+        return feature in capacity.free.features
 
     def _is_safe_to_stop(self, name: str) -> bool:
         """A node that an admin has locked out can hand nothing over any more."""

@@ -76,7 +76,7 @@ def changed(pool: Pool, body: PoolChange, *, admin: str | None, has_machines: bo
     """Raises InvalidInput. The backoff ends, because the change may have removed its cause."""
     if not body.model_fields_set:
         raise InvalidInput("(body)", "must have a setting to change")
-    after = _with(replace(pool, failures=0, error="", cannot_confine=False), body, admin)
+    after = _with(replace(pool, failures=0, error="", cannot_confine=False, is_open=False), body, admin)
     for option in PROVIDERS[pool.provider].WHERE if has_machines else ():
         if after.options.get(option) != pool.options.get(option):
             raise InvalidInput(f"options.{option}", "cannot change while the pool has machines, which would be lost")

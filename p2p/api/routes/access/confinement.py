@@ -13,7 +13,7 @@ from coordination.errors import InvalidInput, Refused
 from coordination.jobs import features
 from coordination.jobs.field_types import ShortWord, StrictModel
 from coordination.leader.dispatcher import Dispatcher
-from coordination.queue.commands import CONFINEMENT, ORIGINS
+from coordination.queue.commands import CONFINEMENT, OPEN_HOSTS, ORIGINS
 from coordination.reads.reader import QueueReader
 from coordination.responses import says
 from coordination.wording import plain
@@ -30,6 +30,10 @@ _UNTRUSTED_CODE = (
     "whether `enabled` also confines a job that starts from files of an untrusted node, and an admin's rerun of a "
     "member's job; otherwise they get a warning"
 )
+_AVOID_OPEN_HOSTS = (
+    "whether the jobs that `enabled` and `untrusted_code` confine wait for a node that is allowed, or that reports a "
+    "host which is not open"
+)
 
 
 class ConfinementChange(StrictModel):
@@ -37,6 +41,7 @@ class ConfinementChange(StrictModel):
 
     enabled: bool | None = Field(None, description="whether members' jobs are confined")
     untrusted_code: bool | None = Field(None, description=_UNTRUSTED_CODE)
+    avoid_open_hosts: bool | None = Field(None, description=_AVOID_OPEN_HOSTS)
     allow: ShortWord | None = Field(None, description="a node or pool that may run them unconfined if it has to")
     disallow: ShortWord | None = Field(None, description="a node or pool for which `allow` is undone")
 
@@ -49,6 +54,7 @@ class ConfiningNode(TypedDict):
     gaps: Annotated[list[str], says("what a confined job can do there, and cannot on every host")]
     open: Annotated[bool, says("whether it reports that a confined job can reach all Unix sockets of its Unix user")]
     ways_out: Annotated[list[str], says("programs through whose sockets a confined job could leave its confinement")]
+    avoided: Annotated[bool, says("whether `avoid_open_hosts` keeps jobs off it")]
     allowed: Annotated[bool, says("whether it or its pool is in `allowed`")]
     untrusted: Annotated[bool, says("whether it has a worker's credential in place of the cluster token")]
 
@@ -63,6 +69,7 @@ class Confinement(TypedDict):
 
     enabled: bool
     untrusted_code: Annotated[bool, says(_UNTRUSTED_CODE)]
+    avoid_open_hosts: Annotated[bool, says(_AVOID_OPEN_HOSTS)]
     has_token: Annotated[bool, says("false if the cluster has no token, and therefore neither users nor credentials")]
     members: Annotated[int, says("number of users who are not admins")]
     allowed: Annotated[list[str], says("nodes and pools that run members' jobs even if they cannot confine them")]
@@ -95,11 +102,15 @@ async def change(request: web.Request, body: ConfinementChange) -> Json[Confinem
     they are."""
     node = context(request)
     if not body.model_dump(exclude_none=True):
-        raise InvalidInput("(body)", "must have at least one of enabled, untrusted_code, allow and disallow")
+        raise InvalidInput(
+            "(body)", "must have at least one of enabled, untrusted_code, avoid_open_hosts, allow and disallow"
+        )
     if body.enabled:
         confinement.check_voters(node.dispatcher, "confinement")
     if body.untrusted_code:
         confinement.check_voters(node.dispatcher, "the confinement of untrusted code", ORIGINS)
+    if body.avoid_open_hosts:
+        confinement.check_voters(node.dispatcher, "that jobs must avoid open hosts", OPEN_HOSTS)
     before = (await node.access.stored(confinement.KIND)).get(confinement.NAME)
     record = {"enabled": False, "allowed": [], **(before or {})}
     if body.disallow is not None and body.disallow not in record["allowed"]:
@@ -107,7 +118,7 @@ async def change(request: web.Request, body: ConfinementChange) -> Json[Confinem
     record["allowed"] = sorted({*record["allowed"], *filter(None, [body.allow])} - {body.disallow})
     if len(record["allowed"]) > MOST_ALLOWED:
         raise Refused(409, f"{MOST_ALLOWED} nodes and pools are allowed already", field="allow")
-    record |= body.model_dump(include={"enabled", "untrusted_code"}, exclude_none=True)
+    record |= body.model_dump(include={"enabled", "untrusted_code", "avoid_open_hosts"}, exclude_none=True)
     await node.access.change(Change(confinement.KIND, confinement.NAME, record, expected=before))
     return answer(request, await _report(node))
 
@@ -119,14 +130,21 @@ async def _report(node: Context) -> Confinement:
     return {
         "enabled": bool(record.get("enabled")),
         "untrusted_code": bool(record.get("untrusted_code")),
+        "avoid_open_hosts": bool(record.get("avoid_open_hosts")),
         "has_token": has_token,
         "members": sum(user["role"] != "admin" for user in stored[users.USER].values()),
         "allowed": record.get("allowed", []),
         "nodes": _nodes(node),
         "trusted_pools": [name for name, pool in stored["pool"].items() if has_token and pool.get("trusted", True)],
         "unconfined_jobs": await _unconfined_jobs(dispatcher),
-        "older_voters": list(dispatcher.voters_below(ORIGINS if record.get("untrusted_code") else CONFINEMENT)),
+        "older_voters": list(dispatcher.voters_below(_level_of(record))),
     }
+
+
+def _level_of(record: Mapping[str, Any]) -> int:
+    if record.get("avoid_open_hosts"):
+        return OPEN_HOSTS
+    return ORIGINS if record.get("untrusted_code") else CONFINEMENT
 
 
 def _nodes(node: Context) -> list[ConfiningNode]:
@@ -138,6 +156,7 @@ def _nodes(node: Context) -> list[ConfiningNode]:
             "gaps": confinement.reported(node.cluster.capabilities_of(name), "gaps"),
             "open": features.OPEN_HOST in capacity.free.features,
             "ways_out": confinement.reported(node.cluster.capabilities_of(name), "ways_out"),
+            "avoided": rounds.trust.avoids_open_hosts and features.NO_WAY_OUT not in rounds.features_of(name),
             "allowed": rounds.trust.allows(name, capacity.pool),
             "untrusted": name in rounds.trust.untrusted,
         }

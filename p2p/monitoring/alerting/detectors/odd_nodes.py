@@ -12,6 +12,7 @@ from typing import Any
 
 from coordination.alert_catalogue import CLOCK_OFF, CONFINEMENT_OPEN, NODE_REFUSED, OTHER_CODE, AlertName
 from coordination.alerts import AlertBook
+from coordination.jobs.features import CLOSED_HOST
 from coordination.leader.dispatcher import Dispatcher
 from coordination.scheduling.trust import ALLOW
 from coordination.wording import few, span
@@ -78,11 +79,13 @@ def open_hosts(
     dispatcher: Dispatcher, capabilities_of: Callable[[str], Mapping[str, Any] | None]
 ) -> dict[AlertName, str]:
     """The alert about nodes on which a confined job could leave its confinement. It omits the nodes for which an admin
-    has accepted unconfined jobs."""
+    has accepted unconfined jobs, and those that get no member's job."""
     trust, capacities = dispatcher.rounds.trust, dispatcher.rounds.capacities
     if not trust.confined_users:
         return {}
     guarded = (node for node in sorted(capacities) if not trust.allows(node, capacities[node].pool))
+    if trust.avoids_open_hosts:
+        guarded = (node for node in guarded if CLOSED_HOST in capacities[node].free.features)
     found = {
         node: ways
         for node in guarded

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from coordination.jobs.features import TAKES_MEMBERS, TRUSTED
+from coordination.jobs.features import NO_WAY_OUT, TAKES_MEMBERS, TRUSTED
 from coordination.pools.facts import NodeFacts, UpResult
 from coordination.pools.records import Listed, State
 from coordination.scheduling.trust import Trust
@@ -134,6 +134,16 @@ def test_a_pool_whose_machines_cannot_confine_is_not_rented_again_for_members_un
     leader.turn(601)
     assert not leader.turn(rooms={}).request and leader.state(name) is State.LEAVING
     assert leader.turn(trust=replace(trust, allowed=frozenset({"a"}))).request
+
+
+def test_pool_of_open_hosts_is_not_rented_again_for_jobs_that_avoid_them():
+    leader = Leader(pool())
+    leader.ready_machine(is_closed=False)
+    assert not leader.turn(backlog=[jobs(features=[NO_WAY_OUT])], rooms={}, trust=Trust(avoids_open_hosts=True)).request
+    assert leader.facts.pools["a"].is_open
+    leader.turn(601)
+    assert not leader.turn(rooms={}).request
+    assert leader.turn(backlog=[jobs(features=[TAKES_MEMBERS])], trust=Trust()).request
 
 
 def test_only_a_trusted_pool_is_rented_for_a_trusted_only_job():

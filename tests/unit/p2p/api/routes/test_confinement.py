@@ -98,3 +98,11 @@ async def test_untrusted_code_has_its_own_switch_which_needs_upgraded_voters(tea
     assert state["untrusted_code"] and state["older_voters"] == ["old"] and dispatcher.rounds.trust.confines_code
     state = await team.do("ada", "POST", "/confinement", {"untrusted_code": False})
     assert state["enabled"] and not dispatcher.rounds.trust.confines_code
+
+
+async def test_open_hosts_are_avoided_only_once_every_voter_would_do_so(team):
+    dispatcher = team.nodes.a.dispatcher
+    dispatcher.level = lambda: c.OPEN_HOSTS - 1
+    dispatcher.voters_below = lambda level: ["old"]
+    refused = await team.ask("ada", "POST", "/confinement", {"avoid_open_hosts": True})
+    assert refused.status == 409 and "first upgrade these voters: old" in refused.detail
