@@ -1418,7 +1418,7 @@ FAULTS: dict[str, Fault] = {
     "a pool rents machines for a gang that cannot connect": Fault(
         "81f8589b",
         "coordination/pools/backlog.py",
-        "planner.gangs.are_apart if minds_routes else None",
+        "gangs.are_apart if minds_routes else None",
         "None",
         "tests/unit/coordination/scheduling/test_gangs.py::test_pool_rents_only_machines_that_the_gang_could_use",
     ),
