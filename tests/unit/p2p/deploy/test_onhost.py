@@ -126,7 +126,7 @@ def test_failed_installation_leaves_no_files(host: LocalHost, monkeypatch: pytes
 def test_pip_uses_no_index_with_a_wheelhouse(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
     """Checks the pip command, because an installation would succeed either way on a connected machine."""
     ran: list[str] = []
-    monkeypatch.setattr(installation, "_run", lambda command: ran.append(" ".join(command)))
+    monkeypatch.setattr(installation, "_run", lambda command: ran.append(" ".join(command)) or "")
     host.releases.mkdir()
     installation._make_environment(host.releases / "1", "p2p.whl", [], False, "/wheels")
     (pip,) = [command for command in ran if " pip install " in command]
