@@ -131,6 +131,22 @@ async def _install_where_missing(
         changes[host.name].append(f"installed {package.release}")
 
     await pool.all(switch, lacking)
+    for name in await _add_extras(pool, {name: looks[name] for name in looks.keys() - lacking}, package, wheelhouse):
+        changes[name].append("installed extras")
+
+
+async def _add_extras(
+    pool: HostPool, looks: dict[str, JsonObject], package: Package, wheelhouse: Path | None
+) -> list[str]:
+    """Installs the inventory's new extras on the hosts that already have the release, and returns their names."""
+    names = []
+    for name, look in looks.items():
+        plan = pool.hosts[name].plan
+        installed = look["extras"].get(package.release)
+        if installed is not None and not plan.reuse_packages and not set(plan.extras) <= set(installed):
+            names.append(name)
+    await _install(pool, looks, names, package, wheelhouse)
+    return names
 
 
 async def _install(
@@ -377,6 +393,7 @@ async def upgrade(fleet: Fleet, package: Package, wheelhouse: Path | None, *, ac
     async with fleet.pool(changing="upgrade") as pool:
         secrets, looks, notes = await _look_at_installed(fleet, pool)
         await pool.all(lambda host: _write_live_files(host, looks[host.name], secrets))
+        notes += [f"{name}: installed extras" for name in await _add_extras(pool, looks, package, wheelhouse)]
         todo = sorted(name for name, look in looks.items() if _differs(look, package))
         if not todo:
             return {"done": [], "release": package.release, "notes": notes, **await _status_table(pool)}

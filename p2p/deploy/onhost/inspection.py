@@ -26,6 +26,7 @@ def look(host: LocalHost, files: list[str]) -> JsonObject:
         "release": host.release,
         "runs": installation.release_of(host, node_pid),
         "releases": sorted(installation.complete_releases(host)),
+        "extras": {name: installation.extras_of(host.releases / name) for name in installation.complete_releases(host)},
         "files": {name: digest(Path(name)) for name in files},
         "modes": {name: mode(Path(name)) for name in files},
         "service": service_managers.manager_of(host).state(),
