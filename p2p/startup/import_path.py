@@ -23,8 +23,18 @@ def put_project_first() -> None:
 def isolated_command(module: str) -> list[str]:
     """The command that runs ``main`` of one of this project's modules with this Python, whatever the caller has in its
     working directory or in ``PYTHONPATH``. Arguments may follow it."""
-    start = f"import sys; sys.path.insert(0, sys.argv.pop(1)); from {module} import main; sys.exit(main())"
+    paths = f"{_user_site_statement()}sys.path.insert(0, sys.argv.pop(1))"
+    start = f"import sys; {paths}; from {module} import main; sys.exit(main())"
     return [sys.executable, "-I", "-c", start, _root()]
+
+
+def _user_site_statement() -> str:
+    """``-I`` hides the user's site-packages, which has the dependencies after ``pip install --user``."""
+    folder = getattr(sys.modules.get("site"), "USER_SITE", None)
+    if folder not in sys.path:
+        return ""
+    after_stdlib = "len([path for path in sys.path if '-packages' not in path])"
+    return f"sys.path.insert({after_stdlib}, {folder!r}); "
 
 
 def _root() -> str:
