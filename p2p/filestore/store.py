@@ -204,11 +204,12 @@ class Store:
     def arrivals(self) -> list[Incoming]:
         return list(self._arrivals.values())
 
-    def add(self, tree: Tree, files: Mapping[str, Path], *, link: bool) -> None:
+    def add(self, tree: Tree, files: Mapping[str, Path], *, link: bool, keep_writable: bool = False) -> None:
         """Adds a tree from local `files`, by object id. Raises BadPart if one has changed since it was hashed.
 
         With `link` the files are hard-linked instead of copied, so they become read-only and must not change. The tree
-        relies on the loans of objects that are not among the `files`.
+        relies on the loans of objects that are not among the `files`. `keep_writable` is for files that an overlay
+        shows, since it takes its permissions from them.
         """
         for entry in self._lent(tree):
             if entry.object in files:
@@ -217,6 +218,7 @@ class Store:
             while not self.has(tree.root):
                 self.loans.rely(tree.root, (entry.object for entry in self._lent(tree)))
                 arrival = self.receive(tree)
+                arrival.keeps_writable |= keep_writable
                 for id in arrival.missing_objects():
                     arrival.take(id, files[id], link=link)
                 with suppress(Missing):  # an object was just found corrupt
@@ -237,11 +239,12 @@ class Store:
         sync_all([*files.values(), *packs, *(arrival.folder / "tree" for arrival in arrivals)], self.folder)
         entries = (entry for arrival in arrivals for entry in arrival.tree.entries)
         executable = {entry.object for entry in entries if entry.mode & 0o111 and entry.is_file}
+        write = 0o200 if any(arrival.keeps_writable for arrival in arrivals) else 0
         for id, path in files.items():
-            os.chmod(path, 0o555 if id in executable else 0o444)  # noqa: PTH101
+            os.chmod(path, (0o555 if id in executable else 0o444) | write)  # noqa: PTH101
         for id in executable.difference(waiting):
             with suppress(OSError):  # another tree stored it without that permission
-                os.chmod(self.content.name(id), 0o555)  # noqa: PTH101, S103
+                os.chmod(self.content.name(id), 0o555 | write)  # noqa: PTH101, S103
         for arrival in arrivals:
             arrival.release_packs()
         self.content.add_packs(packs)

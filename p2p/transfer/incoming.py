@@ -64,6 +64,7 @@ class Incoming:
         self.packs = Drafts()
         self._stored: set[str] = set()  # objects that the store got from another tree meanwhile
         self._moves = 0  # how many files other arrivals have taken over
+        self.keeps_writable = False  # see `Store.add`
         self.missing_bytes = 0
         self.touched_at = time.time()  # the last activity
         self.written_at = 0.0  # the last write of data

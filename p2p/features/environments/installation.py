@@ -80,7 +80,7 @@ class Installation:
         try:
             scanned = self.job.act(scan, self.job.work, paths, self._hashed_sizes.append)
             self.job.act(self._check_all, paths)
-            self._store.add(scanned.tree, scanned.files, link=may_link)
+            self._store.add(scanned.tree, scanned.files, link=may_link, keep_writable=may_link)
         except (BadTree, BadPart) as error:
             raise Missing(str(error)) from None
         return scanned.tree.root

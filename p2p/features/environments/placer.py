@@ -22,7 +22,7 @@ from p2p.features.environments.host import Python
 from p2p.features.environments.installation import Installation
 from p2p.features.environments.result import INTERPRETER, Prepared, Result
 from p2p.filestore.store import Store
-from p2p.filestore.unpack import Write, fill
+from p2p.filestore.unpack import Write
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Entry
 from p2p.worker import input_notes, mount_rules, overlays
@@ -63,7 +63,8 @@ class EnvironmentPlacer:
             self._mount(job, prepared, [source.lower_layer()], source.name)
         else:
             act(remove_conflicts, result.shared, job.work)
-            act(fill, result.shared, job.work, source.copy_file)
+            attempt = None if job.user else job.folder.name
+            act(self._copies.place, result.shared, job.work, attempt, stop, job.confined_user, source.copy_file)
         self._finish(job, prepared)
 
     def _finish(self, job: LocalJob, prepared: Prepared) -> None:

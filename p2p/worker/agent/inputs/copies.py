@@ -35,6 +35,7 @@ import msgpack
 
 from p2p.filestore.keeper import NoRoom
 from p2p.filestore.store import Store
+from p2p.filestore.unpack import Write
 from p2p.runner.confinement import behalf
 from p2p.system import disk_space
 from p2p.system.reach import Reach
@@ -85,10 +86,18 @@ class InputCopies:
         entry = next((entry for entry in tree.entries if entry.size), None)
         return entry is not None and self._store.can_clone(entry, folder)
 
-    def place(self, tree: Tree, target: Path, attempt: str | None, stop: threading.Event, user: str = "") -> int:
+    def place(
+        self,
+        tree: Tree,
+        target: Path,
+        attempt: str | None,
+        stop: threading.Event,
+        user: str = "",
+        write: Write | None = None,
+    ) -> int:
         """Writes `tree` at `target`, where nothing may be in its way. Later jobs reuse the files once the `attempt` has
         finished; with None, no files are reused. `user` is that of a confined job. Returns the bytes of disk that were
-        written. Raises Missing, NoRoom, Stopped."""
+        written. `write` makes the files of a tree that is not in the store. Raises Missing, NoRoom, Stopped."""
         top, size = os.fsencode(target), disk_bytes(tree)
         _make_skeleton(tree, top)
         stamps: dict[bytes, Stamp] = {}
@@ -96,14 +105,14 @@ class InputCopies:
         if attempt is not None and size >= REUSED_BYTES:
             stamps = behalf.by_node(self._take_over, key, top, attempt)
         missing = [entry for entry in tree.entries if entry.is_file and entry.path not in stamps]
-        clones = bool(missing) and size >= REUSED_BYTES and self.can_clone(tree, target.parent)
+        clones = write is None and bool(missing) and size >= REUSED_BYTES and self.can_clone(tree, target.parent)
         copied = [entry for entry in missing if self._store.content.is_packed(entry.object)] if clones else missing
         written = sum(max(entry.size, BLOCK_BYTES) for entry in copied)
         with self._room_for(written if size >= REUSED_BYTES else 0) as wrote:
             for entry in missing:
                 if stop.is_set():
                     raise Stopped
-                stamps[entry.path] = self._write(entry, _at(top, entry.path), clone=clones)
+                stamps[entry.path] = self._write(entry, _at(top, entry.path), write, clone=clones)
                 wrote(max(entry.size, BLOCK_BYTES))
         if attempt is not None and size >= REUSED_BYTES and behalf.by_node(lambda: self._detects_writes):
             behalf.by_node(
@@ -124,9 +133,11 @@ class InputCopies:
         holders = [one for one in Path(os.fsdecode(copy.folder)).parents if one.parent in (self._jobs, self._folder)]
         return Reach(write=tuple(map(os.path.realpath, [*holders[:1], *others])))
 
-    def _write(self, entry: Entry, path: bytes, *, clone: bool) -> Stamp:
+    def _write(self, entry: Entry, path: bytes, write: Write | None, *, clone: bool) -> Stamp:
         entry, target = entry._replace(mode=entry.mode | 0o600), Path(os.fsdecode(path))
-        if not (clone and self._store.clone_object(entry, target)):
+        if write is not None:
+            write(entry, target)
+        elif not (clone and self._store.clone_object(entry, target)):
             self._store.copy_object(entry, target)
         past = time.time() - BACKDATE_SECONDS
         os.utime(path, (past, past))

@@ -147,3 +147,16 @@ async def test_spare_copy_waits_for_the_store(nodes, storing):
     await stored(first, storing)
     await copying
     assert spare.files.store.cached.by_id().keys() == first.files.store.cached.by_id().keys()
+
+
+async def test_first_jobs_copy_passes_to_the_next_job(nodes, storing, tmp_path):
+    first = await nodes[0].run(f"stat -c %i {MODULE}", **in_mode("copy", tmp_path))
+    await stored(nodes[0], storing)
+    assert await nodes[0].run(f"stat -c %i {MODULE}", **in_mode("copy", tmp_path)) == first
+
+
+async def test_files_in_the_first_jobs_overlay_stay_writable(nodes, storing, tmp_path):
+    node = nodes[0]
+    await node.work.make(job := node.job("find .venv -type f ! -perm -u+w", **in_mode("overlay", tmp_path)))
+    await stored(node, storing)
+    assert output_of(node, job) == ""
