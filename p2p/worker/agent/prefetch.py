@@ -194,7 +194,8 @@ class Prefetcher(AttemptHook):
         async with self._spare_turn:
             if not one.hint.job.get("image"):
                 await _timed(one, "environment", self._environment(one))
-            await _timed(one, "models", spare_models.copy(self._work.cache, one.job, one))
+            if self._files.settings.share_urls:
+                await _timed(one, "models", spare_models.copy(self._work.cache, one.job, one))
 
     async def _snapshot(self, one: Prefetch) -> None:
         roots = [member["root"] for snapshot in one.job.spec.snapshots for member in snapshot["members"]]

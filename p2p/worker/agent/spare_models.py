@@ -22,5 +22,6 @@ async def copy(cache: TreeCache, job: LocalJob, ahead: Ahead) -> None:
     urls = [given.get("url", "") for given in job.spec.inputs.values()]
     for url in filter(is_of_hub, urls):
         key = url_scope.key_of(url, os.environ, access.scope)
-        wanted = Wanted(key, LABEL + shown(url), shared=True, tag=url_tag(url))
+        is_shared = url_scope.is_same_everywhere(url, os.environ)
+        wanted = Wanted(key, LABEL + shown(url), shared=is_shared, tag=url_tag(url))
         await cache.copy(wanted, ahead.bring, if_single=True)

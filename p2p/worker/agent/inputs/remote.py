@@ -163,11 +163,12 @@ class RemoteInputs:
             failure = error
         if failure.cause == DENIED:
             raise Denied(f"its input {shown(remote.url)} is not downloaded for a confined job: {failure}")
+        if failure.cause == NO_ROOM:  # a helper's copy would need the same room, and a cached one is outdated
+            raise failure
         causes: set[str] = set()  # of the failures on other nodes
-        # Each helper would wait for a busy server again, and its copy would need the same room here.
-        if may_ask and failure.cause not in (NOT_FOUND, BUSY, NO_ROOM):
+        if may_ask and failure.cause not in (NOT_FOUND, BUSY):  # each helper would wait for a busy server again
             try:
-                node, cached = await self._helpers.ask(remote.key, remote.url, remote.report_helper)
+                node, cached = await self._helpers.ask(remote.key, remote.url, remote.report_helper, failure.cause)
                 return await self._get(remote, partial(self._adopt, remote, Copy.of(cached), node))
             except Unavailable as error:
                 others = f"; {error}"
@@ -177,7 +178,7 @@ class RemoteInputs:
             with suppress(Unavailable):
                 return await self._get(remote, partial(self._adopt, remote, remote.newest))
         advice = url_access.advice(remote.url, remote.access)
-        if {failure.cause, *causes} - {UNREACHABLE} == {MISNAMED}:
+        if {failure.cause, *causes} - {UNREACHABLE} == {MISNAMED} and not self._skips_other_logins(remote):
             details = "" if failure.cause == MISNAMED else others
             raise InputNotFound(f"{failure}{details}{advice}")
         if failure.cause == UNREACHABLE:  # so far this node has only tried to connect once
@@ -190,12 +191,16 @@ class RemoteInputs:
         parts = str(failure), others, advice
         raise Unavailable("".join(part.removesuffix(".") for part in parts))
 
+    def _skips_other_logins(self, remote: _Remote) -> bool:
+        """Whether a retry on another node may have rights that this attempt could not ask for."""
+        return remote.access == OF_NODE and not self._files.settings.share_urls and bool(self._files.others())
+
     async def _for_other_node(self, key: str, url: str) -> Cached:
         """The key shows whether it is for a confined job, so a node that knows no such jobs refuses it."""
         remote = self._remote(url, OF_NODE)
         remote = remote if remote.key == key else self._remote(url, PUBLIC)
         if not remote.shared or remote.key != key:
-            raise DownloadFailed("it does not share this URL, or is set up for another server", UNREACHABLE)
+            raise DownloadFailed("it does not share this URL, or is set up for another server")
         return await self._get(remote, partial(self._download, remote, probe=True))
 
     async def _get(self, remote: _Remote, make: Callable[[], Awaitable[Cached]]) -> Cached:

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 from coordination.http.link import LinkBroken, LinkRefused
 from p2p.filestore.node_files import HOLD_SECONDS, NodeFiles
-from p2p.filestore.remote_fetch import shown
+from p2p.filestore.remote_fetch import MISNAMED, shown
 from p2p.filestore.tree_cache import Cached
 from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable
@@ -46,15 +46,21 @@ class Helpers:
     def are_needed_for(self, url: str) -> bool:
         return _server(url) in self._helped and time.monotonic() - self._helped[_server(url)][1] < REMEMBER_SECONDS
 
-    async def ask(self, key: str, url: str, on_ask: Callable[[str], None]) -> tuple[str, Cached]:
-        """Returns a node that has the URL's current content, and its entry. Raises NotHelped with the reasons."""
+    async def ask(self, key: str, url: str, on_ask: Callable[[str], None], own_cause: str) -> tuple[str, Cached]:
+        """Returns a node that has the URL's current content, and its entry. Raises NotHelped with the reasons.
+
+        All nodes are asked about a name that the hub does not show, because no attempt follows, and a private
+        repository may be visible to one login only."""
         last, since = self._helped.get(_server(url), ("", 0.0))
         since = since if self.are_needed_for(url) else time.monotonic()
-        nodes, reasons = self._files.others(), {}
+        nodes = self._files.others()
+        reasons: dict[str, str] = {}
         causes: set[str] = set()
         random.shuffle(nodes)
         nodes.sort(key=lambda node: (node != last, self._failed_at.get(node, 0.0)))
-        for node in nodes[:MOST_ASKED]:
+        for node in nodes:
+            if len(reasons) >= MOST_ASKED and MISNAMED not in {own_cause, *causes}:
+                break
             on_ask(node)
             answer = await self._poll(node, json.dumps([self._files.node, key, url]).encode())
             if "root" in answer:

@@ -17,7 +17,7 @@ from p2p.filestore.remote_fetch import ANSWER, CONTENT, ORDER, UNREACHABLE
 from p2p.filestore.tree_cache import TreeCache
 from p2p.transfer.download import Unavailable
 from p2p.worker import side_process
-from p2p.worker.agent.inputs import hub_download, hub_fetch, remote
+from p2p.worker.agent.inputs import hub_download, hub_fetch, remote, url_helpers
 from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.hooks import CannotStart
 from p2p.worker.job_spec import ClaimedSpec
@@ -252,6 +252,32 @@ async def test_unknown_name_is_retried_if_another_login_may_see_it(nodes, monkey
     monkeypatch.setattr(nodes.start("n2").errands, "poll", fail)
     with pytest.raises(error):
         await nodes.read("n1", "hf://org/private")
+
+
+@pytest.mark.parametrize("private", ["n1", "n2"])
+async def test_unknown_name_is_retried_if_a_node_does_not_share_its_downloads(nodes, private):
+    files = {name: nodes.start(name) for name in ("n1", "n2")}[private]
+    files.settings = files.settings.model_copy(update={"share_urls": False})
+    with pytest.raises(Unavailable):
+        await nodes.read("n1", "hf://org/private")
+
+
+async def test_every_node_is_asked_before_a_name_counts_as_unknown(nodes, monkeypatch):
+    monkeypatch.setattr(url_helpers, "MOST_ASKED", 1)
+    nodes.start("n2")
+    nodes.start("n3")
+    job = Job("hf://org/private")
+    with pytest.raises(CannotStart):
+        await nodes.read("n1", job=job)
+    assert all(f"waiting for node {name}" in " ".join(job.reports) for name in ("n2", "n3"))
+
+
+async def test_node_without_room_for_new_weights_does_not_use_the_old_ones(hub, nodes, monkeypatch):
+    await nodes.read("n1")
+    hub.push("org/model", MODEL | {FIRST: b"n" * 100_000})
+    monkeypatch.setattr(hub_download.disk_space, "usage", lambda path: SimpleNamespace(free=5))
+    with pytest.raises(Unavailable, match="of disk space"):
+        await nodes.read("n1")
 
 
 async def test_no_download_is_reported_for_a_current_copy(nodes):
