@@ -1,8 +1,8 @@
 """Keeps the ranks of a gang on one processor architecture. Pure.
 
 The same requirements install other packages on another architecture, such as a PyTorch without CUDA. A gang therefore
-mixes architectures only if none has enough nodes that could ever run it. A node of an earlier release does not report
-its architecture, and goes with any.
+mixes architectures only if none has enough nodes that could ever run it, or after `MIX_AFTER_MS`, since the job on one
+of them may never end. A node of an earlier release does not report its architecture, and goes with any.
 """
 
 from __future__ import annotations
@@ -13,16 +13,20 @@ from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fit import Need
 from coordination.scheduling.wall_time import may_run
 
+MIX_AFTER_MS = 3_600_000
+
 
 class Architectures:
     """The choices of one gang at one moment. With `connected`, its nodes must also have routes to each other."""
 
-    def __init__(self, candidates: Candidates, need: Need, bound_ms: int, now: int, *, connected: bool) -> None:
+    def __init__(
+        self, candidates: Candidates, need: Need, bound_ms: int, now: int, *, connected: bool, may_mix: bool = False
+    ) -> None:
         self._candidates = candidates
         self._size = need.nodes
         self._connected = connected
         self._sufficient: list[str] = []
-        if need.nodes > 1 and len(candidates.architectures) > 1:
+        if need.nodes > 1 and len(candidates.architectures) > 1 and not may_mix:
             nodes = candidates.nodes.values()
             names = [node.name for node in nodes if node.admits(need) is not None and may_run(bound_ms, node, now)]
             self._sufficient = [arch for arch in candidates.architectures if self._suffice(self._of(arch, names))]

@@ -15,9 +15,9 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from coordination.scheduling.architectures import Architectures
+from coordination.scheduling.architectures import MIX_AFTER_MS, Architectures
 from coordination.scheduling.candidates import Candidates
-from coordination.scheduling.fit import Need, Shape, without_hints
+from coordination.scheduling.fit import NO_END, Need, Shape, without_hints
 from coordination.scheduling.routes import EVER, FRESH_MS, HUBS
 from coordination.scheduling.wall_time import may_run
 
@@ -45,13 +45,16 @@ class Gangs:
         self._candidates, self.routes = candidates, candidates.routes
         self.waits: defaultdict[Need, Wait] = defaultdict(Wait)
         self._pools_apart: set[tuple[str, str]] = set()  # outlasts the machines that have shown it
+        self._mixes_ms: dict[Need, int] = {}  # when a pending gang stops waiting for nodes of one architecture
 
     def ignores_routes(self, need: Need) -> bool:
         return need.nodes == 1 or need.routes == "ignore" or (need in self.waits and self.waits[need].is_waived)
 
     def architectures(self, need: Need, wanted: Need, bound_ms: int, now: int) -> Architectures:
         """`wanted` is the need without the hints that too few nodes satisfy."""
-        return Architectures(self._candidates, wanted, bound_ms, now, connected=not self.ignores_routes(need))
+        may_mix = now >= self._mixes_ms.get(need, NO_END)
+        connected = not self.ignores_routes(need)
+        return Architectures(self._candidates, wanted, bound_ms, now, connected=connected, may_mix=may_mix)
 
     def may_start(self, need: Need, names: Sequence[str], now: int) -> bool:
         return self.ignores_routes(need) or self.routes.have_worked(names, now - FRESH_MS)
@@ -96,6 +99,7 @@ class Gangs:
         return need in self.waits and self.routes.is_measuring(self.waits[need].proposed)
 
     def started(self, need: Need) -> None:
+        self._mixes_ms.pop(need, None)
         if need in self.waits:
             self.waits[need].proposed = ()
 
@@ -115,8 +119,9 @@ class Gangs:
 
     # -- once a second -------------------------------------------------------------------------------------------------
 
-    def review(self, pending: Iterable[tuple[Need, int]], now: int, expects_nodes: Callable[[], bool]) -> None:
+    def review(self, pending: Sequence[tuple[Need, int]], now: int, expects_nodes: Callable[[], bool]) -> None:
         """`pending` has the need and the `bound_ms` of each lane of gangs."""
+        self._review_architectures([need for need, _ in pending], now)
         bounds: dict[Need, int] = {}
         for need, bound_ms in pending:
             if need.routes != "ignore":
@@ -131,6 +136,11 @@ class Gangs:
                 self._review(need, bounds[need], wait, now, expects_nodes())
             if wait.proposed or wait.is_waived:  # it may start although no node has changed
                 self._candidates.news |= self._candidates.open
+
+    def _review_architectures(self, pending: Iterable[Need], now: int) -> None:
+        self._mixes_ms = {need: self._mixes_ms.get(need, now + MIX_AFTER_MS) for need in pending}
+        if len(self._candidates.architectures) > 1 and now >= min(self._mixes_ms.values(), default=NO_END):
+            self._candidates.news |= self._candidates.open
 
     def _review(self, need: Need, bound_ms: int, wait: Wait, now: int, expects_nodes: bool) -> None:
         plain, routes = without_hints(need)[-1], self.routes

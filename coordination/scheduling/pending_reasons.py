@@ -11,7 +11,7 @@ from coordination.jobs.features import needed_by
 from coordination.jobs.names import shortened_list
 from coordination.jobs.records import JobRecord
 from coordination.reads.reader import NodeMark
-from coordination.scheduling.architectures import Architectures
+from coordination.scheduling.architectures import MIX_AFTER_MS, Architectures
 from coordination.scheduling.fit import Need, Node, Offer, need_of, without_hints
 from coordination.scheduling.gangs import Wait
 from coordination.scheduling.planner import SPARED_AFTER, Planner
@@ -125,7 +125,10 @@ class PendingReasons(NamedTuple):
         if not architectures.must_agree or architectures.narrow([node.name for node in free]):
             return ""
         described = shortened_list(f"{node.name} ({node.arch or 'unknown'})" for node in free)
-        return f"waits for resources: needs {need.nodes} nodes of one architecture, and only {described} fit now"
+        return (
+            f"waits for resources: needs {need.nodes} nodes of one architecture, and only {described} fit now; "
+            f"it accepts a mix after waiting for {span(MIX_AFTER_MS / 1000)}"
+        )
 
     def _routes_now(self, need: Need, wait: Wait) -> str:
         """What holds back a gang for which enough nodes are free."""

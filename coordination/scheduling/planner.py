@@ -973,10 +973,9 @@ class Planner:
         if need is None:
             self.reserved.drop(lane.number)
             return
-        about, connected = (
-            (lane.number, head.seq, need, lane.bound_ms, this.now),
-            not self.gangs.ignores_routes(lane.need),
-        )
+        architectures = self.gangs.architectures(lane.need, need, lane.bound_ms, this.now)
+        about = (lane.number, head.seq, need, lane.bound_ms, this.now, architectures)
+        connected = not self.gangs.ignores_routes(lane.need)
         found = self.reserved.look(*about, connected=connected)
         if found is None and need.nodes > 1 and not this.passed_over and not self._any_is_behind(lane):
             # Enough nodes for a gang may never be unreserved at the same time, so it queues behind others.

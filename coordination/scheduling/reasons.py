@@ -50,7 +50,8 @@ _OF_TRUST = {
         "needs a host on which it cannot leave its confinement, because the cluster keeps members' jobs and untrusted "
         "code off open hosts",
         0,
-        "open or unchecked: {}; see `p2pctl cluster confinement`",
+        "open or unchecked: {}; see `p2pctl cluster confinement`. An admin's job that an untrusted node took part in "
+        "can be rerun with --trusted-only",
     ),
     TRUSTED: Miss(
         "needs a trusted node, because it runs p2pctl, or it or one of its secrets is trusted-only", 0, "untrusted: {}"

@@ -130,13 +130,21 @@ class Reservations:
     # -- where and when ---------------------------------------------------------------------------------------------
 
     def look(
-        self, lane: int, seq: int, need: Need, bound_ms: int, now: int, *, connected: bool, behind: bool = False
+        self,
+        lane: int,
+        seq: int,
+        need: Need,
+        bound_ms: int,
+        now: int,
+        architectures: Architectures,
+        *,
+        connected: bool,
+        behind: bool = False,
     ) -> Reservation | None:
         """Finds the nodes where a job will fit soonest. Returns None if it never will, because foreign processes hold
         the resources. A node is reserved for one job at a time, so that the next job is chosen as late as possible.
         `connected` rules out nodes that are apart, and `behind` allows a reservation behind the existing one."""
         own, earliest, routes = self.by_lane.get(lane), now, self._candidates.routes
-        architectures = Architectures(self._candidates, need, bound_ms, now, connected=connected)
         while True:
             nodes: Iterable[Node] = self._candidates.nodes.values()
             if self._candidates.with_end:

@@ -15,6 +15,7 @@ from tests.unit.coordination.scheduling.test_gangs import Sites
 from tests.unit.coordination.scheduling.virtual_cluster import box, need
 
 ARCHITECTURES = {"6": "x86_64", "4": "aarch64", "0": ""}
+HOUR_MS = 3_600_000
 ONE = need()
 PAIR = need(nodes=2)
 
@@ -61,6 +62,15 @@ def test_gang_reserves_a_busy_node_of_the_same_architecture():
     assert cluster.settle() == {first: "1a4"}
     cluster.ends(running)
     assert cluster.settle() == {gang: "2a6 3a6"}
+
+
+def test_job_without_an_end_does_not_hold_a_gang_back_forever():
+    cluster = sites("1a4 2a6 3a6")
+    cluster.runs("3a6", ONE)
+    (gang,) = cluster.jobs(PAIR)
+    assert cluster.settle() == {}
+    assert cluster.settle(HOUR_MS - 1) == {}
+    assert cluster.settle(1) == {gang: "1a4 2a6"}
 
 
 def test_gang_preempts_only_on_one_architecture():

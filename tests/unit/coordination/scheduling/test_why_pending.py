@@ -142,7 +142,9 @@ async def test_reason_names_the_job_for_which_free_capacity_is_reserved(
     leader.dispatcher.placement.update_capacity(WorkerCapacity(Offer(node="w", cpus=1), Offer(node="w", cpus=2), 8))
     await wait_for_planner(leader)
     reserved = leader.dispatcher.rounds.planner.reserved
-    reserved.keep(reserved.look(99, 42, need_of('{"cpus":2.0}'), 0, leader.clock.mono_ms(), connected=False))
+    need = need_of('{"cpus":2.0}')
+    architectures = leader.dispatcher.rounds.planner.gangs.architectures(need, need, 0, 0)
+    reserved.keep(reserved.look(99, 42, need, 0, leader.clock.mono_ms(), architectures, connected=False))
     leader.submit("endless")
     leader.submit("short", timeout_ms=60_000)
     assert why(leader, "endless").startswith("the free capacity on w is reserved for job 42")
