@@ -39,6 +39,8 @@ async def _remedy_if_open(host: Host) -> JsonObject | None:
         return None
     report = await _confinement_report(host)
     is_open = report.get("open", bool(report.get("ways_out")))  # release 0.4.0 only reports the sockets that it sees
+    if report and "open" not in report and not is_open:
+        raise Failed(f"{host.name}: its release does not check that; run p2pctl fleet upgrade")
     if not is_open:
         return None
     return {"node": host.plan.node_id, **await host.order("examine_profile")}

@@ -143,7 +143,7 @@ def _shown(state: JsonObject) -> list[str | Table]:
         effect = "are confined" if state.get("untrusted_code") else f"only get a warning; to confine them: {TURN_ON}"
         lines.append(f"jobs that start from files of an untrusted node, and admins' reruns of members' jobs, {effect}")
         if state.get("avoid_open_hosts"):
-            lines.append(f"new attempts of confined jobs avoid open hosts; to exempt one: {COMMAND} allow NAME")
+            lines.append(f"members' jobs and untrusted code avoid open hosts; to exempt one: {COMMAND} allow NAME")
     rows = [
         [row["node"], "worker's" if row["untrusted"] else "cluster token", _verdict(row, is_on=state["enabled"])]
         for row in state["nodes"]

@@ -349,9 +349,10 @@ def _facts(record: AnyRecord, now: float, numbered: Callable[[str], str]) -> lis
 def _avoided(hints: dict[str, Any]) -> str:
     """Lists of nodes, and any other requirement that a failure has added."""
     nodes = sorted({str(node) for value in hints.values() if isinstance(value, list) for node in value})
-    others = _named({name: value for name, value in hints.items() if not isinstance(value, list)})
+    requirements = {name: value for name, value in hints.items() if not isinstance(value, list)}
+    hosts = "open hosts" if requirements.pop("untrusted_code", None) else ""
     avoided = f"{', '.join(nodes)}, after an earlier attempt there" if nodes else ""
-    return "; ".join(filter(None, [avoided, others]))
+    return "; ".join(filter(None, [avoided, hosts, _named(requirements)]))
 
 
 def _resumed(record: AnyRecord) -> str:

@@ -54,7 +54,7 @@ class Observer:
                 is_safe_to_stop=self._is_safe_to_stop(name),
                 had_notice=name in with_notice,
                 can_confine=self._advertises(name, features.CONFINE),
-                is_closed=self._advertises(name, features.CLOSED_HOST),
+                is_closed=self._is_closed(name),
             )
             for name in names
         }
@@ -75,6 +75,14 @@ class Observer:
     def pool_nodes(self) -> list[str]:
         """The running nodes that say that they belong to a pool."""
         return [member.node for member in self._cluster.members() if member.state.here and "pool" in member.meta]
+
+    def _is_closed(self, name: str) -> bool | None:
+        """Release 0.4.0 confines jobs, but does not say whether its host is open."""
+        is_closed = self._advertises(name, features.CLOSED_HOST)
+        is_checked = is_closed or self._advertises(name, features.OPEN_HOST)
+        if self._advertises(name, features.CONFINE) and not is_checked:
+            return None
+        return is_closed
 
     def _advertises(self, name: str, feature: str) -> bool | None:
         """A machine of an older release says nothing about the next one."""
