@@ -120,6 +120,7 @@ SUPERSEDED = {
     "0afae84": {
         r"== \['n1', 'fan', 'critical'\]": "Since cbc1c88c, `alerts` prints paragraphs instead of a table.",
         r"a_retry_is_one\n[^\n]*(== 2|retry: memory_limit)": "Since cbc1c88c, a job over its limit is not retried.",
+        r"prints_one_picture\nwords in done.out\n[^ ]* '.{2}x1b": "Since cbc1c88c, `top` shows commands differently.",
         r"traces_without_the_package.*timed out": "Since cbc1c88c, an OTEL variable without the package only warns.",
     },
 }
@@ -143,7 +144,6 @@ EDITS = {
         "    pool.shutdown(cancel_futures=True)\n    assert waits.cancelled()\n": "    waits.cancel()\n",
         # The data directory has more entries, among them jobs_file.json.
         '("./jobs", "./runner")': '("./jobs/", "./runner/")',
-        "backup.tar.gz | sort | head -20": "backup.tar.gz | sort",
         # Wording.
         "refuses this node's token": "rejects this node's token",
         "pauses: nothing is asked": "pause or resume refreshing",
@@ -161,11 +161,18 @@ EDITS = {
         # The setting that restores this release's rule for occupied GPUs.
         'QUICK = {"gpu_sample_seconds"': 'QUICK = {"avoid_occupied_gpus": False, "gpu_sample_seconds"',
         # The alert and the signal come in either order.
-        'assert "ALERT_RAISED alert=gpu_leftovers" in log(node)': 'wait_until(lambda: "gpu_leftovers" in log(node))',
+        'assert "ALERT_RAISED alert=gpu_leftovers" in log(node)': (
+            'wait_until(lambda: "ALERT_RAISED alert=gpu_leftovers" in log(node))'
+        ),
         # Since cbc1c88c, a node that starts on a full disk waits for space.
         "assert exit_code_without_space(node) in (1, 70)": "",
         # The README's `scripts/test` runs one small file, which must not import internal names.
         "tests/unit/p2p/test_quorum.py ": "tests/unit/examples/test_store.py ",
+        # The page's listing ends before the databases.
+        "backup.tar.gz | sort | head -20": "backup.tar.gz | sort",
+        # Since cbc1c88c, Xid 94 is not fatal, because it affects only one process.
+        "xids=[94]": "xids=[109]",
+        "{FIRST} Xid 94": "{FIRST} Xid 109",
         # Debian 12's Python lacks this argument.
         ', filter="data")': ")",
         # The program that `fleet` runs on a host has no file name.

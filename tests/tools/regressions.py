@@ -2693,6 +2693,29 @@ FAULTS: dict[str, Fault] = {
         'os.posix_spawn("/bin/sh", ["sh", "-c", _SCRIPT], env, setsid=True)',
         "tests/unit/p2p/runner/test_confinement.py::test_door_starts_a_session_without_the_posix_spawn_of_python",
     ),
+    "the files of a gated model are reused for another user": Fault(
+        "909f5cce",
+        "p2p/worker/agent/inputs/remote.py",
+        "entry.key == self._remote(url, remote.access).key",
+        "True",
+        "tests/unit/p2p/worker/agent/inputs/test_hub_downloads.py"
+        "::test_files_of_a_gated_model_are_not_reused_for_another_user",
+    ),
+    "a gang mixes architectures although equal nodes are free": Fault(
+        "09a129dd",
+        "coordination/scheduling/architectures.py",
+        "return bool(self._sufficient)",
+        "return False",
+        "tests/unit/coordination/scheduling/test_architectures.py"
+        "::test_gang_mixes_architectures_only_if_it_could_not_run_otherwise",
+    ),
+    "unified memory is granted twice": Fault(
+        "09a129dd",
+        "coordination/scheduling/running_usage.py",
+        "node.unified_taken_mb = left.unified_taken_mb",
+        "pass",
+        "tests/unit/coordination/scheduling/test_unified_memory.py::test_memory_is_granted_once",
+    ),
     # What a worker's credential may do
     "an untrusted node reports on the attempts of others": Fault(
         "01fe080f",
