@@ -120,7 +120,7 @@ SUPERSEDED = {
     "0afae84": {
         r"== \['n1', 'fan', 'critical'\]": "Since cbc1c88c, `alerts` prints paragraphs instead of a table.",
         r"a_retry_is_one\n[^\n]*(== 2|retry: memory_limit)": "Since cbc1c88c, a job over its limit is not retried.",
-        r"prints_one_picture\nwords in done.out\n[^ ]* '.{2}x1b": "Since cbc1c88c, `top` shows commands differently.",
+        r"prints_one_picture\nwords in done.out\n[^ ]* '.{2}x1b": "Since cbc1c88c, `top` cuts a command sooner.",
         r"traces_without_the_package.*timed out": "Since cbc1c88c, an OTEL variable without the package only warns.",
     },
 }
@@ -172,7 +172,11 @@ EDITS = {
         "backup.tar.gz | sort | head -20": "backup.tar.gz | sort",
         # Since cbc1c88c, Xid 94 is not fatal, because it affects only one process.
         "xids=[94]": "xids=[109]",
-        "{FIRST} Xid 94": "{FIRST} Xid 109",
+        "Xid 94: a contained memory error; it needs a reset": "Xid 109: a context switch timed out",
+        # A removed host is listed as draining too.
+        'any(n["draining"] for n in ask(fleet, "h1", "GET", "/nodes")[1]["nodes"].values())': (
+            'ask(fleet, "h1", "GET", "/nodes")[1]["nodes"]["h1"]["draining"]'
+        ),
         # Debian 12's Python lacks this argument.
         ', filter="data")': ")",
         # The program that `fleet` runs on a host has no file name.

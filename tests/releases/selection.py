@@ -25,10 +25,12 @@ WHITE_BOX = {
     "test_new_job_field.py",  # edits our source
     "test_quoted_messages.py",  # searches our source
     "test_a_job_is_warned_and_puts_itself_back_into_the_queue",  # replaces a program that we no longer call
+    "test_schemathesis_finds_nothing_on_a_running_node",  # generates requests from this build's schema
     # These wait for the content of a private file.
     "test_an_alert_outlives_its_leader_told_once_and_cleared_once",
     "test_a_leader_that_gives_its_office_away_clears_nothing",
     "test_what_the_leader_could_not_tell_the_next_one_tells",
+    "test_an_alert_that_stood_when_the_node_went_down_is_cleared_by_its_next_life",
 }
 HARNESS = "tests.runbook.interpreter"  # it only preloads modules
 
