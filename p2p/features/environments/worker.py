@@ -100,10 +100,19 @@ class JobSetup(Setup):
                 found = await self._obtain(order._replace(may_start_early=True))
             if found is not None:
                 await self._give(found, stop)
+            if job.spec.setup and job.gpus and job.launch.container is None:
+                await self._files.run(self._share_uv_cache_with_setup, job)
         except NoRecipe as error:
             raise SetupFailed(str(error)) from None
         finally:
             job.doing = "placing its inputs" if job.doing and inputs else ""
+
+    def _share_uv_cache_with_setup(self, job: LocalJob) -> None:
+        """A setup may fill the cache for a command that runs offline."""
+        caches = self._site.caches.of(job, gpu_target.of(job, self._gpus()))
+        of_setup = job.act(partial(caches.in_caches_of_jobs, is_uv=False), self._site.environment(job))
+        if "UV_CACHE_DIR" in of_setup:
+            job.launch.variables.setdefault("UV_CACHE_DIR", of_setup["UV_CACHE_DIR"])
 
     async def _environment(self, order: Order) -> _Obtained | None:
         """The key of a setup contains the root of its environment, so that must be stored first."""

@@ -54,6 +54,12 @@ async def test_setup_gets_no_cached_wheel_of_another_gpu(node, index, tmp_path, 
         assert await node.run(KERNELS, setup=setup, gpus=[gpu], env=env) == gpu
 
 
+async def test_job_has_the_uv_cache_that_its_setup_has_filled(node):
+    output = await node.run("cat seen; echo $UV_CACHE_DIR", setup="echo $UV_CACHE_DIR > seen", gpus=["h100"])
+    of_setup, of_job = output.split()
+    assert of_job == of_setup
+
+
 @pytest.mark.parametrize("has_chosen_cache", [False, pytest.param(True, marks=pytest.mark.campaign("libraries"))])
 async def test_environment_of_wheels_is_shared_by_all_gpus(node, tmp_path, has_chosen_cache):
     node.project["requirements.txt"] = "tiny"
