@@ -14,7 +14,7 @@ PAGE = "docs/concepts/confinement.md#open-hosts"
 
 def warning(state: Mapping[str, Any]) -> list[str]:
     nodes = plain(few([row["node"] for row in state["nodes"] if row.get("gaps")]))
-    text = f"warning: confinement is not complete on {nodes}; p2pctl cluster doctor lists what stays open"
+    text = f"warning: confinement is not complete on {nodes}; p2pctl cluster doctor lists what jobs can still do"
     return [text] if nodes and state["enabled"] else []
 
 

@@ -19,7 +19,7 @@ from coordination.jobs.features import (
     lacks_only_runner,
 )
 from coordination.jobs.names import shortened_list
-from coordination.scheduling.fit import WHOLE, Gpu, Need, Node, may_combine
+from coordination.scheduling.fit import ARCH_LABEL, WHOLE, Gpu, Need, Node, may_combine
 from coordination.scheduling.trust import ALLOW
 from coordination.scheduling.wall_time import may_run
 from coordination.wording import size, span
@@ -210,10 +210,13 @@ def tally(
     failing: dict[str, list[Miss]] = {}
     failed = total = 0
     models: set[str] = set()
+    architectures: set[str] = set()
     model = need.model if need.gpus else None  # the model is irrelevant without GPUs
     for node in nodes:
         if model is not None:
             models.update(gpu.model for gpu in node.gpus)
+        if ARCH_LABEL in node.labels:
+            architectures.add(node.labels[ARCH_LABEL])
         total += 1
         found = misses(need, node, idle=idle)
         if not may_run(bound_ms, node, now_ms):
@@ -231,6 +234,9 @@ def tally(
             has = has.format(shortened_list(miss.lacking for miss in missed))
         times = f" (fails on {len(missed)} of {total} nodes)" if len(missed) < total else ""
         sentences.append(f"{nearest.wants}{has}{times}")
+    wanted_arch = dict(need.labels).get(ARCH_LABEL)
+    if wanted_arch is not None and wanted_arch not in architectures and len(architectures) > 1:
+        sentences.append(f"the available values of {ARCH_LABEL} are {shortened_list(architectures)}")
     if models and model is not None and not any(map(model.search, models)):
         sentences.append(f"the available models are {shortened_list(models)}")
     return "; ".join(sentences), failed, total

@@ -150,6 +150,8 @@ def _shown(state: JsonObject) -> list[str | Table]:
     ]
     if rows:
         lines.append(Table(("NODE", "CREDENTIAL", "CAN CONFINE"), rows, wide=("CAN CONFINE",)))
+    if rows and all(row.get("open") is False and not row["cannot_confine"] for row in state["nodes"]):
+        lines.append("no node reports an open host")
     if any(row["cannot_confine"] and not row["allowed"] for row in state["nodes"]):
         lines.append(f"to let a node or pool that cannot confine run members' jobs anyway: {COMMAND} allow NAME")
     if state["enabled"] and state["members"]:

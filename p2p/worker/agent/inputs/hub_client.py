@@ -119,7 +119,7 @@ class HubClient:
         if not selected:
             paths = [entry.path for entry in entries]
             similar = difflib.get_close_matches(location.path, paths) or paths
-            examples = f" (it has {first_of(similar)})" if similar else ""
+            examples = f" (its files include {first_of(similar)})" if similar else ""
             raise self._misnamed(f"no files found in {location.name}{examples}. Check the spelling")
         return Listing(location, commit, inside, [files[path] for path in selected])
 

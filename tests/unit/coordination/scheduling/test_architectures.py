@@ -10,6 +10,7 @@ from coordination.pools import demand
 from coordination.pools.backlog import PATIENCE_MS, Backlog, free_soon
 from coordination.pools.template import template
 from coordination.scheduling.fit import Node
+from coordination.scheduling.reasons import tally
 from tests.unit.coordination.pools.support import pool
 from tests.unit.coordination.scheduling.test_gangs import Sites
 from tests.unit.coordination.scheduling.virtual_cluster import box, need
@@ -35,6 +36,12 @@ def test_label_defaults_to_the_architecture():
     assert node.admits(need(labels={"arch": "x86_64"})) is None
     assert node.admits(need(not_labels={"arch": "aarch64"})) is None
     assert Node.of(replace(box("n", arch="hopper"), arch="aarch64")).labels == {"arch": "hopper"}
+
+
+def test_unknown_architecture_is_answered_with_the_known_ones():
+    nodes = sites("a4 a6").planner.candidates.nodes.values()
+    reason, _, _ = tally(need(labels={"arch": "amd64"}), nodes, idle=True)
+    assert reason.endswith("aarch64, x86_64")
 
 
 @pytest.mark.parametrize(
