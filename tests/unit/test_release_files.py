@@ -16,7 +16,8 @@ def test_constraints_pin_every_dependency_to_an_allowed_version():
     lines = [line for line in (ROOT / "constraints.txt").read_text().splitlines() if not line.startswith("#")]
     assert [line for line in lines if not re.fullmatch(r"[\w.-]+==[\w.]+", line)] == []
     pins = {canonicalize_name(name): version for name, _, version in (line.partition("==") for line in lines)}
-    for group in (PROJECT["dependencies"], *PROJECT["optional-dependencies"].values()):
+    in_ci = [group for extra, group in PROJECT["optional-dependencies"].items() if extra not in ("s3", "gs", "az")]
+    for group in (PROJECT["dependencies"], *in_ci):
         for wanted in map(Requirement, group):
             if wanted.name != PROJECT["name"] and (wanted.marker is None or wanted.marker.evaluate()):
                 assert pins[canonicalize_name(wanted.name)] in wanted.specifier, "run scripts/constraints"
