@@ -108,7 +108,7 @@ RULES = (
     Rule("crashed", Outcome.RENEWS, "Under `run`, it saved new work, and then crashed or hung.",
          lambda f: f.has_crashed_after_work),
     Rule("disk_quota", Outcome.COUNTS, "Its node's disk quota was exceeded.",
-         lambda f: f.done.cause == DISK_QUOTA),
+         lambda f: f.done.cause == DISK_QUOTA and not (f.is_own_error and f.signs.bug)),
     Rule("not_resumed", Outcome.COUNTS, "Under `run`, it seems to have started over, then saved and crashed.",
          lambda f: f.is_own_error and f.job.started_over and f.job.saved and f.has_attempt_left and not f.would_recur,
          cause=NOT_RESUMED),

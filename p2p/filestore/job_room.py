@@ -93,15 +93,22 @@ class JobRoom:
     def _lacking(self, size: int) -> int:
         return self._reserve + size + self._keeper.coming_bytes() - self._free()
 
+    def expect_saves(self) -> int:
+        """Sets the room for the jobs' next saves aside, and returns its size."""
+        expected = sum(tenant.expected_bytes for tenant in self.tenants)
+        if expected != self._keeper.for_jobs:
+            self._planned_free = 0
+        self._keeper.for_jobs = expected
+        return expected
+
     def look(self) -> float:
         """Does what cannot wait for a leader or another node. Returns the seconds until the next look."""
-        keeper, expected = self._keeper, sum(tenant.expected_bytes for tenant in self.tenants)
+        expected = self.expect_saves()
         disk = disk_space.usage(self._store.folder)
-        unclaimed = disk.free - keeper.coming_bytes()
+        unclaimed = disk.free - self._keeper.coming_bytes()
         # The jobs' files are scanned less often than the disk, so a save in progress must not count twice.
-        self._planned_free = max(unclaimed - expected, self._planned_free if expected == keeper.for_jobs else 0)
+        self._planned_free = max(unclaimed - expected, self._planned_free)
         is_foreseen = self._reserve <= self._planned_free <= unclaimed + WRITE_BYTES
-        keeper.for_jobs = expected
         self._margin = 0 if is_foreseen else min(int(disk.total * MARGIN_SHARE), MARGIN_BYTES)
         deleted, least = self._store.loans.deleted(), self._reserve + self._margin
         self._retry_at = 0.0 if deleted.keys() - self._pinned.keys() else self._retry_at

@@ -140,7 +140,7 @@ class Keeper:
                 problem = f"{NO_ROOM} {size_text(size)} of files on this node: {free} are free for them"
                 problem += f", and {size_text(coming)} are on their way already" if coming else ""
                 problem += f", and running jobs need {size_text(kept)} for their next saves" if kept else ""
-                raise NoRoom(f"{problem}; {why}")
+                raise NoRoom(f"{problem}; {why}{disk_space.usage(self._store.folder).caveat}")
 
     def free_unneeded(self, size: int) -> None:
         """Deletes up to `size` bytes that no job or name needs."""

@@ -10,7 +10,7 @@ from functools import partial
 from config.settings import is_loopback
 from coordination.daemon_types import DaemonType
 from coordination.errors import Refused
-from coordination.queue.commands import KEEPING
+from coordination.queue.commands import KEEPING, OPEN_HOSTS
 from coordination.scheduling.fit import POOL_LABEL
 from p2p.access.job_credentials import Claim, JobCredentials, load_key
 from p2p.cluster.releases import voters_below
@@ -105,6 +105,7 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
         user=node.job_site.user,
         avoid_occupied=settings.work.avoid_occupied_gpus,
         confinement=node.job_site.confinement,
+        lending_folders=node.files.store.loans.needed_folders,
     )
     start_specs = StartSpecs(allocations, Hooks(), node.url, node.job_site.commands)
     start_specs.tls_ca = str(node.job_site.tls_ca) if node.job_site.tls_ca is not None else None
@@ -131,7 +132,9 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
         files=files,
         logs=logs,
         site=site,
-        quota_faults=QuotaFaults(node.quota, room, allocations.jobs),
+        quota_faults=QuotaFaults(
+            node.quota, room, allocations.jobs, lambda: not voters_below(node.cluster, OPEN_HOSTS)
+        ),
     )
     worker.hooks.attempts.append(DiskGuard(node.files, room, allocations, logs))
     if (provider := settings.spot_notices.provider) or settings.work.drain_on_sigterm or settings.work.ends_at:

@@ -20,6 +20,13 @@ class Usage(NamedTuple):
     free: int
     is_learned: bool = False
 
+    @property
+    def caveat(self) -> str:
+        """For the end of a message about missing space."""
+        if not self.is_learned:
+            return ""
+        return f"; the node assumes a quota of {self.total >> 20:,} MB, so restart it if there is more room now"
+
 
 class Limit(Protocol):
     device: int

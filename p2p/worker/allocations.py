@@ -42,10 +42,12 @@ class Allocations:
         *,
         avoid_occupied: bool = True,
         confinement: ConfinementSite | None = None,
+        lending_folders: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         """`gpus` returns the latest GPU reading, or None to assume that only jobs use the GPUs of `total`."""
         self.node, self._total, self.folder, self.max_jobs = node, total, folder, max_jobs
         self.read_gpus = gpus
+        self._lending_folders = lending_folders  # on which the store relies
         self.jobs: dict[Key, LocalJob] = {}
         self.occupancy = Occupancy(self.jobs, folder, avoids=avoid_occupied)
         # finished jobs with GPUs, until they are recorded
@@ -205,7 +207,8 @@ class Allocations:
     def busy_folders(self) -> set[str]:
         """The names of the folders in use. An earlier attempt's may have links to those of a resumed one. Blocks."""
         jobs = list(self.jobs.values())
-        earlier = (path for job in jobs for path in job.seen_paths())
+        earlier = [path for job in jobs for path in job.seen_paths()]
+        earlier += self._lending_folders()
         return {Path(path).name for path in earlier} | {_folder_name(*job.key) for job in jobs}
 
 

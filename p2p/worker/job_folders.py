@@ -67,11 +67,12 @@ def protect(folder: Path) -> None:
         folder.chmod(stat.S_IMODE(folder.stat().st_mode) | stat.S_ISUID)
 
 
-def release(folder: Path) -> None:
-    """Makes a folder `disposable` immediately, although it has an only copy."""
+def release(folder: Path, *, with_only_copy: bool) -> None:
+    """Makes a folder `disposable` without the usual delay."""
     with suppress(OSError):
         status = folder.stat()
-        folder.chmod(stat.S_IMODE(status.st_mode) & ~stat.S_ISGID)
+        if with_only_copy:
+            folder.chmod(stat.S_IMODE(status.st_mode) & ~stat.S_ISGID)
         os.utime(folder, (status.st_atime, status.st_mtime - YOUNGEST_SECONDS))
 
 
@@ -108,14 +109,17 @@ class JobFolders:
         """Frees `lacking` bytes of these `disposable` folders, and returns how many that took. A folder that is named
         in `spared` keeps the files whose names have one of those prefixes."""
         kept = _without(sizes, lacking)
+        freed = set()
         for name in (ended.name for ended in sizes if ended not in kept):
             if not spared.get(name):
                 _delete(self._root / name)
+                freed.add(name)
                 continue
             for path in list((self._root / name).iterdir()):
                 if not path.name.startswith(spared[name]):
                     delete(path)
-        return len(sizes) - len(kept)
+                    freed.add(name)
+        return len(freed)
 
     def _keep_only(self, found: list[Ended], kept: Collection[Ended]) -> int:
         doomed = [ended.name for ended in found if ended not in kept]

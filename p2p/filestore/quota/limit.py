@@ -98,10 +98,10 @@ class Quota:
 
     # -- learning ------------------------------------------------------------------------------------------------------
 
-    def check(self, size: int = FULL_BYTES) -> bool:
+    def check(self, size: int = FULL_BYTES, must_stop: Callable[[], bool] = lambda: False) -> bool:
         """Whether the quota rejects `size` more bytes. If it does, the node has learned its limit."""
         with self._testing, suppress(OSError):
-            return self._test(size, lambda: self._is_closed)
+            return self._test(size, lambda: self._is_closed or must_stop())
         return False
 
     def _test(self, size: int, must_stop: Callable[[], bool]) -> bool:
@@ -113,10 +113,10 @@ class Quota:
         self._meter = self._meter or self._new_meter()
         self._meter.catch_up(self._roots)
         room = probe.room_below_quota(self._probe, size, must_stop)  # files may have been deleted meanwhile
-        if room is None:
-            self._forget()
-        else:
+        if room is not None:
             self._learn(max(self._used_bytes() + room, 1))
+        elif self.learned_bytes is None:
+            self._forget()
         return True
 
     def _learn(self, capacity: int) -> None:

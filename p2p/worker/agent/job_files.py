@@ -12,6 +12,7 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY
@@ -49,6 +50,13 @@ UPGRADE_CHECK_SECONDS = 0.5
 TRIES_WHILE_CHANGING = 3  # a process that has outlived the job may still be writing
 
 
+class _AtQuota(NamedTuple):
+    """The folder of an attempt that failed at a disk quota. Its retry needs that space at once."""
+
+    folder: Path
+    is_unstored: bool  # see `_leave_at_quota`
+
+
 class JobFiles:
     """Not thread-safe. A job has at most one task here at a time: before it starts, or after it has finished."""
 
@@ -64,7 +72,7 @@ class JobFiles:
         self._files, self.snapshots, self.work, self._hooks = files, snapshots, work, hooks
         self.outside = OutsideFiles(self.undeclared, lambda: snapshots.runner_pid())  # noqa: PLW0108 - it is set later
         self._tasks: dict[Key, asyncio.Task[None]] = {}
-        self._left_at_quota: dict[str, Path] = {}  # attempts' folders, by job; see `_leave_at_quota`
+        self._failed_at_quota: dict[str, _AtQuota] = {}  # by job, until its next attempt here
         self.expected: dict[Key, bytes] = {}  # packed outputs, which clients may download while they are copied
         self.fetch_secrets: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `JobSecrets.fetch`
         self.record_resume: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `record_restore`
@@ -111,9 +119,10 @@ class JobFiles:
         await ready(job, problem)
 
     async def _make_folder(self, job: LocalJob) -> None:
-        earlier = self._left_at_quota.pop(job.id, None)
+        earlier = self._failed_at_quota.pop(job.id, None)
         if earlier is not None and self._files.room is not None:
-            await self._files.run(job_folders.release, earlier)
+            job.protection.follows_quota_fault = True
+            await self._files.run(partial(job_folders.release, with_only_copy=earlier.is_unstored), earlier.folder)
             await self._files.run(self._files.room.make, 0, ())
         await self.work.make(job)
         if job.spec.links:  # after the inputs, so that none is written through a link
@@ -237,8 +246,12 @@ class JobFiles:
             if not final.interruption:
                 self._expect(job, report, summary(final.outputs), summary(final.project) if final.project else None)
 
-        if job.outcome.met_unknown_quota and not self.snapshots.other_nodes() and self.snapshots.has_recorded(job):
-            return None, [self._leave_at_quota(job)]
+        if job.outcome.exceeded_quota:
+            is_alone = not self.snapshots.other_nodes()
+            is_unstored = job.outcome.met_unknown_quota and is_alone and self.snapshots.has_recorded(job)
+            self._failed_at_quota[job.id] = _AtQuota(job.folder, is_unstored)
+            if is_unstored:
+                return None, [self._leave_at_quota(job)]
         final, warnings = None, []
         if await self._files.run(self.snapshots.has_files, job):
             final = await self.snapshots.finish(job, report, completed=completed(report), on_stored=expect)
@@ -259,7 +272,6 @@ class JobFiles:
 
     def _leave_at_quota(self, job: LocalJob) -> JobWarning:
         """Stored outputs would take the room that the retry needs, and no other node can hold them."""
-        self._left_at_quota[job.id] = job.folder
         problem = f"the disk quota was exceeded; they stay in {job.folder} on node {self._files.node} until a retry"
         return job_warnings.OUTPUTS_DROPPED(problem, node=self._files.node, folder=job.directory)
 

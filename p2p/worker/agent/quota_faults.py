@@ -2,7 +2,7 @@
 
 The program's message proves nothing: `torch.save` hides the error number, a full volume takes no log, and the quota may
 be another volume's. So the node writes to its own volume after a failure. The message only chooses how much it writes,
-because some programs delete their partial file.
+because some programs delete their partial file. A large test may fill the volume, so it never runs beside another job.
 """
 
 from __future__ import annotations
@@ -29,16 +29,22 @@ EXIT_SECONDS = 10.0  # a program may take this long to exit after a failed write
 LONG_SECONDS = 60.0  # a job that runs this long may fill the volume without any save
 LEAST_SAVE_BYTES = 256 << 20  # assumed for a save that was not measured
 LARGE_TEST_SHARE = 0.05  # the largest share of time for large tests that find nothing
-_FAILED_WRITE = re.compile(r"quota ?exceeded|EDQUOT|(errno|os error) 122|file write failed|unexpected pos", re.I)
+_FAILED_WRITE = re.compile(
+    r"dis[kc] quota exceeded|EDQUOT|(errno|os error) 122|file write failed|unexpected pos \d", re.I
+)
 
 
 class QuotaFaults:
-    """Used only on the event loop. `jobs` are the node's attempts."""
+    """Used only on the event loop. `jobs` are the node's attempts. `may_blame` is false while the leader may be of a
+    release that applies ``--no-retry-on`` only to plain exits."""
 
-    def __init__(self, quota: Quota, room: JobRoom, jobs: Mapping[Key, LocalJob]) -> None:
+    def __init__(
+        self, quota: Quota, room: JobRoom, jobs: Mapping[Key, LocalJob], may_blame: Callable[[], bool]
+    ) -> None:
         self._quota = quota
         self._room = room
         self._jobs = jobs
+        self._may_blame = may_blame
         self._held: dict[Key, tuple[LocalJob, AttemptReport]] = {}
         self._added = asyncio.Event()
         self._exited: set[Key] = set()  # whose exit the runner had not reported at the last look
@@ -68,7 +74,7 @@ class QuotaFaults:
                 held = list(self._held.values())
                 await asyncio.to_thread(self._examine, held)
                 for job, report in held:
-                    job.outcome.exceeded_quota = self._was_refused(report)
+                    job.outcome.exceeded_quota = self._was_refused(report) and self._may_blame()
                     is_new = _unix_ms(self._quota.learned_at) >= (report.started_ms or 0)
                     job.outcome.met_unknown_quota = job.outcome.exceeded_quota and is_new
                     del self._held[job.key]
@@ -82,14 +88,18 @@ class QuotaFaults:
     def _examine(self, held: Collection[tuple[LocalJob, AttemptReport]]) -> None:
         began = time.monotonic()
         unexplained = [report for _, report in held if not self._was_refused(report)]
-        is_large = began >= self._large_test_at and any(map(_mentions_failed_write, unexplained))
+        is_hinted = any(map(_mentions_failed_write, unexplained))
+        is_large = is_hinted and began >= self._large_test_at and not self._has_other_jobs()
         size = max(self._largest_save(), LEAST_SAVE_BYTES) if is_large else FULL_BYTES
         self._count_outputs(list(self._jobs.values()))
-        if not unexplained or self._quota.check(size):
+        if not unexplained or self._quota.check(size, lambda: is_large and self._has_other_jobs()):
             self._quota.drop_ballast()
         elif is_large:
             self._large_test_at = began + (time.monotonic() - began) / LARGE_TEST_SHARE
         self._tested_at = time.monotonic()
+
+    def _has_other_jobs(self) -> bool:
+        return any(not job.ended and job.key not in self._held for job in list(self._jobs.values()))
 
     def _look(self, running: Collection[LocalJob]) -> None:
         """The runner reports an exit only once it has recorded it, which it cannot do on a full volume."""
@@ -104,7 +114,8 @@ class QuotaFaults:
                 self._quota.drop_ballast()
         longest_seconds = time.time() - min(job.started_ms or 0 for job in running) / 1000
         may_fill = longest_seconds >= LONG_SECONDS or self._largest_save() >= LARGE_BYTES
-        if may_fill and time.monotonic() - self._quota.refused_at >= LONG_SECONDS:
+        has_recovered = time.monotonic() - self._quota.refused_at >= min(LONG_SECONDS, longest_seconds)
+        if may_fill and has_recovered:
             self._quota.keep_ballast()
 
     def _count_outputs(self, jobs: Collection[LocalJob]) -> None:

@@ -150,7 +150,7 @@ class JobSnapshots:
     def _make_room(self, job: LocalJob, size: int) -> None:
         """For a copy of the job's files. Blocks."""
         if size >= LARGE_BYTES and not job.ended and (own := self._attempts[job.key].own) is not None:
-            own.trim(coming=size)
+            own.before_copy(size)
         self._files.make_room(size)
 
     def processes(self, job: LocalJob) -> list[Stat]:
@@ -461,9 +461,10 @@ class JobSnapshots:
             await asyncio.sleep(AGAIN_SECONDS)
 
     def has_recorded(self, job: LocalJob) -> bool:
-        """Whether the leader has recorded a snapshot of this attempt, and this node has its newest one."""
+        """Whether the leader has recorded a snapshot of this attempt, and this node has its newest one apart from the
+        attempt's folder."""
         attempt = self._attempts.get(job.key)
-        if attempt is None or attempt.own is None:
+        if attempt is None or attempt.own is None or job.directory in self._files.store.loans.needed_folders():
             return False
         return attempt.copies.recorded_at > -math.inf and not attempt.own.lacks_newest
 

@@ -8,7 +8,8 @@ import sys
 
 import pytest
 
-from tests.support.nodes import QUICK, ClusterProcesses
+from tests.support.inside import p2pctl
+from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 from tests.support.repository import ROOT
 from tests.support.volumes import hidden_quota
 
@@ -28,9 +29,7 @@ for step in range(first, {SAVES} + 1):
     path = out / f"step-{{step}}.ckpt"
     try:
         with path.open("wb") as file:
-            for _ in range({SAVE_MB}):
-                file.write(b"%8d" % step + os.urandom((1 << 20) - 8))
-                time.sleep(0.03)
+            file.write(b"%8d" % step + os.urandom(({SAVE_MB} << 20) - 8))
     except OSError:
         if sys.argv[1] == "cleans up":
             path.unlink()
@@ -63,6 +62,37 @@ def test_program_completes_at_once_if_the_capacity_is_declared_and_otherwise_aft
         print(done.stdout, done.stderr)
         assert done.returncode == 0
     assert done.stdout.count("starts at") <= (1 if case == "declared" else 2)
+    assert "no snapshot can be taken" not in done.stderr
     assert "attempt 3" not in done.stderr
     assert done.stdout.count("starts at 1") == 1
     assert sorted(path.name for path in project.glob("checkpoints/*")) == ["step-5.ckpt", "step-6.ckpt"]
+
+
+@pytest.mark.campaign("crashes")
+def test_job_on_a_volume_without_room_for_copies_survives_the_loss_of_its_machine(tmp_path):
+    project = tmp_path / "project"
+    project.mkdir()
+    (project / "train.py").write_text(TRAIN + "if first == 1: time.sleep(3_600)\n")
+    settings = {**QUICK, "queue": {"min_free_disk_mb": 16, "lease_seconds": 10}}
+    each = {"n2": ["--no-voter"]}
+    with (
+        hidden_quota(tmp_path / "n2/data", 5 * SAVE_MB << 20),
+        ClusterProcesses(tmp_path, 2, flags=["--no-populate"], settings=settings, each=each) as cluster,
+    ):
+        leader = cluster["n1"]
+        cluster["n2"].settings = {**settings, "files": {"capacity_mb": 5 * SAVE_MB}}
+        cluster.start(voters=1)
+        p2pctl("nodes", "cordon", "n1", via=leader)
+        command = ("--working-dir", project, "--output", "checkpoints", "--", sys.executable, "train.py", "silent")
+        job = p2pctl("submit", *command, via=leader).id
+
+        def has_last_save():
+            p2pctl("fetch", "--include", f"step-{SAVES}.ckpt", job, tmp_path / "fetched", via=leader)
+            return any(tmp_path.glob("fetched/**/*.ckpt"))
+
+        wait_until(has_last_save, seconds=600, every=1)
+        cluster["n2"].destroy()
+        p2pctl("nodes", "uncordon", "n1", via=leader)
+        record = leader.wait_for(job, "completed", "failed")
+        assert (record["state"], record["attempt"]) == ("completed", 2)
+        assert f"starts at {SAVES + 1}" in p2pctl("logs", job, via=leader).out

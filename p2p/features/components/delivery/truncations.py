@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from p2p.filestore.loans import can_lend
+from p2p.filestore.loans import can_stay_open
 from p2p.system.syscalls import file_system_type
 from p2p.worker.folder_scan import Stamp, open_quietly
 
@@ -58,7 +58,7 @@ class Truncations:
 
 def _seal(location: bytes) -> _Seal | None:
     with suppress(OSError, ValueError, IndexError), open_quietly(location) as handle, _pipe() as (reading, writing):
-        if can_lend(handle) or file_system_type(handle) == _TMPFS:
+        if can_stay_open(handle) or file_system_type(handle) == _TMPFS:
             byte = bytes([os.pread(handle, 1, 0)[0] ^ 0xFF])
             page = mmap.mmap(handle, 1, access=mmap.ACCESS_COPY)
             os.write(writing, byte)

@@ -96,11 +96,12 @@ class HubDownload:
         """A download may exceed the store's share of the disk, but not the disk. Blocks."""
         with suppress(OSError):
             self._files.make_room(size)
-        free = disk_space.usage(self._files.store.folder).free
-        if size > free:
+        disk = disk_space.usage(self._files.store.folder)
+        if size > disk.free:
             raise DownloadFailed(
                 f"{self._name}: it needs {size_text(size)} of disk space, and node {self._files.node} has "
-                f"{size_text(free)} free. Free some space, or select fewer files, as in hf://ORG/MODEL/*.safetensors",
+                f"{size_text(disk.free)} free{disk.caveat}. Free some space, or select fewer files, as in "
+                "hf://ORG/MODEL/*.safetensors",
                 NO_ROOM,
             )
 

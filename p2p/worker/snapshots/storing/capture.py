@@ -97,7 +97,7 @@ class Capture:
         lendable = lending.lendable(self._places, changed, self.store.loans, is_busy)
         lasting = lendable - self.saves.rewritten
         has_keeper = self.other_nodes >= self._places.job.nodes  # outside its gang
-        lent = lasting if has_keeper and self.saves.is_repeated else set()
+        lent = lending.on_local_disks(self._places, lasting) if has_keeper and self.saves.is_repeated else set()
         self.reusable = unchanged.values()
         return self._make_room_for(changed, lent, lendable if self.other_nodes else lasting)
 
@@ -141,12 +141,12 @@ class Capture:
             return any(now != before for now, before in zip_longest(digests, digests_of(entry.content)))
         return True
 
-    def lend_known(self, roots: Collection[str]) -> bool:
+    def lend_known(self, roots: Collection[str], *, by_path: bool) -> bool:
         """Lets these trees rely on the job's files, in place of the store's copies. Returns whether there were any."""
         store, rewritten = self.store, self.saves.rewritten
         large = [one for path, one in self.known.copy().items() if one[1].size >= LARGE_BYTES and path not in rewritten]
         copied = [(stamp, entry) for stamp, entry in large if store.content.size(entry.object)]
-        return bool(copied) and self._places.job.act(lending.lend, self._places, store, copied, roots)
+        return bool(copied) and self._places.job.act(lending.lend, self._places, store, copied, roots, by_path)
 
     def copy(self, files: Files, plan: Plan, resume: Callable[[], None] = lambda: None) -> None:
         """Reads the files of a running job. Calls `resume` as soon as a paused job can continue. Raises Changed,
@@ -187,7 +187,7 @@ class Capture:
         copied = {path: files.listing[path] for path in others}
         try:
             lendable = lending.lendable(self._places, copied, loans, lambda path: not self.other_nodes)
-            lent = self._make_room_for(copied, set(), lendable)
+            lent = self._make_room_for(copied, set(), lending.on_local_disks(self._places, lendable))
         except OSError as error:
             if shared:
                 raise BadTree(f"they stay in {shared[0].path}, because {error}") from None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 
-from p2p.filestore.loans import LARGE_BYTES, MOST, Loan, Loans, can_lend
+from p2p.filestore.loans import LARGE_BYTES, MOST, Loan, Loans, can_lend, can_stay_open
 from p2p.filestore.store import Missing, Store
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.content import read_chunks
@@ -16,18 +16,26 @@ from p2p.worker.snapshots.places import Listing, Places
 
 
 def lendable(places: Places, listing: Listing, loans: Loans, is_busy: Callable[[bytes], bool]) -> set[bytes]:
-    """The largest files on local disks that the store has descriptors left for. A file `is_busy` if it will change."""
+    """The largest files outside tmpfs that the store has descriptors left for. A file `is_busy` if it will change."""
     large = [path for path, stamp in listing.items() if stamp.is_file and stamp.size >= LARGE_BYTES]
     large = sorted((path for path in large if not is_busy(path)), key=lambda path: -listing[path].size)
-    if not large:
+    return _passing(places, large[: max(MOST - len(loans), 0)], can_lend)
+
+
+def on_local_disks(places: Places, paths: Collection[bytes]) -> set[bytes]:
+    """The files whose loans outlast their deletion."""
+    return _passing(places, paths, can_stay_open)
+
+
+def _passing(places: Places, paths: Collection[bytes], test: Callable[[int], bool]) -> set[bytes]:
+    if not paths:
         return set()
-    candidates = large[: max(MOST - len(loans), 0)]
-    return places.job.act(set[bytes], (path for path in candidates if _is_on_local_disk(places.locate(path))))
+    return places.job.act(set[bytes], (path for path in paths if _passes(places.locate(path), test)))
 
 
-def _is_on_local_disk(location: bytes) -> bool:
+def _passes(location: bytes, test: Callable[[int], bool]) -> bool:
     with suppress(OSError), open_quietly(location) as handle:
-        return can_lend(handle)
+        return test(handle)
     return False
 
 
@@ -35,15 +43,20 @@ def loan_of(places: Places, entry: Entry, stamp: Stamp, handle: int) -> Loan:
     return Loan(entry, places.locate(entry.path), stamp.inode, stamp.mtime_ns, places.job.directory, handle)
 
 
-def lend(places: Places, store: Store, files: Iterable[tuple[Stamp, Entry]], roots: Collection[str]) -> bool:
+def lend(
+    places: Places, store: Store, files: Iterable[tuple[Stamp, Entry]], roots: Collection[str], by_path: bool = True
+) -> bool:
     """Lets these trees rely on those of the `files` that are unchanged, so that a sweep deletes the store's copies.
-    Returns whether any did not before. Call it on the job's behalf."""
+    Returns whether any did not before. `by_path` includes network volumes. Call it on the job's behalf."""
+    suits = can_lend if by_path else can_stay_open
     has_lent, objects = False, by_node(_objects_by_root, store, roots)
     for stamp, entry in files:
         users = [root for root, ids in objects.items() if entry.object in ids - store.loans.of(root)]
         with suppress(OSError), open_quietly(places.locate(entry.path)) as handle:
             loan = loan_of(places, entry, stamp, handle)
-            for root in users if loan.matches(handle) and can_lend(handle) and len(store.loans) < MOST else ():
+            if not (loan.matches(handle) and suits(handle) and len(store.loans) < MOST):
+                continue
+            for root in users:
                 has_lent |= by_node(store.loans.add, loan, root)
     return has_lent
 

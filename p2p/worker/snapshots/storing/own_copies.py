@@ -46,7 +46,8 @@ class OwnCopies:
 
     @property
     def saves_repeatedly(self) -> bool:
-        return self._capture.saves.is_repeated
+        """The retry of an attempt that failed at a quota gets its room before its first save."""
+        return self._capture.saves.is_repeated or self._job.protection.follows_quota_fault
 
     @property
     def lacks_newest(self) -> bool:
@@ -60,12 +61,18 @@ class OwnCopies:
     def _held(self) -> list[_Local]:
         return [one for one in self._snapshots if any(map(self._store.has, one.roots))]
 
+    def before_copy(self, size: int) -> None:
+        """A copy follows a save at once, before the room for the next save would otherwise be set aside."""
+        self._room.expect_saves()
+        self.trim(coming=size)
+
     def trim(self, coming: int = 0, *, is_short: bool = False) -> None:
         """The newest snapshot stays, unless the disk `is_short`, or `coming` bytes are to be copied for the next."""
         snapshots, has_dropped = self._held(), False
         if not any(one.large for one in snapshots) or (not coming and time.monotonic() < self._retry_at):
             return
-        if is_short and self.saves_repeatedly and self.lend():
+        # A rename ends a loan by path, so an estimate alone does not replace a copy with one.
+        if is_short and self.saves_repeatedly and self.lend(by_path=self._job.protection.follows_quota_fault):
             self._store.sweep()
         deleted, limit = self._store.loans.deleted(), 0 if is_short else self._capture.saves.size * (1 + ALIKE)
         gang = self._job.spec.gang["members"] if self._job.spec.gang else ()  # whose loss makes a restore necessary
@@ -82,10 +89,11 @@ class OwnCopies:
         if has_dropped or (coming and self._store.has_garbage):
             self._store.sweep(keep=(entry.object for entry in self._capture.reusable if coming))
 
-    def lend(self) -> bool:
+    def lend(self, *, by_path: bool = True) -> bool:
         """Lets the job's files stand in for the store's copies of them. Returns whether any do."""
         older = (root for one in self._job.spec.snapshots for member in one["members"] for root in member["trees"])
-        return self._capture.lend_known({*older, *(root for one in self._held() for root in one.roots)})
+        roots = {*older, *(root for snapshot in self._held() for root in snapshot.roots)}
+        return self._capture.lend_known(roots, by_path=by_path)
 
     def give_up(self) -> bool:
         """Drops the oldest snapshot that has copies here, although no other node may have it. Returns whether any."""

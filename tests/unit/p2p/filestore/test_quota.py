@@ -6,19 +6,25 @@ import asyncio
 import shutil
 import time
 from contextlib import closing
+from dataclasses import replace
 from types import SimpleNamespace
 
+import psutil
 import pytest
 
 from config.settings import FileSettings
+from coordination.scheduling.fit import Offer
 from p2p.filestore.keeper import Keeper
+from p2p.filestore.loans import Loan, Loans
 from p2p.filestore.quota import limit, probe
 from p2p.filestore.quota.limit import Quota
 from p2p.filestore.store import Store
 from p2p.runner.client import AttemptReport
 from p2p.system import disk_space
+from p2p.transfer.sending.scan import scan
 from p2p.worker.agent import quota_faults
 from p2p.worker.agent.quota_faults import QuotaFaults
+from p2p.worker.allocations import Allocations
 from p2p.worker.job_folders import JobFolders
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
@@ -86,12 +92,42 @@ def test_limit_is_forgotten_when_the_quota_is_raised(volume, no_inodes):
     assert not volume.after(limit.FIRST_RETEST_SECONDS).is_learned
 
 
+def test_limit_stays_if_files_are_deleted_during_a_test(volume, monkeypatch):
+    volume.fill()
+    assert volume.quota.check()
+    monkeypatch.setattr(limit.Meter, "catch_up", lambda *_: (volume.folder / "weights").unlink())
+    assert volume.quota.check()
+    assert disk_space.usage(volume.folder).is_learned
+
+
 def test_limit_is_not_tested_in_the_room_of_a_running_job_but_expires(volume, monkeypatch):
     assert volume.quota.check(2 * SIZE)
     volume.quota.has_jobs = lambda: True
     monkeypatch.delattr(probe, "append")
     assert volume.after(limit.LAST_RETEST_SECONDS).is_learned
     assert not volume.after(limit.EXPIRY_SECONDS).is_learned
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_loan_on_a_network_volume_lets_the_program_delete_its_folder(volume, tmp_path, restarts):
+    save = volume.folder / "step-1/weights"
+    save.parent.mkdir()
+    save.write_bytes(b"weights")
+    (entry,) = scan(save.parent).tree.entries
+    loans = Loans(tmp_path / "loans")
+    with save.open("rb") as file:
+        loans.add(Loan(entry, bytes(save), save.stat().st_ino, save.stat().st_mtime_ns, "a.1", file.fileno()), "root")
+    if restarts:
+        loans = Loans(tmp_path / "loans")
+    assert loans.read(entry.object, 0, entry.size) == b"weights"
+    assert str(save) not in [file.path for file in psutil.Process().open_files()]
+    allocations = Allocations("n", Offer(node="n"), tmp_path, 1, lending_folders=loans.needed_folders)
+    assert allocations.busy_folders() == {"a.1"}
+    save.unlink()
+    save.write_bytes(b"other weights")
+    assert loans.changed() == [entry.object]
+    with pytest.raises(FileNotFoundError):
+        loans.read(entry.object, 0, entry.size)
 
 
 def test_learned_limit_deletes_no_results(volume, monkeypatch):
@@ -114,14 +150,19 @@ def test_learned_limit_deletes_no_results(volume, monkeypatch):
         (SIZE, "exit code 1", False),
         (SIZE, "SafetensorError: Disk quota exceeded (os error 122)", True),
         (9 * SIZE, "OSError: [Errno 122] Disk quota exceeded: '/home/me/.cache'", False),
+        (SIZE, "ResourceExhausted: 429 Quota exceeded for requests per minute", False),
+        (SIZE, "Disk quota exceeded, beside another job", False),
     ],
-    ids=["no room for a message", "other failure", "partial file deleted", "other volume"],
+    ids=["no room for a message", "other failure", "partial file deleted", "other volume", "rate limit", "not alone"],
 )
 async def test_only_the_nodes_own_write_blames_the_quota(volume, size, error, is_quota):
     volume.set_quota(size)
     job = LocalJob(id="a", attempt=1, spec=ClaimedSpec({}), directory=str(volume.folder / "a.1"))
     report = AttemptReport("a", 1, "exited", None, 1, int(time.time() * 1000), 1, reason="exit", error=error)
-    faults = QuotaFaults(volume.quota, SimpleNamespace(tenants=()), {job.key: job})
+    jobs = {job.key: job}
+    if "beside" in error:
+        jobs["b", 1] = replace(job, id="b")
+    faults = QuotaFaults(volume.quota, SimpleNamespace(tenants=()), jobs, lambda: True)
     assert not faults.holds(job, report._replace(exit_code=0))
     assert faults.holds(job, report)
     released = asyncio.Queue()

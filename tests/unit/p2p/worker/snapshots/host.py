@@ -15,7 +15,7 @@ from config.settings import FileSettings
 from p2p.filestore import job_room
 from p2p.filestore.job_room import JobRoom
 from p2p.filestore.keeper import Keeper
-from p2p.filestore.loans import LARGE_BYTES, can_lend
+from p2p.filestore.loans import LARGE_BYTES, can_stay_open
 from p2p.filestore.store import Store
 from p2p.transfer.parts import Parts
 from p2p.worker.snapshots.storing.own_copies import OwnCopies
@@ -55,7 +55,7 @@ class Host:
     def __init__(self, folder, monkeypatch, *, saves=100.0, other_nodes=1):
         (folder / "probe").touch()
         with (folder / "probe").open() as probe:
-            if not can_lend(probe.fileno()):
+            if not can_stay_open(probe.fileno()):
                 pytest.skip("the temporary folder is not on a local disk")
         self.folder, self.total, self.peak = folder / "host", int(saves * SAVE) + RESERVE, 0.0
         self.other, self.other_nodes = Store(folder / "other"), other_nodes

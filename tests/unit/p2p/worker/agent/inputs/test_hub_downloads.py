@@ -9,12 +9,12 @@ import subprocess
 import sys
 import threading
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
 from p2p.filestore.remote_fetch import ANSWER, CONTENT, ORDER, UNREACHABLE
 from p2p.filestore.tree_cache import TreeCache
+from p2p.system.disk_space import Usage
 from p2p.transfer.download import Unavailable
 from p2p.worker import side_process
 from p2p.worker.agent.inputs import hub_download, hub_fetch, remote, url_helpers
@@ -218,7 +218,7 @@ async def test_short_name_keeps_its_spelling_in_the_cache(hub, nodes, rest, file
 async def test_room_is_checked_first_and_only_for_missing_files(hub, nodes, monkeypatch):
     await nodes.read("n1", f"{URL}/*.safetensors")
     hub.downloads.clear()
-    monkeypatch.setattr(hub_download.disk_space, "usage", lambda path: SimpleNamespace(free=200_000))
+    monkeypatch.setattr(hub_download.disk_space, "usage", lambda path: Usage(1 << 30, 0, 200_000))
     with pytest.raises(Unavailable, match=r"needs 0\.4 MB of disk space, and node n2 has 0\.2 MB free"):
         await nodes.read("n2")
     assert not hub.downloads
@@ -230,7 +230,7 @@ async def test_room_is_checked_first_and_only_for_missing_files(hub, nodes, monk
     [
         ("hf://org/modle", "no model 'org/modle'. Check the spelling"),
         ("hf://org/model@mian", "no branch, tag or commit 'mian'"),
-        ("hf://org/model/confg.json", "(it has config.json)"),
+        ("hf://org/model/confg.json", "(its files include config.json)"),
         ("hf://org/model/absent/*.bin", "no files found"),
         ("hf://", "Write hf://ORG/MODEL"),
     ],
@@ -275,7 +275,7 @@ async def test_every_node_is_asked_before_a_name_counts_as_unknown(nodes, monkey
 async def test_node_without_room_for_new_weights_does_not_use_the_old_ones(hub, nodes, monkeypatch):
     await nodes.read("n1")
     hub.push("org/model", MODEL | {FIRST: b"n" * 100_000})
-    monkeypatch.setattr(hub_download.disk_space, "usage", lambda path: SimpleNamespace(free=5))
+    monkeypatch.setattr(hub_download.disk_space, "usage", lambda path: Usage(1 << 30, 0, 5))
     with pytest.raises(Unavailable, match="of disk space"):
         await nodes.read("n1")
 
