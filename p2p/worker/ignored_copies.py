@@ -74,7 +74,7 @@ class Copier:
         try:
             os.scandir(self._source).close()
         except OSError:
-            return []  # the submitter was told that only a node with the folder has these files
+            return []  # `run` has warned that only a node with the folder has these files
         warnings = []
         try:
             private_repository.create(self._source, self._work)

@@ -45,7 +45,7 @@ def collected(top: Path) -> dict[str, list[str]]:
 
 
 def created_by(top: Path, command: list[str]) -> list[str]:
-    """The files that exist only because the lines of this program were collected, and that nobody has edited since."""
+    """The files that exist only because the lines of this program were collected, and that are unchanged since."""
     found = []
     for path, earlier in _read(top, _CREATED).items():
         with suppress(OSError):
@@ -145,6 +145,6 @@ class SharedRows:
 
 
 def _named_paths(words: list[str]) -> set[str]:
-    """The translated paths, from where the job starts. A path ends with its word, or earlier in a line of shell."""
+    """The translated paths, from where the job starts. A path ends with its argument, or earlier in a script."""
     rests = {rest for word in words for rest in word.split(f"{START}/")[1:]}
     return rests | {_END_OF_PATH.split(rest)[0] for rest in rests}

@@ -94,7 +94,6 @@ class HubClient:
         raise self._misnamed(f"the hub shows no {first.kind} {first.name!r}. Check the spelling{for_dataset}")
 
     def _commit(self, location: Location) -> str:
-
         try:
             info = self._api.repo_info(
                 location.name,
