@@ -257,9 +257,11 @@ OFFERS = st.builds(
 @given(st.tuples(OFFERS, OFFERS, st.integers(0, 1 << 31)).map(lambda fields: WorkerCapacity(*fields)))
 def test_capacity_round_trips(room: WorkerCapacity) -> None:
     assert unpack_capacity(pack_capacity(room)) == room
-    beside = {"features"}  # released leaders reject unknown fields inside the room
+    beside = {"features", "arch", "unified_mb"}  # released leaders reject unknown fields inside the room
     assert {field.name for field in dataclasses.fields(Offer)} == set(pack_capacity(room)[0]) | beside
-    assert beside <= capacity_message(room).keys()
+    spark = room._replace(free=replace(room.free, arch="aarch64", unified_mb=1), total=None)
+    assert beside <= capacity_message(spark).keys()
+    assert capacity_of(capacity_message(spark)) == spark
 
 
 @given(st.builds(WorkerCapacity, OFFERS, OFFERS, st.integers(0, 1 << 31)))
