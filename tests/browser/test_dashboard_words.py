@@ -73,7 +73,7 @@ def test_claimed_job_shows_the_step_of_its_preparation(says: Says) -> None:
         "building its environment uv.lock": "installing packages",
         "waiting for another job on this node to prepare it (setup)": "running setup",
         "pulling its image environment:1": "pulling image",
-        "downloading s3://data/environment.tar": "downloading inputs",
+        "downloading s3://data/environment.tar": "preparing inputs",
         "checking its input s3://data/environment.tar": "preparing inputs",
         None: "starting",
     }

@@ -7,8 +7,7 @@ import { NONE, causeOf, count, duration } from "./format.js";
 const STEPS = [
   [/^waiting (for \S+ to (listen|start)|until one copy|for port )/, "waiting to start"],
   [/^pulling /, "pulling image"],
-  [/^downloading /, "downloading inputs"],
-  [/ its input /, "preparing inputs"],
+  [/^downloading | its input /, "preparing inputs"],
   [/its setup|\(setup\)$/, "running setup"],
   [/environment/, "installing packages"],
 ];
