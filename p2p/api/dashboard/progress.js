@@ -5,7 +5,7 @@ import { NONE, causeOf, count, duration } from "./format.js";
 
 // The steps of a job's preparation, by the words that its worker reports.
 const STEPS = [
-  [/^waiting (for \S+ to (listen|start)|until one copy|for port )/, "waiting to start"],
+  [/^waiting (for \S+ to (listen|start)|until |for port )/, "waiting to start"],
   [/^pulling /, "pulling image"],
   [/^downloading | its input /, "preparing inputs"],
   [/its setup|\(setup\)$/, "running setup"],
