@@ -324,7 +324,7 @@ class LocalJob:
         return self.gpu_use.given_ms or self.started_ms
 
     @property
-    def route_warnings(self) -> list[JobWarning]:
+    def gang_warnings(self) -> list[JobWarning]:
         gang = self.spec.gang
         warnings = []
         if gang is not None and "missing_route" in gang:

@@ -24,7 +24,7 @@ IMPORT = re.compile(rf"from ((?:{'|'.join(PACKAGES)})\b[\w.]*) import (\w+(?:, \
 WHITE_BOX = {
     "test_new_job_field.py",  # edits our source
     "test_quoted_messages.py",  # searches our source
-    "test_a_job_is_warned_and_puts_itself_back_into_the_queue",  # replaces a program that we no longer call
+    "test_a_job_is_warned_and_puts_itself_back_into_the_queue",  # replaces `timeout`, which the node does not call
     "test_schemathesis_finds_nothing_on_a_running_node",  # generates requests from this build's schema
     # These wait for the content of a private file.
     "test_an_alert_outlives_its_leader_told_once_and_cleared_once",

@@ -295,7 +295,7 @@ class Runs:
         """Deletes the directories of builds that are neither running nor mounted, and old logs. Blocks."""
         with suppress(FileNotFoundError):
             folders = [folder for folder in list(self._folder.iterdir()) if folder.is_dir()]
-            # In this order, because a job notes its mount before the build stops being busy.
+            # Busy builds are read first, because a job notes its mount before the build stops being busy.
             kept = {BUILD_CACHES, *self.busy}
             if any((folder / FOLDER).exists() for folder in folders):
                 kept.update(root for roots in self._cache.in_use for root in roots())

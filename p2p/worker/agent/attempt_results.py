@@ -376,7 +376,7 @@ def _warnings_of(job: LocalJob, report: AttemptReport, *, ok: bool, has_failed: 
         warnings += image_notes.warnings(job, has_failed=has_failed)
     warnings += [*outcome.warnings, *outcome.restore_warnings, *outcome.environment_warnings]
     warnings += chain(*outcome.follow_warnings.values(), *(check() for check in outcome.last_checks))
-    return warnings + job.route_warnings if not ok or job.rank == 0 else warnings  # once for a gang
+    return warnings + job.gang_warnings if not ok or job.rank == 0 else warnings  # once for a gang
 
 
 def _check_written_before(path: Path, trusted_until: float) -> None:

@@ -51,7 +51,7 @@ TRIES_WHILE_CHANGING = 3  # a process that has outlived the job may still be wri
 
 
 class _AtQuota(NamedTuple):
-    """The folder of an attempt that failed at a disk quota. Its retry needs that space at once."""
+    """The folder of an attempt that failed at a disk quota. Its retry needs that space immediately."""
 
     folder: Path
     is_unstored: bool  # see `_leave_at_quota`

@@ -17,7 +17,7 @@ SAVE_MB = 48
 SAVES = 6
 # A job has one snapshot in eight seconds, so an epoch takes longer.
 TRAIN = f"""
-import os, pathlib, sys, time
+import os, pathlib, signal, sys, time
 out = pathlib.Path("checkpoints")
 out.mkdir(exist_ok=True)
 saved = sorted(out.glob("step-*.ckpt"))
@@ -72,7 +72,7 @@ def test_program_completes_at_once_if_the_capacity_is_declared_and_otherwise_aft
 def test_job_on_a_volume_without_room_for_copies_survives_the_loss_of_its_machine(tmp_path):
     project = tmp_path / "project"
     project.mkdir()
-    (project / "train.py").write_text(TRAIN + "if first == 1: time.sleep(3_600)\n")
+    (project / "train.py").write_text(TRAIN + "if first == 1: signal.pause()\n")
     settings = {**QUICK, "queue": {"min_free_disk_mb": 16, "lease_seconds": 10}}
     each = {"n2": ["--no-voter"]}
     with (

@@ -13,12 +13,11 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from p2p.filestore.loans import can_stay_open
+from p2p.filestore.loans import TMPFS, can_stay_open
 from p2p.system.syscalls import file_system_type
 from p2p.worker.folder_scan import Stamp, open_quietly
 
 MOST_FILES = 32  # of one folder, because each takes a descriptor
-_TMPFS = 0x01021994
 
 
 class _Seal(NamedTuple):
@@ -58,7 +57,7 @@ class Truncations:
 
 def _seal(location: bytes) -> _Seal | None:
     with suppress(OSError, ValueError, IndexError), open_quietly(location) as handle, _pipe() as (reading, writing):
-        if can_stay_open(handle) or file_system_type(handle) == _TMPFS:
+        if can_stay_open(handle) or file_system_type(handle) == TMPFS:
             byte = bytes([os.pread(handle, 1, 0)[0] ^ 0xFF])
             page = mmap.mmap(handle, 1, access=mmap.ACCESS_COPY)
             os.write(writing, byte)

@@ -1,6 +1,6 @@
 """The counterpart of `remote_fetch` for repositories on the Hugging Face hub. Runs as a subprocess.
 
-An order with a ``listing`` downloads its files. Any other order returns the listing of its URL.
+A request with a ``listing`` downloads its files. Any other request returns the listing of its URL.
 """
 
 from __future__ import annotations

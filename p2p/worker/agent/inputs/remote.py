@@ -44,7 +44,7 @@ LABEL = "input "  # in the cache, before the URL
 
 
 class InputNotFound(CannotStart):
-    """Every node that reached the hub was told that the input does not exist."""
+    """The hub reported to every node that reached it that the input does not exist."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, INPUT_NOT_FOUND)

@@ -71,7 +71,7 @@ async def scratch_folder(files: NodeFiles) -> AsyncIterator[Path]:
 async def run_fetcher(
     files: NodeFiles, program: str, order_file: Path, order: object, url: str, access: Access
 ) -> dict[str, Any]:
-    """Runs `remote_fetch` or `hub_fetch` in the folder of its order, and returns its answer. Raises DownloadFailed."""
+    """Runs `remote_fetch` or `hub_fetch` beside `order_file`, and returns its answer. Raises DownloadFailed."""
     folder = order_file.parent
     env = job_environment.environment(os.environ)
     if access != OF_NODE:

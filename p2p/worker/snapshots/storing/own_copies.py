@@ -62,7 +62,7 @@ class OwnCopies:
         return [one for one in self._snapshots if any(map(self._store.has, one.roots))]
 
     def before_copy(self, size: int) -> None:
-        """A copy follows a save at once, before the room for the next save would otherwise be set aside."""
+        """A copy follows a save immediately, before the room for the next save would otherwise be set aside."""
         self._room.expect_saves()
         self.trim(coming=size)
 

@@ -15,6 +15,7 @@ from p2p.features.environments import installation
 from p2p.worker import overlays
 from p2p.worker.agent.inputs import copies
 from tests.support.patience import HUNG
+from tests.support.platforms.programs import lack
 from tests.unit.p2p.features.environments.test_environments import REQUIREMENTS, index  # noqa: F401 - a fixture
 
 MODULE = ".venv/lib/*/site-packages/tiny.py"
@@ -51,7 +52,7 @@ def nodes(make_node):
 
 def in_mode(mode, tmp_path):
     if mode == "overlay" and (problem := overlays.probe(tmp_path / "index", tmp_path / "probe", is_volatile=True)):
-        pytest.skip(problem)
+        lack(problem)
     return {**REQUIREMENTS, "env": {"P2P_INPUT_MODE": mode}}
 
 
