@@ -19,10 +19,10 @@ from contextlib import AbstractContextManager
 
 import psutil
 
-from bench.delay_line import slow_link
 from bench.harness import report
 from tests.lab.lab import Lab
 from tests.lab.machine import Machine
+from tests.lab.sites import slow_link
 from tests.lab.spec import Spec
 
 BITS_PER_SECOND, ROUND_TRIP_SECONDS = 1e9, 0.05

@@ -27,10 +27,10 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from typing import NamedTuple
 
-from bench.delay_line import slow_link
 from bench.harness import report
 from tests.lab.lab import Lab
 from tests.lab.machine import Machine
+from tests.lab.sites import slow_link
 from tests.lab.spec import HOSTS, Spec
 from tests.support.patience import HUNG
 

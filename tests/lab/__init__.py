@@ -10,5 +10,6 @@ Each machine has its own network, mount, pid, IPC and host-name namespaces, its 
 switch is connected to nothing else, so no packet leaves the lab. Everything ends with the process that created it.
 
 `lab` has the class that tests use. `machine` is one computer, `disk` its root file system, `network` the switch, and
-`packages` the downloads that machines install from. docs/lab.md describes how to use the lab.
+`packages` the downloads that machines install from. `sites` moves machines far apart, through `delay_line`.
+docs/lab.md describes how to use the lab.
 """
