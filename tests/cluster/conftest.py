@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.support.far_proxy import FarLaptop, far_login
 from tests.support.nodes import NodeProcess, node_offering
 
 
@@ -22,3 +23,10 @@ def running_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProce
     folder = tmp_path_factory.mktemp("node")
     with node_offering(folder, {"cpus": 16, "memory_mb": 8000, "gpus": [], "labels": {"zone": "eu"}}) as node:
         yield node
+
+
+@pytest.fixture(scope="module")
+def far_laptop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FarLaptop]:
+    """A login to a node with TLS, through a proxy that counts connections and round trips."""
+    with far_login(tmp_path_factory.mktemp("far")) as laptop:
+        yield laptop
