@@ -18,12 +18,11 @@ import logging
 import os
 import secrets
 import socket
-import threading
 import time
-import weakref
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, TypeVar
 
 from config import submitter
@@ -34,12 +33,14 @@ from coordination.http.endpoint import (
     JsonObject,
     abort,
     bearer,
+    detect_dead_peer,
     exchange,
     json_body,
     reason,
     time_limit,
 )
 from coordination.http.link import Address
+from coordination.http.pool import Pool, node_of
 from coordination.http.target import ContextUnreachable, Target, Urls
 
 log = logging.getLogger("p2p.client")
@@ -62,6 +63,13 @@ class Interrupted(Exception):
     """Another thread has interrupted this request."""
 
 
+class _Stale(Exception):
+    """A request failed with `error` on a reused connection, which says nothing about the node."""
+
+    def __init__(self, error: CoordinationError) -> None:
+        self.error = error
+
+
 class NotANode(Refused):
     """The response came from a program that is not a node, such as a proxy."""
 
@@ -77,13 +85,14 @@ class Policy:
     retry: float = 60.0  # how long to retry a request that had no effect; an election or a restart takes less
     resend: float = 60.0  # how long to resend an idempotent write whose outcome is unknown
     deadline: float | None = None  # the time limit that the node is given
-    keep_alive: bool = True  # whether each thread reuses its socket
+    keep_alive: bool = True  # whether requests reuse connections
     advice: str = ADVICE  # appended to the message of NodeUnreachable
 
 
 class Connection:
     """A thread-safe connection to a cluster. See `Target.of` for `urls` and `token`. `on_failover` receives one
-    message for each node that fails, whichever copy of the connection notices it. Raises InvalidInput."""
+    message for each node that fails, whichever copy of the connection notices it. Connections with the same
+    target may share a `pool`. Raises InvalidInput."""
 
     def __init__(
         self,
@@ -92,6 +101,7 @@ class Connection:
         policy: Policy | None = None,
         *,
         on_failover: Callable[[str], None] = log.warning,
+        pool: Pool | None = None,
     ) -> None:
         self.target = Target.of(urls, token)
         token = self.target.token
@@ -101,12 +111,12 @@ class Connection:
         self.on_failover, self._reported = on_failover, set[Endpoint]()
         self._preferred = self._current = self.nodes[0]  # the node to try first, and the one that responded last
         self._has_responded = self._interrupted = False
-        self._local = threading.local()
-        self._socket: socket.socket | None = None  # of the latest request
+        self.pool = pool or Pool()
+        self._socket: socket.socket | None = None  # of the request in progress
 
     def another(self) -> Connection:
         """A copy for a thread whose requests other threads may `interrupt`."""
-        other = Connection(self.target, policy=self.policy, on_failover=self.on_failover)
+        other = Connection(self.target, policy=self.policy, on_failover=self.on_failover, pool=self.pool)
         other.nodes, other._reported = list(self.nodes), self._reported
         other._preferred, other._current, other._has_responded = self._preferred, self._current, True
         return other
@@ -138,7 +148,7 @@ class Connection:
 
     def notify(self, path: str, body: Any) -> None:
         """Send an optional POST once, and ignore any failure."""
-        with suppress(CoordinationError):
+        with suppress(CoordinationError, _Stale):
             self._send(self._preferred, "POST", path, json.dumps(body).encode(), self._headers(write=True))
 
     def request(
@@ -161,11 +171,17 @@ class Connection:
             # Once the queue has rejected a request of this name, it also rejects copies that arrive late.
             headers |= {"Idempotency-Key": key, "X-P2P-Asked-As": new_key()}
         unknown: OutcomeUnknown | None = None
+        repeatable = not write or key is not None
 
-        def attempt(node: Endpoint) -> JsonObject:
+        def attempt(node: Endpoint, *, new: bool = not repeatable) -> JsonObject:
             nonlocal unknown
             try:
-                return self._send(node, method, path, data, headers, wait)
+                return self._send(node, method, path, data, headers, wait, new=new)
+            except _Stale as stale:
+                if isinstance(stale.error, OutcomeUnknown):
+                    unknown = stale.error
+                    unknown.idempotency_key = key
+                return attempt(node, new=True)
             except OutcomeUnknown as error:
                 if write:
                     unknown, error.idempotency_key = error, key
@@ -175,7 +191,7 @@ class Connection:
         started = time.monotonic()
         while True:
             try:
-                return self._on_any_node(attempt, pinned=pinned, repeatable=not write or key is not None)
+                return self._on_any_node(attempt, pinned=pinned, repeatable=repeatable)
             except CoordinationError as error:
                 elapsed = time.monotonic() - started
                 if unknown is None:
@@ -195,42 +211,69 @@ class Connection:
         self, path: str | Callable[[Endpoint], str], *, silence: float | None = None, pinned: bool = False
     ) -> Iterator[http.client.HTTPResponse]:
         """Open a long response at the first node that provides it. `path` may depend on the node. `silence` is the
-        longest time without a byte. Raises as `request` does, and NETWORK_ERRORS while the response is read."""
+        longest time without a byte. Raises as `request` does, and NETWORK_ERRORS while the response is read.
+        The connection is reused if the response is read to its end."""
         head_seconds = self.policy.read if self.policy.deadline else max(self.policy.read, silence or 0.0)
 
-        def attempt(node: Endpoint) -> tuple[ExitStack, http.client.HTTPResponse]:
+        def attempt(node: Endpoint, *, new: bool = False) -> tuple[ExitStack, http.client.HTTPResponse]:
+            connection = self._take(node, new=new)
+            sock = connection.sock  # the connection drops it if the response is the last one
             with ExitStack() as stack:
-                connection = stack.enter_context(closing(self._connect(node)))
-                sock = connection.sock  # the connection drops it if the response is the last one
+                unfinished = stack.enter_context(ExitStack())
+                unfinished.callback(connection.close)
                 try:
                     sock.settimeout(head_seconds)
-                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
                     with time_limit(sock, head_seconds):
                         connection.request("GET", path if isinstance(path, str) else path(node), None, self._headers())
-                        response = stack.enter_context(connection.getresponse())
-                        if response.status >= 300:
-                            _checked(node, response.status, json_body(response), write=False)
-                    sock.settimeout(silence)
+                        response = unfinished.enter_context(connection.getresponse())
+                        problem = json_body(response) if response.status >= 300 else None
+                    if response.status < 300:
+                        sock.settimeout(silence)
                 except NETWORK_ERRORS as error:
+                    if self.pool.was_stale(connection, error) and not new:
+                        return attempt(node, new=True)
                     raise _no_response(node, error) from None
+                unfinished.pop_all()
+                stack.callback(self._finish_stream, connection, response)
+                if response.status >= 300:
+                    _checked(node, response.status, problem, write=False)
                 return stack.pop_all(), response
 
         stack, response = self._on_any_node(attempt, pinned=pinned)
         with stack:
             yield response
 
+    def _finish_stream(self, connection: http.client.HTTPConnection, response: http.client.HTTPResponse) -> None:
+        is_whole = response.length == 0 or (response.isclosed() and not response.closed)
+        response.close()
+        if is_whole:
+            self._give_back(connection)
+        else:
+            connection.close()
+
     def connect(self) -> http.client.HTTPConnection:
-        """Open a socket to the first node that accepts it. Raises NodeUnreachable."""
-        return self._on_any_node(self._connect)
+        """A new connection to the first node that accepts one, which the caller closes. Raises NodeUnreachable."""
+        return self._on_any_node(partial(self._take, new=True))
+
+    def check_listens(self) -> None:
+        """Make sure that a connection is open for the next request. Raises NodeUnreachable."""
+        self.pool.give_back(self._on_any_node(self._take), used=False)
+
+    def open_ahead(self, count: int) -> None:
+        """Start to open connections for `count` concurrent requests. The requests report any failure."""
+        self.pool.open_ahead(self._preferred, partial(self._connect, self._preferred), count)
 
     def address(self) -> Address:
         """The cluster as a source or destination of files."""
-
-        def avoid(connection: http.client.HTTPConnection) -> None:
-            self._avoid(Endpoint(connection.host, connection.port))
-
-        name = ", ".join(self.urls)
-        return Address(name, self.connect, bearer(self.token), on_broken=avoid, alternatives=len(self.nodes) - 1)
+        return Address(
+            ", ".join(self.urls),
+            partial(self._on_any_node, self._take),
+            bearer(self.token),
+            alternatives=len(self.nodes) - 1,
+            on_broken=lambda connection: self._avoid(node_of(connection)),
+            release=self._give_back,
+            was_stale=self.pool.was_stale,
+        )
 
     def interrupt(self) -> None:
         """Make the request in progress, or else the next one, raise Interrupted."""
@@ -281,13 +324,21 @@ class Connection:
             self._preferred = self.nodes[(self.nodes.index(node) + 1) % len(self.nodes)]
 
     def _send(
-        self, node: Endpoint, method: str, path: str, data: bytes | None, headers: Mapping[str, str], wait: float = 0.0
+        self,
+        node: Endpoint,
+        method: str,
+        path: str,
+        data: bytes | None,
+        headers: Mapping[str, str],
+        wait: float = 0.0,
+        *,
+        new: bool = False,
     ) -> JsonObject:
-        """Send a request once."""
+        """Send a request once. Raises _Stale only if the connection need not be `new`."""
         policy, write = self.policy, method != "GET"
         silence = (policy.write if write else policy.read) + wait
         self._check_interrupted()  # also while no node is reachable
-        connection = self._reuse(node) if policy.keep_alive else self._connect(node)
+        connection = self._take(node, new=new)
         sock = self._socket = connection.sock
         reusable = False
         try:
@@ -295,17 +346,18 @@ class Connection:
             sock.settimeout(silence)
             with nullcontext() if policy.transfer is None else time_limit(sock, silence + policy.transfer):
                 status, body = exchange(connection, method, path, headers, data)
-            reusable = policy.keep_alive
+            reusable = True
         except NETWORK_ERRORS as error:
             self._check_interrupted()
-            if not write:
-                raise _no_response(node, error) from None
-            raise OutcomeUnknown(
-                f"the connection to the node at {node.url} was lost after the request was sent ({reason(error)}): "
-                "it may have been done"
-            ) from None
+            failure = _lost_write(node, error) if write else _no_response(node, error)
+            if self.pool.was_stale(connection, error) and not new:
+                raise _Stale(failure) from None
+            raise failure from None
         finally:
-            if not reusable:
+            self._socket = None  # from here on, `interrupt` cannot abort it
+            if reusable and not self._interrupted:
+                self._give_back(connection)
+            else:
                 connection.close()
         self._has_responded = True
         return _checked(node, status, body, write=write)
@@ -313,16 +365,20 @@ class Connection:
     def _connect(self, node: Endpoint) -> http.client.HTTPConnection:
         handshake_seconds = self.policy.read if len(self.nodes) == 1 else 0.0  # or else another node may be faster
         try:
-            return self.target.connect(node, self.policy.connect, handshake_seconds)
+            connection = self.target.connect(node, self.policy.connect, handshake_seconds)
         except NETWORK_ERRORS as error:
             raise NodeUnreachable(f"no node responds at {node.url}: {reason(error)}") from None
+        detect_dead_peer(connection.sock)
+        return connection
 
-    def _reuse(self, node: Endpoint) -> http.client.HTTPConnection:
-        """This thread's open connection to the node. A forked process must not share its parent's socket."""
-        kept, owner = getattr(self._local, "kept", None), (node, os.getpid())
-        if kept is None or kept.owner != owner or not _is_idle(kept.connection.sock):
-            kept = self._local.kept = _Kept(owner, self._connect(node))
-        return kept.connection
+    def _take(self, node: Endpoint, *, new: bool = False) -> http.client.HTTPConnection:
+        return self.pool.take(node, partial(self._connect, node), new=new or not self.policy.keep_alive)
+
+    def _give_back(self, connection: http.client.HTTPConnection) -> None:
+        if self.policy.keep_alive:
+            self.pool.give_back(connection)
+        else:
+            connection.close()
 
     def _check_interrupted(self) -> None:
         if self._interrupted:
@@ -336,14 +392,6 @@ class Connection:
         if write:
             headers |= {"Content-Type": "application/json"} | submitter.job_header_of(os.environ)
         return headers | submitter.header_of(os.environ)
-
-
-class _Kept:
-    """Closes a thread's connection when it is replaced or the thread exits."""
-
-    def __init__(self, owner: tuple[Endpoint, int], connection: http.client.HTTPConnection) -> None:
-        self.owner, self.connection = owner, connection
-        weakref.finalize(self, connection.close)
 
 
 def new_key() -> str:
@@ -367,15 +415,11 @@ def _is_verdict(error: CoordinationError) -> bool:
     return isinstance(error, InvalidInput) or (type(error) is Refused and error.status in VERDICTS)
 
 
-def _is_idle(sock: socket.socket | None) -> bool:
-    """Whether the node has left the socket open. A write to a closed one would needlessly have an unknown outcome."""
-    if sock is not None:
-        try:
-            sock.setblocking(False)
-            socket.socket.recv(sock, 1, socket.MSG_PEEK)
-        except OSError as error:
-            return isinstance(error, BlockingIOError)
-    return False
+def _lost_write(node: Endpoint, error: Exception) -> OutcomeUnknown:
+    return OutcomeUnknown(
+        f"the connection to the node at {node.url} was lost after the request was sent ({reason(error)}): "
+        "it may have been done"
+    )
 
 
 def _no_response(node: Endpoint, error: Exception) -> NodeUnreachable:

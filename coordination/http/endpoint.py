@@ -21,6 +21,8 @@ from coordination.errors import InvalidInput
 MAX_RESPONSE_BYTES = 256 << 20
 NETWORK_ERRORS = (OSError, http.client.HTTPException)
 UNTRUSTED, NOT_TLS = "certificate verify failed", "it does not speak TLS"  # two results of `reason`
+# Each system has some of these. The last is in milliseconds, and also limits how long sent data stays unacknowledged.
+_KEEPALIVE = {"TCP_KEEPIDLE": 10, "TCP_KEEPALIVE": 10, "TCP_KEEPINTVL": 2, "TCP_KEEPCNT": 5, "TCP_USER_TIMEOUT": 20_000}
 
 JsonObject = dict[str, Any]
 
@@ -140,6 +142,16 @@ def json_body(response: http.client.HTTPResponse) -> JsonObject | None:
     except (ValueError, RecursionError):
         return None
     return body if isinstance(body, dict) else None
+
+
+def detect_dead_peer(sock: socket.socket) -> None:
+    """Make the socket fail after 20 s without a packet from the other machine, whose kernel responds even if the node
+    is busy. The probes also keep a NAT from forgetting the connection."""
+    with suppress(OSError):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for name, value in _KEEPALIVE.items():
+            if hasattr(socket, name):
+                sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 def abort(sock: socket.socket | None) -> None:

@@ -43,7 +43,8 @@ class LinkRefused(Exception):
 class Address:
     """How to reach a node. `connect` returns an open connection. `prefix` precedes each path if another node relays the
     requests. A client may have `alternatives`, a number of other nodes: after it has passed a failed connection to
-    `on_broken`, `connect` prefers the next node."""
+    `on_broken`, `connect` prefers the next node. `release` receives a connection that can be reused. If a request fails
+    on a connection that `was_stale`, it is repeated on another."""
 
     node: str
     connect: Callable[[], http.client.HTTPConnection]
@@ -51,6 +52,8 @@ class Address:
     prefix: str = ""
     alternatives: int = 0
     on_broken: Callable[[http.client.HTTPConnection], None] = lambda connection: None
+    release: Callable[[http.client.HTTPConnection], None] = lambda connection: connection.close()
+    was_stale: Callable[[http.client.HTTPConnection, Exception], bool] = lambda connection, error: False
 
 
 def address(
@@ -69,18 +72,25 @@ def address(
 
 
 class Link:
-    """One connection to one node, for one thread. Only `end` may be called by others."""
+    """One connection to one node, for one thread. Only `end` may be called by others. Its requests must be
+    idempotent."""
 
     def __init__(self, address: Address) -> None:
         self.address = address
         self._connection: http.client.HTTPConnection | None = None
         self._socket: socket.socket | None = None
         self._ended = False
+        self._is_reusable = False
 
     def close(self) -> None:
-        if self._connection is not None:
-            self._connection.close()
-            self._connection = self._socket = None
+        connection = self._connection
+        self._connection = self._socket = None  # from here on, `end` cannot abort it
+        if connection is None:
+            return
+        if self._is_reusable and not self._ended:
+            self.address.release(connection)
+        else:
+            connection.close()
 
     def end(self) -> None:
         """Make the current request, and all later ones, fail."""
@@ -137,13 +147,9 @@ class Link:
         headers: Mapping[str, str] | None = None,
     ) -> Iterator[http.client.HTTPResponse]:
         whole = False
+        self._is_reusable = False
         try:
-            connection = self._connected()
-            all_headers = {"Accept": "*/*", **self.address.headers, **(headers or {})}
-            # A node that rejects a body responds before it has read it, and closes the connection.
-            with suppress(BrokenPipeError, ConnectionResetError) if body else nullcontext():
-                connection.request(method, self.address.prefix + path, body, all_headers)
-            response = connection.getresponse()
+            response = self._send(method, path, body, {"Accept": "*/*", **self.address.headers, **(headers or {})})
             if response.status != 200:
                 detail = str((json_body(response) or {}).get("detail") or f"HTTP {response.status}")
                 whole = True
@@ -157,8 +163,28 @@ class Link:
                 self.address.on_broken(self._connection)
             raise LinkBroken(f"{self.address.node}: {error or type(error).__name__}") from None
         finally:
-            if not whole or response.will_close:
+            self._is_reusable = whole and not response.will_close
+            if not self._is_reusable:
                 self.close()
+
+    def _send(
+        self, method: str, path: str, body: bytes | Iterable[bytes] | None, headers: Mapping[str, str]
+    ) -> http.client.HTTPResponse:
+        may_repeat = True
+        while True:
+            connection = self._connected()
+            try:
+                # A node that rejects a body responds before it has read it, and closes the connection.
+                with suppress(BrokenPipeError, ConnectionResetError) if body else nullcontext():
+                    connection.request(method, self.address.prefix + path, body, headers)
+                return connection.getresponse()
+            except NETWORK_ERRORS as error:
+                if self._ended or not may_repeat or not self.address.was_stale(connection, error):
+                    raise
+                may_repeat = False
+                self.close()
+                if not isinstance(body, bytes | None):  # the chunks are consumed, so the caller must resume
+                    raise
 
     def _connected(self) -> http.client.HTTPConnection:
         if self._connection is None:

@@ -55,8 +55,11 @@ class Call:
 
     def client(self, target: Target | None = None, **options: Any) -> Client:
         """A client for the cluster of this invocation, or for `target`. Raises Usage."""
+        target = target or self.target()
+        if self.last_client is not None and self.last_client.connection.target == target:
+            options.setdefault("pool", self.last_client.connection.pool)
         self.last_client = Client(
-            target or self.target(),
+            target,
             seconds=self.timeout,
             busy=terminal.busy,
             say=terminal.err,

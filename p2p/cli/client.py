@@ -18,6 +18,7 @@ from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable
 from coordination.http.connection import Connection, NotANode, Policy, concerns_another_node, new_key
 from coordination.http.endpoint import UNTRUSTED
 from coordination.http.link import Address
+from coordination.http.pool import Pool
 from coordination.http.target import ContextUnreachable, Target
 from coordination.wording import plain
 from p2p.cli import state_folder
@@ -87,6 +88,7 @@ class Client:
         quiet: bool = False,
         connect_seconds: float = CONNECT_SECONDS,
         slack_seconds: float = SLACK_SECONDS,
+        pool: Pool | None = None,
     ) -> None:
         self._warn_once = cache(say)  # a file of jobs takes several requests
         policy = Policy(
@@ -97,11 +99,10 @@ class Client:
             retry=0.0,
             resend=PATIENCE_SECONDS,
             deadline=seconds,
-            keep_alive=False,
             advice="",
         )
         try:
-            self.connection = Connection(url, token, policy, on_failover=self._report_failover)
+            self.connection = Connection(url, token, policy, on_failover=self._report_failover, pool=pool)
         except InvalidInput as error:
             raise Usage(f"--{error}" if error.field == "url" else str(error)) from None
         self._busy, self._say, self.quiet = busy, say, quiet
@@ -121,9 +122,13 @@ class Client:
             self._say(f"p2pctl: {text} (not repeated for an hour; p2pctl status shows the nodes)")
 
     def check_listens(self) -> None:
-        """Fail early if no node is reachable."""
+        """Fail early if no node is reachable. The next request uses the connection."""
         with cli_errors():
-            self.connection.connect().close()
+            self.connection.check_listens()
+
+    def open_ahead(self, count: int) -> None:
+        """Start to open connections for `count` concurrent requests, so that their handshakes overlap."""
+        self.connection.open_ahead(count)
 
     def get(self, path: str) -> dict[str, Any]:
         return self._request("GET", path)
