@@ -147,6 +147,7 @@ class Cluster:
             adopt=False,
             figures=MembershipConfig(trusted=not settings.untrusted),
         )
+        self.network = self.gossip.network
         self.founding = Founding(settings.data_dir)
         self._bootstrapper = Bootstrapper(
             self._hello,
@@ -355,7 +356,8 @@ class Cluster:
         member = self.gossip.member(leader.node)
         if member is None or member.state is State.ALIVE:
             return
-        if self._durations.seconds(member)[1] >= SUSPECT_LEADER_SECONDS and self.leadership.lost(leader.term):
+        patience_seconds = SUSPECT_LEADER_SECONDS + self.gossip.extra_seconds(member.node)
+        if self._durations.seconds(member)[1] >= patience_seconds and self.leadership.lost(leader.term):
             log.info("no leader in term %d: %s is %s", leader.term, leader.node, member.state)
             self._publish(E.LEADER_LOST, term=leader.term, reason=f"{leader.node} is {member.state}")
 

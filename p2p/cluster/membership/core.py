@@ -86,9 +86,18 @@ class MembershipCore:
     """One node's view of all members. Built from its own first record; `draw` is its only randomness.
 
     Callers may read `members` (with this node's own record), `leader_hint`, `health` and `stats`, not change them.
+    `extra_seconds` is the time that a far member, or one behind a full link, gets in addition to each limit.
     """
 
-    def __init__(self, me: Member, draw: Draw, now: float, config: MembershipConfig | None = None) -> None:
+    def __init__(
+        self,
+        me: Member,
+        draw: Draw,
+        now: float,
+        config: MembershipConfig | None = None,
+        extra_seconds: Callable[[NodeId], float] = lambda node: 0.0,
+    ) -> None:
+        self._extra_seconds = extra_seconds
         self.config = config = config or MembershipConfig()
         self.node = me.node
         self.leader_hint: LeaderHint = NO_LEADER
@@ -278,6 +287,7 @@ class MembershipCore:
         assert member.address is not None, f"{member.node} cannot be dialled"
         if updates is None:
             updates = self._piggyback(member.node, member.boot, member.cluster)
+        timeout += self._extra_seconds(member.node)
         return self._post(member.address, member.node, body, timeout, pending, updates)
 
     def _post(
@@ -509,6 +519,7 @@ class MembershipCore:
         if record.state is State.SUSPECT:
             self.stats["suspicions"] += 1
             self._suspicions[node] = suspicion = Suspicion(record.by or node, self._now, self._roster.size, self.config)
+            suspicion.postpone(self._extra_seconds(node))
             self._timers.set(("suspect", node), suspicion.deadline)
         elif not record.state.here:
             self.stats["deaths"] += record.state is State.DEAD
@@ -646,6 +657,9 @@ class MembershipCore:
     # --- probing --------------------------------------------------------------------------------------------------
 
     def _probe_next(self) -> None:
+        if self._probe is not None and not self._probe.acked and self._now < self._probe.deadline:
+            self._timers.set(PROBE, min(self._probe.deadline, self._now + self.config.probe_interval_seconds))
+            return
         self._end_probe()
         interval = self.health.scaled(self.config.probe_interval_seconds)
         self._timers.set(PROBE, self._now + interval)
@@ -653,7 +667,7 @@ class MembershipCore:
         if node is None:
             return
         target = self._roster.members[node]
-        self._probe = probe = OwnProbe(target, self._now, self._now + interval)
+        self._probe = probe = OwnProbe(target, self._now, self._now + interval + self._extra_seconds(node))
         self.stats["probes"] += 1
         self._timers.set(HELP, self._now + self.health.scaled(self.config.probe_timeout_seconds))
         if target.address is None:
@@ -699,7 +713,7 @@ class MembershipCore:
     def _vouches(self, node: NodeId) -> bool:
         """Whether an outbound-only member has sent this node a message recently."""
         at = self._heard_at.get(node)
-        return at is not None and self._now - at <= self.config.anchor_fresh_seconds
+        return at is not None and self._now - at <= self.config.anchor_fresh_seconds + self._extra_seconds(node)
 
     def _acked(self, probe: OwnProbe) -> None:
         probe.acked = True
@@ -754,7 +768,8 @@ class MembershipCore:
         self._anchor_turn += 1
         anchor = via[self._anchor_turn % len(via)]
         if anchor in self._roster.dialable:
-            self._send(self._roster.members[anchor], Ping(), self.config.probe_interval_seconds, AnchorPing(anchor))
+            pending = AnchorPing(anchor, self._now)
+            self._send(self._roster.members[anchor], Ping(), self.config.probe_interval_seconds, pending)
 
     def _choose_anchors(self) -> None:
         over = [node for node, until in self._failed_anchors.items() if until <= self._now]
@@ -1022,7 +1037,7 @@ class MembershipCore:
             case NameClaim(ticket, asker, join):
                 self._claims -= 1
                 self._admit(ticket, asker, join)
-            case AnchorPing(anchor):
+            case AnchorPing(anchor, sent_at) if self._heard_at.get(anchor, sent_at) <= sent_at:
                 self._failed_anchors[anchor] = self._now + self.config.anchor_retry_seconds
                 self._anchors_stale = True
             case JoinTry(address):

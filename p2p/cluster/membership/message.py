@@ -14,6 +14,7 @@ import msgpack
 
 from p2p.cluster.membership import config
 from p2p.cluster.membership.hint import LeaderHint
+from p2p.cluster.membership.link_report import LinkReport
 from p2p.cluster.membership.member import MalformedMessage, Member, identifier, number
 from p2p.system.ids import ClusterId, NodeId
 
@@ -111,6 +112,7 @@ class Message:
     hint: LeaderHint
     updates: tuple[Member, ...]
     body: Body
+    links: LinkReport | None = None  # ignored by the protocol, and by nodes before 0.5.0
 
 
 def encode(message: Message) -> bytes:
@@ -126,6 +128,7 @@ def encode(message: Message) -> bytes:
             "h": message.hint.to_wire(),
             "u": [member.to_wire() for member in message.updates],
             "d": fields,
+            **({"n": message.links} if message.links else {}),
         }
     )
     return packed
@@ -155,6 +158,7 @@ def decode(packed: bytes) -> Message:
         hint=LeaderHint.from_wire(wire.get("h")),
         updates=tuple(Member.from_wire(member) for member in updates),
         body=_body_from_wire(wire.get("k"), wire.get("d")),
+        links=LinkReport.from_wire(wire["n"]) if "n" in wire else None,
     )
 
 

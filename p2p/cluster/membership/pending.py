@@ -64,6 +64,7 @@ class AnchorPing:
     """A ping from an outbound-only node to one of its anchors."""
 
     anchor: NodeId
+    sent_at: float
 
 
 @dataclass(frozen=True, slots=True)

@@ -71,7 +71,7 @@ class Suspicion:
         return True
 
     def postpone(self, seconds: float) -> None:
-        """Adds the time for which this process was paused."""
+        """Adds the time for which this process was paused, or that a far suspect needs to refute."""
         self._began += seconds
 
     def hold_back(self) -> bool:

@@ -48,7 +48,8 @@ def own_part(message: Message, *, node: str, pool: str | None, now_ms: int) -> M
             pass
         case _:
             raise MalformedMessage("an untrusted node may send only its own state")
-    return replace(message, hint=NO_LEADER, updates=own(message.updates), body=body)
+    links = message.links if message.links and message.links.node == node else None
+    return replace(message, hint=NO_LEADER, updates=own(message.updates), body=body, links=links)
 
 
 def _limited(record: Member, pool: str | None, now_ms: int) -> Member:

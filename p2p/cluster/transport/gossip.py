@@ -22,6 +22,7 @@ import ssl
 import time
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Mapping
+from dataclasses import replace
 from types import MappingProxyType
 from typing import Any
 
@@ -33,9 +34,21 @@ from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.core import MembershipCore
 from p2p.cluster.membership.hint import LeaderHint
 from p2p.cluster.membership.member import MalformedMessage, Member, MembershipError, Meta, first_record
-from p2p.cluster.membership.message import VERSION, Join, Message, Ping, Refuse, WrongVersion, decode, encode
+from p2p.cluster.membership.message import (
+    VERSION,
+    Ack,
+    Join,
+    Message,
+    Ping,
+    Probe,
+    Refuse,
+    WrongVersion,
+    decode,
+    encode,
+)
 from p2p.cluster.membership.probe_order import Draw
 from p2p.cluster.membership.untrusted import is_marked
+from p2p.cluster.network import FAR_SECONDS, Network
 from p2p.cluster.refused_nodes import ROTATED
 from p2p.cluster.transport import ignore
 from p2p.cluster.transport.gossip_capabilities import Capabilities
@@ -56,6 +69,8 @@ LAG_EVERY_SECONDS = 0.25
 JOIN_WAIT_SECONDS = 5.0  # the longest pause between two rounds of a join
 WARN_AGAIN_SECONDS = 60.0  # the minimum interval between identical warnings
 MAX_WARNINGS = 1_024
+EXTRA_ROUND_TRIPS = 4  # for two handshakes, the exchange itself and a lost packet
+MOST_EXTRA_SECONDS = 8.0
 
 OnMember = Callable[[Member, Member | None], None]
 
@@ -109,6 +124,7 @@ class Gossip:
         self.unreachable: dict[str, str] = {}  # by address: why there was no response
         self.rejection = ""  # why peers reject this node's credentials; empty once a peer responds
         self._lock_out = lock_out or LockOut()
+        self.network = Network(node)
         self._config = figures or MembershipConfig()
         self._unix_ms = unix_ms
         self._draw: Draw = draw or random.Random(secrets.randbits(64))  # noqa: S311  jitter, not secrets
@@ -136,7 +152,7 @@ class Gossip:
         """Starts probing and replying. The route must be served before `join` is called."""
         assert self._core is None, "gossip is started once"
         await self._poster.open()
-        self._core = MembershipCore(self._record, self._draw, self._now(), self._config)
+        self._core = MembershipCore(self._record, self._draw, self._now(), self._config, self.extra_seconds)
         if self._config.trusted:
             self._spawn(self._capabilities.run())
         self._measure_lag(self._now())
@@ -212,6 +228,11 @@ class Gossip:
         """Seconds since the member died or left; None if it has not."""
         at = self._running().gone_at(node)
         return None if at is None else max(self._now() - at, 0.0)
+
+    def extra_seconds(self, node: NodeId) -> float:
+        """The time that a far member, or one behind a full link, gets in addition to a limit made for a LAN."""
+        delay = self.network.delay(node)
+        return min(EXTRA_ROUND_TRIPS * delay, MOST_EXTRA_SECONDS) if delay >= FAR_SECONDS else 0.0
 
     # --- what this node announces ---------------------------------------------------------------------------------
 
@@ -304,10 +325,11 @@ class Gossip:
         future = self._tickets[ticket] = asyncio.get_running_loop().create_future()
         try:
             self._step(events.Requested(ticket, message, self._unix_ms()))
-            if future.done():
-                return encode(future.result())
-            async with asyncio.timeout(HANDLE_SECONDS):
-                return encode(await future)
+            self._learn_links(message)
+            if not future.done():
+                async with asyncio.timeout(HANDLE_SECONDS):
+                    await future
+            return encode(self._with_links(future.result(), request=message))
         except TimeoutError:
             raise GossipBusy("the request timed out") from None
         finally:
@@ -321,6 +343,25 @@ class Gossip:
     def _version_refusal(self, core: MembershipCore, detail: str) -> Message:
         body = Refuse("version", detail, f"run a version that speaks gossip {VERSION} on both nodes")
         return Message(core.node, core.me.boot, core.me.cluster, None, core.leader_hint, (), body)
+
+    # --- the network model ----------------------------------------------------------------------------------------
+
+    def _with_links(self, message: Message, *, request: Message) -> Message:
+        """Adds this node's report to a ping or its reply. An outbound-only member pings only its anchors, so they
+        pass its report on to the nodes that ask for it."""
+        if isinstance(request.body, Ping):
+            return replace(message, links=self.network.own_report(self._has_journal))
+        if isinstance(request.body, Probe) and isinstance(message.body, Ack):
+            return replace(message, links=self.network.report_of(request.body.target))
+        return message
+
+    def _has_journal(self, node: str) -> bool:
+        member = self.member(NodeId(node))
+        return member is not None and member.state.here and bool(member.meta.get("copy"))
+
+    def _learn_links(self, message: Message) -> None:
+        if message.links and message.cluster == self.cluster and message.links.node in self.members():
+            self.network.observe_report(message.links)
 
     # --- stepping -------------------------------------------------------------------------------------------------
 
@@ -393,7 +434,7 @@ class Gossip:
         match effect:
             case events.Send():
                 if len(self._tasks) >= MAX_EXCHANGES:
-                    asyncio.get_running_loop().call_soon(self._too_many, effect.id)
+                    asyncio.get_running_loop().call_soon(self._fail, effect.id, "too many exchanges in progress")
                 else:
                     self._spawn(self._exchange(effect))
             case events.Reply(ticket, message):
@@ -427,18 +468,16 @@ class Gossip:
         except Exception:
             log.exception("a listener to gossip failed")
 
-    def _too_many(self, id_: int) -> None:
+    def _fail(self, id_: int, why: str) -> None:
         if not self._stopped:
-            self._step(events.Failed(id_, "too many exchanges in progress"))
+            self._step(events.Failed(id_, why))
 
     async def _exchange(self, send: events.Send) -> None:
         """Sends one request and passes the outcome to the core."""
-        hedged = isinstance(send.message.body, Ping)
         joining = isinstance(send.message.body, Join)
         event: events.Event
         try:
-            body = await self._poster.post(send.to_address, encode(send.message), send.timeout_seconds, hedged=hedged)
-            event = events.Answered(send.id, self._check_sender(decode(body)))
+            event = events.Answered(send.id, await self._post(send))
             self.rejection = ""
         except ExchangeFailed as error:
             event = events.Failed(send.id, str(error), refused=error.refused)
@@ -467,6 +506,25 @@ class Gossip:
         except MalformedMessage as error:
             self._warn((send.to_address, "malformed"), "%s: %s", send.to_address, error)
             self._step(events.Failed(send.id, str(error)))
+
+    async def _post(self, send: events.Send) -> Message:
+        request = send.message
+        body = encode(self._with_links(request, request=request))
+        if isinstance(request.body, Ping) and request.to is not None:
+            response = await self._poster.ping(
+                send.to_address,
+                body,
+                send.timeout_seconds,
+                delay_seconds=self.network.delay(request.to),
+                on_late=lambda: self._fail(send.id, "no response in time"),
+            )
+        else:
+            response = await self._poster.post(send.to_address, body, send.timeout_seconds)
+        reply = self._check_sender(decode(response.body))
+        self._learn_links(reply)
+        if reply.sender != request.sender and not isinstance(request.body, Probe):  # that waits for a third node
+            self.network.observe_round_trip(reply.sender, *response.timing)
+        return reply
 
     # -- reporting -----------------------------------------------------------------------------------------------------
 

@@ -1,7 +1,7 @@
 """The HTTP client for gossip.
 
 Pings are hedged on a second connection after 300 ms, since one lost packet would use up most of a probe's timeout.
-A slow peer gets more time before that, because the losing connection is closed and costs it another handshake.
+A slow or far peer gets more time before that, because the losing connection is closed.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import json
 import ssl
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple, cast
 
 import aiohttp
 
@@ -20,12 +20,14 @@ from p2p.cluster.lock_out import LockOut
 from p2p.cluster.membership.config import MAX_MESSAGE_BYTES
 from p2p.cluster.refused_nodes import ASKER
 from p2p.cluster.slow_peers import Connector, Patience
+from p2p.cluster.transport.gossip_timing import TimedResponse, Timing
 from p2p.system.tasks import cancel_all
 from p2p.system.tls import describe_error
 
 PATH = "/peer/gossip"
 CONTENT_TYPE = "application/msgpack"
 SECOND_CONNECTION_SECONDS = 0.3
+LATE_SECONDS = 10.0
 KEEP_ALIVE_SECONDS = 75.0  # members are probed in rounds: at 30 of them each comes up every half minute
 MAX_CONNECTIONS = 128
 MAX_CONNECTIONS_PER_HOST = 8
@@ -48,6 +50,11 @@ class ExchangeFailed(Exception):
         self.status, self.refused, self.problem = status, refused, problem or {}
 
 
+class Response(NamedTuple):
+    body: bytes
+    timing: Timing
+
+
 class Poster:
     """Every request carries the cluster's token, which is never logged."""
 
@@ -57,6 +64,7 @@ class Poster:
         self._scheme = "https" if tls else "http"
         self._tls = tls
         self._patience = Patience()
+        self._late: set[str] = set()  # the addresses with a ping that is past its limit
         self._session: aiohttp.ClientSession | None = None
 
     async def open(self) -> None:
@@ -72,6 +80,7 @@ class Poster:
             headers=self._headers,
             timeout=aiohttp.ClientTimeout(total=None),
             trust_env=False,
+            response_class=TimedResponse,
             middlewares=(self._lock_out.guard,),
         )
 
@@ -84,29 +93,59 @@ class Poster:
         if self._session is not None:
             self._session.headers.update(bearer(token))
 
-    async def post(self, address: str, body: bytes, seconds: float, *, hedged: bool) -> bytes:
-        """Returns the response body, or raises ExchangeFailed. `hedged` adds a second connection if the first is
-        slow."""
+    async def post(self, address: str, body: bytes, seconds: float) -> Response:
+        """Raises ExchangeFailed."""
         extra = self._patience.extra_seconds(address)
         try:
             async with asyncio.timeout(seconds):
-                attempt = partial(self._request, "POST", address, PATH, {}, body)
-                return await (_hedged(attempt, SECOND_CONNECTION_SECONDS + extra) if hedged else attempt())
+                return await self._request("POST", address, PATH, {}, body)
         except TimeoutError:
             self._patience.timed_out(address, extra)
             raise ExchangeFailed(f"no response within {seconds:.1f} s") from None
+
+    async def ping(
+        self, address: str, body: bytes, seconds: float, *, delay_seconds: float, on_late: Callable[[], None]
+    ) -> Response:
+        """Like `post`, with a second connection if the first takes much longer than the recent `delay_seconds`.
+
+        After `seconds` it calls `on_late`, and one ping for each address keeps waiting. Otherwise a link whose delay
+        has grown beyond the limit could never be measured.
+        """
+        extra = self._patience.extra_seconds(address)
+        attempt = partial(self._request, "POST", address, PATH, {}, body)
+        exchange = asyncio.create_task(_hedged(attempt, SECOND_CONNECTION_SECONDS + extra + delay_seconds))
+        try:
+            await asyncio.wait([exchange], timeout=seconds)
+            if not exchange.done():
+                self._patience.timed_out(address, extra)
+                on_late()
+                await self._wait_longer(address, exchange)
+            if not exchange.done():
+                raise ExchangeFailed(f"no response within {seconds:.1f} s")
+            return exchange.result()
+        finally:
+            await cancel_all({exchange})
+
+    async def _wait_longer(self, address: str, exchange: asyncio.Task[Response]) -> None:
+        if address in self._late:
+            return
+        self._late.add(address)
+        try:
+            await asyncio.wait([exchange], timeout=LATE_SECONDS)
+        finally:
+            self._late.remove(address)
 
     async def get(self, address: str, path: str, query: Mapping[str, str], seconds: float) -> bytes:
         """Returns the response body, or raises ExchangeFailed."""
         try:
             async with asyncio.timeout(seconds):
-                return await self._request("GET", address, path, query, None)
+                return (await self._request("GET", address, path, query, None)).body
         except TimeoutError:
             raise ExchangeFailed(f"no response within {seconds:.1f} s") from None
 
     async def _request(
         self, method: str, address: str, path: str, query: Mapping[str, str], body: bytes | None
-    ) -> bytes:
+    ) -> Response:
         try:
             return await self._once(method, address, path, query, body)
         except (aiohttp.ServerDisconnectedError, ConnectionResetError):
@@ -118,14 +157,16 @@ class Poster:
         except (aiohttp.ClientError, OSError) as error:
             raise _failed(error) from None
 
-    async def _once(self, method: str, address: str, path: str, query: Mapping[str, str], body: bytes | None) -> bytes:
+    async def _once(
+        self, method: str, address: str, path: str, query: Mapping[str, str], body: bytes | None
+    ) -> Response:
         assert self._session is not None, "the poster was not opened"
         url = f"{self._scheme}://{address}{path}"
         async with self._session.request(method, url, params=query, data=body, allow_redirects=False) as answer:
             if answer.status != 200:
                 problem = _problem(await _read(answer)) if answer.status in (401, 403) else None
                 raise ExchangeFailed(f"HTTP {answer.status}", answer.status, problem=problem)
-            return await _read(answer)
+            return Response(await _read(answer), cast(TimedResponse, answer).timing)
 
 
 def _failed(error: Exception) -> ExchangeFailed:
@@ -149,11 +190,11 @@ async def _read(answer: aiohttp.ClientResponse) -> bytes:
     return bytes(received)
 
 
-async def _hedged(attempt: Callable[[], Coroutine[Any, Any, bytes]], after_seconds: float) -> bytes:
+async def _hedged(attempt: Callable[[], Coroutine[Any, Any, Response]], after_seconds: float) -> Response:
     """The first response of two attempts. The second starts only if the first is slow."""
     tasks = {asyncio.create_task(attempt())}
     try:
-        waiting: set[asyncio.Task[bytes]]
+        waiting: set[asyncio.Task[Response]]
         done, waiting = await asyncio.wait(tasks, timeout=after_seconds)
         if not done:
             second = asyncio.create_task(attempt())
