@@ -25,6 +25,7 @@ from typing import NamedTuple
 
 from p2p.cluster.autopilot_facts import Follower, Member, Policy
 from p2p.raft.effects import Config
+from p2p.raft.election.distance import far_among
 from p2p.raft.quorum import majority
 from p2p.system.ids import VoterId, node_of
 
@@ -158,7 +159,7 @@ class _Rules:
                     return self._demote(voter, "is leaving")
             # The others are a majority only together with a leaving voter, so the cluster would stop when it is gone.
             for voter in self.staying:
-                if self._dead_for(voter) > self.policy.round_seconds and self._safe_without(voter):
+                if self._dead_for(voter) > self._round_allowed(voter) and self._safe_without(voter):
                     return self._remove(voter, "is down while another voter is leaving")
         departing = [v for v in self.config.learners if self._leaves(v)]
         if not departing:
@@ -231,12 +232,15 @@ class _Rules:
     def _alive(self, voter: VoterId) -> bool:
         return voter in self.known and self.known[voter].alive_for > 0
 
+    def _round_allowed(self, voter: VoterId) -> float:
+        return self.policy.round_allowed(self.known.get(voter))
+
     def _responds(self, voter: VoterId) -> bool:
         """Whether the node has responded within the last election timeout, with an intact journal and a sound disk."""
         follower = self.seen.get(voter)
         if follower is None:
             return voter == self.me
-        return follower.contact_age < self.policy.round_seconds and follower.ready and not follower.regressed
+        return follower.contact_age < self._round_allowed(voter) and follower.ready and not follower.regressed
 
     def _usable(self, learner: VoterId) -> bool:
         """Whether the learner stays and is in contact, so that it can be expected to catch up."""
@@ -247,7 +251,7 @@ class _Rules:
 
     def _caught_up(self, learner: VoterId) -> bool:
         follower = self.seen[learner]
-        quick = follower.round_seconds < self.policy.round_seconds
+        quick = follower.round_seconds < self._round_allowed(learner)
         return follower.gap <= LEARNER_GAP and quick and self._alive(learner) and self._responds(learner)
 
     def _dead_for(self, voter: VoterId) -> float:
@@ -271,14 +275,22 @@ class _Rules:
         return not member.spot and member.dialable and self.policy.settled(member)
 
     def _ranked(self, members: Iterable[Member]) -> list[Member]:
-        """The best future voter first. Among equals, the node with the fewest outages and the oldest process wins."""
+        """The best future voter first. The network only orders nodes for a free place, and displaces none."""
         members = list(members)
         others = (set(self.config.everyone) & self.known.keys()) - {member.voter for member in members}
         zones = {self.known[voter].zone for voter in others if not self._leaves(voter) and self._alive(voter)}
 
-        def merit(m: Member) -> tuple[float, ...]:
+        def fitness(m: Member) -> tuple[int, ...]:
             new_zone = bool(m.zone) and m.zone not in zones
-            return (m.wish is True, not m.spot, new_zone, m.priority, -m.outages, -m.started_ms, m.alive_for)
+            return (m.wish is True, not m.spot, new_zone, m.priority, -m.outages, not m.is_slow)
+
+        equals: dict[tuple[int, ...], dict[VoterId, float | None]] = {}
+        for member in members:
+            equals.setdefault(fitness(member), {})[member.voter] = member.round_trip_seconds
+        far = {voter for round_trips in equals.values() for voter in far_among(round_trips)}
+
+        def merit(m: Member) -> tuple[float, ...]:
+            return (*fitness(m), m.voter not in far, -m.started_ms, m.alive_for)
 
         return sorted(members, key=merit, reverse=True)
 
@@ -291,7 +303,7 @@ class _Rules:
 
     def _is_dispensable(self) -> bool:
         """Whether only this leader leaves, and the other voters could elect its successor."""
-        others = sum(self._dead_for(voter) <= self.policy.round_seconds for voter in self.staying)
+        others = sum(self._dead_for(voter) <= self._round_allowed(voter) for voter in self.staying)
         return self.leaving == [self.me] and others >= majority(len(self.config.voters))
 
     def _hand_over(self, why: str, *, to_spot: bool = True) -> Change | None:
@@ -303,7 +315,9 @@ class _Rules:
         ]
         if not heirs:
             return None
-        best = max(heirs, key=lambda m: (m.dialable, m.priority, not m.spot, -m.started_ms))
+        best = max(
+            heirs, key=lambda m: (m.dialable, m.priority, not m.spot, not self.seen[m.voter].is_far, -m.started_ms)
+        )
         return Change(self.config, f"{node_of(self.me)} {why}, so {node_of(best.voter)} is to lead", best.voter)
 
     def _demote_surplus(self, optional: list[VoterId], why: str) -> Change | None:

@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from p2p.raft.election.rank import Timers
+from p2p.raft.election.rank import LONGEST_ROUND_TRIP_SECONDS, Timers
 from p2p.system.ids import VoterId
 
 MOST_DOUBLINGS = 5
+SLOW_RATE = 2.5e6  # bytes per second: 20 Mbit/s
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,6 +28,11 @@ class Policy:
     # A learner is promoted when its last round of replication took less than the election timeout. In an idle cluster
     # a round lasts one heartbeat, so this must be the timeout of the profile in use.
     round_seconds: float = Timers().election
+
+    def round_allowed(self, member: Member | None) -> float:
+        """`round_seconds` plus two round trips: a round may begin while the previous batch is still in flight."""
+        round_trip = member.round_trip_seconds if member is not None else None
+        return self.round_seconds + 2 * min(round_trip or 0.0, LONGEST_ROUND_TRIP_SECONDS)
 
     def settled(self, member: Member) -> bool:
         """Whether a healthy spot node's vote may move to this member. Each recent outage doubles the wait, so a
@@ -56,10 +62,16 @@ class Member(NamedTuple):
     stopped: bool = False  # it shut down cleanly
     outages: int = 0  # how often it was declared dead in the last hour
     started_ms: int = 0  # the start of its process
+    round_trip_seconds: float | None = None  # from the leader, which is near the majority
+    rate: float | None = None  # bytes per second, in the slower direction of its connection
 
     @property
     def leaving(self) -> bool:
         return self.leaving_for is not None
+
+    @property
+    def is_slow(self) -> bool:
+        return self.rate is not None and self.rate < SLOW_RATE
 
 
 class Follower(NamedTuple):
@@ -71,3 +83,4 @@ class Follower(NamedTuple):
     round_seconds: float
     regressed: bool
     ready: bool = True  # it has responded to this leader and could lead
+    is_far: bool = False  # as a leader, it would be much farther from a majority than another voter

@@ -36,6 +36,7 @@ from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.events import Conflict, Joined
 from p2p.cluster.membership.hint import LeaderHint
 from p2p.cluster.membership.member import Member, MembershipError, State
+from p2p.cluster.network import FAR_SECONDS
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable, Route, routes
 from p2p.cluster.refused_nodes import RefusedNodes
 from p2p.cluster.snapshot_download import SnapshotDownloader
@@ -45,7 +46,7 @@ from p2p.cluster.transport.gossip_join import JoinRefused
 from p2p.cluster.transport.links import RAFT, Links
 from p2p.cluster.transport.streams import TunnelError
 from p2p.cluster.transport.tunnel import Tunnel
-from p2p.cluster.voter_admin import TRANSFER_SECONDS, Led, Standing, VoteNeeded, VoterAdmin, Voters
+from p2p.cluster.voter_admin import Led, Standing, VoteNeeded, VoterAdmin, Voters
 from p2p.cluster.voter_alerts import VoterAlerts
 from p2p.cluster.voter_levels import VoterLevels
 from p2p.raft.driver import Driver, View
@@ -70,6 +71,7 @@ UNREACHED_SECONDS = 3.0  # after this long without a leader, voters have dialled
 SUSPECT_LEADER_SECONDS = 1.5  # a false suspicion is refuted sooner
 CUT_OFF_SECONDS = 15.0
 REQUEST_SECONDS = 2.0
+QUEUED_SECONDS = 0.25  # a near node whose packets take this long is behind a full link
 WISH = "voter.wish"  # the file that persists an operator's decision about this node's vote
 
 _EVENTS = {State.ALIVE: E.NODE_JOINED, State.SUSPECT: E.NODE_SUSPECT, State.DEAD: E.NODE_DEAD, State.LEFT: E.NODE_LEFT}
@@ -128,7 +130,13 @@ class Cluster:
         token = settings.auth_token.get_secret_value() if settings.auth_token else None
         boot = secrets.token_hex(8)
         self.links = Links(
-            cluster=self.cluster, voter=self.me, boot=boot, resolve=self.address_of, token=token, tls=tls
+            cluster=self.cluster,
+            voter=self.me,
+            boot=boot,
+            resolve=self.address_of,
+            is_far=self._is_far,
+            token=token,
+            tls=tls,
         )
         own_url = f"{settings.scheme}://127.0.0.1:{port}"
         self.tunnel = Tunnel(self.links, base_url=own_url, token=token, tls=tls)
@@ -260,6 +268,10 @@ class Cluster:
             for voter in self.driver.view.config.everyone:
                 if node_of(voter) == node:
                     self.driver.unreachable(voter)
+
+    def _is_far(self, node: NodeId) -> bool:
+        round_trip = self.network.round_trip(node_of(self.me), node) or 0.0
+        return round_trip >= FAR_SECONDS or self.network.delay(node) >= QUEUED_SECONDS
 
     def _on_clone(self, voter: VoterId) -> None:
         self._callbacks.alert(
@@ -672,6 +684,8 @@ class Cluster:
         if not self._book.knows(addresses):
             await asyncio.to_thread(self._book.note, addresses)
         await self._voter_admin.note_levels()
+        self._voter_admin.report_distances()
+        self.links.retune()
         self._hold_links()
         self._follow_gossip()
         self._alerts.check_votes(self.leadership.leader.node, self.view().config.voters, self.members())
@@ -752,7 +766,7 @@ class Cluster:
         if self._leads:
             return await self.transfer(None)
         if leader.node is not None and leader.address is not None:
-            path, seconds = "/admin/leadership/transfer", TRANSFER_SECONDS + 1
+            path, seconds = "/admin/leadership/transfer", self._voter_admin.transfer_seconds() + 1
             try:
                 return cast(Led, await self.peers.call("POST", leader.address, path, {}, seconds=seconds))
             except PeerRefused as error:

@@ -28,7 +28,8 @@ from p2p.cluster.transport.gossip import Gossip
 from p2p.cluster.voter_levels import VoterLevels
 from p2p.raft.driver import Driver, Unknown, View
 from p2p.raft.effects import Config
-from p2p.raft.election.rank import WAN, Timers
+from p2p.raft.election.distance import Distances
+from p2p.raft.election.rank import LONGEST_ROUND_TRIP_SECONDS, WAN, Timers
 from p2p.raft.replica import ConfigRefused, NotLeader
 from p2p.system.ids import NodeId, VoterId, disk_of, node_of, voter_id
 
@@ -41,6 +42,7 @@ CHANGES_A_TURN = 4  # one after the other, each committed before the next is dec
 CATCH_UP_SECONDS = 60.0
 SILENT_SECONDS = Timers().longest_election  # a voter that is silent for this long is unhealthy
 TRANSFER_SECONDS = 2.0
+TRANSFER_ROUND_TRIPS = 8  # in addition: a transfer takes three, and a lost packet as many again
 READY_SECONDS, READY_PAUSE_SECONDS = 4.0, 0.05  # for a named target of a transfer that has just started, or lags
 SUCCESSION_SECONDS = 6.0  # allows for an election on busy machines after the leader was removed
 
@@ -187,13 +189,19 @@ class VoterAdmin:
         voters = [voter for voter in voters if not self.is_leaving(voter)]
         if not voters:
             raise Refused(409, f"{to or 'every other voter'} is leaving the cluster", field="to")
-        heirs = {f.voter: (f.ready, f.match, f.priority, f.voter) for f in view.followers}
-        target = max(voters, key=lambda v: heirs.get(v, (False, 0, 0, v)))
+        heirs = {f.voter: (f.ready, f.match, f.priority, not f.is_far, f.voter) for f in view.followers}
+        target = max(voters, key=lambda v: heirs.get(v, (False, 0, 0, False, v)))
         await self._begin_transfer(target, READY_SECONDS if patient else 0.0)
-        successor = await self._leadership.successor(me, view.term, TRANSFER_SECONDS)
+        seconds = self.transfer_seconds()
+        successor = await self._leadership.successor(me, view.term, seconds)
         if successor is None or successor.node is None:
-            raise OutcomeUnknown(f"{node_of(target)} has not taken over within {TRANSFER_SECONDS:g} s; look at /status")
+            raise OutcomeUnknown(f"{node_of(target)} has not taken over within {seconds:.0f} s; look at /status")
         return {"leader": successor.node, "term": successor.term}
+
+    def transfer_seconds(self) -> float:
+        """How long a transfer of leadership may take."""
+        farthest = max((self._round_trip(node_of(voter)) or 0.0 for voter in self._view.config.voters), default=0.0)
+        return TRANSFER_SECONDS + TRANSFER_ROUND_TRIPS * min(farthest, LONGEST_ROUND_TRIP_SECONDS)
 
     async def _begin_transfer(self, target: VoterId, seconds: float) -> None:
         """Waits for up to `seconds` until the target is healthy and up to date."""
@@ -213,6 +221,21 @@ class VoterAdmin:
             self._publish(E.VOTER_ADDED, node=str(node_of(voter)))
         for voter in sorted(set(before.voters) - set(config.voters)):
             self._publish(E.VOTER_REMOVED, node=str(node_of(voter)))
+
+    # -- the network ---------------------------------------------------------------------------------------------
+
+    def report_distances(self) -> None:
+        """Gives the replica the current round trips. Called on every node."""
+        everyone = self._view.config.everyone
+        if len(everyone) > 1:
+            self._driver().measured(Distances.among(everyone, self._gossip.network.round_trip))
+
+    def _round_trip(self, node: NodeId) -> float | None:
+        return self._gossip.network.round_trip(node_of(self._me), node)
+
+    def _rate(self, node: NodeId) -> float | None:
+        links = self._gossip.network.links_of(node)
+        return min(filter(None, (links.download_rate, links.upload_rate)), default=None)
 
     # -- the autopilot -------------------------------------------------------------------------------------------
 
@@ -241,7 +264,7 @@ class VoterAdmin:
     def next_change(self) -> autopilot.Change | None:
         view = self._view
         followers = [
-            Follower(f.voter, view.last_index - f.match, f.contact_age, f.round_seconds, f.regressed, f.ready)
+            Follower(f.voter, view.last_index - f.match, f.contact_age, f.round_seconds, f.regressed, f.ready, f.is_far)
             for f in view.followers
         ]
         return autopilot.decide(self._me, view.config, self._members(), followers, self._policy)
@@ -267,6 +290,8 @@ class VoterAdmin:
                 wish = False
             if facts.voter == self._me:
                 facts = facts._replace(is_saving=self.is_saving)
+            elif wish is not False:
+                facts = facts._replace(round_trip_seconds=self._round_trip(member.node), rate=self._rate(member.node))
             members.append(facts._replace(wish=wish, started_together=member.node in started_together))
         return members
 

@@ -47,6 +47,7 @@ from p2p.raft.effects import (
     SnapshotMeta,
     StateDigest,
 )
+from p2p.raft.election.distance import Distances
 from p2p.raft.journal import snapshot
 from p2p.raft.journal.progress import Progress
 from p2p.raft.log_writer import LogWriter
@@ -59,6 +60,7 @@ from p2p.raft.replica import (
     Found,
     Installed,
     InstallFailed,
+    Measured,
     NotifyRemoved,
     NotLeader,
     Persisted,
@@ -114,6 +116,7 @@ class FollowerStatus(NamedTuple):
     ready: bool
     regressed: bool
     agrees: bool | None
+    is_far: bool = False  # as a leader, it would be much farther from a majority than another voter
 
 
 class View(NamedTuple):
@@ -327,6 +330,9 @@ class Driver:
 
     def unreachable(self, voter: VoterId) -> None:
         self._put(Unreachable(voter))
+
+    def measured(self, distances: Distances) -> None:
+        self._put(Measured(distances))
 
     def override_priority(self, priority: int | None) -> None:
         """Sets this voter's election priority. None restores the one that it started with."""
@@ -808,12 +814,12 @@ class Driver:
             Index(self._machine.applied_index),
             Index(self._applier.snapshot_index),
             max(replica.election.contact, replica.confirmed),
-            tuple(_follower_status(p, now) for p in replica.progress.values()),
+            tuple(_follower_status(p, now, p.voter in replica.far_successors) for p in replica.progress.values()),
             self._writer.trouble or replica.unfit,
         )
 
 
-def _follower_status(p: Progress, now: float) -> FollowerStatus:
+def _follower_status(p: Progress, now: float, is_far: bool) -> FollowerStatus:
     return FollowerStatus(
         p.voter,
         p.match,
@@ -824,6 +830,7 @@ def _follower_status(p: Progress, now: float) -> FollowerStatus:
         p.ready,
         p.regressed,
         p.agrees,
+        is_far,
     )
 
 

@@ -33,7 +33,8 @@ from p2p.raft.effects import (
     StateDigest,
 )
 from p2p.raft.election.core import ElectionCore
-from p2p.raft.election.rank import Timers, order
+from p2p.raft.election.distance import Distances, FarLeader
+from p2p.raft.election.rank import SITE_SECONDS, Timers
 from p2p.raft.journal.core import Conflict, JournalCore
 from p2p.raft.journal.log import LogStart
 from p2p.raft.journal.progress import BATCH_BYTES, BATCH_ENTRIES, SNAPSHOT, Progress
@@ -49,7 +50,7 @@ from p2p.raft.messages import (
     VoteReply,
 )
 from p2p.raft.quorum import majority
-from p2p.system.ids import Index, Term, VoterId
+from p2p.system.ids import Index, Term, VoterId, node_of
 
 FOLLOWER, CANDIDATE, LEADER = "follower", "candidate", "leader"
 MAX_READS = 10_000
@@ -164,6 +165,13 @@ class SetFitness:
 
 
 @dataclass(frozen=True, slots=True)
+class Measured:
+    """The current round trips between the voters and learners. Expected about once a second."""
+
+    distances: Distances
+
+
+@dataclass(frozen=True, slots=True)
 class NotifyRemoved:
     """Replicate briefly to a former voter that missed its removal. Ignored if `voter` is in the configuration.
 
@@ -202,6 +210,7 @@ ReplicaEvent = (
     | Reconfigure
     | Transfer
     | SetFitness
+    | Measured
     | Found
     | Unreachable
     | NotifyRemoved
@@ -240,6 +249,7 @@ class _Handover:
     to: VoterId
     deadline: float
     sent: bool = False  # `to` was asked to campaign
+    why: str = ""  # reported when this leader steps down
 
 
 @dataclass(slots=True)
@@ -283,7 +293,11 @@ class Replica:
         self.voted_for = hard_state.voted_for
         self.role = FOLLOWER
         self.leader: VoterId | None = None
-        self.timers = timers or Timers()
+        self._configured_timers = timers or Timers()
+        self.timers = self._configured_timers
+        self._distances = Distances({})
+        self._far_leader = FarLeader()
+        self.far_successors: frozenset[VoterId] = frozenset()  # they come last among voters of equal priority
         self.journal = JournalCore(me, start, applied=applied)
         if self.journal.log.last_term > self.term:  # a crash came between a snapshot installation and its term's write
             self.term, self.voted_for = self.journal.log.last_term, None
@@ -356,6 +370,10 @@ class Replica:
                 self.election.priority, self.unfit = priority, why
                 if why and self.role != FOLLOWER:
                     self._step_down(now, why)
+            case Measured(distances):
+                self._distances = distances
+                self._apply_distances()
+                self._hand_over_to_nearer(now)
             case NotifyRemoved(voter):
                 self._notify_removed(voter, now)
             case Found(config):
@@ -458,6 +476,12 @@ class Replica:
         )
         return contacts[majority(len(voters)) - 1]
 
+    def _apply_distances(self) -> None:
+        voters = self.config.voters
+        self.timers = self._configured_timers.across(self._distances.after_one_failure(self.me, voters))
+        self.election.set_timers(self.timers)
+        self.far_successors = frozenset(self._distances.far_successors(self.me, voters))
+
     def _fit(self, now: float) -> bool:
         began = self.journal.write_began
         stalled = began is not None and now - began >= self.timers.disk_stall
@@ -536,6 +560,7 @@ class Replica:
         journal = self.journal
         journal.term_start = Index(journal.last_index + 1)
         self._leader_state = _LeaderState({}, now)
+        self._far_leader.begin_term(self.config.voters, transferred=self._transfer_requested)
         self._append((b"",), COMMAND, now)
         self._match_progress_to_config(now)
         self._heartbeat(now)
@@ -563,6 +588,8 @@ class Replica:
 
     def _follow(self, term: Term, leader: VoterId | None, now: float, why: str) -> None:
         """Adopts a later term, or the leader of this one."""
+        if self._leader_state is not None and self._leader_state.handover is not None:
+            why = self._leader_state.handover.why or why
         if self._leader_state is not None or self.role == CANDIDATE:
             self._step_down(now, why)
         if term > self.term:
@@ -805,6 +832,7 @@ class Replica:
         assert self._leader_state is not None
         followers, everyone = self._leader_state.progress, self.config.everyone
         self._leader_state.quorum_contact = float("-inf")  # it was of the previous voters' majority
+        self._apply_distances()
         for voter in everyone:
             known = followers.get(voter)
             if known is not None:
@@ -868,17 +896,30 @@ class Replica:
         if now < state.adapt_timeout_at:
             return
         state.adapt_timeout_at = now + 10 * self.timers.heartbeat
-        others = [state.progress[v].answer_p99() for v in self.config.voters if v in state.progress]
-        known = sorted(seconds for seconds in others if seconds is not None)
+        others = [state.progress[v] for v in self.config.voters if v in state.progress]
+        # A dead voter's quick responses must not hide that the remaining majority is slow.
+        measured = [p.answer_p99() for p in others if now - p.contact < self.election.timeout]
+        known = sorted(seconds for seconds in measured if seconds is not None)
         state.answers_at_once = len(known) == len(others) and all(seconds <= self.timers.at_once for seconds in known)
         needed = majority(len(self.config.voters)) - (self.me in self.config.voters)
         if needed and len(known) >= needed:
             state.has_adapted = True
             self.election.set_timeout(self.timers.slow_factor * known[needed - 1])
 
+    def _lengthen_timeout(self, p: Progress, seconds: float, now: float) -> None:
+        """Follows a slow response that the majority depended on. An uplink fills faster than a percentile rises."""
+        state = self._leader_state
+        assert state is not None
+        wanted = self.timers.slow_factor * seconds
+        if wanted <= self.election.timeout or (self._distances.between(self.me, p.voter) or 0.0) < SITE_SECONDS:
+            return
+        if p.contact == self._quorum_contact(now):
+            self.election.set_timeout(wanted)
+            state.adapt_timeout_at = now + self.election.timeout
+
     def _timeout_ms(self) -> int:
         """The election timeout that followers are sent: 0 for the usual one."""
-        slow = self.election.timeout > self.timers.election
+        slow = self.election.timeout > self._configured_timers.election
         return round(self.election.timeout * 1000) if slow else 0
 
     def _send_heartbeat(self, p: Progress, heirs: tuple[VoterId, ...], now: float) -> None:
@@ -892,7 +933,7 @@ class Replica:
         self._out.append(Send(p.voter, heartbeat))
 
     def _heirs(self) -> tuple[VoterId, ...]:
-        """The successors of this leader: healthy, nearly current voters in order of priority."""
+        """The successors of this leader: healthy, nearly current voters by priority, distance and node id."""
         assert self._leader_state is not None
         voters = set(self.config.voters)
         close = self.journal.last_index - CLOSE_ENTRIES
@@ -901,7 +942,8 @@ class Replica:
             for v, p in self._leader_state.progress.items()
             if v in voters and p.ready and not p.regressed and p.match >= close
         ]
-        return tuple(p.voter for p in sorted(able, key=lambda p: order(p.priority, p.voter), reverse=True))
+        able.sort(key=lambda p: (p.priority, p.voter not in self.far_successors, node_of(p.voter)), reverse=True)
+        return tuple(p.voter for p in able)
 
     def _replicate(self, p: Progress, now: float) -> None:
         """Sends missing entries until the follower's pipeline is full."""
@@ -1009,6 +1051,7 @@ class Replica:
         p.contact = max(p.contact, min(sent, now))
         if reply.round:  # 0 is the unsolicited report of an installed snapshot
             p.answers.append(max(arrived_at - sent, 0.0))
+            self._lengthen_timeout(p, arrived_at - p.contact, now)
         p.priority, p.ready = reply.priority, reply.ready
 
     def _on_match(self, p: Progress, reply: AppendReply, now: float) -> None:
@@ -1145,7 +1188,8 @@ class Replica:
 
     def _keeps_up(self, p: Progress, now: float) -> bool:
         """Whether a learner is in contact, intact and current enough to be promoted."""
-        heard = now - p.contact < self.election.timeout
+        round_trip = self._distances.between(self.me, p.voter) or 0.0
+        heard = now - p.contact < self.election.timeout + round_trip
         return heard and not p.regressed and p.match + CLOSE_ENTRIES >= self.journal.commit_index
 
     # -- handing over ------------------------------------------------------------------------------------------
@@ -1160,7 +1204,8 @@ class Replica:
         if not p.ready or p.regressed or p.match + CLOSE_ENTRIES < self.journal.last_index:
             raise ConfigRefused(f"{to} is unhealthy or not up to date")
         if state.handover is None:
-            state.handover = _Handover(to, now + self.election.timeout)
+            round_trip = self._distances.between(self.me, to) or 0.0
+            state.handover = _Handover(to, now + max(self.election.timeout, self.timers.across(round_trip).election))
             self._continue_handover(p, now)
         elif state.handover.to != to:
             raise ConfigRefused(f"the leader is transferring its leadership to {state.handover.to}")
@@ -1201,6 +1246,39 @@ class Replica:
         ):
             state.handover = _Handover(best.voter, now + self.election.timeout)
             self._continue_handover(best, now)
+
+    def _hand_over_to_nearer(self, now: float) -> None:
+        """Transfers leadership to a steady voter of equal priority that is much nearer to a majority."""
+        state = self._leader_state
+        if state is None or state.handover is not None or not state.established:
+            return
+        voters = self.config.voters
+        heard = [p for p in state.progress.values() if p.voter in voters and now - p.contact < self.election.timeout]
+        available = [self.me, *(p.voter for p in heard)]
+        equals = [p.voter for p in heard if p.priority == self.election.priority and p.ready and not p.regressed]
+        rivals = {voter: self._distances.to_majority(voter, available, len(voters)) for voter in equals}
+        move = self._far_leader.consider(self._own_distance(heard), rivals, voters, now)
+        if move is None or any(p.ready and p.priority > self.election.priority for p in heard):
+            return
+        target = state.progress[move.to]
+        if (
+            now - target.steady_since >= self.timers.preempt_steady
+            and self.election.since_change(now) >= self.timers.preempt_since_change
+            and target.match + CLOSE_ENTRIES >= self.journal.commit_index
+        ):
+            self._far_leader.note_move(now)
+            state.handover = _Handover(move.to, now + self.election.timeout, why=move.why)
+            self._continue_handover(target, now)
+
+    def _own_distance(self, heard: list[Progress]) -> float | None:
+        """This leader's distance to a majority. A follower's quickest response corrects a figure that is too high."""
+        round_trips = {}
+        for p in heard:
+            reported = self._distances.between(self.me, p.voter)
+            if reported is not None:
+                round_trips[self.me, p.voter] = min([reported, *p.answers])
+        voters = self.config.voters
+        return Distances(round_trips).to_majority(self.me, voters, len(voters))
 
     # -- checking ----------------------------------------------------------------------------------------------
 

@@ -34,7 +34,7 @@ from p2p.cluster.transport.hello import (
     encode,
     refusal,
 )
-from p2p.cluster.transport.link import Link, Socket, sever, tune
+from p2p.cluster.transport.link import Link, Socket, sever
 from p2p.cluster.transport.rate_limited_log import RateLimitedLog
 from p2p.system.ids import VoterId
 
@@ -80,7 +80,7 @@ class Handshake:
     async def start(self) -> None:
         assert self._session is None, "a node's links start once"
         self._session = aiohttp.ClientSession(
-            connector=Connector(self._patience, tune=tune, limit=0, force_close=True),
+            connector=Connector(self._patience, limit=0, force_close=True),
             cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(total=None),
             headers=self._headers,
@@ -109,7 +109,7 @@ class Handshake:
 
     # -- dialling --------------------------------------------------------------------------------------------------
 
-    async def connect(self, address: str, channel: str, *, own: Own) -> Socket:
+    async def connect(self, address: str, channel: str, *, own: Own, far_seconds: float) -> Socket:
         """A new connection, before the hellos. Raises ClientError, OSError, ValueError (not an address)."""
         timing, extra = self._timing, self._patience.extra_seconds(address)
 
@@ -117,7 +117,7 @@ class Handshake:
             own(close(ws, timing.close_seconds, code=DONE, reason=b"the other attempt was faster"))
 
         try:
-            async with asyncio.timeout(timing.connect_seconds + extra):
+            async with asyncio.timeout(timing.connect_seconds + extra + far_seconds):
                 attempt = partial(self._connect, address, channel)
                 return await race(attempt, timing.second_attempt_seconds + extra, own=own, discard=discard)
         except TimeoutError:
@@ -136,11 +136,11 @@ class Handshake:
             max_msg_size=MAX_FRAME_BYTES + 1,
         )
 
-    async def greet(self, ws: Socket, target: str, channel: str, address: str) -> Hello | None:
+    async def greet(self, ws: Socket, target: str, channel: str, address: str, far_seconds: float) -> Hello | None:
         """Exchanges hellos on an outgoing connection. Returns the peer's, or None after closing the connection."""
         ours, extra = self.hello(target), self._patience.extra_seconds(address)
         try:
-            async with asyncio.timeout(self._timing.hello_seconds + extra):
+            async with asyncio.timeout(self._timing.hello_seconds + extra + far_seconds):
                 await ws.send_bytes(encode(ours))
                 peer = await receive_hello(ws)
                 await self._admit(peer, ours, _always_alive)  # it has just replied, so it is alive
@@ -176,8 +176,6 @@ class Handshake:
         """Receives and checks the hello on an incoming connection, which must name the node `only` if that is given.
         Returns None after closing the connection."""
         connection = ws.get_extra_info("socket")
-        if connection is not None:
-            tune(connection)
         self._unidentified.add(connection)
         if self._closing:
             sever(connection)

@@ -1,7 +1,8 @@
 """One open socket between two nodes, with one reader task and one writer task.
 
 Payloads queued while the writer is busy are batched. If the peer stops reading, the outbox drops payloads, and the
-kernel closes the connection once data stays unacknowledged for two seconds (TCP_USER_TIMEOUT).
+kernel closes the connection once data stays unacknowledged for two seconds (TCP_USER_TIMEOUT), or longer if
+the peer is far.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import struct
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
@@ -99,6 +101,15 @@ class Link:
 
     def sever(self) -> None:
         sever(self._socket)
+
+    def tune(self, extra_seconds: float) -> None:
+        """Sets the socket's options. Data may stay unacknowledged for `extra_seconds` longer than usual."""
+        if self._socket is None:
+            return
+        timeout_ms = TCP_USER_TIMEOUT_MS + round(extra_seconds * 1000)
+        with suppress(OSError):  # already closed
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
 
     async def alive(self, timeout: float) -> bool:
         """Whether the peer responds to a ping now."""
@@ -218,11 +229,6 @@ def sever(connection: Any) -> None:
         connection.shutdown(socket.SHUT_RDWR)
     except OSError:
         pass  # already closed
-
-
-def tune(connection: Any) -> None:
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, TCP_USER_TIMEOUT_MS)
 
 
 class BadFrame(TransportError):

@@ -40,7 +40,8 @@ class Links:
     """All links of the node `voter`, whose process has the nonce `boot`.
 
     There are no links while `cluster` is empty (see `adopt`). `resolve` returns a node's current address or None, and
-    must be quick. The token is sent to every node that is dialled, and is never logged.
+    must be quick. A node that `is_far` gets longer limits. The token is sent to every node that is dialled, and is
+    never logged.
 
     All methods and callbacks run on one event loop, and no callback runs inside `send`. `on_receive` must be quick and
     must not raise. `on_link` is called once for each change.
@@ -53,6 +54,7 @@ class Links:
         voter: VoterId,
         boot: str,
         resolve: Callable[[NodeId], str | None],
+        is_far: Callable[[NodeId], bool] = lambda node: False,
         token: str | None = None,
         tls: ssl.SSLContext | None = None,
         timing: Timing | None = None,
@@ -63,6 +65,7 @@ class Links:
         self.counts: Counter[str] = Counter()
         self._voter = voter
         self._resolve = resolve
+        self._is_far = is_far
         self._timing = timing or Timing()
         self._table = LinkTable()
         self._handshake = Handshake(
@@ -139,6 +142,11 @@ class Links:
                 for node in nodes:
                     dialer = self._dialers.get((node, channel)) or self._dial(node, channel)
                     dialer.held = True
+
+    def retune(self) -> None:
+        """Adjusts the open links to their peers' current distances."""
+        for link in self._table.links:
+            link.tune(self._far_seconds(link.node))
 
     def adopt(self, cluster: str) -> None:
         self._handshake.cluster = cluster
@@ -227,12 +235,15 @@ class Links:
         if address is None or not self._handshake.cluster or not self._running:
             return 0.0
         self.counts["dials"] += 1
+        far_seconds = self._far_seconds(node)
         try:
-            ws = await self._handshake.connect(address, channel, own=partial(spawn, self._tasks))
+            ws = await self._handshake.connect(
+                address, channel, own=partial(spawn, self._tasks), far_seconds=far_seconds
+            )
         except (aiohttp.ClientError, OSError, ValueError) as error:
             self._failed(node, address, error)
             return 0.0
-        peer = await self._handshake.greet(ws, target, channel, address)
+        peer = await self._handshake.greet(ws, target, channel, address, far_seconds)
         if peer is None:
             return 0.0
         link = self._link(ws, channel, peer, dialed=True, outbox=dialer.outbox)
@@ -283,6 +294,9 @@ class Links:
 
     # -- both ------------------------------------------------------------------------------------------------------
 
+    def _far_seconds(self, node: NodeId) -> float:
+        return self._timing.far_extra_seconds if self._is_far(node) else 0.0
+
     def _link(self, ws: Socket, channel: str, peer: Hello, *, dialed: bool, outbox: Outbox) -> Link:
         """Opens the link. Nothing is awaited between the last check of its peer and this."""
         consumer = self._consumers.get(channel)
@@ -295,6 +309,7 @@ class Links:
             deliver=consumer.link_message if consumer is not None else self._deliver,
             close_seconds=self._timing.close_seconds,
         )
+        link.tune(self._far_seconds(link.node))
         self._quiet.clear()
         if self._table.add(link):
             self.on_link(link.node, True)

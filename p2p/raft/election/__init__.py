@@ -18,5 +18,6 @@ election (Ongaro 2014, §3.4, §9.6) is always safe, but has no preferred winner
 
 A voter casts one vote per term, and persists it before sending it. It never votes for a candidate whose log is behind,
 nor during a leader's lease unless that leader requested the election. Priority can only delay an election.
+Among voters of equal priority, distance.py prefers those near a majority.
 docs/internals/consensus.md gives the reasons.
 """

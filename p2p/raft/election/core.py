@@ -60,6 +60,13 @@ class ElectionCore:
     def set_timeout(self, seconds: float) -> None:
         self.timeout = min(max(seconds, self.timers.election), self.timers.longest_election)
 
+    def set_timers(self, timers: Timers) -> None:
+        """A longer timeout applies immediately, and a shorter one when the timeout is next set."""
+        before = self.timeout
+        self.timers = timers
+        self.set_timeout(before)
+        self.deadline += self.timeout - before
+
     @property
     def extra_seconds(self) -> float:
         """How much longer than usual the election timeout is."""
@@ -129,7 +136,7 @@ class ElectionCore:
         theirs = (request.last_term, request.last_index)
         if theirs < last:
             return "log"
-        if fit and theirs <= last and order(self.priority, self.me) > order(request.priority, candidate):
+        if fit and theirs <= last and self._outranks(candidate, request.priority):
             refused_at = self._refused_higher.get(candidate, float("-inf"))
             window = 2 * self.timers.rank_delay
             if now - refused_at > window:
@@ -137,6 +144,12 @@ class ElectionCore:
                 self._refused_higher = {**recent, candidate: now}
                 return "higher"
         return ""
+
+    def _outranks(self, candidate: VoterId, priority: int) -> bool:
+        """The node id breaks a tie, unless the last leader has listed the candidate first because it is nearer."""
+        if priority == self.priority and self.me in self.heirs and candidate in self.heirs[: self.heirs.index(self.me)]:
+            return False
+        return order(self.priority, self.me) > order(priority, candidate)
 
     # -- how often the leader changed --------------------------------------------------------------------------
 

@@ -7,20 +7,26 @@ preferred voter campaigns first. An outdated rank costs one delay and never affe
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from p2p.system.ids import VoterId, node_of
+
+SITE_SECONDS = 0.005  # a longer round trip passes through an uplink, which can fill up
+REGION_SECONDS = 0.05  # up to this round trip, the default timers outlast a lost packet
+LONGEST_ROUND_TRIP_SECONDS = 0.6  # of a satellite link; timers grow no further
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timers:
-    """Defaults for machines within 60 ms of each other; `WAN` for those further apart."""
+    """The defaults suit one region, and `across` lengthens them for voters that are far apart."""
 
     heartbeat: float = 0.1
     resting_heartbeat: float = 0.2  # while idle, if all followers respond within `at_once`
     at_once: float = 0.05
     election: float = 0.6  # E: six lost heartbeats, or three at rest
-    longest_election: float = 5.0  # the limit for E, which grows to `slow_factor` times the p99 response time
+    # The limit for E, which grows to `slow_factor` times the response time. An isolated leader renews leases for this
+    # long, so it must stay below the fifth of a lease by which a job with ``fence: strict`` stops early.
+    longest_election: float = 5.0
     slow_factor: float = 3.0
     guard: float = 0.03  # a candidate waits a little longer than E, so that the others' leases have run out
     jitter: float = 0.05
@@ -35,6 +41,24 @@ class Timers:
     preempt_steady: float = 30.0  # a preferred voter must be healthy this long; doubles with each change
     preempt_longest: float = 600.0
     preempt_since_change: float = 60.0
+
+    def across(self, round_trip_seconds: float) -> Timers:
+        """The timers for this distance. None of them gets shorter.
+
+        TCP resends after a round trip plus 200 ms, and then after twice that, so E outlasts two losses in a row.
+        Heartbeats stay frequent, because each one lets TCP notice that an earlier one was lost.
+        """
+        if round_trip_seconds < REGION_SECONDS:
+            return self
+        round_trip = min(round_trip_seconds, LONGEST_ROUND_TRIP_SECONDS)
+        election = max(self.election, WAN.election, 8 * round_trip)
+        return replace(
+            self,
+            election=election,
+            rank_delay=max(self.rank_delay, 2 * round_trip),  # for a pre-vote and a vote
+            round_timeout=max(self.round_timeout, election / 2),
+            retransmit=max(self.retransmit, election),
+        )
 
 
 WAN = Timers(

@@ -338,6 +338,41 @@ def test_explicit_replacement_delay_also_applies_after_a_clean_stop() -> None:
     assert policy_of(ClusterSettings()) == POLICY
 
 
+# -- the network -----------------------------------------------------------------------------------------------------
+
+NEAR = {"round_trip_seconds": 0.001}
+FAR = {"round_trip_seconds": 0.2}
+SLOW = {"rate": 1e6}
+
+
+@pytest.mark.parametrize(
+    ("older", "newer", "chosen"),
+    [
+        pytest.param(FAR, NEAR, "c", id="near before far"),
+        pytest.param(NEAR | SLOW, FAR, "c", id="far before slow"),
+        pytest.param(FAR, {"round_trip_seconds": 0.12}, "b", id="a small difference"),
+        pytest.param({}, NEAR, "b", id="unknown is not far"),
+        pytest.param(FAR | SLOW, NEAR | {"spot": True}, "b", id="long-lived first"),
+        pytest.param(FAR | SLOW | {"zone": "z"}, NEAR, "b", id="another zone first"),
+        pytest.param(FAR | SLOW | {"priority": 1}, NEAR, "b", id="priority first"),
+    ],
+)
+def test_network_orders_otherwise_equal_candidates(older, newer, chosen) -> None:
+    members = [alive("b", started_ms=1, **older), alive("c", started_ms=2, **newer)]
+    assert decided("a", "", members, []) == ("a", chosen)
+
+
+def test_near_node_displaces_no_voter_or_standby() -> None:
+    members = [*(alive(name, **FAR, **SLOW) for name in "bcd"), alive("e", **NEAR)]
+    assert decided("a b c", "d", members, [well(name) for name in "bcd"]) is None
+
+
+def test_far_learner_has_longer_to_catch_up() -> None:
+    followers = [well("b"), well("c", round_seconds=0.8, contact_age=0.7)]
+    assert decided("a b", "c", [alive("b"), alive("c", **FAR)], followers) == ("a b c", "")
+    assert decided("a b", "c", [alive("b"), alive("c", **NEAR)], followers) is None
+
+
 # -- histories -------------------------------------------------------------------------------------------------------
 
 

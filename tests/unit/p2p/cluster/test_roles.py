@@ -27,13 +27,16 @@ from p2p.cluster.leader_tracker import Leader, LeaderTracker
 from p2p.cluster.lock_out import LockOut
 from p2p.cluster.membership.events import Joined
 from p2p.cluster.membership.hint import LeaderHint
+from p2p.cluster.membership.link_report import LinkReport
 from p2p.cluster.membership.member import MembershipError, State
+from p2p.cluster.network import Network
 from p2p.cluster.state_durations import StateDurations
 from p2p.cluster.transport.gossip_join import JoinRefused
 from p2p.cluster.voter_admin import VoterAdmin
 from p2p.cluster.voter_alerts import VoterAlerts, queues_differ
 from p2p.cluster.voter_levels import VoterLevels
 from p2p.raft.effects import Config, RoleChanged
+from p2p.raft.election.distance import Distances
 from p2p.raft.election.rank import WAN
 from p2p.raft.replica import ConfigRefused, NotLeader
 from p2p.system.ids import ClusterId, DiskId, NodeId, Term, VoterId, voter_id
@@ -86,6 +89,9 @@ class FakeDriver:
     def notify_removed(self, voter: VoterId) -> None:
         self.removal_notices.append(voter)
 
+    def measured(self, distances: Distances) -> None:
+        self.distances = distances
+
     def stand(self) -> None:
         self.campaigns += 1
 
@@ -97,6 +103,7 @@ class FakeGossip:
         self.metas: list[Any] = []
         self.trouble: Exception | None = None
         self.me = self._record("a")
+        self.network = Network("a")
         self.seen_age: float | None = 0.1
 
     def last_seen_age(self, node: NodeId) -> float | None:
@@ -134,7 +141,7 @@ class LocalNode(Cluster):
         self.gossip: Any = FakeGossip(members)
         self.peers: Any = SimpleNamespace(call=self._call)
         self._book: Any = SimpleNamespace(addresses={}, knows=lambda addresses: True)
-        self.links: Any = SimpleNamespace(hold=lambda *_, **__: None)
+        self.links: Any = SimpleNamespace(hold=lambda *_, **__: None, retune=lambda: None)
         self.tunnel: Any = SimpleNamespace(hold=lambda anchors: None)
         self._version, self._wish = "1", None
         self._tasks, self._leadership_change, self._leads = set(), None, False
@@ -200,6 +207,7 @@ class LocalNode(Cluster):
             round_seconds=0.0,
             regressed=False,
             agrees=None,
+            is_far=False,
         )
         self.driver.view.followers = (*self.driver.view.followers, follower)
         if wish is not None:
@@ -796,3 +804,22 @@ def test_address_book_lists_living_members_before_replaced_ones(tmp_path: Path) 
     for name in "abc":
         book.note({NodeId(name): f"{name}:1"})
     assert list(AddressBook(tmp_path / "members.json").addresses) == ["c", "b", "a"]
+
+
+# -- the network -------------------------------------------------------------------------------------------------------
+
+
+async def test_replica_is_given_the_round_trips() -> None:
+    local = LocalNode()
+    local.gossip.network.observe_round_trip("b", 0.2)
+    await local._turn()
+    assert local.driver.distances.between(A, B) == 0.2
+
+
+async def test_autopilot_passes_over_the_nodes_that_the_network_shows_as_far_or_slow() -> None:
+    local = LocalNode("a", "", "abcd", young_steady_seconds=0)
+    for name, seconds in {"b": 0.2, "c": 0.001, "d": 0.001}.items():
+        local.gossip.network.observe_round_trip(name, seconds)
+        local.gossip.records[name].started_ms = ord(name)
+    local.gossip.network.observe_report(LinkReport("c", {}, 1_000_000, 0))
+    assert local._voter_admin.next_change().config.learners == (D,)

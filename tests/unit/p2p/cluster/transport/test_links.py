@@ -322,7 +322,7 @@ async def test_a_silent_address_gets_a_second_attempt_and_no_third(network: Over
     assert a.inbox.hints == []  # a timeout does not count as a refusal
 
 
-async def test_both_ends_have_no_delay_and_a_short_user_timeout(network: OverSockets) -> None:
+async def test_both_ends_have_no_delay_and_a_user_timeout_that_suits_their_distance(network: OverSockets) -> None:
     a, b = await network.start("a@1"), await network.start("b@1")
     await meet(a, b)
     for endpoint in (a, b):
@@ -330,6 +330,9 @@ async def test_both_ends_have_no_delay_and_a_short_user_timeout(network: OverSoc
         connection = link._socket
         assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
         assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 2000
+        endpoint.transport._is_far = lambda node: True
+        endpoint.transport.retune()
+        assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 10_000
 
 
 async def test_idle_links_close_and_reopen_without_reporting_link_down(network: OverSockets) -> None:
