@@ -16,7 +16,7 @@ from coordination.http.link import Link, LinkBroken
 from p2p.filestore.store import Store
 from p2p.transfer.incoming import BadPart, Missing, finish_together
 from p2p.transfer.parts import Parts
-from p2p.transfer.tree import BadTree, decode
+from p2p.transfer.tree import BadTree, Tree, decode
 
 MOST_TREES = 100  # their roots must fit in a request line of 8,000 characters
 SMALL_BYTES, SMALL_FILES = 256 << 10, 32
@@ -32,10 +32,22 @@ def pack(store: Store, roots: Iterable[str]) -> bytes:
             with suppress(Missing, OSError):
                 tree = store.tree(root)
                 if len(tree.raw) <= SMALL_BYTES // 2:
-                    content = store.content.read((id, 0, size) for id, size in Parts(tree).sizes().items())
-                    trees.append((tree.raw, b"".join(content)))
+                    trees.append((tree.raw, _content(store, tree)))
     bundle: bytes = msgpack.packb(trees)
     return bundle
+
+
+def pack_whole(store: Store, tree: Tree) -> bytes | None:
+    """One tree as `p2p.transfer.listing` expects it. None if its content cannot be read."""
+    try:
+        packed: bytes = msgpack.packb((tree.raw, _content(store, tree)))
+    except (Missing, OSError):
+        return None
+    return packed
+
+
+def _content(store: Store, tree: Tree) -> bytes:
+    return b"".join(store.content.read((id, 0, size) for id, size in Parts(tree).sizes().items()))
 
 
 def download(link: Link, roots: Collection[str]) -> bytes:

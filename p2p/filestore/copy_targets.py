@@ -2,11 +2,12 @@
 
 One copy belongs on a machine that is likely to stay: one that is not marked as spot, and preferably one that has been
 up for a while. A pool's node is the least likely to stay. Apart from that, nodes with more free space come first.
+The network decides only between nodes that these rules leave equal (`slowness`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from p2p.cluster.membership.member import Member
@@ -39,6 +40,12 @@ def risk_of(member: Member, now: float) -> int:
 def transience(risk: int) -> int:
     """0 for a lasting node, 1 for a spot machine and 2 for a pool's. One copy belongs on the least transient kind."""
     return max(risk - NEW, 0)
+
+
+def is_as_durable(target: CopyTarget, other: CopyTarget, holders: Collection[CopyTarget]) -> bool:
+    """Whether a copy that was meant for `other` may move to `target`."""
+    is_as_lasting = transience(target.risk) <= transience(other.risk)
+    return is_as_lasting and preference(target, holders) <= preference(other, holders)
 
 
 def preference(target: CopyTarget, holders: Iterable[CopyTarget]) -> tuple[int, int, int]:

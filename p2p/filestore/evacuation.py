@@ -11,9 +11,11 @@ import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 from coordination.leader.files.holders import ARCHIVE
+from p2p.filestore import slowness
 from p2p.filestore.bulk_copies import BulkCopies
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Held
@@ -47,6 +49,7 @@ class Evacuation:
     def __init__(self, files: NodeFiles, on_idle: Callable[[], None]) -> None:
         self._files, self._on_idle = files, on_idle
         self._staying: Mapping[str, bool] = {}
+        self._slowness: Mapping[str, slowness.Slowness] = {}
         self._short: dict[str, _Short] = {}
         self._queue: list[str] = []  # a root for each missing copy, the most urgent last
         self._copying: dict[tuple[str, str], asyncio.Task[None]] = {}  # by root and node
@@ -66,6 +69,7 @@ class Evacuation:
                 if ARCHIVE not in nodes and len(holders := staying.keys() & nodes) < wanted:
                     short[root] = _Short(held[root], holders)
         self._staying, self._short = staying, short
+        self._slowness = slowness.of_targets(self._files.network, [self._files.node], staying)
         self._refused = {copy: refusal for copy, refusal in self._refused.items() if copy[0] in short}
         shortfall = Shortfall(
             files=sum(one.held.files for one in short.values()),
@@ -100,10 +104,12 @@ class Evacuation:
             root = self._queue.pop()
             if (node := self._choose_node(root)) is not None:
                 self._short[root].holders.add(node)
-                self._copying[root, node] = asyncio.create_task(self._copy(root, node), name=f"evacuate-{root[:12]}")
+                copy = self._copy(root, self._short[root].held.size, node)
+                self._copying[root, node] = asyncio.create_task(copy, name=f"evacuate-{root[:12]}")
 
     def _choose_node(self, root: str) -> str | None:
-        """Prefers a node that has not refused the tree, then a long-lived one for one copy, then the least busy."""
+        """Prefers a node that has not refused the tree, then a long-lived one for one copy, then a fast one, and then
+        the least busy."""
         holders, now = self._short[root].holders, time.monotonic()
         nodes = [
             node
@@ -115,15 +121,30 @@ class Evacuation:
         busy = Counter(node for _, node in self._copying)
         return min(
             nodes,
-            key=lambda node: ((root, node) in self._refused, only_on_spot and self._staying[node], busy[node]),
+            key=lambda node: (
+                (root, node) in self._refused,
+                only_on_spot and self._staying[node],
+                self._slowness[node],
+                busy[node],
+            ),
             default=None,
         )
 
-    async def _copy(self, root: str, node: str) -> None:
+    def _alternatives(self, root: str, chosen: str) -> list[str]:
+        """The nodes to which a slow copy may move."""
+        if root not in self._short:
+            return []
+        nodes = self._staying.keys() - self._short[root].holders
+        if not self._staying.get(chosen):
+            nodes = {node for node in nodes if not self._staying[node]}
+        return sorted((node for node in nodes if (root, node) not in self._refused), key=self._slowness.__getitem__)
+
+    async def _copy(self, root: str, size_bytes: int, chosen: str) -> None:
+        alternatives = partial(self._alternatives, root, chosen)
         try:
-            why = await self._files.give(root, node)
+            node, why = await self._files.outgoing.send(root, size_bytes, chosen, alternatives)
         finally:
-            del self._copying[root, node]
+            del self._copying[root, chosen]
         if why:
             self._refused[root, node] = (time.monotonic(), why)
         else:

@@ -16,14 +16,17 @@ from contextlib import contextmanager, suppress
 from functools import partial
 
 from coordination.http.link import Address, Links
-from p2p.filestore import local_parts
+from p2p.cluster.network import Network
+from p2p.filestore import local_parts, slowness
 from p2p.filestore.keeper import COMING_SECONDS
 from p2p.filestore.priorities import Priority
-from p2p.filestore.store import Incoming, Missing, Store
+from p2p.filestore.store import BadPart, Incoming, Missing, Store
 from p2p.system import disk_space
 from p2p.system.tasks import cancel_all
 from p2p.transfer.content import CHUNK_BYTES
-from p2p.transfer.download import LOOK_SECONDS, Download, Pace, Unavailable, fetch_tree
+from p2p.transfer.download import LOOK_SECONDS, Download, Pace, Unavailable, fetch_listing
+from p2p.transfer.listing import Listing
+from p2p.transfer.rates import RateMeter
 
 log = logging.getLogger(__name__)
 
@@ -38,6 +41,10 @@ class _Waited(Exception):
     """The fetch has given way to one with the same files, and starts again."""
 
 
+class _NeedsHolders(Exception):
+    """The fetch is large enough to use all nodes that have the tree, and starts again."""
+
+
 class Fetch:
     task: asyncio.Task[None]
     arrival: Incoming | None = None
@@ -45,6 +52,7 @@ class Fetch:
     def __init__(self, root: str) -> None:
         self.root, self.links = root, Links()
         self.hints: dict[str, None] = {}  # nodes that may have it
+        self.relies_on_hints = False  # instead of asking the leader, which may be far away
         self.took, self.moved_at = 0, 0.0  # bytes received, and when the last ones came
         self.objects: set[str] = set()  # the large ones that it lacked when its last try began
         self.waiting = 0  # callers
@@ -73,7 +81,10 @@ class Fetches:
         sources: Callable[[Fetch], Awaitable[Sequence[Address]]],
         make_room: Callable[[int], None],
         on_arrival: Callable[[], None],
+        network: Network | None = None,
     ) -> None:
+        self._network = network or Network("")
+        self.meter = RateMeter(self._observe)
         self._store, self._pace, self._sources = store, pace, sources
         self._make_room, self._on_arrival = make_room, on_arrival
         # Separate from the threads that serve other nodes, or two nodes fetching from each other could deadlock.
@@ -83,6 +94,9 @@ class Fetches:
         self._starting = threading.Lock()
         self._under_way: dict[str, Fetch] = {}
         self._bytes = 0  # of finished fetches
+
+    def _observe(self, source: str, size_bytes: int, seconds: float) -> None:
+        self._network.observe_transfer(source, self._network.me, size_bytes, seconds)
 
     async def stop(self) -> None:
         await cancel_all([fetch.task for fetch in self._under_way.values()])
@@ -103,6 +117,7 @@ class Fetches:
         fetch = self._under_way.get(root)
         if fetch is None:
             fetch = self._under_way[root] = Fetch(root)
+            fetch.relies_on_hints = bool(hints)
             fetch.task = asyncio.create_task(self._fetch(fetch), name=f"files-{root[:12]}")
             fetch.task.add_done_callback(lambda task: self._ended(fetch, task))
         fetch.hints.update(dict.fromkeys(hints))
@@ -164,7 +179,11 @@ class Fetches:
                 except _Waited:
                     until = loop.time() + PATIENCE_SECONDS
                     continue
+                except _NeedsHolders:
+                    fetch.relies_on_hints = False
+                    continue
                 except Unavailable as error:
+                    fetch.relies_on_hints = False
                     if fetch.took > took:
                         until = loop.time() + PATIENCE_SECONDS
                     elif loop.time() >= until:
@@ -176,7 +195,11 @@ class Fetches:
 
     def _download(self, fetch: Fetch, sources: Sequence[Address], loop: asyncio.AbstractEventLoop) -> None:
         begun = self._store.arriving(fetch.root)
-        arrival = self._store.receive(begun.tree if begun is not None else fetch_tree(fetch.root, sources, fetch.links))
+        if begun is None:
+            listing = fetch_listing(fetch.root, sources, fetch.links, with_content=True)
+        else:
+            listing = Listing(begun.tree)
+        arrival = self._store.receive(listing.tree)
         fetch.arrival, fetch.objects = arrival, local_parts.large_missing(arrival)
         try:
             self._start(fetch, arrival)
@@ -187,11 +210,16 @@ class Fetches:
                 if begun is None:
                     self._store.withdraw(arrival, untouched_since=touched_at)
                 raise
+            if fetch.relies_on_hints and arrival.missing_bytes > CHUNK_BYTES:
+                raise _NeedsHolders
+            self._write_whole(fetch, arrival, listing.content)
             turn, later = partial(self._turn, fetch, arrival), local_parts.repeated(arrival)
             while True:
                 local_parts.fill(self._store, arrival, lambda: fetch.links.ended)
-                download = Download(arrival, links=fetch.links, pace=self._pace, done=fetch.count, turn=turn)
-                download.run(sources, but=later)
+                download = Download(
+                    arrival, links=fetch.links, pace=self._pace, meter=self.meter, done=fetch.count, turn=turn
+                )
+                download.run(sources, but=later, reserve=self._reserve(fetch, sources))
                 later = set()
                 with suppress(Missing):
                     arrival.finish()
@@ -202,6 +230,22 @@ class Fetches:
             self._receiving.discard(fetch)
         self._store.restore()
         loop.call_soon_threadsafe(self._on_arrival)  # also if the fetch was cancelled too late
+
+    def _write_whole(self, fetch: Fetch, arrival: Incoming, content: bytes) -> None:
+        missing_bytes = arrival.missing_bytes
+        if content and missing_bytes:
+            with suppress(BadPart):  # the download requests that part again, and reports the damage
+                arrival.write_all(range(len(arrival.parts)), content)
+            fetch.count(missing_bytes - arrival.missing_bytes)
+            self._pace.spend(len(content), fetch.links)
+
+    def _reserve(self, fetch: Fetch, sources: Sequence[Address]) -> set[str]:
+        """The sources that would only delay a short download. This node's own address stands for the archive."""
+        nodes = {source.node for source in sources}
+        likely = nodes.intersection(fetch.hints.copy()) if fetch.relies_on_hints else nodes - {self._network.me}
+        ranks = slowness.of_sources(self._network, likely, fetch.left)
+        best = min(ranks.values(), default=None)
+        return nodes - {node for node in likely if ranks[node] == best}
 
     def _start(self, fetch: Fetch, arrival: Incoming) -> None:
         """Lets only one fetch at a time receive the same files, so that they are sent and stored once."""

@@ -16,6 +16,7 @@ from urllib.parse import quote
 import msgpack
 
 from coordination.http.link import LinkBroken, LinkRefused
+from p2p.filestore import slowness
 from p2p.filestore.cache_entries import CacheEntry
 from p2p.filestore.node_files import NodeFiles
 from p2p.system.tasks import cancel_all
@@ -43,7 +44,8 @@ class Handover:
         left = [entry for entry in left if entry.root not in self._offered or not self._offered[entry.root].done()]
         if left and left[0].root not in self._offered:
             self._until = self._until if self._offered else time.monotonic() + MOST_SECONDS
-            nodes = sorted(staying, key=staying.__getitem__)[:MOST_ASKED]
+            slow = slowness.of_targets(self._files.network, [self._files.node], staying)
+            nodes = sorted(staying, key=lambda node: (staying[node], slow[node]))[:MOST_ASKED]
             task = self._offered[left[0].root] = asyncio.create_task(self._offer(left[0], nodes), name="handover")
             task.add_done_callback(lambda _: self._on_idle())
         return len(left)

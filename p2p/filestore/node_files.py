@@ -10,11 +10,11 @@ import logging
 import random
 import ssl
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Container, Coroutine, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Container, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, Protocol, TypeVar
 from urllib.parse import urlencode
 
@@ -28,18 +28,20 @@ from coordination.leader.grants import Rights
 from coordination.leader.leases import AttemptId
 from coordination.leader.snapshots.offers import SnapshotOffer
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
+from coordination.links import FAR_SECONDS
 from coordination.queue.commands import Began, SpareSnapshot
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
-from p2p.filestore import bundles, local_parts
+from p2p.filestore import bundles, local_parts, slowness
 from p2p.filestore.backup.archive import Archive
 from p2p.filestore.bulk_copies import BundleFetches
 from p2p.filestore.cache_limits import CacheLimits
 from p2p.filestore.cache_reports import CacheReports
-from p2p.filestore.copy_targets import Copies, CopyTarget, preference
+from p2p.filestore.copy_targets import Copies, CopyTarget, is_as_durable, preference
 from p2p.filestore.fetches import Fetch, Fetches
 from p2p.filestore.job_room import JobRoom
 from p2p.filestore.old_trees import OldTrees
+from p2p.filestore.outgoing_copies import OutgoingCopies
 from p2p.filestore.peer_addresses import PeerAddresses
 from p2p.filestore.priorities import Priority
 from p2p.filestore.store import Incoming, Missing, Store
@@ -48,6 +50,7 @@ from p2p.filestore.untrusted.deposits import Deposits
 from p2p.filestore.untrusted.readers import Readers
 from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.download import Pace, Unavailable, fetch_tree
+from p2p.transfer.listing import WHOLE_BYTES
 from p2p.transfer.parts import Parts
 from p2p.transfer.tree import Tree
 
@@ -56,6 +59,7 @@ T = TypeVar("T")
 
 THREADS = 16  # for serving reads and hashing
 HOLD_SECONDS = 4.0  # a slower request gets a progress response, since tunnels time out after five seconds
+POLL_SECONDS = 3.0  # the same during a copy, which fills the link and so delays the response
 LOOK_SECONDS = 0.25  # how soon a transfer notices that its caller or its tree has gone
 NODE_POLL_SECONDS, CLIENT_POLL_SECONDS = 5.0, 30.0  # a fetch waits this long for the next poll of its caller
 HEARD_SECONDS = 60.0  # how long a verification result is kept for its caller
@@ -122,6 +126,8 @@ class NodeFiles:
     ) -> None:
         """The arguments after `settings` are those of `PeerAddresses`."""
         self.store, self.leader, self.settings, self.node = store, leader, settings, node
+        self.network = cluster.network
+        self.outgoing = OutgoingCopies(self.network, lambda root, to: self.give(root, to))  # noqa: PLW0108 - late binding
         self.peers = PeerAddresses(
             cluster,
             node=node,
@@ -133,7 +139,8 @@ class NodeFiles:
         )
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="files")
         self._ask_threads = ThreadPoolExecutor(ASK_THREADS, thread_name_prefix="files-ask")
-        self._depositor, self.deposits = Depositor(node, store, self.peers, self._ask_threads), Deposits()
+        self._depositor = Depositor(node, store, self.peers, self.network, self._ask_threads)
+        self.deposits = Deposits()
         self.readers = Readers(lambda *asked: self.leader.tree_rights(*asked))  # noqa: PLW0108 - late binding
         self._asking = Links()  # requests to other nodes that are in progress
         self._pace, self._bundles = Pace(settings.bandwidth_mb * 1e6), BundleFetches(self._fetch_bundles)
@@ -143,6 +150,7 @@ class NodeFiles:
             sources=self._sources,
             make_room=lambda size: self.make_room(size),  # noqa: PLW0108 - the loops set these two later
             on_arrival=lambda: self.on_change(),  # noqa: PLW0108
+            network=self.network,
         )
         self._soon: set[asyncio.Task[Any]] = set()
         self._spreading: dict[tuple[str, int], asyncio.Task[list[str]]] = {}  # by root and number of copies
@@ -196,8 +204,13 @@ class NodeFiles:
     async def possible_holders(self, root: str) -> list[str]:
         """The nodes to try in turn for a read: the known holders, and then the others, since the leader learns of a new
         copy only a moment after it is stored. The others are left out if the archive has the tree."""
-        known = await self._known_holders(root) or []
-        return known if ARCHIVE in known else list(dict.fromkeys([*known, *self.others()]))
+        known = self.fastest_first(await self._known_holders(root) or [])
+        return known if ARCHIVE in known else list(dict.fromkeys([*known, *self.fastest_first(self.others())]))
+
+    def fastest_first(self, sources: Iterable[str], size_bytes: int = slowness.TYPICAL_BYTES) -> list[str]:
+        """Orders the nodes to download from. Similar ones keep their order."""
+        ranks = slowness.of_sources(self.network, sources, size_bytes)
+        return sorted(ranks, key=ranks.__getitem__)
 
     async def _known_holders(self, root: str, *, is_brief: bool = False) -> list[str] | None:
         """A late request is not cancelled, which would cost a slow leader another handshake."""
@@ -257,8 +270,11 @@ class NodeFiles:
 
     async def _sources(self, fetch: Fetch) -> Sequence[Address]:
         """The sources for one try of a fetch. The archive is one only if no node is known to have the tree."""
-        known = await self._known_holders(fetch.root, is_brief=bool(fetch.hints))
-        addresses = self.addresses([*known, *fetch.hints] if known else [*fetch.hints, *self.others()])
+        known = None if fetch.relies_on_hints else await self._known_holders(fetch.root, is_brief=bool(fetch.hints))
+        nodes = self.fastest_first([*(known or ()), *fetch.hints], fetch.left)
+        if not known:
+            nodes += self.fastest_first(self.others(), fetch.left)
+        addresses = self.addresses(nodes)
         if self.peers.is_untrusted:
             return addresses or self.addresses(self.others())  # which relay from the others, and from the archive
         return addresses if known and addresses else addresses + self.archive_addresses()
@@ -295,7 +311,7 @@ class NodeFiles:
             return True
         try:
             async with asyncio.timeout(HOLD_SECONDS):
-                await self.run(fetch_tree, root, self.addresses(self.others()))
+                await self.run(fetch_tree, root, self.addresses(self.fastest_first(self.others(), 0)))
         except (Unavailable, TimeoutError):
             return False
         return True
@@ -354,10 +370,11 @@ class NodeFiles:
         self, root: str, source: str | None, priority: Priority | None = None, is_gone: Callable[[], bool] = bool
     ) -> dict[str, Any]:
         """Takes a copy for another node, which polls this. The response reports progress in bytes. A caller that names
-        a `priority` polls without a pause, and the fetch stops when that caller `is_gone`."""
+        a `priority` polls without a pause, and the fetch stops when that caller `is_gone`. ``measured`` has the bytes
+        and seconds of what is arriving from the `source`."""
         if self.store.has(root):
             return {"has": True, "left": 0, "took": 0, "why": "", "free_bytes": await self.free_bytes()}
-        why, until, fetch = "", time.monotonic() + HOLD_SECONDS, self.fetches.begin(root, [source] if source else ())
+        why, until, fetch = "", time.monotonic() + POLL_SECONDS, self.fetches.begin(root, [source] if source else ())
         wish, linger = (Priority.NORMAL, CLIENT_POLL_SECONDS) if priority is None else (priority, NODE_POLL_SECONDS)
         try:
             with self.fetches.wanted(fetch, wish, linger_seconds=linger):
@@ -368,19 +385,21 @@ class NodeFiles:
             why = str(error)
         if priority is not None and is_gone():
             self.fetches.end_unwanted(root)
+        measured = self.fetches.meter.current(source or "")
         free = await self.free_bytes()
-        return {"has": self.store.has(root), "left": fetch.left, "took": fetch.took, "why": why, "free_bytes": free}
+        progress = {"left": fetch.left, "took": fetch.took, "measured": measured}
+        return {"has": self.store.has(root), **progress, "why": why, "free_bytes": free}
 
     async def hold_bundle(self, roots: Sequence[str]) -> dict[str, Any]:
         """As `hold`, for the small trees among these: ``{"has", "done"}``, with the roots that this node has now."""
-        done = await self._bundles.wait(roots, HOLD_SECONDS)
+        done = await self._bundles.wait(roots, POLL_SECONDS)
         return {"has": [root for root in roots if self.store.has(root)], "done": done}
 
     async def _fetch_bundles(self, roots: Collection[str]) -> None:
         holders: dict[str, list[str]] = {}
         with suppress(Refused, OutcomeUnknown):
             holders = await self.leader.holders(list(roots))
-        for node in {node for nodes in holders.values() for node in nodes}:
+        for node in self.fastest_first({node for nodes in holders.values() for node in nodes}):
             wanted = [root for root, nodes in holders.items() if node in nodes and not self.store.has(root)]
             if wanted and (addresses := self.addresses([node])):
                 await asyncio.get_running_loop().run_in_executor(
@@ -427,39 +446,61 @@ class NodeFiles:
             raise Refused(507, f"no trusted node takes the files {root[:12]}: {'; '.join(copies.refusals)}")
 
     async def replicate(
-        self, root: str, copies: int = 0, near: Collection[str] = (), *, of: Collection[tuple[str, int]] = ()
+        self,
+        root: str,
+        copies: int = 0,
+        near: Collection[str] = (),
+        *,
+        of: Collection[tuple[str, int]] = (),
+        gang: Collection[str] = (),
     ) -> Copies:
         """As `spread`, with the reasons for missing copies. A copy on a leaving node is listed but does not count, and
         so is one on an untrusted node. Such a node must name the attempts that the tree is `of`. Gives up as soon as
-        this node no longer has the tree."""
+        this node no longer has the tree. A slow copy may move to another node, but not to a host of the `gang`."""
         if self.peers.is_untrusted:
             return await self._depositor.deposit(root, copies, of)
         risks = self.peers.staying()
         wanted = len(risks) if copies < 0 else min(copies or self.settings.copies, len(risks))
         has = {self.node} if self.store.has(root) else set()
         candidates = [node for node in risks if node != self.node]
-        if wanted > len(has & risks.keys()) and candidates:
+        held = self.store.find(root)
+        size_bytes = held.size if held is not None else 0
+        # An attempt's tree is nearly always new, and a surplus copy of a small one costs less than asking a far leader.
+        is_assumed_new = bool(of) and size_bytes <= WHOLE_BYTES and self._is_any_far(candidates)
+        if wanted > len(has & risks.keys()) and candidates and not is_assumed_new:
             has |= set(await self._known_holders(root, is_brief=self.node not in risks) or ()) & set(candidates)
         candidates = [node for node in candidates if node not in has]
         random.shuffle(candidates)
         refusals: list[str] = []
         while (lacking := wanted - len(has & risks.keys())) > 0 and candidates:
             holders = [CopyTarget(risks[node]) for node in has if node in risks]
-            ranks = {node: preference(CopyTarget(risks[node], self._shortage(node)), holders) for node in candidates}
-            candidates.sort(key=lambda node: (ranks[node][0], node not in near, ranks[node]))
-            asked, candidates = candidates[:lacking], candidates[lacking:]
-            taken = await asyncio.gather(*(self._give_own(root, node) for node in asked))
-            has.update(node for node, why in zip(asked, taken, strict=True) if not why)
-            refusals += filter(None, taken)
+            targets = {node: CopyTarget(risks[node], self._shortage(node)) for node in candidates}
+            ranks = {node: preference(target, holders) for node, target in targets.items()}
+            slow = slowness.of_targets(self.network, [self.node], candidates, size_bytes)
+            candidates.sort(key=lambda node: (ranks[node][0], node not in near, ranks[node], slow[node]))
+            spare = {node: targets[node] for node in candidates[lacking:] if node not in gang}
+            giving = (
+                self._give_own(root, size_bytes, node, partial(_as_durable, spare, targets[node], holders))
+                for node in candidates[:lacking]
+            )
+            results = dict(await asyncio.gather(*giving))
+            candidates = [node for node in candidates if node not in results]
+            has.update(node for node, why in results.items() if not why)
+            refusals += filter(None, results.values())
             if not self.store.has(root):
                 return Copies(sorted(has - {self.node}), wanted, list(dict.fromkeys(refusals)))
         return Copies(sorted(has), wanted, refusals if lacking > 0 else [])
 
-    async def _give_own(self, root: str, node: str) -> str:
-        giving = asyncio.create_task(self.give(root, node), name=f"give-{root[:12]}")
+    def _is_any_far(self, nodes: Iterable[str]) -> bool:
+        return any((self.network.round_trip(self.node, node) or 0.0) >= FAR_SECONDS for node in nodes)
+
+    async def _give_own(
+        self, root: str, size_bytes: int, node: str, alternatives: Callable[[], Sequence[str]]
+    ) -> tuple[str, str]:
+        giving = asyncio.create_task(self.outgoing.send(root, size_bytes, node, alternatives), name=f"send-{root[:12]}")
         try:
             await _wait_unless(giving, lambda: not self.store.has(root))
-            return giving.result() if giving.done() else f"{self.node} no longer has these files"
+            return giving.result() if giving.done() else (node, f"{self.node} no longer has these files")
         finally:
             await cancel_all([giving])
 
@@ -470,13 +511,19 @@ class NodeFiles:
     async def give(self, root: str, node: str, *, priority: Priority = Priority.NORMAL) -> str:
         """Asks a node to take a copy. Returns the reason for a failure, or "". Cancelling this stops the transfer."""
         query = {"priority": priority.name.lower()} | ({"source": self.node} if self.store.has(root) else {})
+        is_under_way = False
         while True:
             try:
                 answer = await self.ask(node, f"/trees/{root}/hold?{urlencode(query)}")
             except (LinkBroken, LinkRefused) as error:
                 if isinstance(error, LinkRefused) and error.status == 422 and query.pop("priority", False):
                     continue  # an older release
+                if is_under_way:  # one lost poll must not waste what has arrived
+                    is_under_way = False
+                    continue
                 return str(error)
+            is_under_way = bool(answer.get("took"))
+            self.outgoing.note_progress(root, node, answer)
             self._free_on[node] = answer.get("free_bytes"), time.monotonic()
             if answer.get("has"):
                 return ""
@@ -507,6 +554,10 @@ class NodeFiles:
                 if address is addresses[-1] or links.ended:
                     raise
         raise LinkBroken("there is no route to the node")
+
+
+def _as_durable(targets: Mapping[str, CopyTarget], other: CopyTarget, holders: Collection[CopyTarget]) -> list[str]:
+    return [node for node, target in targets.items() if is_as_durable(target, other, holders)]
 
 
 async def _wait_unless(work: asyncio.Future[Any], is_pointless: Callable[[], bool]) -> None:

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import http.client
 import ssl
 import time
 from collections.abc import Callable, Container, Iterable
 from dataclasses import replace
 
-from coordination.http.endpoint import bearer
+from coordination.errors import InvalidInput
+from coordination.http.endpoint import Endpoint, bearer
 from coordination.http.link import DIRECT, Address, address
+from coordination.http.pool import Pool
 from coordination.queue.commands import FILES, UNTRUSTED
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import Member, State
@@ -39,6 +42,7 @@ class PeerAddresses:
     ) -> None:
         self._untrusted_nodes, self.is_untrusted = untrusted_nodes, is_untrusted
         self._cluster, self._node, self._here, self._tls = cluster, node, here, tls
+        self._pool = Pool()
         # All addresses share these, so that a long transfer follows a rotation of the token.
         self._own_headers = {ASKER: node, **bearer(token)}
         self._headers = self._own_headers if is_untrusted else {**self._own_headers, DIRECT: "1"}
@@ -88,4 +92,12 @@ class PeerAddresses:
     def _address(self, node: str, host_and_port: str, prefix: str = "") -> Address:
         tls = None if host_and_port == self._here and self.is_untrusted else self._tls
         plain = address(node, host_and_port, token=None, tls=tls, prefix=prefix)
-        return replace(plain, headers=self._headers)
+        pool = self._pool
+
+        def connect() -> http.client.HTTPConnection:
+            try:
+                return pool.take(Endpoint.parse(f"{'https' if tls else 'http'}://{host_and_port}", tls), plain.connect)
+            except InvalidInput as error:
+                raise OSError(error.detail) from None
+
+        return replace(plain, connect=connect, headers=self._headers, release=pool.give_back, was_stale=pool.was_stale)

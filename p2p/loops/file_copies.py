@@ -28,6 +28,7 @@ from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import State
 from p2p.cluster.membership.untrusted import is_marked
 from p2p.cluster.state_durations import is_leaving
+from p2p.filestore import slowness
 from p2p.filestore.bulk_copies import BulkCopies
 from p2p.filestore.copy_targets import SPOT, CopyTarget, preference, risk_of, transience
 from p2p.filestore.node_files import NodeFiles
@@ -315,7 +316,10 @@ class FileCopiesLoop(Loop):
         }
         keys = {node: (rank[0], node not in near, rank) for node, rank in ranks.items()}
         best = min(keys.values(), default=None)
-        return [node for node, key in keys.items() if key == best]
+        equal = [node for node, key in keys.items() if key == best]
+        slow = slowness.of_targets(self._cluster.network, has - self._nodes.away, equal)
+        fastest = min(slow.values(), default=None)
+        return [node for node in equal if slow[node] == fastest]
 
     def _note_bundle(self, node: str, taken: Set[str], left_out: Set[str]) -> None:
         for root in taken:

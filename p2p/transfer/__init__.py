@@ -7,7 +7,7 @@ the tree's *root*. Equal folders therefore have equal roots, and a transfer can 
 - `sending` chooses the files of a local folder, with the rules of `ignore_files`, and uploads them.
 - `fetching` brings the files of jobs into a local folder.
 - `download` and `incoming` transfer and verify the chunks of a tree, for clients and for nodes. A node writes small
-  files into `packs`.
+  files into `packs`. `listing` downloads the tree itself, and `rates` measures the downloads.
 
 Nodes use this package too, but it imports nothing of theirs. Their half is `p2p.filestore`.
 """

@@ -10,20 +10,23 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence, Set
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass
 from itertools import takewhile
 
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused, Links, read_into
-from p2p.transfer.content import CHUNK_BYTES, digest_of
+from p2p.transfer import listing
+from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.incoming import BadPart, Incoming
 from p2p.transfer.parts import batches, ranges
-from p2p.transfer.tree import MAX_BYTES, BadTree, Tree, decode
+from p2p.transfer.rates import RateMeter
+from p2p.transfer.tree import Tree
 
 FIRST_BATCH_BYTES, MOST_BATCH_BYTES = 8 << 20, 32 << 20
 BATCH_SPANS = 300  # ranges in one request: its first line may have 8,000 characters
 GROUP_BYTES, GROUP_PARTS = 1 << 20, 512  # small parts are read, verified and written together
+READ_BYTES = 256 << 10  # counted together for the rate, since a whole part may take a minute
 STREAMS = 4  # concurrent requests
 FAST_SHARE = 0.6  # of the largest batch, per second. On a slower link, more requests would only delay the journal.
 TRIES = 4  # consecutive failures before a source is dropped
@@ -72,18 +75,17 @@ class Pace:
 
 def fetch_tree(root: str, sources: Sequence[Address], links: Links | None = None) -> Tree:
     """The list of files with this root. Raises Unavailable."""
-    said, denials, links = [], [], links or Links()
-    for source in sources:
-        try:
-            with links.to(source) as link, link.get(f"/trees/{root}") as response:
-                raw = response.read(MAX_BYTES + 1)
-            if digest_of(raw).hex() == root:
-                return decode(raw)
-            said.append(f"{source.node}: its list is damaged")
-        except (LinkBroken, LinkRefused, BadTree) as error:
-            said.append(_failure_text(source, error))
-            if isinstance(error, LinkRefused) and error.status in (401, 403):
-                denials.append(error)
+    return fetch_listing(root, sources, links or Links(), with_content=False).tree
+
+
+def fetch_listing(root: str, sources: Sequence[Address], links: Links, *, with_content: bool) -> listing.Listing:
+    """Raises Unavailable."""
+    try:
+        return listing.from_any(root, sources, links, with_content=with_content)
+    except listing.NotListed as not_listed:
+        failures = not_listed.failures
+    said = [_failure_text(source, error) for source, error in failures]
+    denials = [error for _, error in failures if isinstance(error, LinkRefused) and error.status in (401, 403)]
     if denials and len(denials) == len(sources):
         raise Denied(denials[0])
     raise Unavailable("; ".join(dict.fromkeys(said)) or f"no node that can be reached has the files {root[:12]}")
@@ -107,6 +109,7 @@ class Download:
         *,
         links: Links | None = None,
         pace: Pace | None = None,
+        meter: RateMeter | None = None,
         done: Callable[[int], None] = lambda size: None,
         turn: Callable[[bool], bool] = lambda is_idle: True,
     ) -> None:
@@ -114,6 +117,9 @@ class Download:
         `turn` gets whether no request is open, and returns whether the next one may be sent now."""
         self._arrival, self._links, self._pace, self._done = arrival, links or Links(), pace or Pace(), done
         self._turn = turn
+        self._meter = meter or RateMeter()
+        self._reserve: Set[str] = frozenset()
+        self._reserve_until = 0.0
         self._changed = threading.Condition()  # guards all that follows
         self._missing: set[int] = set()
         self._left: deque[int] = deque()  # missing parts that are not requested now
@@ -123,10 +129,13 @@ class Download:
         self._said: list[str] = []
         self._failure: Exception | None = None
 
-    def run(self, sources: Sequence[Address], *, but: Container[int] = ()) -> None:
-        """Downloads all `but` those parts. Raises Unavailable, Stopped, or OSError for the local disk."""
+    def run(self, sources: Sequence[Address], *, but: Container[int] = (), reserve: Set[str] = frozenset()) -> None:
+        """Downloads all `but` those parts. The nodes in `reserve` join when the others have failed, or have not
+        finished in `LATE_SECONDS`. Raises Unavailable, Stopped, or OSError for the local disk."""
+        self._reserve = reserve
+        self._reserve_until = time.monotonic() + LATE_SECONDS
         by_node: dict[str, list[Address]] = {}
-        for address in sources:
+        for address in sorted(sources, key=lambda source: source.node in reserve):
             by_node.setdefault(address.node, []).append(address)
         while missing := [number for number in self._arrival.missing() if number not in but]:
             self._missing, self._left = set(missing), deque(missing)
@@ -163,7 +172,8 @@ class Download:
                 with self._changed:
                     self._said.append(problem)
             if not is_extra:
-                self._is_fast.pop(addresses[0].node)
+                with self._changed:
+                    self._is_fast.pop(addresses[0].node)
 
     def _fetch_from(self, source: Address, buffer: memoryview, *, is_extra: bool) -> str:
         """Fetches batches until nothing is missing. Returns the reason if it gives up on this source."""
@@ -203,7 +213,7 @@ class Download:
                 if not self._left and not self._asked:
                     return None
                 is_due = (self._left or (first and first.late_at <= now)) and (is_fast or not is_extra)
-                if not is_due or not self._turn(not self._asked):
+                if not is_due or self._is_held_back(link.address.node, now) or not self._turn(not self._asked):
                     self._changed.wait(LOOK_SECONDS)
                     continue
                 if self._left or first is None:
@@ -214,6 +224,9 @@ class Download:
                 batch = self._asked[link] = _Batch(deque(found), now + LATE_SECONDS)
                 return batch
             return None
+
+    def _is_held_back(self, node: str, now: float) -> bool:
+        return node in self._reserve and now < self._reserve_until and bool(self._is_fast.keys() - self._reserve)
 
     def _give_back(self, link: Link) -> None:
         """Makes the link's unreceived parts available to others."""
@@ -231,10 +244,17 @@ class Download:
     def _fetch(self, link: Link, batch: _Batch, buffer: memoryview) -> None:
         """Requests a batch, and removes its parts as they arrive."""
         arrival = self._arrival
-        with link.get(f"/trees/{arrival.tree.root}/parts?parts={ranges(batch.parts)}") as response:
+        expected_bytes = sum(arrival.parts.lengths[number] for number in batch.parts)
+        with (
+            link.get(f"/trees/{arrival.tree.root}/parts?parts={ranges(batch.parts)}") as response,
+            self._meter.receiving(link.address.node, expected_bytes) as count,
+        ):
             while batch.parts:
                 numbers, size = _first_group(batch.parts, arrival.parts.lengths)
-                read_into(response, buffer[:size])
+                for start in range(0, size, READ_BYTES):
+                    piece = buffer[start : min(start + READ_BYTES, size)]
+                    read_into(response, piece)
+                    count(len(piece))
                 try:
                     arrival.write_all(numbers, buffer[:size])
                 except BadPart:

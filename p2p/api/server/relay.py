@@ -28,6 +28,7 @@ from p2p.cluster.transport.streams import NoTunnel, TunnelError
 from p2p.cluster.transport.tunnel import MAX_UNTRUSTED_BYTES
 from p2p.system import tls
 from p2p.system.ids import NodeId
+from p2p.transfer.listing import WITH_CONTENT
 
 DIRECT = "X-P2P-Direct"  # set by a node that has already chosen the target
 LIVE = "live"  # its value if the attempt is unfinished
@@ -238,7 +239,7 @@ async def _through_tunnel(
 
 def _request_headers(request: web.Request, direct: str, body: bytes) -> dict[str, str]:
     headers = {DIRECT: direct}
-    headers |= {name: request.headers[name] for name in ("Range", "If-Range") if name in request.headers}
+    headers |= {name: request.headers[name] for name in ("Range", "If-Range", WITH_CONTENT) if name in request.headers}
     if request.method not in _READ_METHODS:
         of_body = PACKED if is_msgpack(request) else BYTES
         headers["Content-Type"] = of_body if body else JSON  # an empty body is read as {}

@@ -13,6 +13,8 @@ from urllib.parse import quote
 from weakref import WeakValueDictionary
 
 from coordination.http.link import NOT_NOW, Address, Link, LinkBroken, LinkRefused, Links
+from p2p.cluster.network import Network
+from p2p.filestore import slowness
 from p2p.filestore.copy_targets import POOL, Copies, transience
 from p2p.filestore.peer_addresses import PeerAddresses
 from p2p.filestore.store import Missing, Store
@@ -25,7 +27,8 @@ ELECTION_SECONDS, PAUSE_SECONDS = 15.0, 0.3
 
 
 class Depositor:
-    def __init__(self, node: str, store: Store, peers: PeerAddresses, threads: Executor) -> None:
+    def __init__(self, node: str, store: Store, peers: PeerAddresses, network: Network, threads: Executor) -> None:
+        self._network = network
         self._node, self._store, self._peers, self._threads = node, store, peers, threads
         self._turns = asyncio.Semaphore(AT_ONCE)
         self._by_root: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -51,7 +54,8 @@ class Depositor:
         """A node that is leaving comes last."""
         nodes, risks = self._peers.others(), self._peers.staying()
         random.shuffle(nodes)
-        return sorted(nodes, key=lambda node: (transience(risks.get(node, POOL + 1)), node != self._last))
+        slow = slowness.of_targets(self._network, [self._node], nodes)
+        return sorted(nodes, key=lambda node: (transience(risks.get(node, POOL + 1)), node != self._last, slow[node]))
 
     async def _while_alive(self, address: Address, root: str, attempts: str, copies: int) -> tuple[list[str], int]:
         """Gives up when the node is declared dead, which is sooner than its connection times out."""
@@ -75,8 +79,10 @@ class Depositor:
                 pass
             missing = answer["missing"]
             for batch in batches(parts, parts.parse(missing) if missing else (), size=BATCH_BYTES, spans=BATCH_SPANS):
-                content = self._store.content.read(parts[number][:3] for number in batch)
-                link.post(f"/trees/{root}/deposit?parts={ranges(batch)}", b"".join(content))
+                content = b"".join(self._store.content.read(parts[number][:3] for number in batch))
+                began = time.monotonic()
+                link.post(f"/trees/{root}/deposit?parts={ranges(batch)}", content)
+                self._network.observe_transfer(self._node, address.node, len(content), time.monotonic() - began)
             while not (answer := _post(link, links, f"/trees/{root}/deposited?copies={copies}")):
                 pass
             return answer["nodes"], answer["wanted"]

@@ -21,6 +21,7 @@ from coordination.queue.tables.files import Saved
 from coordination.queue.tables.snapshots import Snapshot
 from p2p.filestore.copy_targets import Copies, transience
 from p2p.filestore.node_files import NodeFiles
+from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable
 from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.storing.own_copies import OwnCopies
@@ -98,9 +99,15 @@ class SnapshotCopies:
             self._own.note({root for one in members for root in one["trees"]}, large)
 
     async def _send(self, snapshot: Snapshot, *, is_final: bool) -> None:
+        """The other trees repeat files of the whole one. They follow it to its node, and cost only round trips."""
+        whole, *parts = dict.fromkeys(tree.root for tree in snapshot.trees.values())
         began = time.monotonic()
-        for n, root in enumerate(dict.fromkeys(tree.root for tree in snapshot.trees.values())):
-            await self._replicate(root, is_final=is_final, is_part=n > 0)
+        await self._replicate(whole, is_final=is_final)
+        copies = [asyncio.create_task(self._replicate(root, is_final=is_final, is_part=True)) for root in parts]
+        try:
+            await asyncio.gather(*copies)
+        finally:
+            await cancel_all(copies)
         if len(self.nodes) > 1:
             self._job.protection.note_copy(time.monotonic() - began)
 
@@ -126,9 +133,8 @@ class SnapshotCopies:
             self.nodes = sorted({node for copies in made for node in copies.nodes}) or self.nodes
 
     async def _copy(self, root: str, copies: int) -> Copies:
-        return await self._files.replicate(
-            root, copies, near=await copy_places(self._files, self._job, self.nodes), of=[self._job.key]
-        )
+        near = await copy_places(self._files, self._job, self.nodes)
+        return await self._files.replicate(root, copies, near=near, of=[self._job.key], gang=_gang_hosts(self._job))
 
     def offer(self, now: float) -> SnapshotOffer:
         def age(at: float) -> int:
@@ -188,9 +194,14 @@ async def copy_places(files: NodeFiles, job: LocalJob, previous: Collection[str]
             warm = [node for node in holders if node != files.node and node in risks]
     if job.nodes == 1:
         return warm
-    hosts = job.spec.gang["members"] if job.spec.gang else [member["worker"] for member in job.spec.members]
-    ranked = _ranked(job.id, job.rank, hosts, risks)
+    ranked = _ranked(job.id, job.rank, _gang_hosts(job), risks)
     return [node for node in ranked if node in warm][:1] or ranked[:1]
+
+
+def _gang_hosts(job: LocalJob) -> Sequence[str]:
+    if job.nodes == 1:
+        return ()
+    return job.spec.gang["members"] if job.spec.gang else [member["worker"] for member in job.spec.members]
 
 
 def _ranked(job: str, rank: int, hosts: Sequence[str], risks: Mapping[str, int]) -> list[str]:

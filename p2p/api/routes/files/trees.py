@@ -8,6 +8,7 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
+from typing import Any
 from urllib.parse import urlsplit
 
 import msgpack
@@ -29,7 +30,7 @@ from p2p.api.routes.files.tree_requests import (
 from p2p.api.routes.files.untrusted import check_deposited, check_reads
 from p2p.api.server import older_releases
 from p2p.api.server.bodies import check_query, query_int, query_text, read_raw
-from p2p.api.server.context import answer, context
+from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.file_body import Piece, send
 from p2p.api.server.policy import ADMIN, LOCAL, MEMBER, NODE, Policy, Routes
@@ -41,6 +42,7 @@ from p2p.filestore.cache_entries import CacheEntry
 from p2p.filestore.job_room import NOT_KEPT
 from p2p.filestore.store import Incoming, Missing
 from p2p.system.tasks import in_thread
+from p2p.transfer.listing import WHOLE_BYTES, WHOLE_TREE, WITH_CONTENT
 from p2p.transfer.parts import Part, Parts, ranges
 from p2p.transfer.tree import ROOT, Tree
 
@@ -65,7 +67,8 @@ def _roots_of(request: web.Request) -> list[str]:
 @routes.post("/trees", Policy(MEMBER, LOCAL, check=older_releases.check_files, audit="response", accepts_bytes=True))
 async def begin(request: web.Request) -> web.Response:
     """Accepts the listing of a tree (`p2p.transfer.tree`), and responds with the parts that this node lacks. With
-    ``"copying": true``, the node is still taking parts from its other files, and the client may repeat the request."""
+    ``"copying": true``, the node is still taking parts from its other files, and the client may repeat the request.
+    ``"keeps": true`` means that the request with the parts accepts ?copies=."""
     check_query(request)
     files = context(request).files
     root, tree = await read_new_tree(request)
@@ -75,13 +78,20 @@ async def begin(request: web.Request) -> web.Response:
     with disk_errors():
         arrival = await files.run(files.store.receive, tree)
         is_ready = await files.run(files.expect, arrival)
-    return await _progress(request, arrival, **({} if is_ready else {"copying": True}))
+    progress = await _progress(request, arrival)
+    if progress["missing"]:
+        progress["keeps"] = True
+    if not is_ready:
+        progress["copying"] = True
+    return answer(request, progress)
 
 
 @routes.post("/trees/{root}/parts", Policy(MEMBER, LOCAL, audit=None, held=True))
 async def take(request: web.Request) -> web.Response:
-    """Accepts the concatenated bytes of ?parts=, and responds with the parts that are still missing."""
-    check_query(request, "parts")
+    """Accepts the concatenated bytes of ?parts=, and responds with the parts that are still missing. With ?copies=,
+    it also replicates a complete tree, and ``"kept"`` has the response of ``keep``."""
+    check_query(request, "parts", "copies")
+    copies = _copies_of(request)
     files, root = context(request).files, root_of(request)
     arrival = files.store.arriving(root)
     if arrival is None:
@@ -89,17 +99,20 @@ async def take(request: web.Request) -> web.Response:
             return answer(request, {"root": root, "missing": ""})
         raise Refused(404, "this node does not expect these files: POST /trees first", field="root")
     await read_parts(request, arrival.parts, arrival.write_all)
-    return await _progress(request, arrival)
+    progress = await _progress(request, arrival)
+    if "copies" in request.query and not progress["missing"]:
+        progress["kept"] = await _replicate(context(request), root, copies)
+    return answer(request, progress)
 
 
-async def _progress(request: web.Request, arrival: Incoming, **more: bool) -> web.Response:
-    """Responds with the missing parts, and finishes the tree if there are none."""
+async def _progress(request: web.Request, arrival: Incoming) -> dict[str, Any]:
+    """Returns the missing parts, and finishes the tree if there are none."""
     files = context(request).files
     with disk_errors():
         missing = await files.run(_settle, arrival)
     if not missing:
         files.on_change()
-    return answer(request, {"root": arrival.tree.root, "missing": missing, **more})
+    return {"root": arrival.tree.root, "missing": missing}
 
 
 def _settle(arrival: Incoming) -> str:
@@ -124,9 +137,15 @@ async def keep(request: web.Request) -> web.Response:
     accepts in a job with this `working_dir`.
     """
     check_query(request, "copies")
-    node_context, root = context(request), root_of(request)
+    return answer(request, await _replicate(context(request), root_of(request), _copies_of(request)))
+
+
+def _copies_of(request: web.Request) -> int:
+    return query_int(request, "copies", least=0, most=1_000) or context(request).files.settings.copies
+
+
+async def _replicate(node_context: Context, root: str, copies: int) -> dict[str, Any]:
     files, here = node_context.files, node_context.settings.node_id
-    copies = query_int(request, "copies", least=0, most=1_000) or files.settings.copies
     if not files.store.has(root):
         raise Refused(404, "this node does not have these files", field="root")
     nodes, done, refused = [here], False, False
@@ -144,7 +163,7 @@ async def keep(request: web.Request) -> web.Response:
     fields += [] if voters_below(node_context.cluster, provenance.LEVEL) else ["git"]
     fields += [] if voters_below(node_context.cluster, PROJECTS) else ["project"]
     fields += [] if voters_below(node_context.cluster, CONTINUED_COPIES) else ["continues"]
-    return answer(request, {"nodes": nodes, "wanted": copies, "done": done, "refused": refused, "job_fields": fields})
+    return {"nodes": nodes, "wanted": copies, "done": done, "refused": refused, "job_fields": fields}
 
 
 @routes.post("/trees/{root}/hold", Policy(ADMIN, LOCAL, held=True))
@@ -224,7 +243,7 @@ async def bundle(request: web.Request) -> web.Response:
 
 @routes.get("/trees/{root}", Policy(MEMBER, LOCAL, check=check_reads, for_workers=True))
 async def listing(request: web.Request) -> web.StreamResponse:
-    """Returns the listing of a tree in its stored format."""
+    """Returns the listing of a tree in its stored format, or on request a small tree whole (`p2p.transfer.listing`)."""
     check_query(request)
     files, root = context(request).files, root_of(request)
     try:
@@ -235,7 +254,12 @@ async def listing(request: web.Request) -> web.StreamResponse:
             return web.Response(body=tree.raw, content_type=BYTES)
 
         return await from_elsewhere(request, root, request.rel_url.raw_path_qs, from_archive)
-    return web.Response(body=tree.raw, content_type=BYTES, headers={} if files.store.keeps(root) else {NOT_KEPT: "1"})
+    headers = {} if files.store.keeps(root) else {NOT_KEPT: "1"}
+    if WITH_CONTENT in request.headers and tree.size + len(tree.raw) <= WHOLE_BYTES:
+        whole = await files.run(bundles.pack_whole, files.store, tree)
+        if whole is not None:
+            return web.Response(body=whole, content_type=WHOLE_TREE, headers=headers)
+    return web.Response(body=tree.raw, content_type=BYTES, headers=headers)
 
 
 @routes.get("/trees/{root}/parts", Policy(MEMBER, LOCAL, check=check_reads, held=True, for_workers=True))

@@ -50,19 +50,28 @@ class Helpers:
         """Returns a node that has the URL's current content, and its entry. Raises NotHelped with the reasons.
 
         All nodes are asked about a name that the hub does not show, because no attempt follows, and a private
-        repository may be visible to one login only."""
+        repository may be visible to one login only. Once a helper has confirmed that, they are asked in groups."""
         last, since = self._helped.get(_server(url), ("", 0.0))
         since = since if self.are_needed_for(url) else time.monotonic()
         nodes = self._files.others()
         reasons: dict[str, str] = {}
         causes: set[str] = set()
         random.shuffle(nodes)
+        nodes = self._files.fastest_first(nodes)
         nodes.sort(key=lambda node: (node != last, self._failed_at.get(node, 0.0)))
-        for node in nodes:
+        body = json.dumps([self._files.node, key, url]).encode()
+        early: dict[str, dict[str, Any]] = {}
+        for index, node in enumerate(nodes):
             if len(reasons) >= MOST_ASKED and MISNAMED not in {own_cause, *causes}:
                 break
             on_ask(node)
-            answer = await self._poll(node, json.dumps([self._files.node, key, url]).encode())
+            if MISNAMED in causes and node not in early:
+                group = nodes[index : index + MOST_ASKED]
+                answers = await asyncio.gather(*(self._poll(member, body) for member in group))
+                early = dict(zip(group, answers, strict=True))
+            answer = early.get(node)
+            while not answer:
+                answer = await self._poll(node, body)
             if "root" in answer:
                 self._helped[_server(url)] = node, since
                 return node, Cached(answer["root"], answer["note"].encode())
@@ -73,14 +82,13 @@ class Helpers:
         raise NotHelped("; ".join(f"on {', '.join(sorted(some))}: {why}" for why, some in by_reason.items()), causes)
 
     async def _poll(self, node: str, body: bytes) -> dict[str, Any]:
+        """The response is empty while the node is at work."""
         try:
-            while not (answer := await self._files.ask(node, PATH, body)):
-                pass
+            return await self._files.ask(node, PATH, body)
         except LinkRefused as error:
             return {"problem": "it runs an older release" if error.status in (404, 405) else str(error)}
         except LinkBroken as error:
             return {"problem": str(error)}
-        return answer
 
 
 def _server(url: str) -> str:

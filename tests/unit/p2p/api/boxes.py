@@ -45,6 +45,7 @@ from p2p.api.server.listener import listen
 from p2p.cluster.clocks import Clocks
 from p2p.cluster.leader_tracker import NOBODY, Leader, LeaderTracker
 from p2p.cluster.membership.member import State
+from p2p.cluster.network import Network
 from p2p.cluster.peer_client import PeerClient, Route, routes
 from p2p.features.experiments.routes.curves import REPORT_FILES
 from p2p.features.interactive.entrance import Entries
@@ -108,6 +109,7 @@ class FakeCluster:
         self.tunnel: Any = None
         self.meta: dict[str, Any] = {}  # what every member announces
         self.clocks = Clocks("")
+        self.network = Network(name)
         self.gossip = SimpleNamespace(member=lambda node: None)  # no member is known to run an older release
 
     def has_copy(self) -> bool:

@@ -65,6 +65,9 @@ class FilesOnThreads:
     def others(self) -> list[str]:
         return [node for node in self.leader.nodes if node != self.node]
 
+    def fastest_first(self, nodes: Iterable[str]) -> list[str]:
+        return list(nodes)
+
     async def ask(self, node: str, path: str, body: bytes) -> Any:
         return await self.leader.nodes[node].errands.poll(*json.loads(body))
 

@@ -10,8 +10,10 @@ from typing import Any, cast
 import pytest
 
 from coordination.leader.files.holders import ARCHIVE
+from p2p.cluster.network import Network
 from p2p.filestore import evacuation
 from p2p.filestore.evacuation import Evacuation, Shortfall
+from p2p.filestore.outgoing_copies import OutgoingCopies
 from p2p.filestore.store import Held
 
 LONG_LIVED = {"a": False, "b": False}
@@ -24,6 +26,9 @@ class Files:
         self.having, self.full, self.given = holders, set[str](), list[tuple[str, str]]()
         self.store = self.leader = self
         self.settings = SimpleNamespace(copies=2)
+        self.node = "me"
+        self.network = Network(self.node)
+        self.outgoing = OutgoingCopies(self.network, self.give)
         self._idle = asyncio.Event()
         self.evacuation = Evacuation(cast(Any, self), self._idle.set)
 
@@ -99,3 +104,11 @@ async def test_full_node_is_skipped_and_reported_if_no_other_is_left() -> None:
     while files.having["tree"] == {"a"}:
         await files.copy({**LONG_LIVED, "c": False})
     assert files.given == [("tree", "c")]
+
+
+@pytest.mark.parametrize(("is_spot", "target"), [(False, "b"), (True, "a")])
+async def test_slow_node_gets_copies_only_if_no_other_is_as_lasting(is_spot, target):
+    files = Files(**{f"tree-{number}": {"spot"} for number in range(4)})
+    files.network.observe_transfer("me", "a", 10_000_000, 10)
+    await files.copy({"spot": True, "a": False, "b": is_spot})
+    assert {node for _, node in files.given} == {target}

@@ -286,3 +286,12 @@ async def test_new_leader_reports_no_loss_before_it_has_heard_from_every_node(re
     replicator.join("n2")
     await replicator.turn()
     assert replicator.absence(A) == "lost with node n3 (presumably)"
+
+
+async def test_repair_avoids_a_slow_node(replicator: Replicator) -> None:
+    replicator.name(A)
+    replicator.join("n1", A)
+    replicator.join("n2")
+    replicator.join("n3")
+    replicator.cluster.network.observe_transfer("n1", "n2", 10_000_000, 10)
+    assert await replicator.turn() == [(A, "n3")]

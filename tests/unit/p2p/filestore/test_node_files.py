@@ -15,7 +15,7 @@ from coordination.errors import Refused
 from coordination.queue.commands import LEVEL
 from p2p.cluster.membership.member import State
 from p2p.cluster.peer_client import Route, routes
-from p2p.filestore import node_files
+from p2p.filestore import node_files, slowness
 from p2p.filestore.fetches import Fetch
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing, Store
@@ -184,3 +184,58 @@ async def test_poll_for_a_slow_copy_starts_no_further_one(here: SimpleNamespace)
     asyncio.get_running_loop().call_soon(asyncio.get_running_loop().call_soon, is_copied.set)
     assert await here.files.spread(here.root) == ["n1", node]
     assert asked.empty()
+
+
+@pytest.mark.parametrize("fault", ["slow", "far"])
+async def test_copy_and_download_avoid_a_slow_or_far_node(here, fault):
+    network = here.cluster.network
+    for number in (2, *range(4, 40)):
+        here.cluster.put(f"n{number}")
+        if fault == "far":
+            network.observe_round_trip(f"n{number}", 0.2)
+        else:
+            network.observe_transfer("n1", f"n{number}", 10_000_000, 10)
+            network.observe_transfer(f"n{number}", "n1", 10_000_000, 10)
+    assert await here.files.spread(here.root) == ["n1", "n3"]
+    fetch = Fetch("new")
+    here.leader.known = ["n2", "n3"]
+    sources = await here.files._sources(fetch)
+    assert [source.node for source in sources] == ["n3", "n2"]
+    assert here.files.fetches._reserve(fetch, sources) == {"n2"}
+
+
+@pytest.mark.parametrize("rule", ["spot", "space", "gang"])
+async def test_copy_neither_starts_on_nor_moves_to_a_faster_node_that_is_less_durable(here, rule):
+    async def send(root, size_bytes, node, alternatives):
+        assert (node, alternatives()) == ("n3", [])
+        return node, ""
+
+    here.files.outgoing.send = send
+    here.cluster.network.observe_transfer("n1", "n3", 10_000_000, 100)
+    for node in ("n1", "n2"):
+        here.cluster.put(node, spot=rule == "spot")
+    if rule == "space":
+        here.files._free_on["n2"] = 1 << 30, time.monotonic()
+    options = {"near": ["n3"], "gang": ["n1", "n2"]} if rule == "gang" else {}
+    assert (await here.files.replicate(here.root, **options)).nodes == ["n1", "n3"]
+
+
+async def test_copy_returns_to_the_slow_node_if_the_faster_one_fails(here):
+    results = [("n2", "its disk is full"), ("n3", "")]
+
+    async def send(root, size_bytes, node, alternatives):
+        assert node == "n3"
+        return results.pop(0)
+
+    here.files.outgoing.send = send
+    assert await here.files.spread(here.root, near=["n3"]) == ["n1", "n3"]
+
+
+@pytest.mark.parametrize("size_bytes", [100, 30_000_000, 10**11])
+async def test_nodes_of_a_fast_network_are_equal(here, size_bytes):
+    network = here.cluster.network
+    network.observe_round_trip("n2", 0.0002)
+    network.observe_round_trip("n3", 0.03)
+    network.observe_transfer("n1", "n2", 10**10, 10)
+    network.observe_transfer("n1", "n3", 10**9, 15)
+    assert set(slowness.of_targets(network, ["n1"], ["n2", "n3", "new"], size_bytes).values()) == {slowness.Slowness()}

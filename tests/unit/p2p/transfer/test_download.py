@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import socket
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +14,7 @@ import pytest
 from coordination.http import link
 from coordination.http.link import Links
 from p2p.filestore.store import Incoming, Store
-from p2p.transfer import download
+from p2p.transfer import download, listing
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.download import Download, Stopped, Unavailable, fetch_tree
 from tests.support.nodes import wait_until
@@ -185,3 +186,40 @@ def test_error_in_one_thread_ends_the_download(two: list[Source], tmp_path: Path
             assert isinstance(running.exception(HUNG), ZeroDivisionError)
         finally:
             links.end()
+
+
+def test_reserve_node_gets_no_request_while_another_delivers(two: list[Source], tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(download, "LATE_SECONDS", 10 * HUNG)
+    slow, fast = two
+    Download(begin(tmp_path, fast)).run([slow.address, fast.address], reserve={slow.name})
+    assert not slow.asked
+
+
+@pytest.mark.parametrize("fault", ["hangs", "fails"])
+def test_reserve_node_replaces_the_preferred_one(two: list[Source], tmp_path: Path, monkeypatch, fault) -> None:
+    monkeypatch.setattr(download, "LATE_SECONDS", 0.1 if fault == "hangs" else 10 * HUNG)
+    preferred, reserve = two
+    preferred.send = Source.hang
+    if fault == "fails":
+        preferred.released.set()
+    arrival = begin(tmp_path, preferred)
+    Download(arrival).run([preferred.address, reserve.address], reserve={reserve.name})
+    assert complete(arrival)
+
+
+def test_list_comes_from_the_next_node_if_the_first_is_silent(two: list[Source], monkeypatch) -> None:
+    def connect():
+        monkeypatch.setattr(listing, "LATE_SECONDS", 10 * HUNG)  # for the next node
+        return silent.connect()
+
+    monkeypatch.setattr(listing, "LATE_SECONDS", 0.05)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        silent = link.address("silent", f"127.0.0.1:{server.getsockname()[1]}", token=None, tls=None)
+        root = two[0].tree.root
+        assert fetch_tree(root, [link.Address("silent", connect), two[0].address]).root == root
+
+
+def test_list_arrives_although_every_node_is_late(two: list[Source], monkeypatch) -> None:
+    monkeypatch.setattr(listing, "LATE_SECONDS", 0)
+    root = two[0].tree.root
+    assert fetch_tree(root, [source.address for source in two]).root == root

@@ -14,6 +14,7 @@ from coordination.health import NEWS_SECONDS, with_dead_nodes
 from coordination.leader.rounds import WorkerCapacity
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.cluster.membership.member import Member, State, first_record
+from p2p.cluster.network import Network
 from p2p.monitoring.alerting.detectors.dead_nodes import MAX_SEPARATE, REMEMBERED_SECONDS, SHARED_ALERT, DeadNodes
 from p2p.system.ids import DiskId, NodeId
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
@@ -30,6 +31,7 @@ class Gossip:
         self.voters = {"v1", "v2", "v3"}
         self.given_up: set[tuple[str, str]] = set()
         self.gone_for = MISSED
+        self.network = Network("n1")
 
     def put(self, node: str, state: State = State.ALIVE, boot: str = "b1", **meta: Any) -> None:
         record = first_record(NodeId(node), DiskId("d"), boot, started_ms=1, address="h:1", meta=meta)

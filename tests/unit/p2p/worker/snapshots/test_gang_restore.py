@@ -169,7 +169,7 @@ async def test_survivor_reports_its_result_without_copies_that_no_snapshot_can_u
 
 
 async def test_next_snapshot_does_not_follow_an_outputs_tree_that_another_node_happens_to_have(node, monkeypatch):
-    async def replicate(root, copies, near, of):
+    async def replicate(root, copies, near, of, gang):
         asked.update(near)
         is_shared = [entry.path for entry in node.store.tree(root).entries] == [b"config"]
         return Copies(["n1", *(["n2"] if is_shared else near)], 2, [])

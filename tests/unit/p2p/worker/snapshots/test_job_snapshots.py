@@ -71,7 +71,7 @@ class Node:
     async def holders(self, roots):
         return {root: ["n2"] for root in roots}
 
-    async def replicate(self, root, copies=0, near=(), of=()):
+    async def replicate(self, root, copies=0, near=(), of=(), gang=()):
         self.copied.append(root)
         return Copies(["n1", *self.takes], 2, [] if self.takes else ["n2: its disk is full"])
 
@@ -301,7 +301,7 @@ async def test_attempt_fails_and_names_its_folder_if_its_outputs_cannot_be_store
 async def test_leaving_node_copies_the_trees_of_its_last_snapshot_together_and_once(node):
     wanted, together = [], []
 
-    async def replicate(root, copies=0, near=(), of=()):
+    async def replicate(root, copies=0, near=(), of=(), gang=()):
         wanted.append(copies)
         await asyncio.sleep(0)
         together.append(len(wanted))
@@ -313,3 +313,20 @@ async def test_leaving_node_copies_the_trees_of_its_last_snapshot_together_and_o
     (job.checkpoints_folder / "last").write_text("last")
     await node.end(job, reason="drained")
     assert node.recorded and (wanted, together) == ([1, 1], [2, 2])
+
+
+async def test_other_trees_of_a_snapshot_follow_the_whole_one_together(node):
+    asked, together = [], []
+
+    async def replicate(root, copies=0, near=(), of=(), gang=()):
+        asked.append(root)
+        await asyncio.sleep(0)
+        together.append(len(asked))
+        return Copies(["n1", "n2"], copies, [])
+
+    node.replicate = replicate
+    job = node.add("a")
+    (job.checkpoints_folder / "last").write_text("last")
+    (job.outputs_folder / "model").write_text("model")
+    await node.end(job, reason="drained")
+    assert together[:3] == [1, 3, 3]

@@ -347,3 +347,19 @@ async def test_urls_of_the_previous_release_give_the_same_files_and_marks(hub, n
         assert await nodes.read("n1", url) == contents(folder / CONTENT), url
         newest = max(nodes.store("n1").cached.by_id().values(), key=lambda entry: entry.used_at)
         assert json.loads(newest.note)[0] == json.loads((folder / ANSWER).read_text())["mark"], url
+
+
+async def test_nodes_are_asked_together_once_a_helper_has_confirmed_an_unknown_name(nodes, monkeypatch):
+    asked, together = [], []
+
+    async def poll(*_):
+        asked.append(None)
+        await asyncio.sleep(0)
+        together.append(len(asked))
+        return {"problem": "no such model", "cause": url_helpers.MISNAMED}
+
+    for name in ("n2", "n3", "n4", "n5"):
+        monkeypatch.setattr(nodes.start(name).errands, "poll", poll)
+    with pytest.raises(CannotStart):
+        await nodes.read("n1", "hf://org/modle")
+    assert together == [1, 4, 4, 4]

@@ -1,0 +1,154 @@
+"""Follows the copies that this node sends, and moves a slow one to a faster node. Runs on the event loop.
+
+A slow copy does not show which end is at fault. It therefore continues during a *trial*, in which a second node fetches
+the same tree, and the node that would finish later is then stopped. If this node's own link is the limit, both are
+equally fast, and the first one keeps its lead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from p2p.cluster.network import FAST_RATE, Network
+from p2p.filestore.slowness import is_much_longer
+from p2p.system.tasks import cancel_all
+
+log = logging.getLogger(__name__)
+
+LOOK_SECONDS = 0.25
+SILENT_SECONDS = 8.0  # a node responds to a poll within half of this time
+SLOW_RATE = FAST_RATE / 2  # a faster copy stays where it is
+LEAST_MEASURED_SECONDS = 1.0
+MOST_TRIALS = 2  # for one copy
+TRIAL_SECONDS = 20.0  # for the second node to report a rate
+REST_SECONDS = 120.0  # after a trial without a gain, only a silent node causes another
+GAIN = 1.5  # how much sooner the second node must finish
+
+
+@dataclass(eq=False)
+class _Copy:
+    root: str
+    node: str
+    task: asyncio.Task[str]
+    began_at: float
+    heard_at: float
+    took_bytes: int = 0
+    left_bytes: int = 0
+    rate: float | None = None  # None while the node does something else than receive
+
+
+class OutgoingCopies:
+    """`give` asks a node to take a tree, passes its responses to `note_progress`, and returns why it failed, or ""."""
+
+    def __init__(
+        self,
+        network: Network,
+        give: Callable[[str, str], Coroutine[Any, Any, str]],
+        now: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._network = network
+        self._give = give
+        self._now = now
+        self._copies: set[_Copy] = set()
+        self._rest_until = -math.inf
+
+    async def send(
+        self, root: str, size_bytes: int, node: str, alternatives: Callable[[], Sequence[str]]
+    ) -> tuple[str, str]:
+        """Copies a tree to `node`, or to one of the `alternatives`, of which the best comes first. Returns the node,
+        and the reason if the copy failed there."""
+        copy = self._start(root, node)
+        started = [copy]
+        try:
+            while not copy.task.done():
+                await asyncio.wait([copy.task], timeout=LOOK_SECONDS)
+                if len(started) <= MOST_TRIALS and self._is_lagging(copy):
+                    faster = self._faster_node(copy, size_bytes, alternatives())
+                    if faster is not None:
+                        started.append(self._start(root, faster))
+                        copy = await self._trial(copy, started[-1])
+            return copy.node, copy.task.result()
+        finally:
+            self._copies.difference_update(started)
+            await cancel_all([copy.task for copy in started])
+
+    def note_progress(self, root: str, node: str, response: Mapping[str, Any]) -> None:
+        """Takes a response of `NodeFiles.hold`."""
+        now = self._now()
+        took_bytes = response.get("took", 0)
+        size_bytes, seconds = response.get("measured", (0, 0.0))
+        for copy in self._copies:
+            if (copy.root, copy.node) != (root, node):
+                continue
+            if "measured" not in response and took_bytes:  # an older release counts only whole parts
+                size_bytes = took_bytes
+                seconds = now - copy.began_at
+            copy.rate = None
+            if seconds >= LEAST_MEASURED_SECONDS:
+                from_all_nodes = (took_bytes - copy.took_bytes) / max(now - copy.heard_at, LEAST_MEASURED_SECONDS)
+                copy.rate = max(size_bytes / seconds, from_all_nodes, 1.0)
+            copy.heard_at = now
+            copy.took_bytes = took_bytes
+            copy.left_bytes = response.get("left", 0)
+        # The copies to other nodes share this node's link, which is not this target's fault.
+        receivers = {node, *(copy.node for copy in self._copies if copy.rate and not copy.task.done())}
+        self._network.observe_transfer(self._network.me, node, size_bytes * len(receivers), seconds)
+
+    def _start(self, root: str, node: str) -> _Copy:
+        task = asyncio.create_task(self._give(root, node), name=f"give-{root[:12]}")
+        copy = _Copy(root, node, task, began_at=self._now(), heard_at=self._now())
+        self._copies.add(copy)
+        return copy
+
+    def _is_silent(self, copy: _Copy) -> bool:
+        return self._now() - copy.heard_at > SILENT_SECONDS + 2 * self._network.delay(copy.node)
+
+    def _is_lagging(self, copy: _Copy) -> bool:
+        is_slow = copy.rate is not None and copy.rate < SLOW_RATE and self._now() >= self._rest_until
+        return not copy.task.done() and (is_slow or self._is_silent(copy))
+
+    def _seconds_left(self, copy: _Copy) -> float:
+        if self._is_silent(copy):
+            return math.inf
+        return copy.left_bytes / copy.rate if copy.rate else 0.0
+
+    def _faster_node(self, copy: _Copy, size_bytes: int, nodes: Sequence[str]) -> str | None:
+        asked = {other.node for other in self._copies if other.root == copy.root}
+        for node in nodes:
+            seconds = self._network.transfer_seconds(self._network.me, node, size_bytes)
+            if self._network.rate(self._network.me, node) is None:
+                seconds = max(seconds, size_bytes / FAST_RATE)
+            if node not in asked and is_much_longer(self._seconds_left(copy), seconds):
+                return node
+        return None
+
+    async def _trial(self, first: _Copy, second: _Copy) -> _Copy:
+        """Returns the copy that continues. The other node keeps its parts, as after any interrupted download."""
+        while (winner := self._winner(first, second)) is None:
+            await asyncio.wait([first.task, second.task], timeout=LOOK_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+        if winner is second:
+            log.info(
+                "files %s: the copy moves from %s to %s, which is faster", first.root[:12], first.node, second.node
+            )
+        elif not second.task.done():
+            self._rest_until = self._now() + REST_SECONDS
+        loser = first if winner is second else second
+        await cancel_all([loser.task])
+        return winner
+
+    def _winner(self, first: _Copy, second: _Copy) -> _Copy | None:
+        for copy, other in ((first, second), (second, first)):
+            if copy.task.done():
+                has_failed = bool(copy.task.result())
+                return other if has_failed else copy
+        if second.rate is not None:
+            return second if GAIN * self._seconds_left(second) < self._seconds_left(first) else first
+        if self._now() - second.began_at > TRIAL_SECONDS and not self._is_silent(first):
+            return first
+        return None

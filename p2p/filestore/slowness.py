@@ -1,0 +1,72 @@
+"""Compares the nodes that a transfer could use, by the model of the network.
+
+Only large differences count. The nodes of a fast network are therefore equal, and its copies spread evenly.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import NamedTuple
+
+from coordination.links import FAR_SECONDS
+from p2p.cluster.network import ASSUMED_RATE, Network
+
+FACTOR = 3.0
+MARGIN_SECONDS = 2.0
+TYPICAL_BYTES = 16 << 20  # stands for a tree of unknown size
+
+Ends = tuple[str, str]  # a source and a target
+
+
+class Slowness(NamedTuple):
+    """How a node is worse than the best one. A sort key.
+
+    Distance comes before the rates that nodes report, because they may have measured those over other distances."""
+
+    is_far: bool = False
+    is_slow: bool = False  # for this tree
+    has_low_rate: bool = False  # matters for a small tree too, because a job's later files follow its first ones
+
+
+def of_targets(
+    network: Network, sources: Collection[str], targets: Iterable[str], size_bytes: int = TYPICAL_BYTES
+) -> dict[str, Slowness]:
+    """Each target is judged by its best source."""
+    return _compare(network, {target: [(source, target) for source in sources] for target in targets}, size_bytes)
+
+
+def of_sources(network: Network, sources: Iterable[str], size_bytes: int = TYPICAL_BYTES) -> dict[str, Slowness]:
+    """For a download to this node."""
+    return _compare(network, {source: [(source, network.me)] for source in sources}, size_bytes)
+
+
+def is_much_longer(seconds: float, other_seconds: float, margin_seconds: float = MARGIN_SECONDS) -> bool:
+    return seconds > max(FACTOR * other_seconds, other_seconds + margin_seconds)
+
+
+def _compare(network: Network, ways: Mapping[str, list[Ends]], size_bytes: int) -> dict[str, Slowness]:
+    round_trips = {}
+    for node, pairs in ways.items():
+        round_trips[node] = min((network.round_trip(*ends) or 0.0 for ends in pairs), default=0.0)
+    far = _outliers(round_trips, FAR_SECONDS)
+    slow: set[str] = set()
+    low_rate: set[str] = set()
+    for nodes in (far, ways.keys() - far):
+        comparable = {node: ways[node] for node in nodes}
+        slow |= _slow(network, comparable, size_bytes)
+        if size_bytes < TYPICAL_BYTES:
+            low_rate |= _slow(network, comparable, TYPICAL_BYTES)
+    return {node: Slowness(node in far, node in slow, node in low_rate) for node in ways}
+
+
+def _slow(network: Network, ways: Mapping[str, list[Ends]], size_bytes: int) -> set[str]:
+    seconds = {}
+    for node, pairs in ways.items():
+        estimate = min((network.transfer_seconds(*ends, size_bytes) for ends in pairs), default=0.0)
+        seconds[node] = max(estimate, size_bytes / ASSUMED_RATE)  # higher rates depend on the machines' load
+    return _outliers(seconds, MARGIN_SECONDS)
+
+
+def _outliers(seconds: Mapping[str, float], margin_seconds: float) -> set[str]:
+    best = min(seconds.values(), default=0.0)
+    return {node for node in seconds if is_much_longer(seconds[node], best, margin_seconds)}

@@ -1,0 +1,93 @@
+"""Downloads the list of a tree's files. Blocks.
+
+A request with the header `WITH_CONTENT` gets a small tree whole, which saves the request for its parts. The response
+then has the type `WHOLE_TREE`, and is a msgpack list of the tree's list and its parts in order. An older release
+ignores the header.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+import msgpack
+
+from coordination.http.link import Address, Link, LinkBroken, LinkRefused, Links
+from p2p.transfer.content import digest_of
+from p2p.transfer.tree import MAX_BYTES, BadTree, Tree, decode
+
+WITH_CONTENT = "X-P2P-With-Content"
+WHOLE_TREE = "application/x-p2p-whole-tree"
+WHOLE_BYTES = 64 << 10  # the receiver may have most of a larger tree
+LATE_SECONDS = 3.0  # a node that has not begun to respond is asked again after the others
+
+
+class Listing(NamedTuple):
+    """`content` is empty unless the node has sent the whole tree. It is not verified."""
+
+    tree: Tree
+    content: bytes = b""
+
+
+class NotListed(Exception):
+    def __init__(self, failures: list[tuple[Address, Exception]]) -> None:
+        super().__init__()
+        self.failures = failures
+
+
+class _Late(Exception):
+    """The node may have lost power, which an open connection does not show."""
+
+
+def from_any(root: str, sources: Sequence[Address], links: Links, *, with_content: bool) -> Listing:
+    """Asks the sources in turn. Raises NotListed."""
+    failures: list[tuple[Address, Exception]] = []
+    queue = deque((source, False) for source in sources)
+    while queue:
+        source, was_late = queue.popleft()
+        if with_content:
+            source = replace(source, headers={**source.headers, WITH_CONTENT: "1"})
+        try:
+            with links.to(source) as link:
+                return _request(root, link, is_patient=was_late or not queue)
+        except _Late:
+            queue.append((source, True))
+        except (LinkBroken, LinkRefused, BadTree) as error:
+            failures.append((source, error))
+    raise NotListed(failures)
+
+
+def _request(root: str, link: Link, *, is_patient: bool) -> Listing:
+    is_late = threading.Event()
+
+    def give_up() -> None:
+        is_late.set()
+        link.end()
+
+    timer = threading.Timer(LATE_SECONDS, give_up)
+    if not is_patient:
+        timer.start()
+    try:
+        with link.get(f"/trees/{root}") as response:
+            timer.cancel()
+            body = response.read(MAX_BYTES + 1)
+        return _decode(root, body, is_whole=response.headers.get_content_type() == WHOLE_TREE)
+    except (LinkBroken, BadTree):
+        if is_late.is_set():
+            raise _Late from None
+        raise
+    finally:
+        timer.cancel()
+
+
+def _decode(root: str, body: bytes, *, is_whole: bool) -> Listing:
+    try:
+        raw, content = msgpack.unpackb(body) if is_whole else (body, b"")
+    except (ValueError, TypeError, msgpack.UnpackException):
+        raise BadTree("its list is damaged") from None
+    if not isinstance(raw, bytes) or not isinstance(content, bytes) or digest_of(raw).hex() != root:
+        raise BadTree("its list is damaged")
+    return Listing(decode(raw), content)

@@ -1,0 +1,90 @@
+"""The requests and connections that a copy or a download between two nodes takes."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from coordination.queue.commands import LEVEL
+from p2p.filestore import bundles, node_files
+from p2p.filestore.copy_targets import ESTABLISHED
+from p2p.transfer import listing
+from tests.support.patience import HUNG
+from tests.unit.p2p.api.boxes import boxes
+from tests.unit.p2p.api.routes.test_trees import folder_of
+
+
+class Pair:
+    """Two nodes that are far apart. `requests` names those to each other and to the leader, in order."""
+
+    def __init__(self, nodes, folder):
+        self.source = nodes.a.files
+        self.target = nodes.b.files
+        self.requests = []
+        self.connections = set()
+        self._folder = folder
+        for box, other in ((nodes.a, nodes.b), (nodes.b, nodes.a)):
+            box.cluster.ways[other.name] = (other.address, ())
+            box.cluster.meta["entries"] = LEVEL
+            box.cluster.network.observe_round_trip(other.name, 0.2)
+            box.files.peers.staying = lambda: {"a": ESTABLISHED, "b": ESTABLISHED}
+            box.files.leader.holders = self._holders
+            box.before = self._note
+
+    async def _holders(self, roots):
+        self.requests.append("holders")
+        return {root: ["a"] for root in roots}
+
+    async def _note(self, request):
+        last = request.path.rpartition("/")[2]
+        self.requests.append(last if last in ("hold", "parts") else "tree")
+        self.connections.add(request.transport)
+
+    def new_tree(self, size_bytes):
+        folder = folder_of(self._folder / os.urandom(8).hex(), data=os.urandom(size_bytes), empty=b"", a=b"1", b=b"1")
+        self.source.store.add(folder.tree, folder.files, link=False)
+        return folder.tree.root
+
+
+@pytest.fixture
+async def pair(tmp_path, monkeypatch):
+    monkeypatch.setattr(node_files, "POLL_SECONDS", HUNG)
+    monkeypatch.setattr(listing, "LATE_SECONDS", HUNG)
+    async with boxes(tmp_path, "a b") as nodes:
+        yield Pair(nodes, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("size_bytes", "requests"), [(1_000, ["hold", "tree"]), (1_000_000, ["holders", "hold", "tree", "parts"])]
+)
+async def test_copies_share_one_connection_in_each_direction(pair, size_bytes, requests):
+    for _ in range(3):
+        assert (await pair.source.replicate(pair.new_tree(size_bytes), of=[("job", 1)])).nodes == ["a", "b"]
+    assert (pair.requests, len(pair.connections)) == (3 * requests, 2)
+
+
+@pytest.mark.parametrize(
+    ("size_bytes", "requests"), [(1_000, ["holders", "tree"]), (1_000_000, ["holders", "tree", "parts"])]
+)
+async def test_downloads_share_one_connection(pair, size_bytes, requests):
+    for _ in range(3):
+        await pair.target.ensure(pair.new_tree(size_bytes))
+    assert (pair.requests, len(pair.connections)) == (3 * requests, 1)
+
+
+async def test_corrupt_content_of_a_small_tree_is_requested_again(pair, monkeypatch):
+    monkeypatch.setattr(bundles, "_content", lambda store, tree: b"corrupt")
+    root = pair.new_tree(1_000)
+    await pair.target.ensure(root)
+    assert pair.requests[-1] == "parts"
+    assert pair.target.store.verify(root)
+
+
+async def test_both_ends_observe_the_bytes_of_a_copy(pair, monkeypatch):
+    monkeypatch.setattr("p2p.transfer.rates.GAP_SECONDS", HUNG)
+    sent, received = [], []
+    pair.source.network.observe_transfer = lambda *transfer: sent.append(transfer[:3])
+    pair.target.network.observe_transfer = lambda *transfer: received.append(transfer[:3])
+    await pair.source.replicate(pair.new_tree(5_000_000))
+    assert sent[-1] == received[-1] == ("a", "b", 5_000_001)

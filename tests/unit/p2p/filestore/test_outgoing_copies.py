@@ -1,0 +1,102 @@
+"""When a copy moves to another node. The links and the clock are simulated."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+
+import pytest
+
+from p2p.cluster.network import Network
+from p2p.filestore import outgoing_copies
+from p2p.filestore.outgoing_copies import OutgoingCopies
+
+SIZE = 100_000_000
+SLOW = 1_250_000
+FAST = 12_500_000
+OFF = 0
+FULL = -1
+
+
+class Sender:
+    """Copies a tree to the first node. The nodes download at these `rates`, and share the sender's `uplink`."""
+
+    def __init__(self, uplink=math.inf, is_released=False, **rates):
+        self.uplink = uplink
+        self.is_released = is_released
+        self.rates = rates
+        self.seconds = 0
+        self.asked = []
+        self.receiving = set()
+        self.network = Network("me")
+        self.copies = OutgoingCopies(self.network, self._give, lambda: self.seconds)
+        self._tick = asyncio.Event()
+
+    async def _give(self, root, node):
+        self.asked.append(node)
+        if self.rates[node] == FULL:
+            return "its disk is full"
+        self.receiving.add(node)
+        took = seconds = 0
+        try:
+            while took < SIZE:
+                await self._tick.wait()
+                seconds += 1
+                took += min(self.rates[node], self.uplink / len(self.receiving))
+                if took and seconds % 3 == 0:
+                    measured = {} if self.is_released else {"measured": (took, seconds)}
+                    self.copies.note_progress(root, node, {"took": took, "left": SIZE - took, **measured})
+        finally:
+            self.receiving.remove(node)
+        return ""
+
+    async def send(self):
+        first, *others = self.rates
+        sending = asyncio.create_task(self.copies.send("root", SIZE, first, lambda: others))
+        while not sending.done():
+            assert self.seconds < 1000
+            self.seconds += 1
+            self._tick.set()
+            self._tick.clear()
+            for _ in range(20):
+                await asyncio.sleep(0)
+        assert not self.receiving
+        return sending.result()
+
+
+@pytest.fixture(autouse=True)
+def _no_real_waits(monkeypatch):
+    monkeypatch.setattr(outgoing_copies, "LOOK_SECONDS", 0)
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+async def test_slow_copy_moves_and_its_rate_is_remembered(is_released):
+    sender = Sender(is_released=is_released, a=SLOW, b=FAST)
+    assert await sender.send() == ("b", "")
+    assert SLOW <= sender.network.rate("me", "a") <= 2 * SLOW
+
+
+async def test_copy_to_a_node_without_power_moves_even_to_a_slow_one():
+    assert await Sender(a=OFF, b=SLOW).send() == ("b", "")
+
+
+async def test_fast_copy_stays():
+    sender = Sender(a=FAST, b=100 * FAST)
+    sender.network.observe_transfer("me", "b", 1000 * FAST, 10)
+    await sender.send()
+    assert sender.asked == ["a"]
+
+
+@pytest.mark.parametrize(("uplink", "rate"), [(SLOW, FAST), (math.inf, SLOW)])
+async def test_one_short_trial_shows_that_the_uplink_or_every_node_is_slow(uplink, rate):
+    sender = Sender(uplink, **dict.fromkeys("abcdef", rate))
+    assert await sender.send() == ("a", "")
+    assert sender.asked == ["a", "b"]
+    assert sender.seconds < 1.05 * SIZE / SLOW
+
+
+@pytest.mark.parametrize("fault", [OFF, FULL])
+async def test_slow_copy_continues_if_the_other_node_fails(fault):
+    sender = Sender(a=SLOW, b=fault)
+    assert await sender.send() == ("a", "")
+    assert sender.asked == ["a", "b"]
