@@ -19,6 +19,8 @@ from coordination.queue import commands as c
 
 # A claimed job that its worker does not list counts as lost after this fraction of a lease, up to this limit.
 ARRIVAL_SHARE, LONGEST_ARRIVAL_MS = 1 / 6, 30_000
+DELAYED_SHARE = 2 / 3  # the same for a worker with a slow link, up to the next limit
+LONGEST_DELAY_MS = 20_000  # a worker gives up a heartbeat that takes longer
 KEEP_EVERY_MS = 60_000  # minimum interval between journaled checkpoints of an attempt
 
 
@@ -53,6 +55,7 @@ class Heartbeats:
         moving: Collection[AttemptId] = (),
         warnings: Collection[LiveWarning] = (),
         saves: Collection[SaveReport] = (),
+        is_delayed: bool = False,
     ) -> tuple[list[AttemptId], list[AttemptId]]:
         """Renews leases and records starts. Returns the attempts that the worker must kill, as (stale, cancelled).
 
@@ -61,7 +64,8 @@ class Heartbeats:
 
         `whole` marks a later heartbeat that also lists all attempts. If an attempt was assigned a while ago, has not
         started and is not listed, the claim's response was lost, for example in a change of leader. The attempt is
-        released without waiting for its lease to expire, and is stale if the response arrives after all.
+        released without waiting for its lease to expire, and is stale if the response arrives after all. A heartbeat
+        that `is_delayed` by a slow link may be much older than a claim that it does not list.
 
         `moving` are the attempts that are transferring files (`Lease.moves_files`).
         """
@@ -100,12 +104,10 @@ class Heartbeats:
             leases = leader.leases.by_worker.get(worker, {})
             await self._end_forgotten([one for one in leases.values() if AttemptId(one.job, one.attempt) not in listed])
         elif whole:
-            lost = leader.leases.undelivered(
-                worker,
-                [beat.activity.job for beat in beats],
-                now,
-                min(round(leader.leases.lease_ms * ARRIVAL_SHARE), LONGEST_ARRIVAL_MS),
-            )
+            patience_ms = min(round(leader.leases.lease_ms * ARRIVAL_SHARE), LONGEST_ARRIVAL_MS)
+            if is_delayed:
+                patience_ms = max(patience_ms, min(LONGEST_DELAY_MS, round(leader.leases.lease_ms * DELAYED_SHARE)))
+            lost = leader.leases.undelivered(worker, [beat.activity.job for beat in beats], now, patience_ms)
             if lost:
                 await leader.release_in_progress(lost, "its worker never received it")
         if first or whole:

@@ -60,7 +60,7 @@ class Placement:
         leader = self._leader
         self._scoring, self.next_hosts = RoomScoring(), NextHosts(leader, self._maintenance)
         self.restores = Restores(leader)
-        candidates = Candidates(self._scoring)
+        candidates = Candidates(self._scoring, leader.remoteness)
         candidates.has_files = lambda node, root: leader.files.is_on(node, root)  # noqa: PLW0108 - it is replaced
         candidates.free_bytes = lambda node: leader.files.free_bytes.get(node)  # noqa: PLW0108 - as above
         return PlacementRounds(
@@ -101,6 +101,8 @@ class Placement:
         if worker not in leader.rounds.capacities and len(leader.rounds.capacities) >= MAX_WORKERS:
             raise Refused(429, f"{MAX_WORKERS} workers are known already; clear the inactive ones")
         leader.note_contact(worker)
+        if capacity.is_older_than(leader.rounds.capacities.get(worker)):
+            return
         self.restores.note_room(worker, capacity.disk_room)
         leader.rounds.update_capacity(capacity)
 

@@ -55,7 +55,8 @@ class WorkerCapacity(NamedTuple):
     """A worker's last reported capacity. `total` is its capacity when idle, if it reports that. `ports` are free ports
     for the rendezvous of gangs, and `host` is where the other members reach a worker that has no address.
     `leaves_in_ms` is the time from this report until the worker starts to leave (`work.ends_at`). `exits` are its
-    attempts that only store their files. `disk_room` is the bytes that may fit on its disk, or 0 if that is full."""
+    attempts that only store their files. `disk_room` is the bytes that may fit on its disk, or 0 if that is full.
+    `serial` orders the reports of one `life` of the worker, which use several connections."""
 
     free: Offer
     total: Offer | None
@@ -66,6 +67,11 @@ class WorkerCapacity(NamedTuple):
     leaves_in_ms: int | None = None
     exits: tuple[Exit, ...] = ()
     disk_room: int | None = None
+    life: int = 0
+    serial: int = 0
+
+    def is_older_than(self, other: WorkerCapacity | None) -> bool:
+        return other is not None and self.life == other.life and self.serial < other.serial
 
 
 @dataclass(slots=True, eq=False)

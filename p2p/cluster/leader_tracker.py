@@ -38,9 +38,9 @@ class LeaderTracker:
 
     def __init__(self) -> None:
         self.leader = NOBODY
+        self.last_known = NOBODY  # `leader`, or the one before it while none is known
         self.since: float | None = None  # unix seconds: when this node learned of it
         self.changes = 0  # the number of distinct (term, leader) pairs seen
-        self._newest: tuple[Term, NodeId] | None = None  # the last known leader
         self._changed = asyncio.Event()
 
     def learn(self, leader: Leader) -> bool:
@@ -63,9 +63,10 @@ class LeaderTracker:
     def _set(self, leader: Leader) -> None:
         if (leader.term, leader.node) != (self.leader.term, self.leader.node):
             self.since = time.time()
-        if leader.node is not None and (leader.term, leader.node) != self._newest:
-            self._newest = (leader.term, leader.node)
-            self.changes += 1
+        if leader.node is not None:
+            if (leader.term, leader.node) != (self.last_known.term, self.last_known.node):
+                self.changes += 1
+            self.last_known = leader
         self.leader = leader
         self.wake_waiting()
 

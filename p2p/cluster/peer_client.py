@@ -16,7 +16,7 @@ import msgpack
 from coordination.http.endpoint import bearer
 from p2p.cluster.lock_out import LockOut
 from p2p.cluster.refused_nodes import ASKER, CLOCK, ROTATED
-from p2p.cluster.slow_peers import Connector, Patience
+from p2p.cluster.slow_peers import Connector, Delays, Patience
 from p2p.system.tls import describe_error
 
 PACKED = "application/msgpack"
@@ -73,6 +73,7 @@ class PeerClient:
         self._relay_session: aiohttp.ClientSession | None = None
         self.lock_out = LockOut()
         self._patience = Patience()
+        self.delays = Delays()
         self.on_rotated: Callable[[str], None] = lambda address: None  # that peer rejected the token as rotated
         self.requests = 0
         self.failures = dict.fromkeys(FAILURES, 0)
@@ -142,14 +143,19 @@ class PeerClient:
         seconds: float,
         headers: Mapping[str, str] | None = None,
         patient: bool = False,
+        measures: bool = False,
         most_bytes: int | None = None,
     ) -> Any:
         """The decoded body of a 2xx response. Raises PeerUnreachable or PeerRefused.
 
         A `patient` call gets more than `seconds` if the peer has been slow. It suits a caller that would only retry.
+        A call that `measures` may spend all its time on connecting, and its duration is recorded in `delays`.
         """
         extra = self._patience.extra_seconds(address) if patient else 0.0
-        seconds += extra
+        delay = self.delays.extra_seconds(address) if patient else 0.0
+        seconds += max(extra, delay)
+        connect_seconds = seconds if measures else min(seconds, CONNECT_SECONDS + delay)
+        began = time.monotonic()
         raw = msgpack.packb(body) if body is not None else None
         self.requests += 1
         try:
@@ -161,7 +167,7 @@ class PeerClient:
                     data=raw,
                     headers={"Content-Type": PACKED, "Accept": PACKED, CLOCK: _time_ms(), **(headers or {})},
                     allow_redirects=False,
-                    timeout=aiohttp.ClientTimeout(total=None, sock_connect=min(seconds, CONNECT_SECONDS)),
+                    timeout=aiohttp.ClientTimeout(total=None, sock_connect=connect_seconds),
                 ) as answer,
             ):
                 unpacked = unpack(answer.content_type, await _read(answer, most_bytes))
@@ -171,6 +177,8 @@ class PeerClient:
                     if problem.get("field") == ROTATED:
                         self.on_rotated(address)
                     raise PeerRefused(answer.status, str(problem.get("detail", answer.reason)), problem.get("field"))
+                if measures:
+                    self.delays.responded(address, time.monotonic() - began)
                 return unpacked
         except (
             aiohttp.ClientConnectorError,

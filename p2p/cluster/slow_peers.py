@@ -7,7 +7,10 @@ The kernel accepts a TCP connection however busy the process is, which tells the
   gives it to the next caller, so retries start no further handshakes. Each timeout lengthens the limits (`Patience`).
 
 The extra time applies to handshakes, links and background calls to the leader. It does not apply to probes, elections,
-requests that a user waits for, or the heartbeats of a node with a ``fence: strict`` job.
+or requests that a user waits for.
+
+Behind a full uplink even the kernel's response takes seconds, so the leader would seem absent. A few calls therefore
+always have a long limit, and the time that they take lengthens the limits of the others (`Delays`).
 """
 
 from __future__ import annotations
@@ -30,6 +33,9 @@ FIRST_EXTRA_SECONDS, MOST_EXTRA_SECONDS = 3.0, 12.0
 REMEMBERED_SECONDS = 60.0  # limits return to normal this long after a peer's last timeout
 HANDSHAKE_SECONDS = 4.0  # how long a handshake continues after its first caller has left, before any extra time
 SPARE_SECONDS = 30.0  # how long a finished handshake waits for a caller
+LEAST_DELAY_SECONDS = 0.5  # the usual limits suit a quicker exchange
+MOST_DELAY_SECONDS = 8.0
+ROUND_TRIPS = 3  # of a request on a new connection with TLS
 
 _SOCKETS: ContextVar[list[socket.socket]] = ContextVar("sockets")  # of the dial that the current task belongs to
 
@@ -72,6 +78,24 @@ class Patience:
         now = self._now()
         self._extras = {other: known for other, known in self._extras.items() if now < known.until}
         self._extras[address] = _Extra(seconds, now + REMEMBERED_SECONDS)
+
+
+class Delays:
+    """The time to add to the limits for a peer whose last measured exchange was slow."""
+
+    def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
+        self._now = now
+        self._extras: dict[str, _Extra] = {}
+
+    def extra_seconds(self, address: str | None) -> float:
+        known = self._extras.get(address or "")
+        return known.seconds if known is not None and self._now() < known.until else 0.0
+
+    def responded(self, address: str, seconds: float) -> None:
+        now = self._now()
+        self._extras = {other: known for other, known in self._extras.items() if now < known.until and other != address}
+        if seconds >= LEAST_DELAY_SECONDS:
+            self._extras[address] = _Extra(ROUND_TRIPS * min(seconds, MOST_DELAY_SECONDS), now + REMEMBERED_SECONDS)
 
 
 @dataclass(eq=False)

@@ -69,7 +69,7 @@ DISK_FULL = "the disk is full, and this node takes no jobs until space is freed"
 TAKEN_AWAY = "its machine is being taken away"
 STOPPED_UNSTARTED = "it was stopped before it started"
 NO_RECORD = "the runner has lost its record of the attempt"
-SIGNAL_SECONDS = 0.5  # see `_excuse_terminated`
+TERMINATED_SECONDS = 0.5  # see `_excuse_terminated`
 STOP_RESERVE_SECONDS = 3.0  # the part of a spot notice that is reserved for reporting and stopping the node
 
 
@@ -94,6 +94,7 @@ class WorkerPullLoop(Loop):
         logs: JobLogs | None = None,
         site: Site | None = None,
         quota_faults: QuotaFaults | None = None,
+        is_far: Callable[[], bool] = lambda: False,
     ) -> None:
         """`pause` sleeps for up to the given seconds, and may return early when the leader changes."""
         super().__init__(RETRY_SECONDS)
@@ -113,7 +114,7 @@ class WorkerPullLoop(Loop):
         )
         self._ports = GangPorts()
         self._capacity = CapacityReporter(dispatcher, allocations, self._ports, site)
-        self._exits = Exits(allocations, files.expected if files is not None else {})
+        self._exits = Exits(allocations, files.expected if files is not None else {}, is_far)
         self.files, self._logs = files, logs
         self.gpu_faults = files.snapshots.gpu_faults if files is not None else GpuFaults()
         self._quota_faults = quota_faults
@@ -377,6 +378,8 @@ class WorkerPullLoop(Loop):
                     job.gpu_use.ended_ms = report.ended_ms or time.time_ns() // 1_000_000
                     self.allocations.gave_back.append(job)
                 self._outbox.add(with_cause(job, report))
+                if self._exits.expect_slow_result(report):
+                    self._capacity.note_exits(self._exits)
                 if job.gpus:
                     self.gpu_faults.poke()
         if self.runner.outdated and self._synced and not self.running_jobs():
@@ -646,7 +649,7 @@ class WorkerPullLoop(Loop):
         if self._stop_jobs_at is None and may_leave and self._outbox.has_terminated:
             if self.poll_provider is not None:
                 await self.poll_provider()
-            await asyncio.sleep(SIGNAL_SECONDS)
+            await asyncio.sleep(TERMINATED_SECONDS)
         if self._stop_jobs_at is not None:
             self._outbox.excuse_terminated(TAKEN_AWAY)
 

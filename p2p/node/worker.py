@@ -10,6 +10,7 @@ from functools import partial
 from config.settings import is_loopback
 from coordination.daemon_types import DaemonType
 from coordination.errors import Refused
+from coordination.links import FAR_SECONDS
 from coordination.queue.commands import KEEPING, OPEN_HOSTS
 from coordination.scheduling.fit import POOL_LABEL
 from p2p.access.job_credentials import Claim, JobCredentials, load_key
@@ -132,6 +133,7 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
         files=files,
         logs=logs,
         site=site,
+        is_far=partial(_is_far, node),
         quota_faults=QuotaFaults(
             node.quota, room, allocations.jobs, lambda: not voters_below(node.cluster, OPEN_HOSTS)
         ),
@@ -184,6 +186,14 @@ def _limit_caches(node: NodeParts, worker: WorkerPullLoop) -> None:
 def download_for_others(node: NodeParts) -> None:
     """A node that runs no jobs may be the only one with internet access."""
     RemoteInputs(node.files, TreeCache(node.files))  # it registers with `node.files`
+
+
+def _is_far(node: NodeParts) -> bool:
+    """Whether the leader or most other nodes are far from this node."""
+    network = node.cluster.network
+    to_leader = network.round_trip(network.me, node.leadership.last_known.node or network.me)
+    to_others = network.links_of(network.me).round_trip_seconds
+    return max(to_leader or 0.0, to_others or 0.0) >= FAR_SECONDS
 
 
 def _make_job_files(node: NodeParts, allocations: Allocations, hooks: Hooks) -> JobFiles:

@@ -104,6 +104,7 @@ class UntrustedCalls(FileCalls):
         moving: Collection[AttemptId] = (),
         warnings: Collection[LiveWarning] = (),
         saves: Collection[SaveReport] = (),
+        is_delayed: bool = False,
     ) -> tuple[list[AttemptId], list[AttemptId]]:
         self.check_own(worker)
         given = await self._given(beat.activity for beat in beats)
@@ -111,7 +112,7 @@ class UntrustedCalls(FileCalls):
         warnings = [warning._replace(text=warning.text[:MOST_CHARS]) for warning in warnings]
         saves = [one for one in saves if abs(one.copy_seconds) <= MOST_SECONDS and len(one.short_of_disk) <= MOST_CHARS]
         stale, cancelled = await self.leader.heartbeats.receive(
-            worker, own, first=first, whole=whole, moving=moving, warnings=warnings, saves=saves
+            worker, own, first=first, whole=whole, moving=moving, warnings=warnings, saves=saves, is_delayed=is_delayed
         )
         return [*stale, *(AttemptId(*one.activity[:2]) for one in beats if one.activity[:2] not in given)], cancelled
 

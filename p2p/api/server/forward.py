@@ -142,7 +142,7 @@ class Forwarder:
             return await self._page(request, handler, hops)
         forwarded = ForwardedRequest(
             hops=hops,
-            deadline=time.monotonic() + seconds_left(request),
+            deadline=time.monotonic() + self._seconds_for(request),
             longer=policy.extra_seconds or (LATE_SECONDS if "wait" in request.query else 0.0),
         )
         if policy.keyed:
@@ -154,6 +154,13 @@ class Forwarder:
         if request.method not in _READ_METHODS and not context.alone():
             forwarded.body = await read_raw(request)
         return await self._until_answered(request, handler, forwarded)
+
+    def _seconds_for(self, request: web.Request) -> float:
+        """Unless the caller has set a deadline, a request gets more time while the link to the leader is slow."""
+        context = self._context
+        if DEADLINE in request.headers or context.dispatcher.leads:
+            return seconds_left(request)
+        return seconds_left(request) + context.peers.delays.extra_seconds(context.leadership.leader.address)
 
     async def _until_answered(
         self, request: web.Request, handler: Handler, forwarded: ForwardedRequest
@@ -249,6 +256,7 @@ class Forwarder:
             return forwarded.longer > 0 and (request.transport is None or request.transport.is_closing())
 
         address = leader.address
+        connect_seconds = CONNECT_SECONDS + self._context.peers.delays.extra_seconds(address)
 
         async def exchange() -> tuple[aiohttp.ClientResponse, bytes]:
             async with self._context.peers.session.request(
@@ -258,7 +266,7 @@ class Forwarder:
                 headers=headers,
                 skip_auto_headers=("User-Agent", "Accept", "Accept-Encoding", "Content-Type"),
                 allow_redirects=False,
-                timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS),
+                timeout=aiohttp.ClientTimeout(total=None, sock_connect=connect_seconds),
             ) as response:
                 return response, await response.read()
 

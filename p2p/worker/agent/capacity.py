@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import math
+import secrets
 import time
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
@@ -14,8 +16,10 @@ from coordination.jobs import features
 from coordination.leader.leases import Exit
 from coordination.leader.rounds import WorkerCapacity
 from coordination.scheduling.fit import GpuOffer
+from p2p.runner.client import AttemptReport
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.gang_ports import GangPorts
+from p2p.worker.agent.logs.job_logs import is_long
 from p2p.worker.allocations import Allocations
 from p2p.worker.local_job import Key
 from p2p.worker.phases import Phase
@@ -43,6 +47,8 @@ class CapacityReporter:
         self._reported_gpus: tuple[GpuOffer, ...] = ()
         self._features = features.of_node(())
         self._exits: tuple[Exit, ...] = ()
+        self._life = secrets.randbits(31)
+        self._serial = 0
 
     def set_features(self, start_fields: Collection[str], more: Iterable[frozenset[str]]) -> None:
         """Advertises the features that a runner with these `StartSpec` fields supports, and `more`."""
@@ -58,12 +64,19 @@ class CapacityReporter:
         left_ms = None if leaves_at is None else round((leaves_at - time.monotonic()) * 1000)
         room = 0 if self._allocations.disk_full else self._allocations.disk_room
         capacity = WorkerCapacity(free, total, min(max(slots, 0), CLAIM_BATCH), self._ports.free, pool, host, left_ms)
-        self._dispatcher.update_capacity(capacity._replace(exits=self._exits, disk_room=room))
+        self._serial += 1
+        capacity = capacity._replace(exits=self._exits, disk_room=room, life=self._life, serial=self._serial)
+        self._dispatcher.update_capacity(capacity)
+
+    def note_exits(self, exits: Exits) -> bool:
+        """Updates the exits of the next report, and returns whether they have changed."""
+        before = self._exits
+        self._exits = exits.look(time.monotonic())
+        return self._exits != before
 
     async def report_exits(self, exits: Exits) -> None:
         while True:
-            if (found := exits.look(time.monotonic())) != self._exits:
-                self._exits = found
+            if self.note_exits(exits):
                 with suppress(Refused):  # there is no leader; the next claim reports the change
                     self.report()
             await asyncio.sleep(EXITS_SECONDS)
@@ -90,9 +103,22 @@ class Exits:
     with results. Another round of jobs would only wait for the same link.
     """
 
-    def __init__(self, allocations: Allocations, expected: Mapping[Key, bytes]) -> None:
+    def __init__(
+        self, allocations: Allocations, expected: Mapping[Key, bytes], is_far: Callable[[], bool] = lambda: False
+    ) -> None:
         self._allocations, self._expected = allocations, expected  # see `JobFiles.expected`
         self._since: dict[Key, float] = {}  # when each attempt was first seen storing, the earliest first
+        self._is_far = is_far
+
+    def expect_slow_result(self, report: AttemptReport) -> bool:
+        """Has `look` list an attempt that has just exited, if its files or logs must cross a long distance. Returns
+        whether it will. Any other result gets time to arrive, so that a job that depends on it can take its place."""
+        job = self._allocations.jobs[report.key]
+        has_files = report.started_ms is not None and (job.spec.output_paths or is_long(report))
+        if not (has_files and job.outcome.yields_place and self._is_far()):
+            return False
+        self._since = dict.fromkeys([*self._since, job.key], -math.inf)  # the earlier ones are released first
+        return True
 
     def look(self, now: float) -> tuple[Exit, ...]:
         """The attempts that have been storing for a while. One that is released stays so."""

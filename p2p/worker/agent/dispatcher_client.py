@@ -29,7 +29,7 @@ from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import Absence
 from coordination.leader.grants import Rights
 from coordination.leader.hangs import HangAnswer
-from coordination.leader.heartbeats import Beat, LiveWarning
+from coordination.leader.heartbeats import LONGEST_DELAY_MS, Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, ComponentReport, Exit, HangReport, Notice, SaveReport
 from coordination.leader.next_hosts import Hint
@@ -47,6 +47,7 @@ from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 CALL_SECONDS = 3.0  # beyond what the call itself may wait
 SLOW_CALL_SECONDS = 15.0
 MAX_WAIT_SECONDS = 60.0
+CAPACITY_RETRY_SECONDS = 0.5
 PATH = "/peer/desk"
 NOT_DEPOSITED = "not_deposited"  # the only key of a response that requests deposits from an untrusted node
 
@@ -102,6 +103,12 @@ class SlowCall(Call[P, R]):
     """A call that may wait for the journal, or for the store of secrets."""
 
     seconds = SLOW_CALL_SECONDS
+
+
+class VitalCall(Call[P, R]):
+    """A call that must get through a full uplink. Its duration lengthens the limits of the other calls."""
+
+    seconds = LONGEST_DELAY_MS / 1000
 
 
 # -- the usual messages ------------------------------------------------------------------------------------------------
@@ -176,10 +183,12 @@ def _encode_beats(
     moving: Collection[AttemptId] = (),
     warnings: Collection[LiveWarning] = (),
     saves: Collection[SaveReport] = (),
+    is_delayed: bool = False,
 ) -> Body:
     rows = [(*beat.activity, beat.started_ms) for beat in beats]
     body = {"worker": worker, "first": first, "whole": whole, "beats": rows, "moving": list(moving)}
     body |= {"saves": saves} if saves else {}
+    body |= {"is_delayed": True} if is_delayed else {}
     return {**body, "warnings": [warning[:-1] for warning in warnings], **_details_of(warnings)} if warnings else body
 
 
@@ -315,7 +324,7 @@ def _decode_serials(serials: Body) -> dict[str, following.Serial]:
 class DispatcherClient:
     """Not thread-safe. Raises Refused (503) while no leader is known."""
 
-    heartbeat = Call(
+    heartbeat = VitalCall(
         "heartbeat",
         lambda d: d.heartbeats.receive,
         _with_details(
@@ -329,6 +338,7 @@ class DispatcherClient:
                 moving=_each(_ATTEMPT, set),
                 warnings=_each(_row(LiveWarning, str, int, str)),
                 saves=_each(lambda row: SaveReport(*row[: len(SaveReport._fields)])),
+                is_delayed=bool,
             ),
         ),
         _Response(_encode_kills, _decode_kills, ("stale", "cancelled")),
@@ -344,7 +354,7 @@ class DispatcherClient:
         _with_details("items", _fields(_encode_results, items=_each(_row(AttemptDone), tuple))),
         _REFUSALS,
     )
-    describe = Call("describe", lambda d: d.attempts.describe, _fields(keys=_each(_ATTEMPT)), _JOBS)
+    describe = VitalCall("describe", lambda d: d.attempts.describe, _fields(keys=_each(_ATTEMPT)), _JOBS)
     secrets_of = SlowCall(
         "secrets", lambda d: d.attempts.secrets_of, _fields(job=str, attempt=int, worker=str), _SECRETS
     )
@@ -451,7 +461,7 @@ class DispatcherClient:
         _listed("sources", list, _each(_row(following.Source))),
     )
 
-    report_files = Call(
+    report_files = VitalCall(
         "files", lambda d: d.file_queries.report_files, _Request(_encode_files, _decode_files), _flag("taken")
     )
     report_cache = Call("cache", lambda d: d.file_queries.report_cache, _fields(report=_CACHE_REPORT), _flag("taken"))
@@ -504,13 +514,13 @@ class DispatcherClient:
         self._deposit = deposit
         self._node, self._local, self._leadership, self._peers = node, dispatcher, leadership, peers
         self._capacity: WorkerCapacity | None = None
+        self._sent_capacity: WorkerCapacity | None = None
         self._claiming = False  # a claim is waiting at a leader on another node
         self._capacity_task: asyncio.Task[None] | None = None
         self._mark = ""
         self.has_hints = asyncio.Event()  # set by the response to a claim; see `hints`
         self.summoned = asyncio.Event()  # set when the leader wants this node to measure routes
         self.notice_seconds = 0.0  # for heartbeats: how long before its end the machine gets a notice, if it gets one
-        self.has_strict_jobs = False  # their fence needs a heartbeat to fail in time, however slow the leader is
 
     @property
     def mark(self) -> str:
@@ -534,13 +544,13 @@ class DispatcherClient:
             self._capacity_task = asyncio.ensure_future(self._send_capacity())
 
     async def _send_capacity(self) -> None:
-        sent: WorkerCapacity | None = None
-        while self._claiming and self._capacity is not None and self._capacity is not sent:
-            sent = self._capacity
+        while self._claiming and self._capacity is not None and self._capacity is not self._sent_capacity:
+            self._sent_capacity = self._capacity
             try:
-                await self._call("room", capacity_message(sent), CALL_SECONDS)
-            except (Refused, OutcomeUnknown):
-                return  # the waiting claim will notice that itself
+                await self._call("room", capacity_message(self._capacity), CALL_SECONDS)
+            except (Refused, OutcomeUnknown):  # the claim has its own connection, and may notice nothing
+                self._sent_capacity = None
+                await asyncio.sleep(CAPACITY_RETRY_SECONDS)
 
     async def claim(self, worker: str, *, wait_seconds: float) -> tuple[list[dict[str, Any]], list[Notice]]:
         if self._local.leads:
@@ -555,14 +565,18 @@ class DispatcherClient:
             return claimed
         assert self._capacity is not None, "a worker must report its capacity before it claims"
         self._claiming = True
+        self._sent_capacity = self._capacity
         try:
             body = {"worker": worker, **capacity_message(self._capacity), "wait_seconds": wait_seconds}
             response = await self._call("claim", body, wait_seconds + CALL_SECONDS, "jobs", "doomed")
-        finally:
-            self._claiming = False
+        except BaseException:
+            # After a response, a report in progress may finish, because cancelling it would close its connection.
             if self._capacity_task is not None:
                 self._capacity_task.cancel()
                 self._capacity_task = None
+            raise
+        finally:
+            self._claiming = False
         self._mark = str(response.get("mark", ""))
         if response.get("has_hints"):
             self.has_hints.set()
@@ -584,10 +598,14 @@ class DispatcherClient:
 
     async def _request(self, call: str, body: Body, seconds: float) -> Any:
         leader = self._leadership.leader
+        if leader.node is None and call == "heartbeat" and not body["first"]:
+            leader = self._leadership.last_known  # a node behind a full uplink may give up a leader that still leads
         if leader.node is None or leader.address is None or leader.node == self._node:
             raise Refused(503, "no leader is known; nothing was done")
-        patient = not (self.has_strict_jobs and call == "heartbeat")
-        request = self._peers.call("POST", leader.address, f"{PATH}/{call}", body, seconds=seconds, patient=patient)
+        is_vital = isinstance(CALLS.get(call), VitalCall)
+        request = self._peers.call(
+            "POST", leader.address, f"{PATH}/{call}", body, seconds=seconds, patient=not is_vital, measures=is_vital
+        )
         try:
             return await self._leadership.unless_deposed(request)
         except Deposed as error:
@@ -660,6 +678,8 @@ def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
         message["unified_mb"] = capacity.free.unified_mb
     if capacity.exits:
         message["exits"] = capacity.exits
+    if capacity.serial:
+        message["serial"] = [capacity.life, capacity.serial]
     return message if capacity.disk_room is None else {**message, "disk_room": capacity.disk_room}
 
 
@@ -688,7 +708,10 @@ def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
     leaves_in_ms = None if left is None else int(left)
     exits = tuple(Exit(*row[: len(Exit._fields)]) for row in body.get("exits", ()))
     disk_room = int(body["disk_room"]) if "disk_room" in body else None
-    return WorkerCapacity(free, total, capacity.max_jobs, ports, pool, host, leaves_in_ms, exits, disk_room)
+    life, serial = map(int, body.get("serial", (0, 0)))
+    return WorkerCapacity(
+        free, total, capacity.max_jobs, ports, pool, host, leaves_in_ms, exits, disk_room, life, serial
+    )
 
 
 def pack_capacity(capacity: WorkerCapacity) -> Any:

@@ -1,18 +1,25 @@
-"""Sends the heartbeats of this node's attempts, which renew their leases. `activity` decides what they report."""
+"""Sends the heartbeats of this node's attempts, which renew their leases. `activity` decides what they report.
+
+A late heartbeat is not cancelled, and does not hold back the next one. The late one renews the leases if the uplink is
+full, and the next one does if a connection has died silently.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from itertools import chain
+from typing import Any
 
 from coordination import job_warnings
+from coordination.errors import OutcomeUnknown
 from coordination.job_warnings import JobWarning
 from coordination.jobs import error_text
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.leases import AttemptId, Notice
 from p2p.runner.client import ActivitySample
-from p2p.system.tasks import wait_for_event
+from p2p.system.tasks import cancel_all, wait_for_event
 from p2p.worker.agent.activity import activity_of, changed_progress, gpu_use_of
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.allocations import Allocations
@@ -24,6 +31,8 @@ BEAT_GAP_SECONDS = 0.05  # starts within this time are reported together
 LOOK_SECONDS = 0.5  # between checks of what jobs wait for before they start
 STRICT_SHARE = 0.8  # of a lease: a strict job is stopped this long after the last renewal
 LAST_TRIES_SECONDS = 0.5  # between heartbeats from then on, until the lease lapses
+LATE_SECONDS = 3.0  # how long a heartbeat may hold back the next one
+PROMPT_SECONDS = 1.0  # the same for the last tries. After a slower heartbeat, the next one counts as delayed
 REPEATED_BYTES = 1 << 20  # of repeated progress reports in one heartbeat; the others follow in the next ones
 
 
@@ -50,6 +59,9 @@ class Heartbeats:
         self._progress = ProgressOutbox()
         self._leaders_seen = 0
         self._preparing: dict[Key, str] = {}
+        self._late: set[asyncio.Task[None]] = set()
+        self._unanswered: list[asyncio.Task[Any]] = []  # the tasks that wait for the leader, the oldest first
+        self._was_slow = False
 
     def poke(self) -> None:
         """Triggers a report of newly started attempts."""
@@ -72,6 +84,13 @@ class Heartbeats:
         await wait_for_event(self._renewed, self._heartbeat_seconds)
 
     async def run(self) -> None:
+        try:
+            await self._keep_sending()
+        finally:
+            await cancel_all(self._late)
+            self._late.clear()
+
+    async def _keep_sending(self) -> None:
         loop = asyncio.get_running_loop()
         next_full = loop.time()
         while True:
@@ -81,12 +100,12 @@ class Heartbeats:
                 if full:
                     next_full = loop.time() + self._heartbeat_seconds
                     samples = await self._sample()
-                    await self.send(list(self._allocations.jobs.values()), samples, first=False, whole=True)
+                    await self._send_in_time(list(self._allocations.jobs.values()), samples, whole=True)
                 else:
                     started = [job for job in self._allocations.jobs.values() if job.is_running]
                     unreported = [job for job in started if not job.heartbeat.start_reported]
                     if news := unreported + self._newly_preparing():
-                        await self.send(news, {}, first=False)
+                        await self._send_in_time(news, {}, whole=False)
             except NO_ANSWER as error:
                 self._on_error(error)
                 await self._stop_strict()
@@ -96,6 +115,45 @@ class Heartbeats:
             is_preparing = any(job.phase is Phase.PREPARING for job in self._allocations.jobs.values())
             seconds = next_full - loop.time()
             await wait_for_event(self._attempt_started, min(seconds, LOOK_SECONDS) if is_preparing else seconds)
+
+    async def _send_in_time(self, jobs: list[LocalJob], samples: dict[Key, ActivitySample], *, whole: bool) -> None:
+        """Raises OutcomeUnknown if the response is late. The heartbeat then continues in the background."""
+        self._forget_finished()
+        seconds = PROMPT_SECONDS if self._is_about_to_lapse and not self.leases_lapsed else LATE_SECONDS
+        sending = asyncio.create_task(self.send(jobs, samples, first=False, whole=whole), name="heartbeat")
+        self._late.add(sending)
+        await asyncio.wait([sending], timeout=seconds)
+        if not sending.done():
+            raise OutcomeUnknown(f"the leader has not responded to a heartbeat within {seconds:g} s")
+        self._late.remove(sending)
+        if not sending.cancelled():
+            sending.result()
+
+    def _forget_finished(self) -> None:
+        """Raises the unexpected errors of late heartbeats."""
+        finished = {task for task in self._late if task.done()}
+        self._late -= finished
+        for task in finished:
+            with suppress(asyncio.CancelledError, *NO_ANSWER):
+                task.result()
+
+    @contextmanager
+    def _exchange(self, *, whole: bool) -> Iterator[None]:
+        """Surrounds the call. A complete heartbeat that gets its response makes the earlier ones obsolete."""
+        this = asyncio.current_task()
+        assert this is not None
+        sent_at = self._dispatcher.mono_ms()
+        self._unanswered.append(this)
+        try:
+            yield
+            self._was_slow = self._dispatcher.mono_ms() - sent_at >= PROMPT_SECONDS * 1000
+            if whole:
+                self._renewed_at = sent_at
+                self._renewed.set()
+                for earlier in self._unanswered[: self._unanswered.index(this)]:
+                    earlier.cancel()
+        finally:
+            self._unanswered.remove(this)
 
     def _newly_preparing(self) -> list[LocalJob]:
         """The jobs whose preparation has reached another step since the last call."""
@@ -110,7 +168,6 @@ class Heartbeats:
         use = gpu_use_of(self._allocations)
         signs = (activity_of(job, samples.get(job.key), progress.get(job.key), use.get(job.key)) for job in jobs)
         beats = [Beat(sign, job.started_ms) for sign, job in zip(signs, jobs, strict=True)]
-        self._dispatcher.has_strict_jobs = bool(self._strict_jobs())
         warnings = []
         cleared = []
         for job in jobs:
@@ -120,24 +177,24 @@ class Heartbeats:
             elif job.heartbeat.has_warned:
                 warnings.append(LiveWarning(*job.key, "", []))
                 cleared.append(job)
-        sent_at = self._dispatcher.mono_ms()
-        stale, cancelled = await self._dispatcher.heartbeat(
-            self._allocations.node,
-            beats,
-            first=first,
-            whole=whole,
-            moving=[AttemptId(*job.key) for job in jobs if job.moves_files],
-            warnings=warnings,
-            saves=[one for job in jobs if (one := job.protection.report(*job.key, self._dispatcher.notice_seconds))],
-        )
+        saves = [one for job in jobs if (one := job.protection.report(*job.key, self._dispatcher.notice_seconds))]
+        is_delayed = self._was_slow or bool(self._unanswered)
+        with self._exchange(whole=first or whole):
+            stale, cancelled = await self._dispatcher.heartbeat(
+                self._allocations.node,
+                beats,
+                first=first,
+                whole=whole,
+                moving=[AttemptId(*job.key) for job in jobs if job.moves_files],
+                warnings=warnings,
+                saves=saves,
+                is_delayed=is_delayed,
+            )
         self._progress.sent(progress)
         for job in cleared:
             job.heartbeat.has_warned = False
-        if first or whole:
-            self._renewed_at = sent_at
-            self._renewed.set()
-        for job in jobs:
-            job.heartbeat.start_reported = job.heartbeat.start_reported or job.started_ms is not None
+        for job, beat in zip(jobs, beats, strict=True):  # a job may have started since
+            job.heartbeat.start_reported = job.heartbeat.start_reported or beat.started_ms is not None
         for reason, attempts in (("stale", stale), ("cancelled", cancelled)):
             await self._stop([Notice(*attempt, reason) for attempt in attempts])
 
@@ -198,5 +255,5 @@ class ProgressOutbox:
             due[key] = self._newest[key]
         return due
 
-    def sent(self, keys: Iterable[Key]) -> None:
-        self._unsent.difference_update(keys)
+    def sent(self, reports: Mapping[Key, bytes]) -> None:
+        self._unsent -= {key for key, report in reports.items() if self._newest.get(key) == report}

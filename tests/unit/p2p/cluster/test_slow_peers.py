@@ -14,7 +14,7 @@ from coordination.http.connection import Connection, Policy
 from coordination.http.endpoint import tls_context
 from p2p.cluster import peer_client, slow_peers
 from p2p.cluster.peer_client import PeerClient, PeerUnreachable
-from p2p.cluster.slow_peers import MOST_EXTRA_SECONDS, REMEMBERED_SECONDS, Patience
+from p2p.cluster.slow_peers import MOST_EXTRA_SECONDS, REMEMBERED_SECONDS, Delays, Patience
 from tests.support.certificates import Authority
 from tests.support.patience import HUNG
 
@@ -139,3 +139,24 @@ def test_extra_time_doubles_to_a_limit_and_is_forgotten():
     assert patience.extra_seconds("b") == 0
     now += REMEMBERED_SECONDS
     assert patience.extra_seconds("a") == 0
+
+
+async def test_measured_call_outlasts_the_limit_for_connecting_and_lengthens_it_for_others(peers, peer, monkeypatch):
+    monkeypatch.setattr(peer_client, "CONNECT_SECONDS", 1e-6)
+    monkeypatch.setattr(slow_peers, "LEAST_DELAY_SECONDS", 0)
+    monkeypatch.setattr(slow_peers, "ROUND_TRIPS", HUNG / SHORT)
+    options = {"seconds": HUNG, "headers": {"Connection": "close"}}
+    async with await peer.serve(response_after=SHORT):
+        assert await peers.call("GET", peer.address, "/", measures=True, **options) == {}
+        assert await peers.call("GET", peer.address, "/", patient=True, **options) == {}
+    assert peer.connections == 2
+
+
+def test_delay_has_a_limit_and_ends_with_a_quick_response_or_with_time():
+    now = 0.0
+    delays = Delays(lambda: now)
+    for seconds, extra in ((4, 12), (0.1, 0), (19, 24)):
+        delays.responded("a", seconds)
+        assert (delays.extra_seconds("a"), delays.extra_seconds("b")) == (extra, 0)
+    now += REMEMBERED_SECONDS
+    assert delays.extra_seconds("a") == 0

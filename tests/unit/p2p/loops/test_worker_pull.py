@@ -111,7 +111,7 @@ class FakeDispatcher:
         self.describing.set()
         self.finish_errors: list[Exception] = []
         self.leaves: list[float] = []
-        self.has_no_leader = self.has_strict_jobs = False
+        self.has_no_leader = False
         self.leaders_seen = 1
         self.room: WorkerCapacity | None = None
 
@@ -163,6 +163,7 @@ class FakeDispatcher:
 class Worker:
     def __init__(self, folder: Path) -> None:
         self.dispatcher = FakeDispatcher()
+        self.is_far = False
         place = Allocations("n1", Offer(node="n1", cpus=64), folder, 64)
         self.loop = WorkerPullLoop(
             self.dispatcher,
@@ -172,6 +173,7 @@ class Worker:
             WorkerSettings(),
             heartbeat_seconds=3_600,
             lease_seconds=30,
+            is_far=lambda: self.is_far,
         )
         self.runner = FakeRunner(self.loop)
         self.loop.runner = self.runner  # type: ignore[assignment]
@@ -230,16 +232,6 @@ async def test_an_outdated_runner_is_replaced_once_idle_and_its_undelivered_resu
     assert {(item.id, item.ok) for item in worker.dispatcher.finished} == {("a", True), ("b", True)}
     await worker.holds("c")
     assert worker.runner.started == [("a", 1), ("b", 1), ("c", 1)]
-
-
-async def test_heartbeats_tell_the_client_of_strict_jobs(worker: Worker) -> None:
-    await worker.holds("a")
-    assert not worker.dispatcher.has_strict_jobs
-    strict = {"id": "b", "attempt": 1, "command": ["true"], "requires": {}, "fence": "strict"}
-    worker.dispatcher.claims.put_nowait(([strict], []))
-    await worker.until(lambda: ("b", 1) in worker.runner.started)
-    worker.runner.report(running("b"))
-    await worker.until(lambda: worker.dispatcher.has_strict_jobs)
 
 
 async def test_gang_port_is_reserved_until_the_first_member_starts(worker: Worker) -> None:
@@ -698,3 +690,17 @@ async def test_hook_runs_with_the_worker_and_sees_each_attempt_start(tmp_path: P
         assert seen == ["run", "a"]
     finally:
         await cancel_all([turn])
+
+
+@pytest.mark.parametrize(
+    ("is_far", "ran_ms", "code", "released"),
+    [(True, 60_000, 0, ["a"]), (False, 60_000, 0, []), (True, 1, 0, []), (True, 60_000, 1, [])],
+    ids=["far", "near", "nothing to copy", "may be retried"],
+)
+async def test_far_worker_gives_up_resources_in_its_first_report_after_the_exit(
+    worker: Worker, is_far: bool, ran_ms: int, code: int, released: list[str]
+) -> None:
+    worker.is_far = is_far
+    await worker.holds("a")
+    worker.runner.report(ended("a", code)._replace(ended_ms=5 + ran_ms))
+    assert [exit.job for exit in worker.dispatcher.room.exits if not exit.holds_resources] == released

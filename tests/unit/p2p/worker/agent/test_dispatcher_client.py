@@ -6,6 +6,7 @@ import asyncio
 import dataclasses
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -17,7 +18,7 @@ from hypothesis import strategies as st
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import ActivityReport, Notice
+from coordination.leader.leases import ActivityReport, Exit, Notice
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.commands import AttemptDone
@@ -138,8 +139,44 @@ async def test_capacity_freed_while_a_claim_is_parked_reaches_the_leader(led: Bo
         jobs, _ = await asking
     assert [told["id"] for told in jobs] == [job]
     assert led.a.dispatcher.rounds.capacities[WORKER].max_jobs == 1
-    await asyncio.sleep(0)
-    assert not [task for task in asyncio.all_tasks() if "_send_capacity" in repr(task)]
+    await client._capacity_task
+
+
+async def test_next_job_takes_one_request_one_commit_and_no_new_connection(
+    led: Boxes, client: DispatcherClient
+) -> None:
+    """The response to the report is held back until the job has arrived, as after a lost packet."""
+    jobs = await submitted(led, 4)
+    one_cpu = replace(FREE, cpus=1.0)
+    room = WorkerCapacity(one_cpu, one_cpu, 1)
+    client.update_capacity(room)
+    await client.claim(WORKER, wait_seconds=0)
+    paths: list[str] = []
+    connections = set()
+    has_arrived = asyncio.Event()
+
+    async def count(request: web.Request) -> None:
+        paths.append(request.match_info["call"])
+        connections.add(request.transport)
+        if paths[-1] == "room":
+            await serve(led.a.dispatcher, "room", capacity_message(client._capacity), lambda: False)
+            await has_arrived.wait()
+
+    led.a.before = count
+    entries_before = len(led.queue.commands)
+    for exited, following in pairwise(jobs):
+        has_arrived.clear()
+        client.update_capacity(room._replace(max_jobs=0))
+        asking = asyncio.create_task(client.claim(WORKER, wait_seconds=HUNG))
+        while not led.a.dispatcher.rounds._parked:
+            await asyncio.sleep(0.001)
+        client.update_capacity(room._replace(exits=(Exit(exited, 1),)))
+        assert [claimed["id"] for claimed in (await asking)[0]] == [following]
+        has_arrived.set()
+        await client._capacity_task
+    assert paths == ["claim", "room"] * 3  # each claim was waiting before the exit
+    assert [type(command) for command in led.queue.commands[entries_before:]] == [c.Claim] * 3
+    assert len(connections) == 2
 
 
 async def test_claim_fails_with_503_without_a_leader(led: Boxes, client: DispatcherClient) -> None:
@@ -192,8 +229,7 @@ class CannedPeerClient(PeerClient):
     def __init__(self, told: Any) -> None:
         self._told = told
 
-    async def call(self, *_: Any, patient: bool = False, **__: Any) -> Any:
-        self.was_patient = patient
+    async def call(self, *_: Any, **__: Any) -> Any:
         if isinstance(self._told, Exception):
             raise self._told
         return self._told
@@ -207,13 +243,46 @@ async def test_unreadable_response_is_an_unknown_outcome(led: Boxes, told: Any) 
         await client.claim(WORKER, wait_seconds=0)
 
 
-@pytest.mark.parametrize("strict", [False, True])
-async def test_heartbeat_waits_longer_for_a_slow_leader_unless_a_job_is_strict(led: Boxes, strict: bool) -> None:
-    peers = CannedPeerClient({"stale": [], "cancelled": []})
-    client = DispatcherClient("b", led.b.dispatcher, led.b.leadership, peers)
-    client.has_strict_jobs = strict
-    await client.heartbeat(WORKER, [], first=False)
-    assert peers.was_patient is not strict
+async def test_heartbeat_goes_to_a_leader_that_this_node_has_given_up(led: Boxes, client: DispatcherClient) -> None:
+    assert led.b.leadership.lost(led.b.leadership.leader.term)
+    assert await client.heartbeat(WORKER, [], first=False, whole=True) == ([], [])
+
+
+async def test_failed_capacity_report_is_repeated_while_the_claim_waits(led: Boxes, client: DispatcherClient) -> None:
+    (job,) = await submitted(led)
+    client.update_capacity(NONE)
+    asking = asyncio.create_task(client.claim(WORKER, wait_seconds=HUNG))
+    while not led.a.dispatcher.rounds._parked:
+        await asyncio.sleep(0.001)
+    failures = [web.HTTPServiceUnavailable()]
+
+    async def fail_once(request: web.Request) -> None:
+        if failures:
+            raise failures.pop()
+
+    led.a.before = fail_once
+    client.update_capacity(ROOM)
+    jobs, _ = await asking
+    assert [claimed["id"] for claimed in jobs] == [job]
+    await client._capacity_task
+
+
+@pytest.mark.parametrize(("life", "places"), [(1, 4), (2, 0)], ids=["overtaken", "after a restart"])
+async def test_leader_keeps_the_newest_capacity(led: Boxes, life: int, places: int) -> None:
+    for capacity in (ROOM._replace(life=1, serial=2), NONE._replace(life=life, serial=1)):
+        await serve(led.a.dispatcher, "room", capacity_message(capacity), lambda: False)
+    assert led.a.dispatcher.rounds.capacities[WORKER].max_jobs == places
+
+
+async def test_delayed_heartbeat_releases_only_a_much_older_claim(led: Boxes, client: DispatcherClient) -> None:
+    (job,) = await submitted(led)
+    client.update_capacity(ROOM)
+    await client.claim(WORKER, wait_seconds=0)
+    leases = led.a.dispatcher.leases
+    for age_ms, is_released in ((leases.lease_ms // 6, False), (leases.lease_ms // 2, True)):
+        leases.by_job[job].renewed_at -= age_ms
+        await client.heartbeat(WORKER, [], first=False, whole=True, is_delayed=True)
+        assert any(isinstance(command, c.Release) for command in led.queue.commands) is is_released
 
 
 async def test_cancelled_claim_gets_no_jobs(led: Boxes, client: DispatcherClient) -> None:

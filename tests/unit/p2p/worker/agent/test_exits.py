@@ -96,3 +96,11 @@ async def test_outputs_are_announced_before_any_copy_and_go_to_the_node_that_has
     files.reported(job)
     assert not files.expected
     await files.stop()
+
+
+def test_far_worker_releases_no_more_than_one_full_node(allocations):
+    exits = Exits(allocations, {}, is_far=lambda: True)
+    for name in "abc":
+        add(allocations, name, gpus=["w-0"])
+        assert exits.expect_slow_result(AttemptReport(name, 1, "exited", started_ms=5, ended_ms=60_000))
+    assert held(exits, 0) == {"a": False, "b": False, "c": True}

@@ -9,7 +9,7 @@ def test_report_is_repeated_until_it_is_sent():
     outbox = ProgressOutbox()
     assert outbox.due({A: b"1"}, [A]) == {A: b"1"}
     assert outbox.due({}, [A]) == {A: b"1"}
-    outbox.sent([A])
+    outbox.sent({A: b"1"})
     assert outbox.due({}, [A]) == {}
 
 
