@@ -35,8 +35,8 @@ class Job:
     async def report(self, id, network, **fields):
         lease = self.cluster.dispatcher.leases.by_job[id]
         report = ComponentReport(id, lease.attempt, network, True)._replace(**fields)
-        (answer,) = await self.cluster.dispatcher.readiness.exchange(lease.worker, [report])
-        return answer
+        answers = await self.cluster.dispatcher.readiness.exchange(lease.worker, [report])
+        return answers[0] if answers else None  # the attempt may end during the exchange
 
     async def listens(self, *ports, network="far", **fields):
         return await self.report(self.learner, network, **{"ports": ports, "loopback_ports": ports, **fields})
@@ -178,10 +178,7 @@ async def test_server_that_fails_after_the_first_component_has_exited_does_not_f
     client, server = await cluster.post(component("client", needs=["server"]), component("server", max_attempts=1))
     await cluster.run_for(8)
     failing = asyncio.create_task(cluster.exit(server, 1))
-    while not failing.done():
-        cluster.clock.advance(SETTLE_MS)
-        await job.report(client, "here", runs=runs)
-        await asyncio.wait([failing], timeout=0.01)
+    await report_until_done(job, [failing], {client: runs})
     assert cluster.states(client, server) == states
     await cluster.run_for(2)
     assert (cluster.record(client)["state"], cluster.record(client)["attempt"]) == (states[0], 1)

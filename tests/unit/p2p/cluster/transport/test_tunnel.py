@@ -103,6 +103,7 @@ async def world() -> AsyncIterator[World]:
         await hidden.transport.start()
         far.hold({ANCHOR})
         await persist(lambda: None, lambda: near.reaches(HIDDEN))
+        await persist(lambda: None, lambda: hidden.transport.newest(ANCHOR, CHANNEL) is not None)
         yield World(network, anchor, near, hidden, far, site)
         await near.stop()
         await far.stop()
