@@ -2,7 +2,7 @@
 
 To avoid scanning every node for each decision, each need has a heap of the nodes that fit it. A node is rescored only
 if its free resources have changed, and entries for older versions of the node are deleted lazily. A change therefore
-costs one score for each need that is queried afterwards. Ties are broken by node name.
+costs one score for each need that is queried afterwards. Ties go to the nearer node, and then by name.
 
 The nodes of pools rank behind the cluster's own, and the fullest of them first, so that the others can be released.
 """
@@ -23,7 +23,8 @@ from coordination.scheduling.space import shortage
 
 MAX_RANKS = 2_048  # cached rankings; the least recently used is evicted
 IN_POOL, LAST_RESORT = 2, 4  # see `_detour`
-FILES_COST = 1e-6  # among pool nodes, missing files only break ties
+FILES_COST = 1e-4  # among pool nodes, missing files only break ties
+REMOTE_COST = 1e-6  # per step of remoteness; breaks ties before `scoring.TIGHT` does
 
 
 class Candidate(NamedTuple):
@@ -51,8 +52,10 @@ class _Rank:
 class Candidates:
     """Nodes by name. Only *open* nodes, which are waiting for work, are candidates."""
 
-    def __init__(self, scoring: Scoring) -> None:
+    def __init__(self, scoring: Scoring, remoteness: Callable[[str], int] = lambda node: 0) -> None:
         self._scoring = scoring
+        self._remoteness = remoteness
+        self._remote_costs: dict[str, float] = {}  # as of each node's latest claim
         self.nodes: dict[str, Node] = {}
         self.open: set[str] = set()
         self.pooled: set[str] = set()  # the nodes of pools
@@ -103,6 +106,7 @@ class Candidates:
             for names in (self.open, self.pooled, self.with_end):
                 names.discard(name)
             self._changed.pop(name, None)
+            self._remote_costs.pop(name, None)
             self.routes.forget(name)
             self.forget_derived()
 
@@ -119,6 +123,7 @@ class Candidates:
         """Sets whether this node may be given work now."""
         if on and name not in self.open:
             self.open.add(name)
+            self._remote_costs[name] = REMOTE_COST * self._remoteness(name)
             self.nodes[name].version += 1
             self._touch(name)
             self.news.add(name)
@@ -227,6 +232,7 @@ class Candidates:
         lacks_files = sum(not self.has_files(node.name, root) for root in need.files) if need.files else 0
         if node.pool:
             cost, lacks_files = FILES_COST * lacks_files - _fullness(node), 0
+        cost += self._remote_costs.get(node.name, 0.0)
         # Each busy core may be a job that is about to write outputs.
         short = shortage(self.free_bytes(node.name), 1 + max(node.total_cpu_milli - node.cpu_milli, 0) // 1000)
         return Candidate(

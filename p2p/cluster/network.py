@@ -14,9 +14,10 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 from typing import Generic, NamedTuple, TypeVar
 
+from coordination.links import FAR_SECONDS, SLOW_MEGABITS, megabits
 from p2p.cluster.membership.link_report import MAX_PEERS, MAX_RATE, MAX_ROUND_TRIP_MS, LinkReport
 
-FAR_SECONDS = 0.06  # a shorter round trip makes no difference to any choice
+MOST_STEPS = 10  # see `Network.remoteness`
 FAST_RATE = 12.5e6  # 100 Mbit/s; rates are in bytes per second
 ASSUMED_RATE = 125e6  # of a link that no transfer has used, so that it gets tried
 
@@ -93,6 +94,13 @@ class Network:
         """An estimate, which is optimistic where nothing is known."""
         rate = self.rate(source, target) or ASSUMED_RATE
         return self._start_seconds(source, target, size_bytes) + size_bytes / rate
+
+    def remoteness(self, node: str) -> int:
+        """A coarse rank, which is 0 for all nodes of a fast network. A slow node ranks behind every far one."""
+        steps = min(int((self.round_trip(self.me, node) or 0.0) / FAR_SECONDS), MOST_STEPS - 1)
+        rate = self.links_of(node).download_rate
+        is_slow = rate is not None and megabits(rate) < SLOW_MEGABITS
+        return steps + MOST_STEPS * is_slow
 
     def links_of(self, node: str) -> NodeLinks:
         report = self.own_report() if node == self.me else self.report_of(node)

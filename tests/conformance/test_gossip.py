@@ -9,6 +9,7 @@ from dataclasses import replace
 import aiohttp
 import msgpack
 import pytest
+from aiohttp import web
 
 from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.member import InvalidMeta, MalformedMessage, MembershipError, State
@@ -20,6 +21,7 @@ from p2p.system.ids import ClusterId, DiskId, NodeId
 from tests.conformance.gossips import FAST, Cluster, Peer
 from tests.support.patience import HUNG
 from tests.support.ports import free_port
+from tests.support.servers.serving import Served
 
 pytestmark = pytest.mark.system
 
@@ -258,7 +260,7 @@ async def test_slow_connection_is_hedged_with_a_second_one(cluster: Cluster) -> 
     port = server.sockets[0].getsockname()[1]
     second = await cluster.start("n2", cluster="c1")
     try:
-        answer = await second.gossip._poster.post(f"127.0.0.1:{port}", b"x", 5.0, hedged=True)
+        answer = await second.gossip._poster.ping(f"127.0.0.1:{port}", b"x", HUNG, delay_seconds=0, on_late=list)
         raise AssertionError(answer)
     except ExchangeFailed as error:
         assert error.status == 400, "the second connection was answered"
@@ -268,6 +270,36 @@ async def test_slow_connection_is_hedged_with_a_second_one(cluster: Cluster) -> 
         server.close()
         await server.wait_closed()
     assert len(opened) == 3
+
+
+async def test_every_node_learns_the_links_of_an_outbound_only_node(cluster: Cluster) -> None:
+    *others, hidden = await five(cluster)
+    hidden.gossip.network.observe_transfer("n1", "n5", 30_000_000, 3_000.0)
+    networks = [peer.gossip.network for peer in others]
+    await cluster.until(lambda: all(network.links_of("n5").download_rate for network in networks))
+    await cluster.until(lambda: all(network.round_trip("n1", "n5") is not None for network in networks))
+    assert [network.rate(network.me, "n5") for network in networks] == pytest.approx([10_000] * 4, rel=0.1)
+
+
+async def test_reply_after_the_limit_is_measured_and_a_busy_peer_does_not_seem_far(cluster: Cluster) -> None:
+    late = asyncio.Event()
+
+    async def respond(request: web.Request) -> web.Response:
+        await late.wait()
+        return web.Response(body=b"late")
+
+    app = web.Application()
+    app.router.add_post("/peer/gossip", respond)
+    port = free_port()
+    served = Served(app, port=port)
+    await served.start()
+    poster = (await cluster.start("n1")).gossip._poster
+    try:
+        response = await poster.ping(f"127.0.0.1:{port}", b"x", 1.0, delay_seconds=HUNG, on_late=late.set)
+    finally:
+        await served.stop()
+    assert response.body == b"late"
+    assert response.timing.round_trip_seconds < 0.5
 
 
 def _belongs(task: asyncio.Task[object], gossip: Gossip) -> bool:

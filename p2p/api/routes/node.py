@@ -35,7 +35,7 @@ from p2p.api.server.operation import (
 from p2p.api.server.policy import ADMIN, LOCAL, OPEN, PAGE, VIEWER, Policy, Routes
 from p2p.cluster.releases import is_below
 from p2p.monitoring.status.node_info import Resources
-from p2p.monitoring.status.node_status import NodeRecord, NodeSummary, Role, StateName, WholeStatus
+from p2p.monitoring.status.node_status import NetworkRecord, NodeRecord, NodeSummary, Role, StateName, WholeStatus
 
 routes = Routes()
 
@@ -109,6 +109,7 @@ class Mark(Marks, total=False):
     untrusted: bool
     pool: str | None
     leaving: bool
+    network: NetworkRecord
     departure: Departure | None
     lock_out: Annotated[LockOut, says("only after a drain that declares the node gone")]
 

@@ -19,6 +19,7 @@ from coordination.http.endpoint import NETWORK_ERRORS, Endpoint, bearer, exchang
 from coordination.http.events import Event, EventStream
 from coordination.http.target import NeedsTls, Target
 from coordination.http.target import is_this_machine as is_local_host
+from coordination.links import FAR_SECONDS
 from p2p.cli.doctor import reading
 from p2p.cli.doctor.facts import Clock, ClusterFacts, Member, Outcome, Visit
 from p2p.cli.output.shapes import number, plain, table, whole_or_none
@@ -26,6 +27,7 @@ from p2p.cli.parallel import at_once
 
 CONNECT_SECONDS, ANSWER_SECONDS = 1.0, 1.5
 WHOLE_SECONDS = 4.0  # for all requests together
+FAR_FACTOR = 4  # these limits are this much longer once a node is known to be far
 TWO_LOOKS_SECONDS = 1.0  # minimum time between the two reads of the term
 MAX_VISITS = 250
 PENDING_LOOKED_AT = 50
@@ -58,6 +60,12 @@ class Asker:
     target: Target
     deadline: float
     scheme: str = "http"
+    factor: int = 1
+
+    def allow_for(self, round_trip_seconds: float) -> None:
+        if round_trip_seconds >= FAR_SECONDS and self.factor == 1:
+            self.factor = FAR_FACTOR
+            self.deadline += (FAR_FACTOR - 1) * WHOLE_SECONDS
 
     def at(self, address: str) -> Target:
         """Raises InvalidInput."""
@@ -72,15 +80,15 @@ class Asker:
             target = self.at(address)
             # /health needs no token, so it shows what listens at the address before a token is sent there.
             target = replace(target, token=None) if path == "/health" else target
-            connection = target.connect(target.nodes[0], min(CONNECT_SECONDS, left))
+            connection = target.connect(target.nodes[0], min(self.factor * CONNECT_SECONDS, left))
         except InvalidInput as error:
             return Reply(Outcome.NO_ROUTE, plain(error.detail))
         except NeedsTls:
             return Reply(Outcome.TLS, SPEAKS_TLS)
         except NETWORK_ERRORS as error:
-            return Reply(*_connection_failure(error))
+            return Reply(*_connection_failure(error, self.factor * CONNECT_SECONDS))
         try:
-            connection.sock.settimeout(max(0.05, min(ANSWER_SECONDS, self.deadline - time.monotonic())))
+            connection.sock.settimeout(max(0.05, min(self.factor * ANSWER_SECONDS, self.deadline - time.monotonic())))
             began = time.time()
             status, body = exchange(connection, "GET", path, bearer(target.token))
         except TimeoutError:
@@ -96,11 +104,11 @@ class Asker:
         return Reply(Outcome.ANSWERED, "", status, body, began, time.time())
 
 
-def _connection_failure(error: Exception) -> tuple[Outcome, str]:
+def _connection_failure(error: Exception, seconds: float) -> tuple[Outcome, str]:
     if isinstance(error, ssl.SSLError):
         return Outcome.TLS, plain(reason(error))
     if isinstance(error, TimeoutError):
-        return Outcome.SILENT, f"no connection within {CONNECT_SECONDS:g} s"
+        return Outcome.SILENT, f"no connection within {seconds:g} s"
     why = plain(getattr(error, "strerror", None) or error)
     if isinstance(error, ConnectionRefusedError):
         return Outcome.REFUSED, why
@@ -152,6 +160,8 @@ def ask_cluster(
         elections=changes,
         unanswered=tuple(path for path, reply in by_page.items() if not reply.well and reply.status not in NOT_OURS),
     )
+    for member in facts.members:
+        asker.allow_for(member.network.get("round_trip_seconds") or 0.0)
     members, left_out = _visited(asker, facts.members, say)
     time.sleep(max(0.0, min(begun + TWO_LOOKS_SECONDS, asker.deadline) - time.monotonic()))
     later = asker.get(address, "/status?consistency=stale")
@@ -189,6 +199,7 @@ def visit_node(asker: Asker, address: str) -> tuple[Visit, dict[str, Any]]:
     # Requests between nodes always need the token; other reads from the same machine do not.
     hello = asker.get(address, "/peer/hello")
     status = asker.get(address, "/status?consistency=stale")
+    asker.allow_for(min(reply.ended - reply.began for reply in (health, hello, status)))
     is_user = hello.status == 403 and hello.body.get("field") == "Authorization"  # a valid token, but not a node's
     token = False if hello.status == 401 else True if hello.well or is_user else None
     if status.status == 401:
@@ -218,13 +229,13 @@ def _clock(status: Reply, hello: Reply) -> Clock | None:
 
 def elections(asker: Asker, address: str) -> int | None:
     """The number of terms with a leader in the last ten minutes, from the node's events. None if unknown."""
-    seconds = min(ANSWER_SECONDS, asker.deadline - time.monotonic())
+    seconds = min(asker.factor * ANSWER_SECONDS, asker.deadline - time.monotonic())
     if seconds <= 0:
         return None
     events: list[Event] = []
     try:
         connection = Connection(asker.at(address), policy=Policy(connect=seconds, read=seconds))
-        for event in EventStream(connection).history(silence=0.3, total=ANSWER_SECONDS):
+        for event in EventStream(connection).history(silence=0.3 * asker.factor, total=seconds):
             events.append(event)
     except CoordinationError:
         return None

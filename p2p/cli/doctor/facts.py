@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -96,6 +97,7 @@ class Member:
     in_pool: bool = False
     cordoned: bool = False
     mark_reason: str | None = None
+    network: Mapping[str, float | None] = field(default_factory=dict)  # as in ``/nodes``
     visit: Visit | None = None  # None: it was not visited
 
 

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 
 from coordination.alert_catalogue import NODE_REFUSED
+from coordination.links import link_notes
 from coordination.wording import few, span
 from p2p.cli.doctor.facts import Clock, ClusterFacts, Member, Outcome, SelfReport
 from p2p.cli.doctor.findings import (
@@ -25,6 +26,7 @@ from p2p.cli.doctor.findings import (
 SKEW_REFUSED_SECONDS, SKEW_WARNING_SECONDS = 30.0, 2.0
 YOUNG_SECONDS = 60.0  # a younger cluster may still get voters: the autopilot promotes one member at a time
 LAG_ENTRIES, SILENT_SECONDS = 1_000, 0.6
+SILENT_ROUND_TRIPS = 8  # a far voter may be silent for this much longer, as after a lost packet
 MANY_ELECTIONS = 4
 THIS_MACHINE = "(this machine)"
 _LOOPBACK = re.compile(r"localhost|127(\.\d+){3}|\[::1\]")
@@ -138,6 +140,14 @@ def _address_fix(m: Member) -> str:
         return see(DAEMONS, "The node is down") if gone else f"open the port between the machines: {_PORTS}"
     # Also for a suspect: a node that advertises a closed port is suspected again and again.
     return f"start it if it has just stopped; else correct `advertise`, or set it to `none` behind NAT: {_BEHIND_NAT}"
+
+
+def network(c: ClusterFacts) -> list[Finding] | None:
+    networks = {m.node: m.network for m in c.members if m.state == "alive" and m.network}
+    if not networks:
+        return None
+    fix = "no action is needed if you expect this; the cluster prefers near and fast nodes where it has a choice"
+    return [warning("network", note, fix) for note in link_notes(networks)]
 
 
 def clock(c: ClusterFacts) -> list[Finding] | None:
@@ -291,6 +301,8 @@ def voters(c: ClusterFacts) -> list[Finding] | None:
         return None
     found = []
     fix = see(FAILOVER, "Reading links and voters")
+    farthest = max((m.network.get("round_trip_seconds") or 0.0 for m in c.members), default=0.0)
+    silent_seconds = SILENT_SECONDS + SILENT_ROUND_TRIPS * farthest
     for v in c.voters.voters:
         kind = "learner" if v.learner else "voter"
         if v.diverged:
@@ -303,15 +315,16 @@ def voters(c: ClusterFacts) -> list[Finding] | None:
             says = f"this {kind}'s disk is lost: the node runs on a new disk, so its vote cannot be cast"
             found.append(warning("voters", says, see(OPERATIONS, "A lost disk"), v.node))
         elif v.state in ("alive", "suspect") and not v.leads:
-            found += _behind(v.node, kind, v.lag, v.contact_age, v.ready, fix)
+            silence = v.contact_age if (v.contact_age or 0.0) > silent_seconds else None
+            found += _behind(v.node, kind, v.lag, silence, v.ready, fix)
     return found
 
 
-def _behind(node: str, kind: str, lag: int | None, contact: float | None, ready: bool, fix: str) -> list[Finding]:
+def _behind(node: str, kind: str, lag: int | None, silence: float | None, ready: bool, fix: str) -> list[Finding]:
     if lag is not None and lag > LAG_ENTRIES:
         return [warning("voters", f"this {kind} lacks {lag} entries of the journal", fix, node)]
-    if contact is not None and contact > SILENT_SECONDS:
-        return [warning("voters", f"this {kind} has not responded to the leader for {contact:.1f} s", fix, node)]
+    if silence is not None:
+        return [warning("voters", f"this {kind} has not responded to the leader for {silence:.1f} s", fix, node)]
     if not ready and kind == "voter":
         return [
             warning("voters", "this voter could not lead now: its disk is full, or it is being caught up", fix, node)
@@ -362,6 +375,7 @@ CHECKS: dict[str, tuple[Judge, str]] = {
     "ready": (ready, "the queried node is ready"),
     "alive": (alive, "every node is alive"),
     "address": (address, "the advertised address of every live node is reachable"),
+    "network": (network, "no node is known to be far or slow"),
     "clock": (clock, "the clocks agree within 2 s"),
     "version": (version, "all nodes have the same version and run the same code"),
     "token": (token, "the nodes accept the given token"),

@@ -159,6 +159,7 @@ def _member(node: str, row: dict[str, Any], mark: dict[str, Any]) -> Member:
         spot=row.get("spot") is True,
         in_pool=bool(row.get("pool")),
         cordoned=bool(mark.get("cordoned")),
+        network={key: number(value) for key, value in table(row.get("network")).items()},
         mark_reason=plain(mark.get("mark_reason")) or None,
     )
 

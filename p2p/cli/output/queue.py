@@ -9,6 +9,7 @@ from coordination.http.endpoint import JsonObject
 from coordination.job_warnings import MAY_HANG
 from coordination.jobs import outcome
 from coordination.jobs.received import as_record
+from coordination.links import link_notes
 from coordination.removal import departures, is_released, is_removed, removed_lines
 from coordination.troubles import worst_first
 from coordination.wording import clock, count, few, span
@@ -194,7 +195,8 @@ def nodes(data: JsonObject) -> Shown:
     spare = ("ADDRESS", "LABELS", "DISK", "ALERTS", "ROLE", "MEMORY", "CPUS")
     table = Table(head, rows, wide=("LABELS", "GPUS"), spare=spare, least={"GPUS": 24})
     leaving = departures({name: node.get("departure") for name, node in members.items()})
-    return [table, *removed_lines(listed.keys() - members.keys()), *leaving, *_copy(data)]
+    links = link_notes({name: node.get("network") or {} for name, node in members.items() if node["state"] == "alive"})
+    return [table, *map(plain, links), *removed_lines(listed.keys() - members.keys()), *leaving, *_copy(data)]
 
 
 def _labels(resources: JsonObject) -> str:

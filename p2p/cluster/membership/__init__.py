@@ -18,8 +18,8 @@ exchange full states if the digests differ.
         └────────────────────> │ left │ ── alive again only as a new process; 24 h later both are forgotten
                                └──────┘
 
-A slow node must not suspect others (`suspicion`), and a node that was paused extends its timeouts by the pause. A member
-that is far, or behind a full link, gets more time for each of these steps.
+A slow node must not suspect others (`suspicion`), and a node that was paused extends its timeouts by the pause.
+A member that is far, or behind a full link, gets more time for each of these steps.
 
 An *outbound-only* member (address None, as behind NAT) pings three *anchors* in rotation and gets updates in their
 replies. Others probe it through an anchor, and it is suspect only when all its anchors report it gone. An

@@ -28,6 +28,7 @@ from typing import Any
 
 from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponential
 
+from coordination.links import FAR_SECONDS
 from p2p.cluster.lock_out import REMOVED, LockOut
 from p2p.cluster.membership import events
 from p2p.cluster.membership.config import MembershipConfig
@@ -48,7 +49,7 @@ from p2p.cluster.membership.message import (
 )
 from p2p.cluster.membership.probe_order import Draw
 from p2p.cluster.membership.untrusted import is_marked
-from p2p.cluster.network import FAR_SECONDS, Network
+from p2p.cluster.network import Network
 from p2p.cluster.refused_nodes import ROTATED
 from p2p.cluster.transport import ignore
 from p2p.cluster.transport.gossip_capabilities import Capabilities

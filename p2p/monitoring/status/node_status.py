@@ -16,6 +16,7 @@ from typing_extensions import TypedDict
 from config.settings import Settings
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
+from coordination.links import megabits
 from coordination.operation_results import QueueFigures, QueueStatus
 from coordination.responses import At, says
 from p2p.cluster.cluster import Cluster
@@ -41,6 +42,14 @@ Role = Annotated[
 ]
 
 
+class NetworkRecord(TypedDict):
+    """What gossip and file transfers have recently shown of a node's connection. Null means unknown."""
+
+    round_trip_seconds: Annotated[float | None, says("between the node and the leader")]
+    download_mbps: Annotated[float | None, says("megabits per second of its fastest download from another node")]
+    upload_mbps: Annotated[float | None, says("megabits per second of its fastest upload to another node")]
+
+
 class NodeRecord(TypedDict):
     """A cluster member, as seen by the responding node."""
 
@@ -60,6 +69,7 @@ class NodeRecord(TypedDict):
     version: str | None
     code: Annotated[str | None, says("digest of the node's code; null for older releases")]
     alerts: Annotated[int, says("number of active alerts on the node")]
+    network: NetworkRecord
 
 
 class Journal(TypedDict):
@@ -206,6 +216,17 @@ class NodeStatus:
             "untrusted": self.is_untrusted(node),
             "version": meta.get("version"),
             "code": meta.get("code"),
+            "network": self._network(node),
+        }
+
+    def _network(self, node: str) -> NetworkRecord:
+        leader = self.leadership.leader.node
+        seconds = self.cluster.network.round_trip(node, leader) if leader else None
+        links = self.cluster.network.links_of(node)
+        return {
+            "round_trip_seconds": None if seconds is None else round(seconds, 3),
+            "download_mbps": round(megabits(links.download_rate), 2) if links.download_rate else None,
+            "upload_mbps": round(megabits(links.upload_rate), 2) if links.upload_rate else None,
         }
 
     def summary(self) -> NodeSummary:

@@ -64,6 +64,7 @@ def member(node: str, *, visit: Visit | None = None, says: dict[str, Any] | None
         "last_seen_age": 0.1,
         "version": "1.0",
         "works": True,
+        "network": {"round_trip_seconds": 0.001},
         "gpus": (GpuRow(uuid="GPU-1", model="A100", healthy=True),),
         "visit": visit or Visit(outcome=Outcome.ANSWERED, report=report(**{"node": node} | (says or {})), token=True),
     }
@@ -343,6 +344,8 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         None,
         "n1, n2 say n1 (term 4); n3 says n3 (term 5)",
     ),
+    "far": (cluster(member("n2", network={"round_trip_seconds": 0.2})), "network", WARNING, None, "n2 (200 ms)"),
+    "slow": (cluster(member("n2", network={"upload_mbps": 5.0})), "network", WARNING, None, "n2 (5 Mbit/s)"),
     "an election now": (cluster(term_later=6), "leader_changes", WARNING, None, "from 4 to 6"),
     "elections": (cluster(elections=9), "leader_changes", WARNING, None, "9 leaders were elected within ten minutes"),
     "waiting": (

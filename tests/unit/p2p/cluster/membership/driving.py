@@ -39,7 +39,14 @@ class Driven:
 
     def __init__(self, *peers: Member, me: Member | None = None, seed: int = 1, **figures: Any) -> None:
         self.now = 100.0
-        self.core = MembershipCore(me or record("me"), random.Random(seed), self.now, MembershipConfig(**figures))
+        self.extra_seconds = 0.0  # of every peer
+        self.core = MembershipCore(
+            me or record("me"),
+            random.Random(seed),
+            self.now,
+            MembershipConfig(**figures),
+            lambda node: self.extra_seconds,
+        )
         self.effects: list[Effect] = []
         self._ticket = 0
         if peers:
