@@ -11,7 +11,7 @@ import statistics
 import threading
 import time
 from collections import OrderedDict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Generic, NamedTuple, TypeVar
 
 from coordination.links import FAR_SECONDS, SLOW_MEGABITS, megabits
@@ -140,8 +140,8 @@ class Network:
         """It has the round trips to the voters, and to as many of the nearest nodes as fit."""
         with self._lock:
             seconds = {peer: _shortest(samples) for peer, samples in self._samples.items()}
-            download_rate = _best(self._rates_from)
-            upload_rate = _best(self._rates_to)
+            download_rate = _own_rate(self._rates_from, seconds)
+            upload_rate = _own_rate(self._rates_to, seconds)
         peers = sorted(seconds, key=lambda peer: (not is_voter(peer), seconds[peer]))[:MAX_PEERS]
         round_trips_ms = {peer: min(round(seconds[peer] * 1000), MAX_ROUND_TRIP_MS) for peer in peers}
         return LinkReport(self.me, round_trips_ms, download_rate, upload_rate)
@@ -207,5 +207,14 @@ def _shortest(samples: deque[_Sample]) -> float:
     return min(sample.round_trip_seconds for sample in samples)
 
 
-def _best(rates: _Recent[float]) -> int:
-    return min(int(max((rate for _, rate in rates.items()), default=0)), MAX_RATE)
+def _own_rate(rates: _Recent[float], round_trips: Mapping[str, float]) -> int:
+    """The best of the rates, or 0 if they say nothing about this node's own link.
+
+    Distance and packet loss alone make a transfer slow, which must not keep near nodes from using this one.
+    """
+    best = max((rate for _, rate in rates.items()), default=0)
+    near = {peer for peer, seconds in round_trips.items() if seconds < FAR_SECONDS}
+    only_far = all(round_trips.get(peer, 0.0) >= FAR_SECONDS for peer, _ in rates.items())
+    if near and only_far and best < FAST_RATE:
+        return 0
+    return min(int(best), MAX_RATE)

@@ -65,6 +65,14 @@ def test_one_slow_source_does_not_make_a_node_slow(network):
     assert network.links_of("me").download_rate == 100 * MB
 
 
+@pytest.mark.parametrize(("other_seconds", "is_reported"), [(0.001, False), (0.1, True)])
+def test_slow_transfer_over_a_distance_is_not_reported_to_near_nodes(network, other_seconds, is_reported):
+    network.observe_round_trip("far", 0.2)
+    network.observe_round_trip("other", other_seconds)
+    network.observe_transfer("far", "me", 4 * MB, 20.0)
+    assert bool(network.own_report().download_rate) is is_reported
+
+
 @pytest.mark.parametrize(("size", "seconds"), [(2_000, 30.0), (2 * MB, 1.5)])
 def test_small_or_short_transfer_does_not_show_a_slow_link(network, size, seconds):
     network.observe_transfer("me", "a", size, seconds)
