@@ -3,6 +3,7 @@
 - `endpoint`: one node's URL, TLS settings and token header, and a single request to it.
 - `connection`: requests to a cluster, with failover, retries and idempotency keys.
 - `pool`: the open connections that all requests, streams and transfers share.
+- `race` and `observations`: the choice among the nodes of a login.
 - `events` and `logs`: the two streams, resumed after a lost connection.
 - `link`: bulk transfer of files. `ports`: connections to the ports of jobs.
 

@@ -1,7 +1,7 @@
 """Requests to a cluster through any of several nodes, with failover, retries and idempotency keys.
 
-A request goes to the node that responded last, and then to each of the others. Whether it may be sent again depends on
-what became of it:
+The first request goes to the first URL, or with a login to the nearest node. Later ones go to the node that responded
+last, and then to each of the others. Whether a request may be sent again depends on what became of it:
 
 - It was not sent, or was rejected with 429, 503 or 507. Nothing was changed, so any request may be repeated.
 - The response was lost, or was a 504. Reads and idempotent writes are repeated; other writes raise OutcomeUnknown.
@@ -19,9 +19,9 @@ import os
 import secrets
 import socket
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, TypeVar
 
@@ -39,8 +39,10 @@ from coordination.http.endpoint import (
     reason,
     time_limit,
 )
-from coordination.http.link import Address
+from coordination.http.link import Address, Login
+from coordination.http.observations import SILENT_SECONDS, stored_for
 from coordination.http.pool import Pool, node_of
+from coordination.http.race import Race
 from coordination.http.target import ContextUnreachable, Target, Urls
 
 log = logging.getLogger("p2p.client")
@@ -55,6 +57,7 @@ ADVICE = (
     "of a running one"
 )
 CONTEXT_ADVICE = ". To use a node on this machine instead, pass its URL, or run: p2pctl cluster context use --none"
+_NO_CONNECTION = "no node responds at "
 
 T = TypeVar("T")
 
@@ -109,9 +112,15 @@ class Connection:
             raise InvalidInput("token", "must be one line of printable ASCII characters")
         self.nodes, self.token, self.policy = list(self.target.nodes), token, policy or Policy()
         self.on_failover, self._reported = on_failover, set[Endpoint]()
-        self._preferred = self._current = self.nodes[0]  # the node to try first, and the one that responded last
+        has_choice = self.target.any_order and len(self.nodes) > 1
+        self._observations = stored_for(self.target.nodes) if has_choice else None
+        entry = self.nodes[0] if self._observations is None else self._observations.entry
+        self._preferred = self._current = entry  # the node to try first, and the one that responded last
+        self._moves = 0  # a request that began before a move must not undo it
+        self._timed_out: set[Endpoint] = set()
         self._has_responded = self._interrupted = False
         self.pool = pool or Pool()
+        self._has_entered = self.pool.count(entry) > 0
         self._socket: socket.socket | None = None  # of the request in progress
 
     def another(self) -> Connection:
@@ -119,6 +128,8 @@ class Connection:
         other = Connection(self.target, policy=self.policy, on_failover=self.on_failover, pool=self.pool)
         other.nodes, other._reported = list(self.nodes), self._reported
         other._preferred, other._current, other._has_responded = self._preferred, self._current, True
+        other._observations = self._observations
+        other._has_entered = self._has_entered
         return other
 
     @property
@@ -260,8 +271,20 @@ class Connection:
         self.pool.give_back(self._on_any_node(self._take), used=False)
 
     def open_ahead(self, count: int) -> None:
-        """Start to open connections for `count` concurrent requests. The requests report any failure."""
-        self.pool.open_ahead(self._preferred, partial(self._connect, self._preferred), count)
+        """Start to open TLS connections for `count` concurrent requests. The requests report any failure."""
+        if self._preferred.tls is None:
+            return  # such a node is nearly always close, and a thread would cost more than the handshake
+        if self._observations is not None and not self._has_entered:
+            self._open_spares(count - 1)  # the race adds one
+            with suppress(NodeUnreachable):
+                self._enter()
+            if not self._has_entered:
+                return
+        self._open_spares(count)
+
+    def _open_spares(self, count: int) -> None:
+        node = self._preferred
+        self.pool.open_ahead(node, partial(self._connect, node), count)
 
     def address(self) -> Address:
         """The cluster as a source or destination of files."""
@@ -273,7 +296,37 @@ class Connection:
             on_broken=lambda connection: self._avoid(node_of(connection)),
             release=self._give_back,
             was_stale=self.pool.was_stale,
+            login=None if self._observations is None else Login(self._observations, self._address_of, self._move_to),
         )
+
+    def _address_of(self, node: Endpoint) -> Address:
+        policy = replace(self.policy, connect=SILENT_SECONDS, read=self.policy.connect)
+        return Connection(self.target.at(node.url), policy=policy, pool=self.pool).address()
+
+    def _move_to(self, node: Endpoint) -> None:
+        self._moves += 1
+        self._preferred = self._current = node
+        if self._observations is not None and node in self.target.nodes:
+            self._observations.choose(node)
+
+    def _enter(self) -> None:
+        """Choose among the nodes of a login, and leave a connection in the pool. Raises NodeUnreachable."""
+        if self._observations is None or self._has_entered:
+            return
+        entrants = self._observations.entrants()
+        entrants += [(node, SILENT_SECONDS) for node in self.nodes if node not in self.target.nodes]
+        race = Race(entrants)
+        winner = race.run(self.policy.connect)
+        if winner is None:
+            raise self._unreachable([_no_connection(node, race.errors[node]) for node in dict(entrants)])
+        node, sock = winner
+        self.pool.open(node, partial(self._connect, node, sock))
+        if self._has_entered:
+            return  # another thread was quicker
+        if race.was_contested:
+            self._move_to(node)
+        self._preferred = node
+        self._has_entered = True
 
     def interrupt(self) -> None:
         """Make the request in progress, or else the next one, raise Interrupted."""
@@ -282,7 +335,10 @@ class Connection:
 
     def _on_any_node(self, attempt: Callable[[Endpoint], T], *, pinned: bool = False, repeatable: bool = True) -> T:
         """Try each node once, until one gives a result or an error that the others would give too."""
+        if not pinned:
+            self._enter()
         first = self.nodes.index(self._preferred)
+        moves = self._moves
         errors: list[CoordinationError] = []
         settled = pinned  # whether the preferred node stays as it is
         for node in self.nodes[:1] if pinned else self.nodes[first:] + self.nodes[:first]:
@@ -291,7 +347,7 @@ class Connection:
             except CoordinationError as error:
                 if is_transient(error) and not concerns_another_node(error):
                     self._avoid(node)
-                elif not settled:
+                elif not settled and moves == self._moves:
                     self._use(node)
                     settled = True
                 if not is_transient(error):
@@ -300,21 +356,29 @@ class Connection:
                     raise
                 errors.append(error)
             else:
-                if not settled:
+                if not settled and moves == self._moves:
                     self._use(node)
                 return result
         for response in errors:
             if not isinstance(response, NodeUnreachable):
                 raise response
+        if not pinned:
+            self._has_entered = False  # a race waits for all nodes at the same time
         note = "; this request concerns that node, so no other URL was tried" if len(errors) < len(self.nodes) else ""
-        reasons = "; ".join(map(str, errors)) + note
+        raise self._unreachable(errors, note)
+
+    def _unreachable(self, errors: Sequence[CoordinationError], note: str = "") -> NodeUnreachable:
+        reasons = _summary(errors) + note
         if self.target.context is None:
-            raise NodeUnreachable(reasons + self.policy.advice)
+            return NodeUnreachable(reasons + self.policy.advice)
         advice = CONTEXT_ADVICE if self.policy.advice else ""
-        raise ContextUnreachable(f"cannot reach the cluster of the context {self.target.context!r}: {reasons}{advice}")
+        return ContextUnreachable(f"cannot reach the cluster of the context {self.target.context!r}: {reasons}{advice}")
 
     def _use(self, node: Endpoint) -> None:
         previous, self._current, self._preferred = self._current, node, node
+        if node != previous and previous in self._timed_out:
+            self._timed_out.discard(previous)
+            self._move_to(node)  # or the next command would wait too
         if node != previous and previous not in self._reported:
             self._reported.add(previous)
             self.on_failover(f"the node at {previous.url} is unavailable; using {node.url}")
@@ -362,12 +426,14 @@ class Connection:
         self._has_responded = True
         return _checked(node, status, body, write=write)
 
-    def _connect(self, node: Endpoint) -> http.client.HTTPConnection:
+    def _connect(self, node: Endpoint, sock: socket.socket | None = None) -> http.client.HTTPConnection:
         handshake_seconds = self.policy.read if len(self.nodes) == 1 else 0.0  # or else another node may be faster
         try:
-            connection = self.target.connect(node, self.policy.connect, handshake_seconds)
+            connection = self.target.connect(node, self.policy.connect, handshake_seconds, sock)
         except NETWORK_ERRORS as error:
-            raise NodeUnreachable(f"no node responds at {node.url}: {reason(error)}") from None
+            if isinstance(error, TimeoutError):
+                self._timed_out.add(node)
+            raise _no_connection(node, error) from None
         detect_dead_peer(connection.sock)
         return connection
 
@@ -413,6 +479,23 @@ def concerns_another_node(error: Exception) -> bool:
 
 def _is_verdict(error: CoordinationError) -> bool:
     return isinstance(error, InvalidInput) or (type(error) is Refused and error.status in VERDICTS)
+
+
+def _no_connection(node: Endpoint, error: Exception) -> NodeUnreachable:
+    return NodeUnreachable(f"{_NO_CONNECTION}{node.url}: {reason(error)}")
+
+
+def _summary(errors: Sequence[CoordinationError]) -> str:
+    """Name each node once, and list together those that accept no connection for the same reason."""
+    urls_by_reason: dict[str, list[str]] = {}
+    others = []
+    for text in dict.fromkeys(map(str, errors)):
+        if text.startswith(_NO_CONNECTION):
+            url, _, why = text.removeprefix(_NO_CONNECTION).partition(": ")
+            urls_by_reason.setdefault(why, []).append(url)
+        else:
+            others.append(text)
+    return "; ".join(others + [f"{_NO_CONNECTION}{', '.join(urls)}: {why}" for why, urls in urls_by_reason.items()])
 
 
 def _lost_write(node: Endpoint, error: Exception) -> OutcomeUnknown:

@@ -63,18 +63,23 @@ class Endpoint:
     def url(self) -> str:
         return f"{self.scheme}://{self.address}"
 
-    def connect(self, seconds: float, handshake_seconds: float = 0.0) -> http.client.HTTPConnection:
+    def connect(
+        self, seconds: float, handshake_seconds: float = 0.0, sock: socket.socket | None = None
+    ) -> http.client.HTTPConnection:
         """Open a connection, waiting for at most `seconds`. A machine that accepts it is alive, so the TLS handshake of
-        a busy node may take `handshake_seconds` if that is longer. Raises OSError."""
+        a busy node may take `handshake_seconds` if that is longer. `sock` is already connected. Raises OSError."""
         connection = (
             http.client.HTTPConnection(self.host, self.port, timeout=seconds)
             if self.tls is None
             else http.client.HTTPSConnection(self.host, self.port, timeout=seconds, context=self.tls)
         )
         try:
-            http.client.HTTPConnection.connect(connection)
+            connection.sock = sock or socket.create_connection((self.host, self.port), seconds)
         except UnicodeError as error:  # the host name cannot be encoded
             raise OSError(str(error)) from None
+        connection.sock.settimeout(seconds)
+        with suppress(OSError):
+            connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # or a body waits for its head's ACK
         if self.tls is not None:
             connection.sock.settimeout(max(seconds, handshake_seconds))
             with connection.sock:  # the TLS socket takes over its descriptor

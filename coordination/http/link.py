@@ -14,10 +14,12 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from coordination.errors import InvalidInput
 from coordination.http.endpoint import NETWORK_ERRORS, Endpoint, abort, bearer, json_body
+from coordination.http.observations import Observations
+from coordination.http.pool import node_of
 
 SILENCE_SECONDS = 20.0
 CONNECT_SECONDS = 3.0
@@ -39,6 +41,14 @@ class LinkRefused(Exception):
         self.status = status
 
 
+class Login(NamedTuple):
+    """The nodes among which a client may choose. After `move_to`, its new links and requests go to that node."""
+
+    observations: Observations
+    address_of: Callable[[Endpoint], Address]
+    move_to: Callable[[Endpoint], None]
+
+
 @dataclass(frozen=True)
 class Address:
     """How to reach a node. `connect` returns an open connection. `prefix` precedes each path if another node relays the
@@ -54,6 +64,7 @@ class Address:
     on_broken: Callable[[http.client.HTTPConnection], None] = lambda connection: None
     release: Callable[[http.client.HTTPConnection], None] = lambda connection: connection.close()
     was_stale: Callable[[http.client.HTTPConnection, Exception], bool] = lambda connection, error: False
+    login: Login | None = None
 
 
 def address(
@@ -77,6 +88,7 @@ class Link:
 
     def __init__(self, address: Address) -> None:
         self.address = address
+        self.node: Endpoint | None = None  # of the latest connection
         self._connection: http.client.HTTPConnection | None = None
         self._socket: socket.socket | None = None
         self._ended = False
@@ -191,6 +203,7 @@ class Link:
             connection = self.address.connect()
             connection.sock.settimeout(SILENCE_SECONDS)
             self._connection, self._socket = connection, connection.sock
+            self.node = node_of(connection)
         if self._ended:
             raise LinkBroken(f"{self.address.node}: the transfer was cancelled")
         return self._connection

@@ -44,7 +44,7 @@ class _Spare:
     def open(self, connect: Open) -> None:
         try:
             self.connection = connect()
-        except Exception as error:  # noqa: BLE001 - `Pool.take` raises it
+        except Exception as error:  # `Pool.take` raises it
             self.error = error
         self.since = time.time()
 
@@ -89,12 +89,20 @@ class Pool:
     def open_ahead(self, node: Endpoint, connect: Open, count: int) -> None:
         """Open connections in the background, until there are `count` spare ones to the node."""
         with self._lock:
-            present = sum(spare.node == node for spare in self._spares)
-            for _ in range(present, count):
-                spare = _Spare(node)
-                spare.opening = threading.Thread(target=spare.open, args=(connect,), name="p2p-connect", daemon=True)
-                spare.opening.start()
-                self._spares.insert(0, spare)
+            for _ in range(self.count(node), count):
+                self.open(node, connect)
+
+    def open(self, node: Endpoint, connect: Open) -> None:
+        """Open one more connection in the background."""
+        spare = _Spare(node)
+        spare.opening = threading.Thread(target=spare.open, args=(connect,), name="p2p-connect", daemon=True)
+        spare.opening.start()
+        with self._lock:
+            self._spares.insert(0, spare)
+
+    def count(self, node: Endpoint) -> int:
+        with self._lock:
+            return sum(spare.node == node for spare in self._spares)
 
     def was_stale(self, connection: http.client.HTTPConnection, error: Exception) -> bool:
         """Whether a new connection may succeed where this one failed. The node's spare connections are closed, because

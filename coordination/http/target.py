@@ -59,7 +59,7 @@ class Target:
     `ca` is PEM text, a file or a node's own SSL context. `context` names the context that the URLs belong to, and
     `stored_token` is whether the token came from it. `guessed` is whether the scheme of the URLs is only a guess.
     `warn` reports an unencrypted token. It is None for a node, which knows the scheme of its peers and warns at its
-    start."""
+    start. `any_order` is whether the URLs are those of a login, among which the client chooses."""
 
     urls: tuple[str, ...]
     token: str | None = field(default=None, repr=False)
@@ -68,6 +68,7 @@ class Target:
     stored_token: bool = False
     guessed: bool = False
     warn: Callable[[str], None] | None = _python_warning
+    any_order: bool = field(default=False, compare=False)
     _plain: set[Endpoint] = field(default_factory=set, compare=False, repr=False)  # nodes known not to use TLS
 
     @classmethod
@@ -93,9 +94,11 @@ class Target:
             return replace(other, token=None)
         return other
 
-    def connect(self, node: Endpoint, seconds: float, handshake_seconds: float = 0.0) -> http.client.HTTPConnection:
+    def connect(
+        self, node: Endpoint, seconds: float, handshake_seconds: float = 0.0, sock: socket.socket | None = None
+    ) -> http.client.HTTPConnection:
         """Open a connection on which the token may be sent. Raises NETWORK_ERRORS or NeedsTls."""
-        connection = node.connect(seconds, handshake_seconds)
+        connection = node.connect(seconds, handshake_seconds, sock)
         if node.tls is not None or not self.token or self.warn is None or node in self._plain:
             return connection
         try:
@@ -180,7 +183,8 @@ def resolve(
         return plain
     ca, uses_tls = stored.ca or plain.ca, stored.urls[0].startswith("https:")
     given = tuple(f"https://{url}" if uses_tls and "//" not in url else url for url in given)
-    return Target(given or stored.urls, token or stored.token, ca, stored.name or None, stored_token=not token)
+    target = Target(given or stored.urls, token or stored.token, ca, stored.name or None, stored_token=not token)
+    return replace(target, any_order=bool(stored.name) and not given)
 
 
 def split_urls(urls: Urls) -> tuple[str, ...]:

@@ -7,6 +7,7 @@ import sys
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from typing import Annotated, Any
 
 import typer
@@ -61,7 +62,7 @@ def events(
         raise Usage("--last: must be 0 or more")
     if of not in (None, "jobs", "nodes"):
         raise Usage("--of: must be jobs or nodes")
-    client = call.client()
+    client = call.client(replace(call.target(), any_order=False))  # --after needs the first node's numbers
     job = full_id(client, job) if job is not None else None
     wanted = EventFilter(type or [], job, of)
     stream = EventStream(client.connection, after=after or 0)
