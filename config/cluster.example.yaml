@@ -28,8 +28,8 @@ start_wait_seconds: 30            # how long to wait at start for the previous p
 cluster:
   voter_target: 3                 # number of voters to maintain: 1, 3, 5 or 7
   standbys: 1                     # spare nodes kept up to date to replace a voter, if voter_target is 3 or more
-  profile: lan                    # wan: for nodes more than 60 ms apart; failover then takes about 3 s
-  preempt: true                   # transfer leadership to a healthy voter of higher priority
+  profile: lan                    # election timers follow the distance; wan: failover takes about 3 s even on a LAN
+  preempt: true                   # transfer leadership to a healthy voter of higher priority, or a much nearer equal
   preempt_after_seconds: 30       # how long that voter must be healthy; doubles with each leader change in the last hour
   steady_seconds: 10              # how long a node must be healthy before it replaces a voter
   young_steady_seconds: 5         # replaces steady_seconds while there are fewer voters than voter_target

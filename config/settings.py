@@ -427,8 +427,12 @@ class ClusterSettings(Section):
         le=4,
         description="number of spare nodes kept up to date to replace a voter, if `voter_target` is 3 or more",
     )
-    profile: Literal["lan", "wan"] = Field("lan", description="network timing; wan for nodes more than 60 ms apart")
-    preempt: bool = Field(True, description="transfer leadership to a healthy voter of higher priority")
+    profile: Literal["lan", "wan"] = Field(
+        "lan", description="shortest election timeout, which grows with distance: 0.6 or 2 s"
+    )
+    preempt: bool = Field(
+        True, description="transfer leadership to a healthy higher-priority voter, or a much nearer equal"
+    )
     preempt_after_seconds: float = Field(
         30, ge=1, description="how long a voter must be healthy before `preempt` makes it leader; doubles each time"
     )
