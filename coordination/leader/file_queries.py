@@ -9,6 +9,7 @@ from coordination.leader.files.cached_trees import GATHER_SECONDS, CacheReport, 
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import Absence
+from coordination.leader.files.next_versions import next_versions
 from coordination.leader.files.reports import surplus_on
 from coordination.leader.node_maintenance import NodeMaintenance
 
@@ -39,6 +40,10 @@ class FileQueries:
     async def holders(self, roots: Sequence[str]) -> dict[str, list[str]]:
         """The nodes that have each of these trees of files."""
         return {root: sorted(self._leader.files.sources(root)) for root in roots}
+
+    async def next_versions(self, worker: str, names: Sequence[str]) -> list[str]:
+        """See `next_versions`."""
+        return await next_versions(self._leader, worker, names)
 
     async def needed(self, roots: Sequence[str]) -> set[str]:
         """The trees among `roots` that a name or a job needs."""

@@ -12,6 +12,7 @@ _JOB = (
     "SELECT seq, id, kind, attempt, spec, (SELECT requires FROM shapes s WHERE s.shape = j.shape), "
     "checkpoint IS NOT NULL FROM jobs j WHERE id = ? AND finished_ms IS NULL"
 )
+_PENDING_SPEC = "SELECT spec FROM jobs WHERE seq = ? AND +state = 'pending'"
 _QUEUED = "SELECT id FROM jobs WHERE seq IN (SELECT seq FROM snapshots) AND +state IN ('pending', 'waiting')"
 
 
@@ -24,3 +25,8 @@ def next_attempts(run: Callable[..., Any], job_ids: Iterable[str] | None) -> lis
             snapshots = SnapshotTable(run).to_restore(seq, has_checkpoint=has_checkpoint)[:1]
             found.append(Claimed(id, kind, attempt + 1, 0, 0, None, spec, requires, None, seq, 0, 0, (), snapshots))
     return found
+
+
+def pending_specs(run: Callable[..., Any], numbers: Iterable[int]) -> list[bytes]:
+    """The specs of those of these jobs that are pending."""
+    return [spec for number in numbers for (spec,) in run(_PENDING_SPEC, (number,)).fetchall()]

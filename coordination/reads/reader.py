@@ -71,7 +71,7 @@ from coordination.reads.graph import Graphs
 from coordination.reads.job_list import JobList
 from coordination.reads.job_names import NameSearch, ended_services, services_named
 from coordination.reads.masking import masked_text
-from coordination.reads.next_attempts import next_attempts
+from coordination.reads.next_attempts import next_attempts, pending_specs
 from coordination.reads.numbers import JobNumbers
 from coordination.reads.owners import OwnedJobs, condition, owners
 from coordination.reads.saved_work import standings
@@ -174,6 +174,7 @@ class QueueReader:
         self.ended_services = partial(ended_services, self._execute)
         self.failed_attempts = partial(failed_attempts, self._execute)
         self.next_attempts = partial(next_attempts, self._execute)
+        self.pending_specs = partial(pending_specs, self._execute)
         self.resume_check = partial(resume_check_table.of_attempt, self._execute)
         self.component_job = partial(component_job, self._execute)
         self.followed = partial(followed, self._execute)

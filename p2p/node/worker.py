@@ -35,6 +35,7 @@ from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.agent.inputs.work_folder import WorkFolders
 from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.agent.logs.job_logs import JobLogs
+from p2p.worker.agent.next_versions import NextVersions
 from p2p.worker.agent.outputs.session_files import places_of
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.agent.prefetch import Prefetcher
@@ -116,6 +117,9 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
     start_specs.traces = settings.tracing.otlp_endpoint is not None
     files = _make_job_files(node, allocations, start_specs.hooks)
     start_specs.hooks.attempts.append(Prefetcher(leader, node.files, files.work, allocations, start_specs.hooks))
+    is_far = partial(_is_far, node)
+    if not settings.untrusted:  # it may read only the files of its own jobs
+        start_specs.hooks.attempts.append(NextVersions(leader, node.files, allocations, is_far))
     recent = log_limits.recent_bytes(settings.work.log_cap_mb)
     logs = JobLogs(node.files, allocations, leader.keep_logs, lambda: not voters_below(node.cluster, KEEPING), recent)
     room = node.files.room
@@ -133,7 +137,7 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
         files=files,
         logs=logs,
         site=site,
-        is_far=partial(_is_far, node),
+        is_far=is_far,
         quota_faults=QuotaFaults(
             node.quota, room, allocations.jobs, lambda: not voters_below(node.cluster, OPEN_HOSTS)
         ),

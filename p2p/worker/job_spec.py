@@ -40,6 +40,7 @@ class Gang(TypedDict):
 class Input(TypedDict, total=False):
     """An input has a `root` or a `url`. The other keys are those of a source of `from` that the leader has bound."""
 
+    name: str
     root: str
     url: str
     job: str

@@ -107,6 +107,7 @@ CALLS = {
     "old_snapshots": Row(NODE, lambda s: {"node": s.node}),
     "departure": Row(NODE, lambda s: {"node": s.node, "remaining": None, "removal_ms": 0}),
     "drop_snapshots": Row(CLOSED, lambda s: {"node": s.node, "items": [[s.job, 0, 1]]}),
+    "next_versions": Row(CLOSED, lambda s: _of(s.node, names=["model"])),
     "tree_rights": Row(CLOSED, lambda s: {"node": s.node, "root": s.root, "attempts": []}),
     "may_connect": Row(CLOSED, lambda s: {"node": s.node, "job": s.job, "port": 2_000}),
     "deposit": Row(CLOSED, lambda s: {"node": s.node, "root": s.root, "holder": s.node}),

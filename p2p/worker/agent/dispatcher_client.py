@@ -477,6 +477,12 @@ class DispatcherClient:
         _fields(roots=_each(str)),
         _Response(lambda holders: {"holders": holders}, lambda response, _: dict(response["holders"])),
     )
+    next_versions = Call(
+        "next_versions",
+        lambda d: d.file_queries.next_versions,
+        _fields(worker=str, names=_each(str)),
+        _listed("roots", list, list),
+    )
     needed_files = Call(
         "needed_files", lambda d: d.file_queries.needed, _fields(roots=_each(str)), _listed("needed", list, set)
     )

@@ -44,7 +44,7 @@ POLL_SECONDS = 1.0
 LINGER_SECONDS = 1.5  # a hint may be withdrawn just before the job's claim arrives
 AT_ONCE = 2  # jobs
 FREE_SHARE = 0.5  # of the free space that prefetches may take
-_EXPECTED = (CannotStart, NotPrepared, Unavailable, Missing, OSError, *NO_ANSWER)
+EXPECTED_ERRORS = (CannotStart, NotPrepared, Unavailable, Missing, OSError, *NO_ANSWER)
 
 
 @dataclass
@@ -241,7 +241,7 @@ async def _timed(one: Prefetch, name: str, work: Awaitable[None]) -> str:
     try:
         await work
     except Exception as error:
-        is_bug = not isinstance(error, _EXPECTED)
+        is_bug = not isinstance(error, EXPECTED_ERRORS)
         log.warning("job %s: cannot prefetch its %s: %s", one.job.id, name, in_words(error), exc_info=is_bug)
         return ""
     return f"{name} {time.monotonic() - began:.1f} s"

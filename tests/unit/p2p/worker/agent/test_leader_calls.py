@@ -225,6 +225,7 @@ CASES = [
         {"may_read": True, "may_deposit": False, "has_deposited": False},
     ),
     Case("note_deposit", "deposit", {"node": "n", "root": "r", "holder": "h"}),
+    Case("next_versions", "next_versions", {"worker": "w", "names": ["model"]}, ["r"], ROOTS),
     Case("hints", "hints", {"worker": "w"}, [Hint(JOB, ["n"])], {"hints": [(JOB, ["n"], False)]}),
     Case("holders", "holders", ROOTS, {"r": ["n"]}, {"holders": {"r": ["n"]}}),
     Case("needed_files", "needed_files", ROOTS, {"r"}, {"needed": ["r"]}),
