@@ -22,7 +22,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, NamedTuple
 
 import aiohttp
@@ -127,12 +126,10 @@ class _Dial:
 
 
 class Connector(aiohttp.TCPConnector):
-    """A caller waits as long as it would with aiohttp's connector. `tune` sets the options of each new socket."""
+    """A caller waits as long as it would with aiohttp's connector."""
 
-    def __init__(
-        self, patience: Patience, *, tune: Callable[[socket.socket], None] | None = None, **options: Any
-    ) -> None:
-        super().__init__(socket_factory=partial(_new_socket, tune), **options)
+    def __init__(self, patience: Patience, **options: Any) -> None:
+        super().__init__(socket_factory=_new_socket, **options)
         self._patience = patience
         self._spare: list[_Dial] = []  # those without a caller, oldest first
 
@@ -208,10 +205,8 @@ class Connector(aiohttp.TCPConnector):
         dial.discard()
 
 
-def _new_socket(tune: Callable[[socket.socket], None] | None, address: Any) -> socket.socket:
+def _new_socket(address: Any) -> socket.socket:
     family, kind, protocol, _, _ = address
     connection = socket.socket(family, kind, protocol)
-    if tune is not None:
-        tune(connection)
     _SOCKETS.get().append(connection)
     return connection
