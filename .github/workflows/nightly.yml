@@ -33,6 +33,7 @@ jobs:
           - qemu
           - churn
           - unattended
+          - far-apart
           - power-cuts
           - trainers
           - components

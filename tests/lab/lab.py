@@ -90,11 +90,12 @@ class Lab:
         lab["box-2"].cut_power()
 
     With `shared_folder`, every machine mounts the same writable folder at ``/shared``, like a network file system.
+    If it is a path, the folder is created there and outlasts the lab.
     With `preinstalled`, hosts without conda reuse the node's dependencies from a mount, so ``fleet up`` is cheaper.
     """
 
     def __init__(
-        self, hosts: Iterable[Spec] = HOSTS, *, shared_folder: bool = False, preinstalled: bool = False
+        self, hosts: Iterable[Spec] = HOSTS, *, shared_folder: bool | Path = False, preinstalled: bool = False
     ) -> None:
         packages.download_dependencies()
         self.hosts: dict[str, Machine] = {}
@@ -103,8 +104,10 @@ class Lab:
         self._machines: list[Machine] = []
         self._folder = Path(tempfile.mkdtemp(prefix="p2p-lab-"))
         self._shared = self._folder / "shared.mount" if shared_folder else None
+        if isinstance(shared_folder, Path):
+            self._shared = shared_folder.resolve()
         if self._shared:
-            self._shared.mkdir()
+            self._shared.mkdir(parents=True)
             self._shared.chmod(0o1777)
         self.switch = Switch()
         try:
@@ -198,6 +201,7 @@ class Lab:
 
     def use(self, host: Machine) -> None:
         """Make the laptop try this host's node first, which saves the timeout of a host that will lose power."""
+        shutil.rmtree(self.laptop.path(".cache/p2pctl/logins"), ignore_errors=True)  # the remembered entry nodes
         for current in self.laptop.path(".").glob(".config*/p2p/current-context"):
             file = current.with_name(f"context-{current.read_text().strip()}.json")
             context = json.loads(file.read_text())
