@@ -7,7 +7,7 @@ import http.client
 import re
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -31,11 +31,17 @@ class LogStream:
         self._connection, self._job, self._warn, self._query = connection, job, warn, query
         self.started = self.cut_off = self.was_truncated = self.is_at_end = self._rewound = False
         self.read_bytes = self.skipped_bytes = self.size_bytes = 0  # the size is that in the newest response
+        self._prefetched: tuple[ExitStack, http.client.HTTPResponse] | None = None
 
     @property
     def attempt(self) -> int:
         """The attempt that is being read, or 0 if that is not known yet."""
         return int(self._query.get("attempt") or 0)
+
+    def prefetch(self) -> None:
+        """Send the first request of `read`, and leave the body on the socket. After an error, `read` sends it again."""
+        with suppress(CoordinationError):
+            self._prefetched = self._open()
 
     def read(self, on_failure: Callable[[CoordinationError], None]) -> Iterator[bytes]:
         """Yield the log in chunks, and an empty chunk whenever it has been idle. After a transient error, `on_failure`
@@ -71,11 +77,18 @@ class LogStream:
                 return job["attempt"] > self.attempt or (job["finished_at"] is not None and was_lost(job, self.attempt))
         return self.started and isinstance(error, Refused) and (error.status, error.field) == (NOT_FOUND, "node")
 
+    def _open(self) -> tuple[ExitStack, http.client.HTTPResponse]:
+        """A response, and the stack that closes it."""
+        text = urlencode({name: value for name, value in self._query.items() if value is not None})
+        path = f"/jobs/{quote(self._job, safe='')}/logs?{text}"
+        stack = ExitStack()
+        return stack, stack.enter_context(self._connection.stream(path, silence=SILENCE_SECONDS))
+
     def _read_once(self) -> Iterator[bytes]:
         query = self._query
-        text = urlencode({name: value for name, value in query.items() if value is not None})
-        path = f"/jobs/{quote(self._job, safe='')}/logs?{text}"
-        with self._connection.stream(path, silence=SILENCE_SECONDS) as response:
+        stack, response = self._prefetched or self._open()
+        self._prefetched = None
+        with stack:
             attempt, start = _number(response, "X-P2P-Attempt"), _number(response, "X-P2P-Log-Offset")
             if re.fullmatch(r"[0-9]{1,11}(\.[0-9]+)?", copied_at := response.headers.get("X-P2P-Log-Copied-At", "")):
                 at = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(float(copied_at)))
