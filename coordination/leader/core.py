@@ -78,6 +78,7 @@ class LeaderCore:
     translate: Callable[[Exception], Exception] = lambda error: error  # see `Proposals`
     level: Callable[[], int] = lambda: c.LEVEL  # the entry format that all voters read; see `commands.LATER`
     voters_below: Callable[[int], Sequence[str]] = lambda level: ()  # those known to read a lower level
+    is_confirmed: Callable[[], bool] = lambda: True  # whether a majority has followed this leader lately
     members: Callable[[], Iterable[str]] = lambda: ()  # includes nodes that have not requested work yet
     doubted: Callable[[], Collection[str]] = lambda: ()  # the members that have not responded to gossip's probes
     remoteness: Callable[[str], int] = lambda node: 0  # how far or slow a node is; breaks ties in placement

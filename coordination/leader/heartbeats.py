@@ -74,6 +74,8 @@ class Heartbeats:
         now = self._clock.mono_ms()
         leader.note_contact(worker)
         stale, cancelled = leader.leases.renew(worker, [beat.activity for beat in beats], now)
+        if not leader.is_confirmed():  # a successor may be counting these leases down already
+            raise OutcomeUnknown("a majority of the voters has not confirmed this leader lately")
         for warning in warnings:
             if lease := leader.leases.of_attempt(worker, warning.job, warning.attempt):
                 lease.warning = error_text.received([warning.text], warning.details)[0] if warning.text else None
