@@ -117,7 +117,7 @@ class Connection:
         entry = self.nodes[0] if self._observations is None else self._observations.entry
         self._preferred = self._current = entry  # the node to try first, and the one that responded last
         self._moves = 0  # a request that began before a move must not undo it
-        self._timed_out: set[Endpoint] = set()
+        self._bad_entries: set[Endpoint] = set()  # nodes that timed out, or won a race and then failed
         self._has_responded = self._interrupted = False
         self.pool = pool or Pool()
         self._has_entered = self.pool.count(entry) > 0
@@ -376,9 +376,9 @@ class Connection:
 
     def _use(self, node: Endpoint) -> None:
         previous, self._current, self._preferred = self._current, node, node
-        if node != previous and previous in self._timed_out:
-            self._timed_out.discard(previous)
-            self._move_to(node)  # or the next command would wait too
+        if node != previous and previous in self._bad_entries:
+            self._bad_entries.discard(previous)
+            self._move_to(node)  # or the next command would try it first again
         if node != previous and previous not in self._reported:
             self._reported.add(previous)
             self.on_failover(f"the node at {previous.url} is unavailable; using {node.url}")
@@ -431,8 +431,8 @@ class Connection:
         try:
             connection = self.target.connect(node, self.policy.connect, handshake_seconds, sock)
         except NETWORK_ERRORS as error:
-            if isinstance(error, TimeoutError):
-                self._timed_out.add(node)
+            if sock is not None or isinstance(error, TimeoutError):
+                self._bad_entries.add(node)
             raise _no_connection(node, error) from None
         detect_dead_peer(connection.sock)
         return connection

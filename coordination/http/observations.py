@@ -28,6 +28,7 @@ LONG_UPLOAD_SECONDS = 8.0
 MUCH_FASTER = 2.0
 UNTRIED_EXTRA_SHARE = 0.25  # of an upload; it is wasted if the client's own link is the slow one
 MAX_CANDIDATES = 3
+_LOOPBACK = ("127.0.0.1", "::1", "localhost")
 
 
 class _Upload(NamedTuple):
@@ -49,12 +50,12 @@ class Observations:
             self._load()
 
     def entrants(self) -> list[tuple[Endpoint, float]]:
-        """For a `Race`. A node that is known to be slow competes only if the entry node seems to be dead."""
+        """For a `Race`. A tunnel or a slow node competes only if the entry node seems to be dead."""
         is_settled = self._is_younger(self._chosen_at, SETTLED_SECONDS)
         entrants = [(self.entry, 0.0)]
         for node in self._nodes:
             if node != self.entry:
-                waits = is_settled or self._is_much_slower(node, self.entry)
+                waits = is_settled or self._is_tunnel(node) or self._is_much_slower(node, self.entry)
                 entrants.append((node, SILENT_SECONDS if waits else NEARER_SECONDS))
         return entrants
 
@@ -81,7 +82,7 @@ class Observations:
         tried = []
         untried = []
         for node in self._nodes:
-            if node == current:
+            if node == current or self._is_tunnel(node):
                 continue
             if node in uploads:
                 # The node of the latest upload may have most of this one, even if it is no faster.
@@ -91,6 +92,10 @@ class Observations:
                 untried.append((node, size_bytes * (1 + UNTRIED_EXTRA_SHARE)))
         tried.sort(key=lambda candidate: candidate[1], reverse=True)
         return (tried + untried)[:MAX_CANDIDATES]
+
+    def _is_tunnel(self, node: Endpoint) -> bool:
+        """The local port of ``p2pctl fleet tunnel`` accepts a connection immediately, however far its node is."""
+        return node.host in _LOOPBACK and any(other.host not in _LOOPBACK for other in self._nodes)
 
     def _is_much_slower(self, node: Endpoint, other: Endpoint) -> bool:
         if node not in self._uploads or other not in self._uploads:

@@ -17,6 +17,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from coordination.http.endpoint import NETWORK_ERRORS
+from coordination.http.pool import Pool
 from coordination.http.target import Target
 from coordination.jobs.received import AnyRecord, as_record, get_record
 from p2p.cli.call import JsonObject, usage_errors
@@ -31,7 +32,7 @@ from p2p.cli.top import picture
 from p2p.cli.top.picture import Picture, Sample
 from p2p.system.errors import CliError, Failed, Unknown, Unreachable
 
-CONNECT_SECONDS, ANSWER_SECONDS = 1.0, 3.0
+CONNECT_SECONDS, ANSWER_SECONDS = 1.5, 3.0
 PACE = 10.0  # minimum pause after a refresh, as a multiple of its duration
 LONGEST_REST_SECONDS = 30.0
 MOST_CACHED = 100  # responses
@@ -86,6 +87,7 @@ class Fetcher:
         self.changed: Callable[[], None] = lambda: None
         given = Client(self._target).connection.nodes
         self._addresses, self._scheme = [node.url for node in given], given[0].scheme
+        self._pool = Pool()
         self._lock = threading.Lock()
         self._state = State(address=self._addresses[0])
         self._wake, self._wake_samples = threading.Event(), threading.Event()
@@ -172,7 +174,9 @@ class Fetcher:
     def _client(self, address: str) -> Client:
         with usage_errors():
             target = self._target.at(address)
-        return Client(target, seconds=ANSWER_SECONDS, connect_seconds=CONNECT_SECONDS, slack_seconds=0.5)
+        return Client(
+            target, seconds=ANSWER_SECONDS, connect_seconds=CONNECT_SECONDS, slack_seconds=0.5, pool=self._pool
+        )
 
     def refresh(self) -> None:
         """Query the node that responded last, then others. Never raises."""

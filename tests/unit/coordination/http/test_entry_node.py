@@ -97,6 +97,11 @@ def test_observations_are_forgotten_with_time(tmp_path):
         assert after(seconds).candidates(A, 30 * MB) == []
 
 
+def test_local_end_of_a_tunnel_does_not_count_as_near(tmp_path):
+    tunnel = Endpoint("127.0.0.1", 1)
+    assert Observations([A, tunnel], tmp_path / "seen").entrants() == [(A, 0), (tunnel, SILENT_SECONDS)]
+
+
 def test_client_with_a_slow_link_tries_each_node_once(tmp_path):
     seen = Observations(NODES, tmp_path / "seen")
     used = [A]
