@@ -90,14 +90,19 @@ class LeaderTracker:
         return None
 
     async def unless_deposed(
-        self, request: Awaitable[T], *, gone: Callable[[], bool] = lambda: False, last_word: float = 0.0
+        self,
+        request: Awaitable[T],
+        *,
+        gone: Callable[[], bool] = lambda: False,
+        last_word: float = 0.0,
+        sent_to: Leader | None = None,
     ) -> T:
         """Awaits a request to the leader, and cancels it if the leader changes or the client leaves.
 
         Raises Deposed `last_word` seconds after a new leader is known, because a partitioned leader cannot report that
-        it was replaced. Raises AskerGone soon after `gone` returns true.
+        it was replaced. Raises AskerGone soon after `gone` returns true. `sent_to` defaults to the present leader.
         """
-        before = self.leader
+        before = sent_to or self.leader
         asking = asyncio.ensure_future(request)
         try:
             while not asking.done():

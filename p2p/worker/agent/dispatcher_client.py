@@ -41,7 +41,7 @@ from coordination.leader.untrusted.calls import NotDeposited, UntrustedCalls
 from coordination.queue.commands import AttemptDone, AttemptLog, Began, ResumeCheck, Rung, SpareSnapshot
 from coordination.reads.files.spare_snapshots import Spare
 from coordination.scheduling.fit import WHOLE, GpuOffer, Offer
-from p2p.cluster.leader_tracker import Deposed, LeaderTracker
+from p2p.cluster.leader_tracker import Deposed, Leader, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 
 CALL_SECONDS = 3.0  # beyond what the call itself may wait
@@ -602,10 +602,18 @@ class DispatcherClient:
             raise OutcomeUnknown(f"leader {self._leadership.leader.node} sent a response that this version cannot read")
         return cast(Body, response)
 
-    async def _request(self, call: str, body: Body, seconds: float) -> Any:
+    def _leader_for(self, call: str, body: Body) -> Leader:
+        """A node behind a full uplink may give up a leader that still leads. Renewals therefore continue to go there,
+        and the other calls follow while it responds slowly."""
         leader = self._leadership.leader
-        if leader.node is None and call == "heartbeat" and not body["first"]:
-            leader = self._leadership.last_known  # a node behind a full uplink may give up a leader that still leads
+        if leader.node is not None:
+            return leader
+        last = self._leadership.last_known
+        is_renewal = call == "heartbeat" and not body["first"]
+        return last if is_renewal or self._peers.delays.extra_seconds(last.address) else leader
+
+    async def _request(self, call: str, body: Body, seconds: float) -> Any:
+        leader = self._leader_for(call, body)
         if leader.node is None or leader.address is None or leader.node == self._node:
             raise Refused(503, "no leader is known; nothing was done")
         is_vital = isinstance(CALLS.get(call), VitalCall)
@@ -613,7 +621,7 @@ class DispatcherClient:
             "POST", leader.address, f"{PATH}/{call}", body, seconds=seconds, patient=not is_vital, measures=is_vital
         )
         try:
-            return await self._leadership.unless_deposed(request)
+            return await self._leadership.unless_deposed(request, sent_to=leader)
         except Deposed as error:
             raise OutcomeUnknown(str(error)) from None
         except PeerUnreachable as error:

@@ -248,6 +248,22 @@ async def test_heartbeat_goes_to_a_leader_that_this_node_has_given_up(led: Boxes
     assert await client.heartbeat(WORKER, [], first=False, whole=True) == ([], [])
 
 
+async def test_claim_waits_at_a_slow_leader_that_was_given_up_until_it_has_a_successor(
+    led: Boxes, client: DispatcherClient
+) -> None:
+    leader = led.b.leadership.leader
+    led.b.peers.delays.responded(leader.address, 4)
+    led.b.leadership.lost(leader.term)
+    client.update_capacity(ROOM)
+    asking = asyncio.create_task(client.claim(WORKER, wait_seconds=HUNG))
+    while not (led.a.dispatcher.rounds._parked or asking.done()):
+        await asyncio.sleep(0.001)
+    led.leader = None  # a has lost power, and closes no connection
+    await led.elect(led.c, heard_by="b c")
+    with pytest.raises(OutcomeUnknown, match="does not lead any more"):
+        await asking
+
+
 async def test_failed_capacity_report_is_repeated_while_the_claim_waits(led: Boxes, client: DispatcherClient) -> None:
     (job,) = await submitted(led)
     client.update_capacity(NONE)
