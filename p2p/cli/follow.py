@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from coordination.errors import CoordinationError, NodeUnreachable, Refused
 from coordination.http.connection import TRANSIENT, concerns_another_node
@@ -30,6 +30,7 @@ from p2p.cli.attempt_notice import AttemptNotice, is_backing_off
 from p2p.cli.client import Client, cli_error
 from p2p.cli.output import components as show_components
 from p2p.cli.output import jobs as show_jobs
+from p2p.system.background import Background
 from p2p.system.errors import CliError, Failed
 
 if TYPE_CHECKING:
@@ -46,13 +47,17 @@ PROGRESS_SECONDS = 10.0  # between reports of the same phase of a preparation
 AGAIN_SECONDS = 0.3
 LAST_WORDS_SECONDS = 15.0
 SHORT_JOB_SECONDS, MUCH_AT_RISK_SECONDS = 30.0, 900.0
+FAR_SECONDS = 0.05  # if every request takes longer, a poll is replaced by a request that waits at the node
+HOLD_SECONDS = 1  # of such a request. Only the job's end shortens it, so other changes show this much later.
 NOT_FOUND = 404
+MOST_LOGS_AT_ONCE = 16  # that `Output.copy` requests
 
 _CLAUSE = re.compile(r"(?:\S+: |rank \d+ of attempt \d+: )*.+?(?=[:;.] )")  # after the name of a run or rank
 _NUMBER = re.compile(r"[0-9.]+")
 _AMOUNT = re.compile(r"(?<= )[0-9][0-9.,]*(?: (?:bytes|MB|GB))?")
 Sink = Callable[[bytes], None]
 Say = Callable[[str], None]
+T = TypeVar("T")
 
 
 class Closed(Exception):
@@ -220,6 +225,8 @@ class Contact:
     def __init__(self, say: Say, patience: float | None = None) -> None:
         self._say, self._since, self._warned = say, time.monotonic(), False
         self._patience = PATIENCE_SECONDS if patience is None else patience
+        self.fastest_seconds = math.inf  # of the requests so far
+        self.can_hold = True
 
     def answered(self) -> None:
         self._since, self._warned = time.monotonic(), False
@@ -234,13 +241,42 @@ class Contact:
             self._say(f"{error.sentence}; retrying")
         time.sleep(AGAIN_SECONDS)
 
+    def await_cluster(self) -> bool:
+        """Returns whether it has waited for the end of an outage, which only ``run`` on a terminal does."""
+        return False
+
+    def across_outages(self, call: Callable[[], T]) -> T:
+        """The result of a call that may be repeated after `await_cluster`."""
+        return call()
+
 
 def job_record(client: Client, job_id: str, contact: Contact, until: float | None = None) -> AnyRecord:
     """The job's record. Raises as `get_with_retries` does."""
     return as_record(get_with_retries(client, job_path(job_id), contact, until))
 
 
-def when_stopped(client: Client, record: AnyRecord, say: Say, until: float | None) -> AnyRecord:
+def _may_hold(contact: Contact, until: float | None) -> bool:
+    is_far = FAR_SECONDS < contact.fastest_seconds < math.inf
+    return is_far and contact.can_hold and (until is None or time.monotonic() + HOLD_SECONDS < until)
+
+
+def _held_record(client: Client, job_id: str, contact: Contact, until: float | None) -> AnyRecord:
+    """The job's record when the job finishes, or after HOLD_SECONDS. Raises as `get_with_retries` does."""
+    try:
+        response = client.get(f"{job_path(job_id)}?wait={HOLD_SECONDS}")
+    except Failed:  # the first release cannot wait, and a later one limits the number of waiting requests
+        contact.can_hold = False
+    except CliError as error:
+        contact.failed(error)
+    else:
+        contact.answered()
+        return as_record(response)
+    return job_record(client, job_id, contact, until)
+
+
+def when_stopped(
+    client: Client, record: AnyRecord, say: Say, until: float | None, contact: Contact | None = None
+) -> AnyRecord:
     """The record of a finished job with its last files. A cancelled one is stopped only then, and may still save. Its
     user may have cancelled it because of a stalled link, so only a component is awaited for long."""
     if not record.get("component"):
@@ -248,9 +284,9 @@ def when_stopped(client: Client, record: AnyRecord, say: Say, until: float | Non
         until = latest if until is None else min(until, latest)
     if record.get("stopping_on"):
         say("waiting for the program to exit, and for its last files")
-    while record.get("stopping_on") and not _is_past(until):
+    while record.get("stopping_on") and not is_past(until):
         time.sleep(QUICK_LOOK_SECONDS)
-        record = job_record(client, record["id"], Contact(say))
+        record = job_record(client, record["id"], contact or Contact(say))
     return record
 
 
@@ -258,23 +294,25 @@ def get_with_retries(client: Client, path: str, contact: Contact, until: float |
     """The response to a GET, repeated while there is no leader. Raises Failed, and Unreachable after PATIENCE_SECONDS,
     or at `until` (monotonic seconds)."""
     while True:
+        sent_at = time.monotonic()
         try:
             response = client.get(path)
         except Failed as error:
-            if error.status not in TRANSIENT or _is_past(until):
+            if error.status not in TRANSIENT or is_past(until):
                 raise
             contact.answered()
             time.sleep(AGAIN_SECONDS)
         except CliError as error:  # unreachable, or the outcome is unknown
-            if _is_past(until):
+            if is_past(until):
                 raise
             contact.failed(error)
         else:
             contact.answered()
+            contact.fastest_seconds = min(contact.fastest_seconds, time.monotonic() - sent_at)
             return response
 
 
-def _is_past(until: float | None) -> bool:
+def is_past(until: float | None) -> bool:
     return until is not None and time.monotonic() >= until
 
 
@@ -289,14 +327,18 @@ def wait(
     """Poll a job or array until it finishes, or until `until` (monotonic seconds). Passes each record to
     `on_record`."""
     began = time.monotonic()
+    record = job_record(client, job_id, contact, until)
     while True:
-        record = job_record(client, job_id, contact, until)
         on_record(record)
         now = time.monotonic()
         if outcome.is_over(record) or (until is not None and now >= until):
             return record
+        if _may_hold(contact, until):
+            record = _held_record(client, job_id, contact, until)
+            continue
         pause = QUICK_LOOK_SECONDS if now - began < SLOW_AFTER_SECONDS else LOOK_SECONDS / 4
         time.sleep(pause if until is None else min(pause, max(until - now, 0.0)))
+        record = job_record(client, job_id, contact, until)
 
 
 class Source(NamedTuple):
@@ -335,9 +377,11 @@ class Output:
         part: Part,
         *,
         exact: Collection[Source] = (),
+        contact: Contact | None = None,
     ) -> None:
         self._client, self._id, self._sinks, self._say, self._part = client, job_id, sinks, say, part
-        self._contact, self._exact = Contact(say), exact
+        self._contact = contact or Contact(say)
+        self._exact = exact
         self.logs: dict[Source, dict[int, LogStream]] = {source: {} for source in sinks}
         self._changed = threading.Condition()
         self._record: AnyRecord = {}
@@ -355,9 +399,13 @@ class Output:
         for `patience` seconds. Raises Failed, Unreachable or Closed."""
         self._contact = Contact(self._say, BRIEF_SECONDS if patience is None else patience)
         missing: CliError | None = None
-        for source in self._sinks:
+        logs = {source: self._new_log(source, self._part.attempt, follow=False) for source in self._sinks}
+        prefetches = {source: Background(logs[source].prefetch) for source in list(logs)[1:MOST_LOGS_AT_ONCE]}
+        for source, log in logs.items():
+            if source in prefetches:
+                prefetches[source].result()
             try:
-                self._copy_attempt(source, self._part.attempt, follow=False)
+                self._copy_log(source, log, follow=False)
                 self._write(source, b"")
             except CliError as error:
                 if source.rank is None:
@@ -392,7 +440,7 @@ class Output:
         for thread in threads:
             thread.start()
         self._watch(threads, notice or WaitNotice(self._say), strict=strict, until=until)
-        if _is_past(until) and not outcome.is_over(self._record):
+        if is_past(until) and not outcome.is_over(self._record):
             return self._record
         # A cancelled job keeps running during its grace period, and may print nothing while it saves.
         grace = self._record.get("grace_seconds", 0) if strict and self._record["state"] == "cancelled" else 0
@@ -410,6 +458,9 @@ class Output:
         for thread in threads:
             while thread.is_alive() and (self._writing or time.monotonic() - self._last_output < seconds):
                 thread.join(AGAIN_SECONDS)
+                is_silent = not self._writing and time.monotonic() - self._last_output > LOOK_SECONDS
+                if is_silent and thread.is_alive() and self._contact.await_cluster():
+                    self._last_output = time.monotonic() + SILENCE_SECONDS  # the stream has to notice it too
 
     def _watch(self, threads: list[threading.Thread], notice: WaitNotice, *, strict: bool, until: float | None) -> None:
         """Poll the record until the job finishes, or until `until`."""
@@ -429,17 +480,20 @@ class Output:
                 if self._sinks and all_ended and number:
                     pause = min(pause, soon)
                     soon = 2 * pause
-                self._changed.wait(pause if until is None else min(pause, max(until - time.monotonic(), 0.0)))
+                holds = self._record["state"] in ("claimed", "running") and _may_hold(self._contact, until)
+                if not holds:
+                    self._changed.wait(pause if until is None else min(pause, max(until - time.monotonic(), 0.0)))
             if isinstance(self._error, Closed) or (strict and self._error is not None):
                 return
             if self._part.attempt is not None and not any(thread.is_alive() for thread in threads):
                 return
-            record = job_record(self._client, self._id, self._contact, until)
+            read = _held_record if holds else job_record
+            record = read(self._client, self._id, self._contact, until)
             notice.attempts.update(record)
             with self._changed:
                 self._record = record
                 self._changed.notify_all()
-            if _is_past(until):
+            if is_past(until):
                 break
         with self._changed:
             self._changed.notify_all()
@@ -453,7 +507,7 @@ class Output:
                     self._changed.wait_for(lambda ended=ended: self._is_known(ended))  # type: ignore[misc]
                     if int(self._record["attempt"]) <= ended or isinstance(self._error, Closed):
                         return
-                ended = self._copy_attempt(source, ended + 1, follow=True)
+                ended = self._copy_log(source, self._new_log(source, ended + 1, follow=True), follow=True)
                 self._write(source, b"")
                 with self._changed:
                     self._ended[source] = ended
@@ -471,8 +525,7 @@ class Output:
         """Whether the next attempt exists, or it is certain that there will be none."""
         return outcome.is_over(self._record) or int(self._record["attempt"]) > ended or self._error is not None
 
-    def _copy_attempt(self, source: Source, attempt: int | None, *, follow: bool) -> int:
-        """Copies the log of one attempt, however often the connection breaks. Returns the attempt's number."""
+    def _new_log(self, source: Source, attempt: int | None, *, follow: bool) -> LogStream:
         part = self._part
         # An offset into one attempt's log is meaningless in the next one's.
         offset = None if follow and (attempt or 0) > self._first and part.attempt is None else part.offset
@@ -483,6 +536,11 @@ class Output:
             attempt=attempt or None, offset=offset, limit=part.limit, tail=part.tail if offset is None else None,
             node=part.node, rank=part.rank if source.rank is None else source.rank,
         )  # fmt: skip
+        return log
+
+    def _copy_log(self, source: Source, log: LogStream, *, follow: bool) -> int:
+        """Copies the log of one attempt, however often the connection breaks. Returns the attempt's number."""
+        attempt = log.attempt
 
         def on_failure(error: CoordinationError) -> None:
             if isinstance(error, NodeUnreachable) and not log.started and not follow:

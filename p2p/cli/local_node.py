@@ -30,13 +30,15 @@ def flags() -> list[str]:
     return ["--node-id", "local", "--port", port, "--no-populate", *places]
 
 
-def connect(call: Call) -> Client:
-    """The client of this command. Starts the local node if no cluster is configured and no node is running."""
+def connect(call: Call, connections: int = 1) -> Client:
+    """The client of this command, with that many open connections. Starts the local node if no cluster is configured
+    and no node is running."""
     client = call.client()
     if portable.LINUX and not _is_configured(call, client) and (folder().exists() or not _listens(client)):
         with state_folder.exclusive(folder()):  # also waits for a node that another command is starting
             if not _listens(client):
                 _start()
+    client.open_ahead(connections)
     client.check_listens()
     return client
 

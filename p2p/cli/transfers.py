@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import http.client
 import queue
-import socket
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -16,6 +15,7 @@ from dataclasses import replace
 from functools import partial
 from weakref import WeakSet
 
+from coordination.http.endpoint import abort
 from coordination.http.link import Address, LinkBroken, LinkRefused
 from coordination.leader.files.lost import reports_loss
 from p2p.cli.client import Client
@@ -181,15 +181,23 @@ class Source:
     """The address of a node, whose connections can all be closed together."""
 
     def __init__(self, address: Address) -> None:
-        self.address = replace(address, connect=self._connect)
+        self.address = replace(address, connect=self._connect, release=self._release)
+        self._lock = threading.Lock()
         self._original, self._stopped = address, False
         self._made: WeakSet[http.client.HTTPConnection] = WeakSet()
 
     def _connect(self) -> http.client.HTTPConnection:
         self.check()
         connection = self._original.connect()
-        self._made.add(connection)
+        with self._lock:
+            self._made.add(connection)
         return connection
+
+    def _release(self, connection: http.client.HTTPConnection) -> None:
+        """Another request may take the connection, so `stop` must spare it."""
+        with self._lock:
+            self._made.discard(connection)
+        self._original.release(connection)
 
     def check(self) -> None:
         if self._stopped:
@@ -198,6 +206,6 @@ class Source:
     def stop(self) -> None:
         """Aborts the open connections. An attempt to open another raises Stopped."""
         self._stopped = True
-        for connection in list(self._made):
-            with suppress(OSError, AttributeError):
-                connection.sock.shutdown(socket.SHUT_RDWR)
+        with self._lock:
+            for connection in self._made:
+                abort(connection.sock)

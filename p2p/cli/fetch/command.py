@@ -287,9 +287,8 @@ class _Fetching:
                 patience=PATIENCE_SECONDS if self._watch else BRIEF_SECONDS,
                 is_superseded=lambda number: self._is_superseded(found[number]),
             )
-        with suppress(CliError):  # an older node, or no permission; the outputs then count as never fetched
-            for body in request_bodies(complete, self._client.address):
-                self._client.post("/retention/fetched", body)
+        for body in request_bodies(complete, self._client.address):
+            self._client.connection.notify("/retention/fetched", body)  # or else they count as never fetched
         return superseded
 
     def _wanted(self, left: Left) -> Wanted:

@@ -10,6 +10,7 @@ import shutil
 import stat
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 from coordination.http.link import Address
@@ -19,6 +20,7 @@ from coordination.jobs.received import AnyRecord, as_record
 from coordination.wording import files_of, size_of
 from p2p.cli import job_specs, transfers
 from p2p.cli.client import Client
+from p2p.cli.follow import Contact
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
 from p2p.cli.run import earlier_runs
@@ -45,8 +47,16 @@ class Destination:
     """The project at `top`, for the job or array with this record. With `verbose`, lists of files are complete."""
 
     def __init__(
-        self, client: Client, top: Path, job: AnyRecord, say: Callable[[str], None], *, verbose: bool = False
+        self,
+        client: Client,
+        top: Path,
+        job: AnyRecord,
+        say: Callable[[str], None],
+        contact: Contact,
+        *,
+        verbose: bool = False,
     ) -> None:
+        self._contact = contact
         self._client, self._job, self._say, self._ledger = client, job, say, Ledger(top)
         self._is_verbose, self._number = verbose, str(array_number_of(job))
         self._start = start_of(as_record(job_specs.read(client, job["id"]).body) if "counts" in job else job)
@@ -77,9 +87,8 @@ class Destination:
             causes = ", ".join(sorted(set(merged.failed.values())))
             raise CliError(f"cannot write {self._named(merged.failed)}: {causes}")
         if final := final_result(record, left, Selection(), with_project=True):
-            with suppress(CliError):  # the outputs then count as never fetched
-                for body in request_bodies([final], self._client.address):
-                    self._client.post("/retention/fetched", body)
+            for body in request_bodies([final], self._client.address):
+                self._client.connection.notify("/retention/fetched", body)  # or else they count as never fetched
 
     def stage(self, expected: AnyRecord, address: Address, begin: Begin, shortcuts: Iterable[Shortcut]) -> None:
         """Downloads what `bring` would need for this record, and merges nothing. Raises as `Merge.download` does."""
@@ -99,10 +108,15 @@ class Destination:
         run = self._run_of(record, left)
         downloaded: list[tuple[JobChanges, Merge]] = []
 
+        def download_once(address: Address, begin: Begin) -> tuple[JobChanges, Merge]:
+            with transfers.errors():
+                changes = JobChanges(record, left, address)
+                merge = Merge(changes, self._ledger, run)
+                merge.download(address, begin)
+            return changes, merge
+
         def download(address: Address, wanted: Wanted, begin: Begin) -> Landed:
-            changes = JobChanges(record, left, address)
-            (merge := Merge(changes, self._ledger, run)).download(address, begin)
-            downloaded.append((changes, merge))
+            downloaded.append(self._contact.across_outages(partial(download_once, address, begin)))
             return Landed(wanted.into, 0, 0, is_new=False)
 
         transfers.fetch(self._client, Wanted({}, self._ledger.top), download)

@@ -9,6 +9,7 @@ import shlex
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, get_args
 
@@ -26,13 +27,14 @@ from p2p.cli.jobs.logs import Interrupted
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import timeline as show_timeline
 from p2p.cli.output.terminal import say
-from p2p.cli.run import grid, ledger, project, streams
+from p2p.cli.run import grid, ledger, offline, project, streams
 from p2p.cli.run.bring_back import Destination
 from p2p.cli.run.early_download import EarlyDownload
 from p2p.cli.run.opening import Opening, warnings_of
-from p2p.cli.run.start import start
+from p2p.cli.run.start import CONNECTIONS, start
 from p2p.cli.submit import command as submitting
 from p2p.cli.units import time_of
+from p2p.system.background import Background
 from p2p.system.errors import CliError, Usage
 
 app = typer.Typer()
@@ -104,6 +106,7 @@ def run(
     The project (the git checkout, or else the current folder) is uploaded, and its packages are installed. The job gets
     a GPU if the cluster has one. If its host is lost, it continues on another with the files that it had written. The
     exit code is the program's. Ctrl-C leaves the job running. Without a cluster, a node is started on this machine.
+    If no node responds, the command waits on a terminal, and otherwise exits with 3.
 
     A project's first run prints each decision with the option that changes it, and later runs print what has changed.
     --working-dir, --environment and --output accept `none`. Files that you edit during the job stay. As in a
@@ -114,7 +117,7 @@ def run(
         has_options = any(value for name, value in options.items() if name not in ("within", "wait"))
         if detach or continue_ is not None or has_options:
             raise Usage("--attach: takes no command, and no option except --within and -v")
-        client = local_node.connect(call)
+        client = local_node.connect(call, CONNECTIONS)
         id = full_id(client, attach)
         top = ledger.started_in(id.partition(".")[0]) or project.around_here()
         return _attach(call, client, id, top, Opening(top, verbose=verbose), within)
@@ -144,26 +147,41 @@ def _attach(
     until, short = None if within is None else time.monotonic() + within, number or id
     shown: Shown = ()
     closing_lines: list[str] = []
+    contact = offline.contact_for(client, until)
+
+    def bring_files(into: Destination, early: EarlyDownload, finished: AnyRecord) -> AnyRecord:
+        early.close()
+        stopped = follow.when_stopped(client, finished, say, until, contact)
+        into.bring(stopped)
+        return stopped
+
     try:
-        add_other_nodes(client)
-        record = follow.job_record(client, id, follow.Contact(say))
+        other_nodes = Background(partial(add_other_nodes, client))
+        record = follow.job_record(client, id, contact)
+        other_nodes.result()
         short = id if "." in id else array_number_of(record)
         tell = _with_number(id.partition(".")[0], array_number_of(record))
-        into = Destination(client, top, record, tell, verbose=opening.verbose)
+        into = contact.across_outages(partial(Destination, client, top, record, tell, contact, verbose=opening.verbose))
         if "counts" in record:
-            record = grid.follow_grid(client, id, top, into, tell, until)
+            record = grid.follow_grid(client, id, top, into, tell, contact, until)
             code = outcome.exit_code(record) if outcome.is_over(record) else outcome.TOO_LATE
-            shown = grid.table(client, id)
+            shown = contact.across_outages(partial(grid.table, client, id))
             _name_other_files(call, record, short)
         else:
             with closing(EarlyDownload(client, into)) as early:
                 followed = streams.follow_job(
-                    client, record, tell, until, quiet=call.as_json, p2pctl=_p2pctl(call), on_record=early.update
+                    client,
+                    record,
+                    tell,
+                    until,
+                    quiet=call.as_json,
+                    p2pctl=_p2pctl(call),
+                    on_record=early.update,
+                    finish=partial(bring_files, into, early),
+                    contact=contact,
                 )
             record, closing_lines, code = followed.record, followed.closing_lines, followed.exit_code
             if outcome.is_over(record):
-                record = follow.when_stopped(client, record, say, until)
-                into.bring(record)
                 _name_other_files(call, record, short)
                 for line in show_timeline.losses(record.get("timeline")) if record["state"] == "completed" else ():
                     say(line)

@@ -79,7 +79,8 @@ class EarlyDownload:
             if member["outputs"] and (address := nodes.get(member["worker"], {}).get("address")):
                 target = connection.target.at(f"{connection.node.scheme}://{address}")
                 if target.nodes[0] in connection.nodes:  # see `add_other_nodes`
-                    self._sources.append(transfers.Source(Connection(target, policy=connection.policy).address()))
+                    direct = Connection(target, policy=connection.policy, pool=connection.pool)
+                    self._sources.append(transfers.Source(direct.address()))
                     yield member["outputs"]["root"], self._sources[-1].address
         for saved in snapshot["members"] if (snapshot := record.get("snapshot")) else ():
             if saved["outputs"]:

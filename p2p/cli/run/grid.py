@@ -7,7 +7,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
 from coordination.jobs import outcome
@@ -28,11 +28,11 @@ SPARE_LINES = 6  # of the terminal, beside the rows of the live table
 
 
 def follow_grid(
-    client: Client, id: str, top: Path, into: Destination, say: follow.Say, until: float | None
+    client: Client, id: str, top: Path, into: Destination, say: follow.Say, contact: follow.Contact, until: float | None
 ) -> AnyRecord:
     """Brings back each run's files when it finishes. Returns the array's record at its end, or at `until`."""
-    contact, waits, resumed = follow.Contact(say), follow.WaitNotice(say), follow.WarningNotice(say)
-
+    waits = follow.WaitNotice(say)
+    resumed = follow.WarningNotice(say)
     prepares = follow.WaitNotice(say)
 
     def ask(path: str) -> JsonObject:
@@ -42,7 +42,7 @@ def follow_grid(
     is_live, first_with = terminal.can_redraw(), dict[str, str]()
     steps: list[str] = []
     say_once = cache(say)
-    rows = SharedRows(client, top, id, say)
+    rows = contact.across_outages(partial(SharedRows, client, top, id, say))
     say(f"each run's files go to {shown(into.own_folder)}INDEX; to see a run's output: p2pctl logs {id}.INDEX")
     with _live_table(client, id, enabled=is_live) as redraw:
         while True:
@@ -56,9 +56,9 @@ def follow_grid(
                     if member["state"] == "failed":
                         steps = steps or outcome.next_step_lines(member)
                     if outcome.is_over(member):
-                        stopped = follow.when_stopped(client, get_record(ask, member["id"]), say_once, until)
+                        stopped = follow.when_stopped(client, get_record(ask, member["id"]), say_once, until, contact)
                         into.bring(stopped)
-                        rows.add(stopped)
+                        contact.across_outages(partial(rows.add, stopped))
             record = changes.record
             if changes.is_over or (until is not None and time.monotonic() >= until):
                 break

@@ -11,19 +11,23 @@ import stat
 import tempfile
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
-from functools import cached_property
+from contextlib import closing, suppress
+from functools import cached_property, partial
 from pathlib import Path
 from typing import NamedTuple
 
+from coordination.http import link
 from coordination.http.link import Address
 from coordination.jobs.received import AnyRecord
+from coordination.jobs.records import FileTree
 from coordination.jobs.values.output_paths import contains
 from coordination.jobs.values.sources import is_in_place
 from p2p.cli.run.ledger import Ledger
 from p2p.cli.run.original_names import Link, Originals
 from p2p.system import portable
+from p2p.system.background import Background
 from p2p.transfer import project_manifest
+from p2p.transfer.content import CHUNK_BYTES, digest_of
 from p2p.transfer.download import fetch_tree
 from p2p.transfer.fetching.layout import Conflict, lay_out, parents
 from p2p.transfer.fetching.local_names import as_text
@@ -82,11 +86,12 @@ class JobChanges:
     def __init__(self, record: AnyRecord, left: Left, address: Address) -> None:
         self.start, self._address = start_of(record), address
         root = record.get("working_dir")
-        self.uploaded_tree = fetch_tree(root, [address]) if root else tree_of(())
+        uploaded = self._request_tree(root) if root else None
+        self._members = {part.rank: self._read(part) for part in left.parts}
+        self.uploaded_tree = uploaded.result() if uploaded else tree_of(())
         self._record = record
         self._top = left.into
         self._given = self.uploaded_tree.by_path()
-        self._members = {part.rank: self._read(part) for part in left.parts}
         manifests = [member.manifest for member in self._members.values() if member.manifest is not None]
         self.is_described = len(manifests) == len(self._members)
         self.is_complete = (
@@ -145,18 +150,28 @@ class JobChanges:
         empty = {path for path, entry in self.uploaded.items() if stat.S_ISDIR(entry.mode)}
         return folders_above(self.uploaded) | empty
 
+    def _request_tree(self, root: str) -> Background[Tree]:
+        return Background(partial(fetch_tree, root, [self._address]))
+
     def _read(self, part: Part) -> _Member:
-        outputs = fetch_tree(part.root, [self._address])
+        outputs = self._request_tree(part.root)
         if not part.project:
-            return _Member(outputs, outputs, None)
-        project = fetch_tree(part.project["root"], [self._address])
+            return _Member(outputs.result(), outputs.result(), None)
+        project = self._request_tree(part.project["root"])
+        content = _only_part(part.project, self._address)
+        return _Member(outputs.result(), project.result(), self._manifest_in(project.result(), content))
+
+    def _manifest_in(self, project: Tree, content: bytes) -> ProjectManifest:
+        """Downloads the manifest, unless it is this `content`."""
         entry = next((entry for entry in project.entries if entry.path == project_manifest.PATH), None)
         if entry is None or not entry.is_file:
             raise BadTree("the job's files have no manifest of the project")
+        if digest_of(content) == entry.content:
+            return ProjectManifest.unpacked(content)
         with tempfile.TemporaryDirectory(prefix="p2p-") as place:
             staging = Staging(Path(place, "manifest"), [entry])
             staging.download(project, self._address, {}, lambda size: lambda done: None)
-            return _Member(outputs, project, ProjectManifest.unpacked(staging.take(entry).read_bytes()))
+            return ProjectManifest.unpacked(staging.take(entry).read_bytes())
 
     def _below_start(self) -> dict[int, list[_Found]]:
         """The files of $P2P_OUTPUT_DIR stay together, in a folder of their own if one would replace the user's."""
@@ -273,6 +288,18 @@ class JobChanges:
         if self._has_sources and (manifest := self._members[rank].manifest) and file.path not in manifest.times:
             return False  # any difference is that of another job's outputs, which were put over the upload
         return not is_same(old, entry) or (self.has_modes and entry.is_file and old.mode != entry.mode)
+
+
+def _only_part(tree: FileTree, address: Address) -> bytes:
+    """The unverified content of a tree with one small file, which needs no listing. Empty for any other tree, and after
+    an error."""
+    if tree["files"] != 1 or tree["size"] > CHUNK_BYTES:
+        return b""
+    try:
+        with closing(link.Link(address)) as node, node.get(f"/trees/{tree['root']}/parts?parts=0") as response:
+            return response.read(CHUNK_BYTES)
+    except (link.LinkBroken, link.LinkRefused):
+        return b""
 
 
 def _about_volumes(manifests: Sequence[ProjectManifest]) -> list[str]:

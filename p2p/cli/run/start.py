@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from coordination.jobs.records import Submitted
 
 Options = dict[str, Any]
+CONNECTIONS = 5  # the most concurrent requests: three listings, a manifest and the check of redirected output
 _SEARCH_PATHS = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH")
 _JOBS_AND_FILES = re.compile(r"s? ?[\d:].*")  # the end of a line about earlier runs, which differs each time
 
@@ -64,7 +65,7 @@ def start(call: Call, options: Options, *, verbose: bool, p2pctl: str, prints_ou
     opening = Opening(top, verbose=verbose)
     for note in about_file:
         opening.decision(note)
-    client = local_node.connect(call)
+    client = local_node.connect(call, CONNECTIONS)
     earlier = EarlierCopies(client, top)
     body, *bodies = (part.body(client, opening, p2pctl, earlier) for part in (job, *others))
     if not options["stdin"] and portable.has_input(sys.stdin):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
 from coordination.jobs import outcome
@@ -15,6 +16,7 @@ from p2p.cli.client import Client
 from p2p.cli.job_numbers import short_id
 from p2p.cli.jobs.logs import sinks_of
 from p2p.cli.run.redirected import RedirectedOutput, is_piped, is_redirected
+from p2p.system.background import Background
 from p2p.system.errors import Failed
 
 PREPARING_SECONDS = 1.5  # most jobs start sooner
@@ -52,13 +54,16 @@ def follow_job(
     quiet: bool,
     p2pctl: str,
     on_record: OnRecord = lambda record: None,
+    finish: Callable[[AnyRecord], AnyRecord] = lambda record: record,
+    contact: follow.Contact | None = None,
 ) -> Followed:
     """Returns when the job has finished, or at `until`. With `quiet`, its output is not printed. `p2pctl` is how
-    suggested commands start."""
+    suggested commands start. `finish` gets the record of the finished job while the output is checked, and returns the
+    final one."""
     sinks = {} if quiet else sinks_of(record)
     redirected = RedirectedOutput(client, record, sinks, say, p2pctl) if sinks and is_redirected() else None
     exact = redirected.sinks if redirected else {}
-    output = follow.Output(client, record["id"], sinks | exact, say, follow.Part(), exact=exact)
+    output = follow.Output(client, record["id"], sinks | exact, say, follow.Part(), exact=exact, contact=contact)
     record = output.follow(strict=False, until=until, record=record, notice=_Steps(say, on_record))
     if not outcome.is_over(record):
         return Followed(record, [], outcome.TOO_LATE)
@@ -67,8 +72,10 @@ def follow_job(
         say(line)
     lines = _input_hint(record, p2pctl) + _file_hint(record) + outcome.next_step_lines(record)
     code = outcome.exit_code(record)
-    if redirected:
-        warnings, errors = redirected.review(record, output.logs)
+    review = Background(partial(redirected.review, record, output.logs)) if redirected else None
+    record = finish(record)
+    if review:
+        warnings, errors = review.result()
         lines += warnings + errors
         code = code or (Failed.code if errors else 0)
     return Followed(record, lines, code)

@@ -525,6 +525,8 @@ def submit(
     options = dict(locals())
     flags, seconds = flags_of(options), time_to_wait(options)
     client, has_array, names = call.client(), array is not None, list[str]()
+    if wait:
+        client.open_ahead(3)  # for stdout, stderr and the job's record
     response: Submitted | SubmittedBatch
     if file is not None:
         ids, response, has_array, names = _submit_file(client, file, flags, options)

@@ -7,15 +7,18 @@ from __future__ import annotations
 
 import os
 import tempfile
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from heapq import nlargest
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from coordination.wording import files_of, size_of
+from p2p.system.background import Background
 from p2p.system.portable import permissions
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending import scm_version
@@ -23,12 +26,13 @@ from p2p.transfer.sending.choose import Chosen
 from p2p.transfer.sending.remembered import RememberedFolder, usual_place
 from p2p.transfer.sending.renaming import Renaming
 from p2p.transfer.sending.scan import Scanned, merged, scan
-from p2p.transfer.sending.upload import Changed, await_copies, upload
+from p2p.transfer.sending.upload import Changed, Replication, await_copies, upload
 from p2p.transfer.sending.working_dir import WorkingDir
 from p2p.transfer.tree import Tree
 
 READS = 3  # a program may write into its folder while it submits jobs, as Optuna does
 LARGE_BYTES = 1 << 30  # a larger working directory needs confirmation, and a larger upload is announced
+FRESH_SECONDS = 60.0  # an older manifest is sent again, because a node may delete files that no job names
 MAX_NAMED, MAX_WARNINGS = 3, 5
 
 
@@ -50,7 +54,6 @@ class Sent(NamedTuple):
     tree: Tree
     uploaded: int
     kept: Mapping[str, Any]
-    times: Mapping[bytes, int] = {}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -78,16 +81,16 @@ class Sender:
             confirm(chosen.size)
         paths = directory.paths
         sender = self if directory.renaming is None else replace(self, revise=directory.renaming.apply)
+        manifest = _ManifestUpload(directory, self._send_manifest)
         with _as_folder(scm_version.added_files(directory.top, set(paths))) as added:
-            sent = sender.send(directory.top, paths, added=added)
+            sent = sender.send(directory.top, paths, added=added, on_read=manifest.start)
         self._warn_all(directory.dangling_links(sent.tree))
         fields = directory.job_fields(sent.tree.root, sent.kept)
         if directory.project is not None and "project" in sent.kept.get("job_fields", ()):
-            manifest = _completed(directory.project, directory.top, sent, directory.renaming or Renaming())
-            if directory.earlier_runs and "continues" in sent.kept["job_fields"]:
-                manifest = manifest._replace(continued=[run.continued_by(sent.tree) for run in directory.earlier_runs])
+            continues = bool(directory.earlier_runs) and "continues" in sent.kept["job_fields"]
+            if continues:
                 fields["component"] = {"continues": [run.id for run in directory.earlier_runs]}
-            fields["project"] = self._send_manifest(manifest)
+            fields["project"] = manifest.finish(sent.tree, continues=continues)
         if 0 < sent.uploaded < sent.tree.size:
             summarize(f"{size_of(sent.uploaded)} sent; the cluster had the rest")
         return fields
@@ -99,18 +102,27 @@ class Sender:
             return quiet._upload(link, scan(file), 0).tree.root
 
     def send(
-        self, folder: Path, paths: Sequence[bytes] | None = None, *, copies: int = 0, added: Scanned | None = None
+        self,
+        folder: Path,
+        paths: Sequence[bytes] | None = None,
+        *,
+        copies: int = 0,
+        added: Scanned | None = None,
+        on_read: Callable[[Scanned], None] = lambda scanned: None,
     ) -> Sent:
         """Sends a file, a folder or those `paths` in it to as many nodes as the settings require, or to `copies`. The
-        folder is read again if a file changes during the upload. It arrives with the `added` files in it."""
+        folder is read again if a file changes during the upload. It arrives with the `added` files in it. `on_read`
+        gets the result of each read."""
         with closing(Link(self.address())) as link:
             scanned = self._read(folder, paths, added)
+            on_read(scanned)
             self._warn_all([f"{problem}, and is not sent" for problem in scanned.skipped])
             for _ in range(READS - 1):
                 with suppress(Changed):
                     return self._upload(link, scanned, copies)
                 self.info("a file changed during the upload; reading it again")
                 scanned = self._read(folder, paths, added)
+                on_read(scanned)
             return self._upload(link, scanned, copies)
 
     def _read(self, folder: Path, paths: Sequence[bytes] | None, added: Scanned | None) -> Scanned:
@@ -129,16 +141,17 @@ class Sender:
         with self.meter("sending") as meter:
             for tries_left in range(link.address.alternatives, -1, -1):
                 try:
-                    uploaded = upload(link, scanned, begin)
+                    replication = Replication(copies)
+                    uploaded = upload(link, scanned, begin, replication)
                     meter.say("copying to another node")
-                    kept = await_copies(link, scanned.tree.root, copies=copies)
+                    kept = replication.kept or await_copies(link, scanned.tree.root, copies=copies)
                     break
                 except (LinkBroken, LinkRefused) as error:  # after a failover, the next node does not know the tree
                     if not tries_left or (isinstance(error, LinkRefused) and error.status not in (404, 409)):
                         raise
         if not kept["done"]:
             self.warn(f"only {', '.join(kept['nodes'])} has it now; other nodes get a copy when they can take one")
-        return Sent(scanned.tree, uploaded, kept, scanned.times)
+        return Sent(scanned.tree, uploaded, kept)
 
     def _warn_all(self, warnings: Sequence[str]) -> None:
         for warning in warnings[:MAX_WARNINGS]:
@@ -147,13 +160,41 @@ class Sender:
             self.warn(f"and {len(warnings) - MAX_WARNINGS} more of that kind")
 
 
-def _completed(manifest: ProjectManifest, top: Path, sent: Sent, renaming: Renaming) -> ProjectManifest:
+class _ManifestUpload:
+    """Uploads the manifest of a project at the same time as its files. `send` uploads one, and returns its root."""
+
+    def __init__(self, directory: WorkingDir, send: Callable[[ProjectManifest], str]) -> None:
+        self._directory = directory
+        self._send = send
+        self._manifest: ProjectManifest
+        self._root: Background[str]
+        self._started_at = 0.0
+
+    def start(self, scanned: Scanned) -> None:
+        directory = self._directory
+        if directory.project is not None:
+            self._manifest = _completed(directory.project, directory.top, scanned, directory.renaming or Renaming())
+            self._root = Background(partial(self._send, self._manifest))
+            self._started_at = time.time()
+
+    def finish(self, tree: Tree, *, continues: bool) -> str:
+        """Returns the manifest's root. Only the upload of the files shows whether the cluster can continue runs."""
+        if continues:
+            continued = [run.continued_by(tree) for run in self._directory.earlier_runs]
+            return self._send(self._manifest._replace(continued=continued))
+        if time.time() - self._started_at < FRESH_SECONDS:
+            with suppress(LinkBroken, LinkRefused):  # the files have arrived since, perhaps at another node
+                return self._root.result()
+        return self._send(self._manifest)
+
+
+def _completed(manifest: ProjectManifest, top: Path, scanned: Scanned, renaming: Renaming) -> ProjectManifest:
     """With the modification times of all that is in the tree, and the permissions of its directories."""
     times, modes, prefix = {}, {}, os.fsencode(top) + b"/"
     local = {in_tree: path for path, in_tree in renaming.paths.items()}
-    for path, entry in sent.tree.by_path().items():
-        if entry is not None and path in sent.times:
-            times[path] = sent.times[path]
+    for path, entry in scanned.tree.by_path().items():
+        if entry is not None and path in scanned.times:
+            times[path] = scanned.times[path]
         elif entry is None and path:
             with suppress(OSError):
                 status = os.lstat(prefix + local.get(path, path))

@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,7 @@ BATCH_BYTES = 64 << 20
 BATCH_SPANS = 300
 STREAMS, QUICK_SECONDS = 4, 4.0  # connections after a first batch this quick; one fills a slower link
 GROUP_BYTES = 256 << 10  # smaller parts are sent together
+SMALL_BYTES = 1 << 20  # a node stores this much quickly enough to replicate it in the same request
 TRIES, PAUSE_SECONDS = 6, 0.2  # a restarting node is back within about ten seconds
 MOST_REFUSALS = 3  # consecutive, about eight seconds each
 NO_SUCH_ROUTE = (404, 415)  # how the first release responds to a request about files
@@ -31,8 +33,20 @@ class Changed(BadTree):
     """A file changed after its folder was scanned."""
 
 
+@dataclass
+class Replication:
+    """The `copies` that a small upload requests together with its parts. If the node has made them, `kept` is what
+    `await_copies` would return."""
+
+    copies: int
+    kept: dict[str, Any] | None = None
+
+
 def upload(
-    link: Link, folder: Scanned, begin: Callable[[int], Callable[[int], None]] = lambda size: lambda n: None
+    link: Link,
+    folder: Scanned,
+    begin: Callable[[int], Callable[[int], None]] = lambda size: lambda n: None,
+    replication: Replication | None = None,
 ) -> int:
     """Uploads a tree, resuming after broken connections, and returns the bytes sent.
 
@@ -57,11 +71,15 @@ def upload(
         for batch in some:
             size = sum(parts.lengths[number] for number in batch)
             body = _grouped(_read(folder.files, parts, batch), done)
-            answers.append(link.post(f"/trees/{tree.root}/parts?parts={ranges(batch)}", body, size))
+            answers.append(link.post(f"/trees/{tree.root}/parts?parts={ranges(batch)}{copies_query}", body, size))
             sent.append(size)
 
     missing = lacks(answer)
-    done = begin(sum(parts.lengths[number] for number in missing))
+    missing_bytes = sum(parts.lengths[number] for number in missing)
+    done = begin(missing_bytes)
+    copies_query = ""
+    if replication is not None and answer.get("keeps") and missing_bytes <= SMALL_BYTES:
+        copies_query = f"&copies={replication.copies}"
     answers: list[dict[str, Any]] = []
     sent, failures = [0], 0
     while missing:
@@ -71,12 +89,15 @@ def upload(
             missing = lacks(answers[-1]) if all(one["missing"] for one in answers) else []
         except LinkBroken as error:
             problem = error
+            copies_query = ""  # the next node may run an older release
             time.sleep(PAUSE_SECONDS * 2**failures)
             with suppress(LinkBroken):
                 missing = lacks(link.post("/trees", tree.raw))
         failures = 0 if len(missing) < before else failures + 1
         if failures == TRIES:
             raise problem or LinkBroken(f"{link.address.node}: accepts these files, but still reports them missing")
+    if replication is not None and answers and answers[-1].get("kept", {}).get("done"):
+        replication.kept = answers[-1]["kept"]
     return sum(sent)
 
 

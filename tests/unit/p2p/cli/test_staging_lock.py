@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from p2p.cli.follow import Contact
 from p2p.cli.run import bring_back
 from p2p.transfer.fetching.landing import STAGING
 from p2p.transfer.fetching.staging import locked
@@ -12,7 +13,7 @@ def test_staging_folder_stays_while_another_fetch_uses_it(tmp_path, monkeypatch)
     monkeypatch.setattr(bring_back, "left_by", lambda *arguments: None)
     (staging := tmp_path / "project" / STAGING).mkdir(parents=True)
     record = {"id": "a", "number": 1, "state": "cancelled", "output_paths": ["."]}
-    into = bring_back.Destination(None, staging.parent, record, print)
+    into = bring_back.Destination(None, staging.parent, record, print, Contact(print))
     with locked(staging.parent):
         into.bring(record)
     assert staging.exists()

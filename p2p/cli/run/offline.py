@@ -1,0 +1,81 @@
+"""Lets ``run`` on a terminal wait while its machine is offline. A script must not hang, so it gives up instead.
+
+Only a cluster that does not respond at all is awaited without a limit. If a node responds, and a job's files or logs
+are unavailable, the usual limits apply.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+from p2p.cli import follow
+from p2p.cli.client import Client
+from p2p.cli.output import terminal
+from p2p.system.errors import CliError, Failed, Unreachable
+
+NOTICE_SECONDS = 5.0  # a shorter interruption is not mentioned
+PAUSE_SECONDS = 1.0
+ONLINE_FAILURES = 2  # the first one may be due to an outage that has just ended
+NOTICE = "no node responds; waiting to reconnect (Ctrl-C leaves the job running)"
+
+T = TypeVar("T")
+
+
+def contact_for(client: Client, until: float | None) -> follow.Contact:
+    if terminal.is_terminal(sys.stderr):
+        return PatientContact(client, terminal.say, until)
+    return follow.Contact(terminal.say)
+
+
+class PatientContact(follow.Contact):
+    """Prints one line for each outage, and gives up only at `until` (monotonic seconds)."""
+
+    def __init__(self, client: Client, say: follow.Say, until: float | None) -> None:
+        super().__init__(say)
+        self._client = client
+        self._until = until
+        self._notice_lock = threading.Lock()
+
+    def failed(self, error: CliError) -> None:
+        if not isinstance(error, Unreachable):
+            self.await_cluster()  # so that the time offline does not count against this request
+            super().failed(error)
+            return
+        if follow.is_past(self._until):
+            raise error
+        with self._notice_lock:
+            if not self._warned and time.monotonic() - self._since >= NOTICE_SECONDS:
+                self._warned = True
+                self._say(NOTICE)
+        time.sleep(PAUSE_SECONDS)
+
+    def await_cluster(self) -> bool:
+        was_offline = False
+        while error := self._probe():
+            was_offline = True
+            self.failed(error)
+        self.answered()
+        return was_offline
+
+    def across_outages(self, call: Callable[[], T]) -> T:
+        failures = 0
+        while True:
+            try:
+                return call()
+            except Unreachable:
+                failures = 0 if self.await_cluster() else failures + 1
+                if failures == ONLINE_FAILURES:
+                    raise
+
+    def _probe(self) -> Unreachable | None:
+        try:
+            self._client.get("/health")
+        except Unreachable as error:
+            return error
+        except Failed:
+            pass  # an unhealthy node is reachable
+        return None

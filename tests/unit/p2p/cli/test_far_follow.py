@@ -1,0 +1,83 @@
+"""Following a job over a link that is slow, or down."""
+
+from __future__ import annotations
+
+import http.client
+import socket
+
+import pytest
+
+from coordination.http.link import Address
+from p2p.cli import follow, transfers
+from p2p.cli.client import Client
+from p2p.cli.run import offline
+from p2p.system.errors import Failed, Unreachable
+
+GONE = Unreachable("no node responds")
+RUNNING = {"id": "x", "state": "running", "attempt": 1}
+COMPLETED = RUNNING | {"state": "completed"}
+
+
+class ScriptedClient(Client):
+    def __init__(self, *responses):
+        super().__init__("http://127.0.0.1:1")
+        self.paths = []
+        self._responses = iter(responses)
+
+    def get(self, path):
+        self.paths.append(path)
+        response = next(self._responses)
+        if isinstance(response, Exception):
+            raise response
+        return response
+
+
+@pytest.fixture(autouse=True)
+def impatient(monkeypatch):
+    monkeypatch.setattr(follow, "PATIENCE_SECONDS", -1)
+    monkeypatch.setattr(follow, "FAR_SECONDS", -1)
+    monkeypatch.setattr(offline, "NOTICE_SECONDS", 0)
+    monkeypatch.setattr(offline, "PAUSE_SECONDS", 0)
+
+
+def test_far_client_waits_at_the_node_instead_of_polling():
+    client = ScriptedClient(RUNNING, COMPLETED)
+    assert follow.Output(client, "x", {}, print, follow.Part()).follow(strict=False) == COMPLETED
+    assert client.paths == ["/jobs/x", "/jobs/x?wait=1"]
+
+
+def test_far_client_polls_a_node_that_cannot_wait():
+    client = ScriptedClient(RUNNING, Failed("no such parameter", status=400), RUNNING, COMPLETED)
+    assert follow.wait(client, "x", follow.Contact(print)) == COMPLETED
+    assert client.paths == ["/jobs/x", "/jobs/x?wait=1", "/jobs/x", "/jobs/x"]
+
+
+def test_each_outage_prints_one_line():
+    said = []
+    client = ScriptedClient(*[GONE] * 50, RUNNING, *[GONE] * 50, COMPLETED)
+    assert follow.wait(client, "x", offline.PatientContact(client, said.append, None)) == COMPLETED
+    assert said == [offline.NOTICE] * 2
+
+
+def test_time_limit_ends_the_wait_for_the_cluster():
+    with pytest.raises(Unreachable):
+        offline.PatientContact(ScriptedClient(GONE), print, until=0).await_cluster()
+
+
+def test_unavailable_files_are_not_awaited_while_a_node_responds():
+    def download():
+        raise Unreachable("no node has the files")
+
+    contact = offline.PatientContact(ScriptedClient(GONE, {}, {}, Failed("unhealthy", status=503)), print, None)
+    with pytest.raises(Unreachable, match="no node has the files"):
+        contact.across_outages(download)
+
+
+def test_stopped_download_spares_a_connection_that_it_has_released():
+    connection = http.client.HTTPConnection("node")
+    connection.sock, peer = socket.socketpair()
+    source = transfers.Source(Address("node", lambda: connection, release=lambda connection: None))
+    with connection.sock, peer:
+        source.address.release(source.address.connect())
+        source.stop()
+        assert connection.sock.send(b"x") == 1
