@@ -24,6 +24,7 @@ from p2p.cli import job_names
 from p2p.cli.client import Client, ignoring
 from p2p.cli.job_names import Ambiguous
 from p2p.cli.job_numbers import id_of, split_number
+from p2p.cli.parallel import prefetching
 from p2p.system.errors import Failed, Usage
 
 ID_LENGTH = 21
@@ -57,6 +58,16 @@ def full_id(
     services. Without `suggest`, an error has no "did you mean". Raises Usage, Ambiguous, Failed (404) or the request's
     error."""
     return _resolve(client, text, ask or client.get, changes=changes, names=names, suggest=suggest).id
+
+
+def id_to_read(client: Client, text: str, ask: Ask) -> str:
+    """Like `full_id`, but looks the text up as a prefix, a service and a name in the same round trip."""
+    paths: list[str] = []
+    if text.isprintable() and not is_whole(id_of(text)) and split_number(text) is None:
+        paths = job_names.paths_of(text)
+        if service := service_path(text):
+            paths.append(service)
+    return full_id(client, text, ask=prefetching(ask, paths))
 
 
 def _resolve(

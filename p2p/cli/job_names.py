@@ -55,17 +55,37 @@ def find(ask: Ask, text: str, *, changes: bool) -> str | None:
     return str(newest["id"]) if index is None else f"{newest['id']}.{index}"
 
 
+def paths_of(text: str) -> list[str]:
+    """The paths that `find` is likely to request."""
+    names = [text]
+    if member := _MEMBER.fullmatch(text):
+        names.append(member[1])
+    return [_path(_query(name, mine=True)) for name in names if _is_name(name)]
+
+
+def _is_name(text: str) -> bool:
+    return text.isprintable() and 0 < len(text) <= MAX_CHARS
+
+
+def _query(name: str, *, mine: bool) -> dict[str, str]:
+    return ({"last": "1"} if name == LAST else {"name": name}) | ({"mine": "1"} if mine else {})
+
+
+def _path(query: dict[str, str]) -> str:
+    return f"/job_names?{urlencode(query)}"
+
+
 def _search(ask: Ask, name: str, *, mine: bool = True) -> JsonObject:
-    if not (name.isprintable() and 0 < len(name) <= MAX_CHARS):
+    if not _is_name(name):
         return {"jobs": [], "complete": True}
     if name == LAST and os.environ.get("P2P_JOB_ID"):  # it could be the calling job itself
         raise Unavailable("`last` does not work inside a job; use a name, or the id that submit prints")
-    return _ask(ask, ({"last": "1"} if name == LAST else {"name": name}) | ({"mine": "1"} if mine else {}))
+    return _ask(ask, _query(name, mine=mine))
 
 
 def _ask(ask: Ask, query: dict[str, str]) -> JsonObject:
     try:
-        return ask(f"/job_names?{urlencode(query)}")
+        return ask(_path(query))
     except Failed as error:
         if error.status in (404, 405):
             raise Unavailable("names and `last` work once the cluster is upgraded") from None

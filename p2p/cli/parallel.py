@@ -1,4 +1,4 @@
-"""Runs calls concurrently with one deadline. A call that hangs delays neither the others nor the program's exit."""
+"""Runs calls concurrently. A call that hangs delays neither the others nor the program's exit."""
 
 from __future__ import annotations
 
@@ -6,10 +6,26 @@ import contextlib
 import queue
 import threading
 import time
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+from p2p.system.background import Background
 
 THREADS = 24
+
+T = TypeVar("T")
+
+
+def prefetching(ask: Callable[[str], T], paths: Iterable[str]) -> Callable[[str], T]:
+    """Request these paths concurrently, and return a replacement for `ask` that uses each response once. Code that
+    reads them in sequence then waits for one round trip, and sees only the errors of the paths that it reads."""
+    started = {path: Background(partial(ask, path)) for path in paths}
+
+    def ask_or_wait(path: str) -> T:
+        return started.pop(path).result() if path in started else ask(path)
+
+    return ask_or_wait
 
 
 def at_once(calls: Sequence[Callable[[], Any]], deadline: float, done: Callable[[], None] = lambda: None) -> list[Any]:

@@ -10,16 +10,19 @@ from typing import Annotated
 
 import typer
 
-from coordination.jobs.received import records_in
+from coordination.jobs.received import AnyRecord, records_in
 from p2p.cli.call import Answer, Call, JsonObject, command, flag, option
+from p2p.cli.client import Client
 from p2p.cli.commands import cluster_requests
 from p2p.cli.job_numbers import numbering
 from p2p.cli.jobs import row_notes
 from p2p.cli.output import archive_status, terminal
 from p2p.cli.output import cluster as show
+from p2p.system.background import Background
 from p2p.system.errors import CliError
 
 app = typer.Typer()
+STATUS_CONNECTIONS = 3  # for the voters, the alerts and the archive
 JOBS_CHECKED = 100  # for warnings; the list starts with the running ones
 
 
@@ -31,20 +34,32 @@ def status(call: Call) -> Answer:
     is the number of jobs running on the node. On a terminal, recent jobs with warnings are listed too.
     """
     client = call.client()
-    data = cluster_requests.status(client)
+    shows_jobs = terminal.is_terminal(sys.stdout) and not call.as_json
+    client.open_ahead(row_notes.MOST_ARRAYS if shows_jobs else STATUS_CONNECTIONS)
+    own_status = client.get(cluster_requests.OWN_STATUS)
+    has_leader = own_status.get("leader_id") is not None
+    archive = Background(lambda: _archive(client) if has_leader else {})
+    recent = Background(lambda: _recent_jobs(client) if has_leader and shows_jobs else [])
+    data = cluster_requests.status(client.get, own_status)
     numbered = numbering(client.get)
-    shown = [numbered(one) if isinstance(one, str) else one for one in show.status(data)]
-    archive: JsonObject = {}
-    if data["leader"] is not None:
-        with suppress(CliError):  # an earlier release has no archive
-            archive = client.get("/admin/archive")
-        if terminal.is_terminal(sys.stdout) and not call.as_json:
-            with suppress(CliError):
-                jobs = records_in(client.get(f"/job_list?limit={JOBS_CHECKED}"))
-                shown += show.job_warnings(row_notes.with_array_warnings(client.get, jobs), time.time())
-    if line := archive_status.describe(archive):
-        return Answer({**data, "archive": archive}, [*shown, line])
+    shown = [numbered(part) if isinstance(part, str) else part for part in show.status(data)]
+    if jobs := recent.result():
+        shown += show.job_warnings(jobs, time.time())
+    if line := archive_status.describe(archive.result()):
+        return Answer({**data, "archive": archive.result()}, [*shown, line])
     return Answer(data, shown)
+
+
+def _archive(client: Client) -> JsonObject:
+    with suppress(CliError):  # an earlier release has no archive
+        return client.get("/admin/archive")
+    return {}
+
+
+def _recent_jobs(client: Client) -> list[AnyRecord]:
+    with suppress(CliError):
+        return row_notes.with_array_warnings(client.get, records_in(client.get(f"/job_list?limit={JOBS_CHECKED}")))
+    return []
 
 
 @command(app, "leader")

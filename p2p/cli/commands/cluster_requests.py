@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 
 from coordination.http.endpoint import JsonObject
 from coordination.removal import is_down, is_released, is_removed
 from p2p.cli.client import Client
 from p2p.cli.output.cluster import gone_for
+from p2p.cli.parallel import prefetching
 from p2p.system.errors import CliError, Failed
+
+OWN_STATUS = "/status?consistency=stale"
+
+Ask = Callable[[str], JsonObject]
 
 
 def leader(node: Client) -> JsonObject:
@@ -18,7 +24,7 @@ def leader(node: Client) -> JsonObject:
     except Failed as error:
         if error.status != 503:
             raise
-        own_status = node.get("/status?consistency=stale")
+        own_status = node.get(OWN_STATUS)
         why = cut_off(own_status) or own_status.get("not_ready") or str(error)
         raise Failed(
             f"there is no leader now: {own_status['node_id']} is in term {own_status['term']} ({why})", error.hint
@@ -41,33 +47,33 @@ def cut_off(status: JsonObject) -> str:
     return f"it reaches {reached} of {len(voters)} voters, and needs {needed}: cannot reach {' and '.join(missing)}"
 
 
-def _marked_nodes(node: Client, members: JsonObject, *, has_leader: bool) -> JsonObject:
+def _marked_nodes(ask: Ask, members: JsonObject, *, has_leader: bool) -> JsonObject:
     """The rows of ``/nodes``. They need the leader, so they are requested only while a node is leaving or down."""
     if not any(member.get("leaving") or (has_leader and is_down(member)) for member in members.values()):
         return {}
     try:
-        return dict(node.get("/nodes")["nodes"])
+        return dict(ask("/nodes")["nodes"])
     except CliError:
         return {}
 
 
-def status(node: Client) -> JsonObject:
+def status(ask: Ask, node_status: JsonObject) -> JsonObject:
     """``{"asked", "leader", "term", "cluster", "nodes": [{node, role, state, lag, …}], …}``. Without a leader, the lags
-    are None."""
-    node_status = node.get("/status?consistency=stale")
+    are None. `node_status` is the response to `OWN_STATUS`."""
+    ask = prefetching(ask, ["/alerts"])
     voters_page: JsonObject = {}
     if node_status.get("leader_id") is not None:
         try:
-            voters_page = node.get("/admin/voters")
+            voters_page = ask("/admin/voters")
         except CliError:
             pass  # the lags remain unknown
     try:
-        alerts = node.get("/alerts")["alerts"]
+        alerts = ask("/alerts")["alerts"]
     except CliError:
         alerts = (node_status.get("work_queue") or {}).get("alerts") or []  # only the leader's alerts
     rows = {row["node"]: row for key in ("voters", "learners") for row in voters_page.get(key, ())}
     peers = {name: member for name, member in (node_status.get("peers") or {}).items() if not is_released(member)}
-    marked = _marked_nodes(node, peers, has_leader=bool(voters_page))
+    marked = _marked_nodes(ask, peers, has_leader=bool(voters_page))
     removed = sorted(
         name for name, row in marked.items() if is_removed(row) and not is_released(row) and name not in rows
     )

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import time
+from contextlib import nullcontext
+from functools import partial
 from typing import Annotated, Any, get_args
 from urllib.parse import urlencode
 
@@ -17,7 +19,7 @@ from p2p.cli.access import confinement
 from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job, a_node, a_state
-from p2p.cli.ids import full_id, full_ids
+from p2p.cli.ids import full_id, full_ids, id_to_read
 from p2p.cli.job_numbers import numbering, shown_id
 from p2p.cli.jobs import pages, processes, queue, row_notes
 from p2p.cli.jobs.log_lines import last_lines
@@ -27,10 +29,13 @@ from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table, plain, say
 from p2p.cli.owner_options import Mine, User
+from p2p.system.background import Background
 from p2p.system.errors import CliError, Failed, Usage
 
 app = typer.Typer()
 FAILED_SHOWN = 20  # attempts, below the jobs of a node
+LIST_CONNECTIONS = 4  # for the nodes' states and the warnings of three arrays
+WHY_CONNECTIONS = 6  # for the nodes' states, the processes, two logs, the confinement and a stack trace
 PARTS = "ARRAY.INDEX selects a run of an array, and JOB/NAME a component."
 
 Id = Annotated[str, argument("ID", f"Name, number or id of a job or array, or `last`. {PARTS}", a_job)]
@@ -86,6 +91,7 @@ def jobs(
     if call.as_json:
         pages.show(client, wanted, limit, pages.AsDocument())
     else:
+        client.open_ahead(LIST_CONNECTIONS)
         single = members or not wanted.keys().isdisjoint(("worker", "array", "q"))
         pages.show(
             client,
@@ -120,7 +126,7 @@ def job(
     client = call.client()
     if spec:
         return _as_file(client, id)
-    record = get_record(client.read, full_id(client, id, ask=client.read))
+    record = get_record(client.read, id_to_read(client, id, client.read))
     shown = record | {"reason": errors} if (errors := _member_errors(client, record)) else record
     if slow := _slow_nodes(client, record):
         shown = shown | {"warnings": [*record["warnings"], *slow]}
@@ -169,7 +175,9 @@ def why(call: Call, id: Id) -> Answer:
     shows what the processes are doing or waiting for, and the last lines of output.
     """
     client = call.client()
-    record = get_record(client.read, full_id(client, id, ask=client.read))
+    client.open_ahead(WHY_CONNECTIONS)
+    record = get_record(client.read, id_to_read(client, id, client.read))
+    details = _Details(client, record)
     trouble = _node_trouble(client, record)
     why = show_jobs.why(record, time.time()) + (f"; but {trouble}" if trouble else "")
     why += f"; {errors}" if (errors := _member_errors(client, record)) else ""
@@ -189,21 +197,38 @@ def why(call: Call, id: Id) -> Answer:
         lines.append(plain(f"  next: {step}"))
     numbered = numbering(client.get, record)
     lines = [numbered(str(line)) for line in lines]
-    if record["state"] in ("claimed", "running") and "counts" not in record:
-        if record["state"] == "running" and not trouble:
-            data["processes"] = doing = processes.ask(client, record)
-            lines += processes.show(shown_id(record), doing)
-        notes: list[str] = []
-        data["last_lines"] = said = last_lines(client, record["id"], notes.append)
-        lines += [plain(f"  last {stream}: {text}") for stream, text in said.items()]
-        lines += [plain(f"  warning: {numbered(note)}") for note in notes]
-        data["warnings"] += notes
-    if record.get("unconfined_on") == [] and (node := record.get("worker")):
-        data["confinement_gaps"] = gaps = confinement.gaps_of(client, node)
-        lines += [plain(f"  it is confined, but on {node} it can still:")] * bool(gaps)
+    with nullcontext() if client.quiet else terminal.busy(f"waiting for {client.url}"):
+        if details.processes and not trouble:
+            data["processes"] = details.processes.result()
+            lines += processes.show(shown_id(record), data["processes"])
+        if details.last_lines:
+            data["last_lines"] = details.last_lines.result()
+            lines += [plain(f"  last {stream}: {text}") for stream, text in data["last_lines"].items()]
+    lines += [plain(f"  warning: {numbered(note)}") for note in details.log_notes]
+    data["warnings"] += details.log_notes
+    if details.gaps:
+        data["confinement_gaps"] = gaps = details.gaps.result()
+        lines += [plain(f"  it is confined, but on {record['worker']} it can still:")] * bool(gaps)
         lines += [plain(f"    {gap}") for gap in gaps]
-    lines += processes.stack_hint(client, record)
+    lines += details.stack_hint.result()
     return Answer(data, lines)
+
+
+class _Details:
+    """The concurrent requests for what ``why`` adds to a job's record. Those that do not apply to the job are None."""
+
+    def __init__(self, client: Client, record: AnyRecord) -> None:
+        self.processes: Background[list[JsonObject]] | None = None
+        self.last_lines: Background[dict[str, str]] | None = None
+        self.gaps: Background[list[str]] | None = None
+        self.log_notes: list[str] = []
+        self.stack_hint = Background(partial(processes.stack_hint, client, record))
+        if record["state"] in ("claimed", "running") and "counts" not in record:
+            self.last_lines = Background(partial(last_lines, client, record["id"], self.log_notes.append))
+            if record["state"] == "running":
+                self.processes = Background(partial(processes.ask, client, record))
+        if record.get("unconfined_on") == [] and (node := record.get("worker")):
+            self.gaps = Background(partial(confinement.gaps_of, client, node))
 
 
 @command(app, "stack")

@@ -7,6 +7,7 @@ import re
 import sys
 import time
 from collections.abc import Sequence
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -30,7 +31,7 @@ from p2p.cli.follow import (
     job_record,
     wait,
 )
-from p2p.cli.ids import full_id
+from p2p.cli.ids import full_id, id_to_read
 from p2p.cli.job_numbers import numbering, shown_id
 from p2p.cli.jobs import log_lines, processes
 from p2p.cli.jobs.command import Id, Ids
@@ -100,12 +101,13 @@ def logs(
         kept = client.get(processes.stack_path(full_id(client, id), rank=member, attempt=attempt))
         return Answer(kept, processes.stack(kept))
     part = Part(attempt=attempt, tail=tail, offset=offset, limit=limit, rank=member, node=node)
-    id = full_id(client, id, ask=(lambda path: get_with_retries(client, path, Contact(say))) if follow else None)
+    client.open_ahead(2 if stream == "both" else 1)
+    id = id_to_read(client, id, partial(get_with_retries, client, contact=Contact(say)) if follow else client.get)
     # An offset in one log means nothing in another's.
     single_log = (part.rank, part.node, part.offset, part.limit) != (None,) * 4
     record = {} if single_log else _record(client, id, follow=follow)
 
-    numbered = numbering(client.get)
+    numbered = numbering(client.get, record) if record else numbering(client.get)
 
     def note(text: str) -> None:
         say(numbered(text))
@@ -125,7 +127,7 @@ def logs(
         found = documents(ranks) if call.as_json else of_members(ranks, raw=raw) if ranks else both(raw=raw)
         output = Output(client, id, wanted(found), note, part)
         if follow:
-            if (ended := output.follow(strict=True))["state"] == "failed" and attempt is None:
+            if (ended := output.follow(strict=True, record=record))["state"] == "failed" and attempt is None:
                 say(outcome.sentence(ended))
         else:
             output.copy()

@@ -10,6 +10,7 @@ import json
 import sys
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Protocol
 from urllib.parse import urlencode
 
@@ -21,6 +22,7 @@ from p2p.cli.jobs import row_notes
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.owner_options import login_name, names_others
+from p2p.system.background import Background
 from p2p.system.errors import CliError, Failed
 
 PAGE = 1_000
@@ -105,11 +107,12 @@ class AsTable:
         self._has_arrays = self._has_arrays or any("counts" in job for job in jobs)
         if self._may_show_users and not self._shows_users and names_others(job.get("user") for job in jobs):
             self._shows_users, self._table = True, terminal.StreamedTable()
+        gone = Background(partial(row_notes.gone_nodes, self._client.get, jobs))
         if self._shown == len(jobs):
             jobs = row_notes.with_array_warnings(self._client.read, jobs)
-        gone, numbered = row_notes.gone_nodes(self._client.get, jobs), numbering(self._client.get, *jobs)
+        numbered = numbering(self._client.get, *jobs)
         return self._table.show(
-            show_jobs.table(jobs, time.time(), users=self._shows_users, gone=gone, numbered=numbered)
+            show_jobs.table(jobs, time.time(), users=self._shows_users, gone=gone.result(), numbered=numbered)
         )
 
     def end(self, *, more: bool) -> None:

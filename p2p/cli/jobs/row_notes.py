@@ -10,6 +10,7 @@ from coordination.http.endpoint import JsonObject
 from coordination.jobs.received import AnyRecord, job_path
 from p2p.cli.output.cluster import gone_for
 from p2p.cli.output.shapes import whole
+from p2p.cli.parallel import prefetching
 from p2p.system.errors import CliError
 
 MOST_ARRAYS = 10  # each takes a request
@@ -21,9 +22,11 @@ Ask = Callable[[str], JsonObject]
 def with_array_warnings(ask: Ask, jobs: list[AnyRecord]) -> list[AnyRecord]:
     """The rows, with the warnings of the first arrays among them."""
     small = (job["id"] for job in jobs if "counts" in job and whole(job.get("count")) <= MOST_RUNS)
+    arrays = list(islice(small, MOST_ARRAYS))
+    ask = prefetching(ask, map(job_path, arrays[1:]))
     found = {}
     with suppress(CliError):
-        for id in islice(small, MOST_ARRAYS):
+        for id in arrays:
             found[id] = ask(job_path(id)).get("warning_details", [])
     return [job | {"warning_details": found[job["id"]]} if job.get("id") in found else job for job in jobs]
 

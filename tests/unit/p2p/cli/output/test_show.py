@@ -102,11 +102,8 @@ def test_running_job_shows_that_its_node_is_dead() -> None:
 
 
 def test_unseen_learner_is_not_shown_as_a_voter() -> None:
-    class Here:
-        def get(self, path: str) -> dict[str, Any]:
-            return {"node_id": "n1", "term": 1, "voters": ["n2"], "learners": ["n3"], "alerts": []}
-
-    told: Any = cluster_requests.status(Here())  # type: ignore[arg-type]
+    own_status = {"node_id": "n1", "term": 1, "voters": ["n2"], "learners": ["n3"]}
+    told = cluster_requests.status(lambda path: {"alerts": []}, own_status)
     assert {row["node"]: row["role"] for row in told["nodes"]} == {"n2": "voter", "n3": "learner"}
 
 

@@ -43,9 +43,9 @@ def test_voter_problem_is_shown_in_its_line(told: dict[str, Any], said: str) -> 
 @pytest.mark.parametrize("tolerance", [{"failures": 0, "pending": True, "warning": "cannot survive yet"}, None])
 def test_status_shows_the_leaders_fault_tolerance_warning(tolerance: dict[str, Any] | None) -> None:
     """A leader of an older release reports no fault tolerance."""
-    pages = {
-        "/status?consistency=stale": {"node_id": "a", "leader_id": "a", "term": 1},
+    pages: dict[str, Any] = {
         "/admin/voters": {"fault_tolerance": tolerance} if tolerance else {},
         "/alerts": {"alerts": []},
     }
-    assert ("cannot survive yet" in show.status(cluster_requests.status(pages))) == bool(tolerance)  # type: ignore[arg-type]
+    status = cluster_requests.status(pages.__getitem__, {"node_id": "a", "leader_id": "a", "term": 1})
+    assert ("cannot survive yet" in show.status(status)) == bool(tolerance)
