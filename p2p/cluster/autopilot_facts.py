@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from coordination.links import SLOW_MEGABITS, megabits
 from p2p.raft.election.rank import LONGEST_ROUND_TRIP_SECONDS, Timers
 from p2p.system.ids import VoterId
 
 MOST_DOUBLINGS = 5
-SLOW_RATE = 2.5e6  # bytes per second: 20 Mbit/s
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,7 +71,7 @@ class Member(NamedTuple):
 
     @property
     def is_slow(self) -> bool:
-        return self.rate is not None and self.rate < SLOW_RATE
+        return self.rate is not None and megabits(self.rate) < SLOW_MEGABITS
 
 
 class Follower(NamedTuple):

@@ -183,6 +183,7 @@ def _make_dispatcher(node: NodeParts, state: QueueState, kinds: Kinds) -> Dispat
     preempt_after_ms = round(placement.preempt_after_seconds * 1000)
     return Dispatcher(
         journal=node.driver,
+        is_confirmed=node.driver.is_confirmed,
         state=state,
         read=node.read,
         kinds=kinds,

@@ -96,6 +96,7 @@ STOP_LOOK_SECONDS = 0.05
 STOP_SECONDS = 5.0  # how long `stop` waits for accepted proposals
 ASK_SECONDS = 0.2
 VIEW_SECONDS = 0.25
+CONFIRMED_SECONDS = 5.0  # less than the fifth of a default lease by which a job with ``fence: strict`` stops early
 FATAL_EXIT = 70
 NEVER, ALREADY = float("inf"), float("-inf")
 
@@ -136,6 +137,7 @@ class View(NamedTuple):
     contact: float  # when a leader was last heard, or was confirmed here, on the driver's clock
     followers: tuple[FollowerStatus, ...]
     unfit: str  # why this node must not lead; empty if nothing is wrong
+    followed_at: float  # see `Replica.followed_at`
 
 
 class JournalFigures(NamedTuple):
@@ -373,6 +375,10 @@ class Driver:
             self._replica.election.deadline = min(self._replica.election.deadline, self._clock())
 
         self._put(hurry)
+
+    def is_confirmed(self) -> bool:
+        """Whether a majority has followed this node lately. A far leader waits longer before it steps down."""
+        return self._clock() - self.view.followed_at < CONFIRMED_SECONDS
 
     def now(self) -> float:
         """Seconds on the clock of `View.contact`."""
@@ -816,6 +822,7 @@ class Driver:
             max(replica.election.contact, replica.confirmed),
             tuple(_follower_status(p, now, p.voter in replica.far_successors) for p in replica.progress.values()),
             self._writer.trouble or replica.unfit,
+            replica.followed_at(now),
         )
 
 

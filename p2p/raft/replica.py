@@ -425,6 +425,12 @@ class Replica:
     def transferring(self) -> bool:
         return self._leader_state is not None and self._leader_state.handover is not None
 
+    def followed_at(self, now: float) -> float:
+        """When a majority was last known to follow this node. A sole voter is always followed."""
+        if self._leader_state is None:
+            return self.confirmed
+        return float("inf") if self.config.voters == (self.me,) else self._quorum_contact(now)
+
     def next_deadline(self) -> float | None:
         """When the next Tick is due, or None."""
         if self._leader_state is not None:
@@ -475,6 +481,10 @@ class Replica:
             (p.contact if (p := self._leader_state.progress.get(v)) is not None else now for v in voters), reverse=True
         )
         return contacts[majority(len(voters)) - 1]
+
+    @property
+    def _is_far(self) -> bool:
+        return self.timers is not self._configured_timers
 
     def _apply_distances(self) -> None:
         voters = self.config.voters
@@ -874,11 +884,15 @@ class Replica:
         self._adapt_timeout(now)
         heirs = self._heirs()
         for p in state.progress.values():
-            if p.under_way and now - p.sent_at >= self.timers.retransmit:
+            if p.under_way and now - p.sent_at >= self._retransmit_seconds():
                 p.lost()
             self._send_heartbeat(p, heirs, now)
             self._replicate(p, now)
         self._serve_reads(now)
+
+    def _retransmit_seconds(self) -> float:
+        """Entries that wait in a full uplink are not sent again, which would fill it further."""
+        return self.election.timeout if self._is_far else self.timers.retransmit
 
     def _beat(self) -> float:
         """Seconds between heartbeats, which are less frequent while idle."""
@@ -904,13 +918,17 @@ class Replica:
         needed = majority(len(self.config.voters)) - (self.me in self.config.voters)
         if needed and len(known) >= needed:
             state.has_adapted = True
-            self.election.set_timeout(self.timers.slow_factor * known[needed - 1])
+            wanted = self.timers.slow_factor * known[needed - 1]
+            if self._is_far:  # a majority that is late right now keeps its time
+                late = self.timers.queue_factor * (now - self._quorum_contact(now))
+                wanted = max(wanted, min(late, self.election.timeout))
+            self.election.set_timeout(wanted)
 
     def _lengthen_timeout(self, p: Progress, seconds: float, now: float) -> None:
         """Follows a slow response that the majority depended on. An uplink fills faster than a percentile rises."""
         state = self._leader_state
         assert state is not None
-        wanted = self.timers.slow_factor * seconds
+        wanted = self.timers.queue_factor * seconds
         if wanted <= self.election.timeout or (self._distances.between(self.me, p.voter) or 0.0) < SITE_SECONDS:
             return
         if p.contact == self._quorum_contact(now):

@@ -16,6 +16,7 @@ QUOTED = {
         "the leader was not heard for an election timeout",
         "stands for election",
         "a later term exists",
+        "is nearer to the majority",
         "it was removed from the voters",
     ),
     "p2p/runner": ("memory limits are", "the runner was killed"),

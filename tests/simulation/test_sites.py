@@ -49,11 +49,20 @@ def test_leader_survives_on_the_far_voter_when_its_neighbour_dies(seed: int) -> 
 
 
 @SEEDS
-@pytest.mark.parametrize(("queued_seconds", "loss"), [(1.5, 0.01), (4.0, 0.0)])
+@pytest.mark.parametrize(("queued_seconds", "loss"), [(2.0, 0.02), (4.0, 0.0)])
 def test_full_uplink_causes_no_election(seed: int, queued_seconds: float, loss: float) -> None:
     sites = started(seed, *CONTINENTS, loss=loss)
     sites.fill_uplink(sites.leader.name, queued_seconds)
     assert sites.changes == 0
+
+
+def test_leader_behind_a_full_uplink_outlasts_a_long_stall() -> None:
+    sites = started(0, *CONTINENTS)
+    for queued_seconds in (0.5, 1.0, 2.0, 2.0, 2.0, 2.0, 2.0, 9.0, 2.0, 2.0, 2.0):
+        sites.net.queued_seconds["n3"] = queued_seconds
+        sites.run(3)
+    assert sites.leader.replica.established
+    assert (sites.leader.name, sites.changes) == ("n3", 0)
 
 
 def test_quick_responses_of_a_dead_voter_do_not_shorten_the_timeout() -> None:

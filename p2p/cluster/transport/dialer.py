@@ -26,7 +26,7 @@ class Timing:
     second_attempt_seconds: float = 0.3
     connect_seconds: float = 2.0  # both attempts, to the end of the HTTP upgrade
     hello_seconds: float = 3.0  # longer than `proof_seconds`: a hello may have to wait for that
-    far_extra_seconds: float = 8.0  # added for a far peer, whose packets may wait for seconds in a full uplink
+    far_extra_seconds: float = 13.0  # added for a far peer, whose packets may wait for seconds in a full uplink
     backoff_min_seconds: float = 0.05
     backoff_max_seconds: float = 1.0
     wanted_seconds: float = 5.0  # dialling continues for this long after the last send

@@ -14,6 +14,9 @@ from p2p.system.ids import VoterId, node_of
 SITE_SECONDS = 0.005  # a longer round trip passes through an uplink, which can fill up
 REGION_SECONDS = 0.05  # up to this round trip, the default timers outlast a lost packet
 LONGEST_ROUND_TRIP_SECONDS = 0.6  # of a satellite link; timers grow no further
+# A full uplink drops packets, and each retransmission waits in its queue again.
+FAR_QUEUE_FACTOR = 5.0
+FAR_LONGEST_ELECTION_SECONDS = 15.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,10 +27,9 @@ class Timers:
     resting_heartbeat: float = 0.2  # while idle, if all followers respond within `at_once`
     at_once: float = 0.05
     election: float = 0.6  # E: six lost heartbeats, or three at rest
-    # The limit for E, which grows to `slow_factor` times the response time. An isolated leader renews leases for this
-    # long, so it must stay below the fifth of a lease by which a job with ``fence: strict`` stops early.
-    longest_election: float = 5.0
+    longest_election: float = 5.0  # the limit for E, which grows to `slow_factor` times the p99 response time
     slow_factor: float = 3.0
+    queue_factor: float = 3.0  # between sites, E is also this many times the majority's latest response time
     guard: float = 0.03  # a candidate waits a little longer than E, so that the others' leases have run out
     jitter: float = 0.05
     rank_delay: float = 0.15
@@ -55,9 +57,10 @@ class Timers:
         return replace(
             self,
             election=election,
+            longest_election=max(self.longest_election, FAR_LONGEST_ELECTION_SECONDS),
+            queue_factor=max(self.queue_factor, FAR_QUEUE_FACTOR),
             rank_delay=max(self.rank_delay, 2 * round_trip),  # for a pre-vote and a vote
             round_timeout=max(self.round_timeout, election / 2),
-            retransmit=max(self.retransmit, election),
         )
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from p2p.raft import driver
 from p2p.raft.effects import Config, Entry
 from p2p.raft.messages import Append, AppendReply, Message, PreVote, PreVoteReply, Vote, VoteReply
 from p2p.system.ids import Index, Term, VoterId
@@ -71,3 +72,16 @@ def test_idle_leader_steps_down_when_its_disk_hangs(harness: DriverHarness, monk
         wait_until(lambda: harness.driver.view.role == "leader")
     finally:
         disk.open()
+
+
+def test_confirmation_expires_unless_the_leader_is_the_only_voter(
+    harness: DriverHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wait_until(harness.driver.is_confirmed)
+    monkeypatch.setattr(driver, "CONFIRMED_SECONDS", 0.0)
+    wait_until(lambda: not harness.driver.is_confirmed())
+    alone = DriverHarness().start()
+    try:
+        assert alone.driver.is_confirmed()
+    finally:
+        alone.stop()

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from coordination.errors import OutcomeUnknown
 from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import MOST_PATIENCE_MS, ActivityReport, AttemptId
 from coordination.queue import commands as c
@@ -141,3 +142,12 @@ async def test_leaving_node_gets_no_extra_wait(leader: LeaderWithWorkers) -> Non
     await beat(leader, "a")
     await leader.dispatcher.placement.leave("w", 5.0)
     assert await lose(leader) == 1
+
+
+async def test_unconfirmed_leader_keeps_a_lease_but_acknowledges_no_renewal(leader: LeaderWithWorkers) -> None:
+    await begin(leader, "a")
+    leader.clock.advance(LEASE - 1)
+    leader.dispatcher.is_confirmed = lambda: False
+    with pytest.raises(OutcomeUnknown):
+        await beat(leader, "a")
+    assert await lose(leader, LEASE - 1) == 0

@@ -332,7 +332,7 @@ async def test_both_ends_have_no_delay_and_a_user_timeout_that_suits_their_dista
         assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 2000
         endpoint.transport._is_far = lambda node: True
         endpoint.transport.retune()
-        assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 10_000
+        assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 15_000
 
 
 async def test_idle_links_close_and_reopen_without_reporting_link_down(network: OverSockets) -> None:
