@@ -7,6 +7,9 @@ the leader. The measurement starts when every host has started a job, or after t
 A GPU is live whenever its host has power, including while its node starts. It is busy while a job's process exists.
 FOLDER keeps the nodes' logs and the raw data. The exit code is 1 if a target is missed.
 
+The hosts share one real disk, whose stalls hit all voters together. ``TMPDIR=/dev/shm`` keeps their disks in memory
+instead, which takes up to 6 GB. A power cut still loses the data that was not flushed.
+
 Usage: python -m bench.far_fleet FOLDER [--minutes N] [--build COMMIT]
        python -m bench.far_fleet FOLDER --evaluate
 """

@@ -32,7 +32,7 @@ def test_host_returns_to_its_site_after_a_power_cut():
 @pytest.mark.campaign("far-apart")
 def test_fleet_at_three_sites_keeps_every_game_and_continues_after_power_cuts(tmp_path):
     """An overloaded machine can cause elections, lost leases and idle GPUs, so only the benchmark judges those."""
-    campaign.run(campaign.Plan(seconds=1_200), tmp_path / "run")
+    campaign.run(campaign.Plan(seconds=600, cut_every_seconds=150), tmp_path / "run")
     run = records.read(tmp_path / "run")
     assert findings.lost_games(run) == []
     completed = run.completed_self_play()

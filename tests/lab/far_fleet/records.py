@@ -23,7 +23,9 @@ JOBS = "jobs.json"
 HAND_OVER = "HAND_OVER"  # not one of the node's events, but a line of its output
 _EVENT = re.compile(r"^(\d{4}-\S+Z) [A-Z]+ ([A-Z_]+) (.*)\n", re.MULTILINE)
 _FIELD = re.compile(r'(\w+)=("(?:[^"\\]|\\.)*"|\S*)')
-_HAND_OVER = re.compile(r"^(\d{4}-\S+ \S+) .* handing the leadership over: (.*)\n", re.MULTILINE)
+_HAND_OVER = re.compile(
+    r"^(\d{4}-\S+ \S+) .* (handing the leadership over: .*|\S+ is nearer to the majority .*)\n", re.MULTILINE
+)
 
 
 @dataclass(frozen=True, kw_only=True)
