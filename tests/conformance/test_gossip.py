@@ -260,7 +260,7 @@ async def test_slow_connection_is_hedged_with_a_second_one(cluster: Cluster) -> 
     port = server.sockets[0].getsockname()[1]
     second = await cluster.start("n2", cluster="c1")
     try:
-        answer = await second.gossip._poster.ping(f"127.0.0.1:{port}", b"x", HUNG, delay_seconds=0, on_late=list)
+        answer = await second.gossip._poster.post(f"127.0.0.1:{port}", b"x", HUNG, hedge_seconds=0.3, on_late=list)
         raise AssertionError(answer)
     except ExchangeFailed as error:
         assert error.status == 400, "the second connection was answered"
@@ -295,7 +295,7 @@ async def test_reply_after_the_limit_is_measured_and_a_busy_peer_does_not_seem_f
     await served.start()
     poster = (await cluster.start("n1")).gossip._poster
     try:
-        response = await poster.ping(f"127.0.0.1:{port}", b"x", 1.0, delay_seconds=HUNG, on_late=late.set)
+        response = await poster.post(f"127.0.0.1:{port}", b"x", 1.0, hedge_seconds=None, on_late=late.set)
     finally:
         await served.stop()
     assert response.body == b"late"

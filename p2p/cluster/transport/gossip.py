@@ -53,7 +53,7 @@ from p2p.cluster.network import Network
 from p2p.cluster.refused_nodes import ROTATED
 from p2p.cluster.transport import ignore
 from p2p.cluster.transport.gossip_capabilities import Capabilities
-from p2p.cluster.transport.gossip_http import ExchangeFailed, Poster
+from p2p.cluster.transport.gossip_http import SECOND_CONNECTION_SECONDS, ExchangeFailed, Poster
 from p2p.cluster.transport.gossip_join import JoinRefused, JoinRound, NotJoined, rounds
 from p2p.system.histograms import NETWORK_BOUNDS, Histogram, HistogramSnapshot
 from p2p.system.ids import ClusterId, DiskId, NodeId
@@ -71,7 +71,7 @@ JOIN_WAIT_SECONDS = 5.0  # the longest pause between two rounds of a join
 WARN_AGAIN_SECONDS = 60.0  # the minimum interval between identical warnings
 MAX_WARNINGS = 1_024
 EXTRA_ROUND_TRIPS = 4  # for two handshakes, the exchange itself and a lost packet
-MOST_EXTRA_SECONDS = 8.0
+MOST_EXTRA_SECONDS = 12.0
 
 OnMember = Callable[[Member, Member | None], None]
 
@@ -510,17 +510,16 @@ class Gossip:
 
     async def _post(self, send: events.Send) -> Message:
         request = send.message
-        body = encode(self._with_links(request, request=request))
+        hedge_seconds = None
         if isinstance(request.body, Ping) and request.to is not None:
-            response = await self._poster.ping(
-                send.to_address,
-                body,
-                send.timeout_seconds,
-                delay_seconds=self.network.delay(request.to),
-                on_late=lambda: self._fail(send.id, "no response in time"),
-            )
-        else:
-            response = await self._poster.post(send.to_address, body, send.timeout_seconds)
+            hedge_seconds = SECOND_CONNECTION_SECONDS + self.network.delay(request.to)
+        response = await self._poster.post(
+            send.to_address,
+            encode(self._with_links(request, request=request)),
+            send.timeout_seconds,
+            hedge_seconds=hedge_seconds,
+            on_late=lambda: self._fail(send.id, f"no response within {send.timeout_seconds:.1f} s"),
+        )
         reply = self._check_sender(decode(response.body))
         self._learn_links(reply)
         if reply.sender != request.sender and not isinstance(request.body, Probe):  # that waits for a third node

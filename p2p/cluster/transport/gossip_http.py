@@ -27,7 +27,8 @@ from p2p.system.tls import describe_error
 PATH = "/peer/gossip"
 CONTENT_TYPE = "application/msgpack"
 SECOND_CONNECTION_SECONDS = 0.3
-LATE_SECONDS = 10.0
+LATE_SECONDS = 20.0  # enough for two handshakes and a request that each wait for seconds in a full uplink
+MOST_LATE = 2  # for one address
 KEEP_ALIVE_SECONDS = 75.0  # members are probed in rounds: at 30 of them each comes up every half minute
 MAX_CONNECTIONS = 128
 MAX_CONNECTIONS_PER_HOST = 8
@@ -64,7 +65,7 @@ class Poster:
         self._scheme = "https" if tls else "http"
         self._tls = tls
         self._patience = Patience()
-        self._late: set[str] = set()  # the addresses with a ping that is past its limit
+        self._late: list[str] = []  # the address of each request that is past its limit
         self._session: aiohttp.ClientSession | None = None
 
     async def open(self) -> None:
@@ -93,27 +94,17 @@ class Poster:
         if self._session is not None:
             self._session.headers.update(bearer(token))
 
-    async def post(self, address: str, body: bytes, seconds: float) -> Response:
-        """Raises ExchangeFailed."""
-        extra = self._patience.extra_seconds(address)
-        try:
-            async with asyncio.timeout(seconds):
-                return await self._request("POST", address, PATH, {}, body)
-        except TimeoutError:
-            self._patience.timed_out(address, extra)
-            raise ExchangeFailed(f"no response within {seconds:.1f} s") from None
-
-    async def ping(
-        self, address: str, body: bytes, seconds: float, *, delay_seconds: float, on_late: Callable[[], None]
+    async def post(
+        self, address: str, body: bytes, seconds: float, *, hedge_seconds: float | None, on_late: Callable[[], None]
     ) -> Response:
-        """Like `post`, with a second connection if the first takes much longer than the recent `delay_seconds`.
+        """Adds a second connection after `hedge_seconds`, if given. Raises ExchangeFailed.
 
-        After `seconds` it calls `on_late`, and one ping for each address keeps waiting. Otherwise a link whose delay
+        After `seconds` it calls `on_late`, and two requests for each address keep waiting. Otherwise a link whose delay
         has grown beyond the limit could never be measured.
         """
         extra = self._patience.extra_seconds(address)
         attempt = partial(self._request, "POST", address, PATH, {}, body)
-        exchange = asyncio.create_task(_hedged(attempt, SECOND_CONNECTION_SECONDS + extra + delay_seconds))
+        exchange = asyncio.create_task(attempt() if hedge_seconds is None else _hedged(attempt, hedge_seconds + extra))
         try:
             await asyncio.wait([exchange], timeout=seconds)
             if not exchange.done():
@@ -127,9 +118,9 @@ class Poster:
             await cancel_all({exchange})
 
     async def _wait_longer(self, address: str, exchange: asyncio.Task[Response]) -> None:
-        if address in self._late:
+        if self._late.count(address) >= MOST_LATE or len(self._late) >= MAX_CONNECTIONS // 4:
             return
-        self._late.add(address)
+        self._late.append(address)
         try:
             await asyncio.wait([exchange], timeout=LATE_SECONDS)
         finally:
