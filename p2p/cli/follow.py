@@ -25,6 +25,7 @@ from coordination.http.logs import SILENCE_SECONDS, LogStream
 from coordination.job_warnings import MAY_HANG, Trait, has
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record, get_record, job_path, records_in
+from coordination.links import FAR_SECONDS
 from coordination.wording import plain
 from p2p.cli.attempt_notice import AttemptNotice, is_backing_off
 from p2p.cli.client import Client, cli_error
@@ -47,12 +48,13 @@ PROGRESS_SECONDS = 10.0  # between reports of the same phase of a preparation
 AGAIN_SECONDS = 0.3
 LAST_WORDS_SECONDS = 15.0
 SHORT_JOB_SECONDS, MUCH_AT_RISK_SECONDS = 30.0, 900.0
-FAR_SECONDS = 0.05  # if every request takes longer, a poll is replaced by a request that waits at the node
-HOLD_SECONDS = 1  # of such a request. Only the job's end shortens it, so other changes show this much later.
+HOLD_SECONDS = 1  # a far client's request waits this long for the job's end, and shows other changes that much later
+THIS_MACHINE = ("127.0.0.1", "::1", "localhost")
 NOT_FOUND = 404
 MOST_LOGS_AT_ONCE = 16  # that `Output.copy` requests
 
 _CLAUSE = re.compile(r"(?:\S+: |rank \d+ of attempt \d+: )*.+?(?=[:;.] )")  # after the name of a run or rank
+_ADDRESSES = re.compile(r"(?<=no node responds) at \S+?(?:, \S+?)*(?=: )")  # the final error lists them
 _NUMBER = re.compile(r"[0-9.]+")
 _AMOUNT = re.compile(r"(?<= )[0-9][0-9.,]*(?: (?:bytes|MB|GB))?")
 Sink = Callable[[bytes], None]
@@ -238,7 +240,7 @@ class Contact:
             raise error
         if silent > 2.0 and not self._warned:
             self._warned = True
-            self._say(f"{error.sentence}; retrying")
+            self._say(f"{_ADDRESSES.sub('', error.sentence)}; retrying")
         time.sleep(AGAIN_SECONDS)
 
     def await_cluster(self) -> bool:
@@ -255,9 +257,15 @@ def job_record(client: Client, job_id: str, contact: Contact, until: float | Non
     return as_record(get_with_retries(client, job_path(job_id), contact, until))
 
 
-def _may_hold(contact: Contact, until: float | None) -> bool:
+def _may_hold(client: Client, contact: Contact, until: float | None) -> bool:
+    """Whether to wait at the node instead of polling. A slow node on this machine is busy, and not far. A deadline may
+    leave the node no time to wait."""
     is_far = FAR_SECONDS < contact.fastest_seconds < math.inf
-    return is_far and contact.can_hold and (until is None or time.monotonic() + HOLD_SECONDS < until)
+    if not (is_far and contact.can_hold):
+        return False
+    if client.connection.node.host in THIS_MACHINE or client.connection.policy.deadline is not None:
+        return False
+    return until is None or time.monotonic() + HOLD_SECONDS < until
 
 
 def _held_record(client: Client, job_id: str, contact: Contact, until: float | None) -> AnyRecord:
@@ -333,7 +341,7 @@ def wait(
         now = time.monotonic()
         if outcome.is_over(record) or (until is not None and now >= until):
             return record
-        if _may_hold(contact, until):
+        if _may_hold(client, contact, until):
             record = _held_record(client, job_id, contact, until)
             continue
         pause = QUICK_LOOK_SECONDS if now - began < SLOW_AFTER_SECONDS else LOOK_SECONDS / 4
@@ -480,7 +488,7 @@ class Output:
                 if self._sinks and all_ended and number:
                     pause = min(pause, soon)
                     soon = 2 * pause
-                holds = self._record["state"] in ("claimed", "running") and _may_hold(self._contact, until)
+                holds = self._record["state"] == "running" and _may_hold(self._client, self._contact, until)
                 if not holds:
                     self._changed.wait(pause if until is None else min(pause, max(until - time.monotonic(), 0.0)))
             if isinstance(self._error, Closed) or (strict and self._error is not None):

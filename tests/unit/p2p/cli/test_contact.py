@@ -21,7 +21,7 @@ def test_wait_warns_then_gives_up_on_an_unreachable_node(
     with pytest.raises(Unreachable, match="no node responds"):
         follow.wait(Client(f"http://127.0.0.1:{free_port()}", None), "x", follow.Contact(said.append))
     assert len(said) == 1
-    assert said[0].endswith("; retrying")
+    assert said[0] == "no node responds: Connection refused; retrying"
 
 
 def test_response_resets_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:

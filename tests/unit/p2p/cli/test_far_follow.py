@@ -19,8 +19,9 @@ COMPLETED = RUNNING | {"state": "completed"}
 
 
 class ScriptedClient(Client):
-    def __init__(self, *responses):
-        super().__init__("http://127.0.0.1:1")
+    def __init__(self, *responses, url="http://far.invalid"):
+        """Opens no connection."""
+        super().__init__(url)
         self.paths = []
         self._responses = iter(responses)
 
@@ -52,11 +53,22 @@ def test_far_client_polls_a_node_that_cannot_wait():
     assert client.paths == ["/jobs/x", "/jobs/x?wait=1", "/jobs/x", "/jobs/x"]
 
 
+def test_busy_node_on_this_machine_is_polled():
+    client = ScriptedClient(RUNNING, COMPLETED, url="http://127.0.0.1:1")
+    assert follow.wait(client, "x", follow.Contact(print)) == COMPLETED
+    assert client.paths == ["/jobs/x", "/jobs/x"]
+
+
 def test_each_outage_prints_one_line():
     said = []
     client = ScriptedClient(*[GONE] * 50, RUNNING, *[GONE] * 50, COMPLETED)
     assert follow.wait(client, "x", offline.PatientContact(client, said.append, None)) == COMPLETED
     assert said == [offline.NOTICE] * 2
+
+
+def test_script_gives_up(capsys):
+    with pytest.raises(Unreachable):
+        offline.contact_for(ScriptedClient(), None).failed(GONE)
 
 
 def test_time_limit_ends_the_wait_for_the_cluster():
