@@ -933,6 +933,20 @@ FAULTS: dict[str, Fault] = {
         "]",
         "tests/unit/p2p/cli/submit/test_package_notices.py::test_settings_that_the_nodes_have_too_get_no_notice",
     ),
+    "run on a terminal gives up while it is offline": Fault(
+        "81105081",
+        "p2p/cli/run/offline.py",
+        "if follow.is_past(self._until):",
+        "if True:",
+        "tests/unit/p2p/cli/test_far_follow.py::test_each_outage_prints_one_line",
+    ),
+    "a stopped download aborts the connection of another request": Fault(
+        "81105081",
+        "p2p/cli/transfers.py",
+        "self._made.discard(connection)",
+        "pass",
+        "tests/unit/p2p/cli/test_far_follow.py::test_stopped_download_spares_a_connection_that_it_has_released",
+    ),
     "a gap in redirected output exits with 0": Fault(
         "58771cd5",
         "p2p/cli/run/streams.py",
