@@ -2,5 +2,5 @@
 
 `sender` runs the steps: `choose` selects the files, `scan` hashes them (with the cache `remembered`), and `upload`
 transfers them. For a job's `working_dir`, `omitted` and `not_sent` report what is left out, and `outside_links` handles
-the links that a tree cannot contain.
+the links that a tree cannot contain. `faster_node` may move a long upload to another node.
 """

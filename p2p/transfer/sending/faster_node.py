@@ -17,7 +17,7 @@ from p2p.transfer.tree import Tree
 
 
 def move_if_slow(link: Link, tree: Tree, parts: Parts, missing: list[int]) -> list[int]:
-    """`missing` are the parts that the link's node lacks. Returns those that its node lacks afterwards."""
+    """`missing` are the parts that the link's node lacks. Returns that list, or the new node's."""
     login = link.address.login
     if login is None or link.node is None:
         return missing

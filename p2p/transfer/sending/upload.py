@@ -15,6 +15,7 @@ from coordination.http.link import Link, LinkBroken, LinkRefused, Links
 from p2p.system.portable import BINARY
 from p2p.transfer.content import digest_of, read_fully
 from p2p.transfer.parts import Parts, batches, ranges
+from p2p.transfer.sending.faster_node import measuring, move_if_slow
 from p2p.transfer.sending.scan import Places, Scanned
 from p2p.transfer.tree import BadTree
 
@@ -74,7 +75,10 @@ def upload(
             answers.append(link.post(f"/trees/{tree.root}/parts?parts={ranges(batch)}{copies_query}", body, size))
             sent.append(size)
 
-    missing = lacks(answer)
+    missing_here = lacks(answer)
+    missing = move_if_slow(link, tree, parts, missing_here)
+    if missing is not missing_here:
+        replication = None  # the other node may run an older release
     missing_bytes = sum(parts.lengths[number] for number in missing)
     done = begin(missing_bytes)
     copies_query = ""
@@ -85,7 +89,8 @@ def upload(
     while missing:
         before, problem = len(missing), None
         try:
-            _spread(link, send, list(batches(parts, missing, size=BATCH_BYTES, spans=BATCH_SPANS)))
+            with measuring(link, parts, missing):
+                _spread(link, send, list(batches(parts, missing, size=BATCH_BYTES, spans=BATCH_SPANS)))
             missing = lacks(answers[-1]) if all(one["missing"] for one in answers) else []
         except LinkBroken as error:
             problem = error
