@@ -65,11 +65,7 @@ class Network:
             return 0.0
         with self._lock:
             measured = self._between(a, b)
-            if measured is not None:
-                return measured
-            thirds = {peer for report in map(self._reports.get, (a, b)) if report for peer in report.round_trips_ms}
-            legs = [(self._between(a, third), self._between(third, b)) for third in thirds]
-        return min((first + second for first, second in legs if first is not None and second is not None), default=None)
+            return self._through_third(a, b) if measured is None else measured
 
     def delay(self, peer: str) -> float:
         """The longest that the network has recently delayed an exchange with the peer, as when a link is full."""
@@ -160,6 +156,18 @@ class Network:
         both = (self._measured_by(a, b), self._measured_by(b, a))
         return min((seconds for seconds in both if seconds is not None), default=None)
 
+    def _through_third(self, a: str, b: str) -> float | None:
+        reporter, other = (b, a) if a == self.me else (a, b)
+        report = self._reports.get(reporter)
+        if report is None:
+            return None
+        ways = []
+        for third, milliseconds in report.round_trips_ms.items():
+            rest = self._measured_by(other, third)
+            if rest is not None:
+                ways.append(milliseconds / 1000 + rest)
+        return min(ways, default=None)
+
     def _measured_by(self, node: str, peer: str) -> float | None:
         if node == self.me:
             samples = self._samples.get(peer)
@@ -189,9 +197,8 @@ class _Recent(Generic[Value]):
         self._entries.move_to_end(node)
 
     def get(self, node: str) -> Value | None:
-        self._forget()
         entry = self._entries.get(node)
-        return None if entry is None else entry[1]
+        return None if entry is None or entry[0] < self._now() - self._seconds else entry[1]
 
     def items(self) -> list[tuple[str, Value]]:
         self._forget()

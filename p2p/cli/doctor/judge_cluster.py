@@ -301,8 +301,7 @@ def voters(c: ClusterFacts) -> list[Finding] | None:
         return None
     found = []
     fix = see(FAILOVER, "Reading links and voters")
-    farthest = max((m.network.get("round_trip_seconds") or 0.0 for m in c.members), default=0.0)
-    silent_seconds = SILENT_SECONDS + SILENT_ROUND_TRIPS * farthest
+    round_trips = {m.node: min(m.network.get("round_trip_seconds") or 0.0, 1.0) for m in c.members}
     for v in c.voters.voters:
         kind = "learner" if v.learner else "voter"
         if v.diverged:
@@ -315,6 +314,7 @@ def voters(c: ClusterFacts) -> list[Finding] | None:
             says = f"this {kind}'s disk is lost: the node runs on a new disk, so its vote cannot be cast"
             found.append(warning("voters", says, see(OPERATIONS, "A lost disk"), v.node))
         elif v.state in ("alive", "suspect") and not v.leads:
+            silent_seconds = SILENT_SECONDS + SILENT_ROUND_TRIPS * round_trips.get(v.node, 0.0)
             silence = v.contact_age if (v.contact_age or 0.0) > silent_seconds else None
             found += _behind(v.node, kind, v.lag, silence, v.ready, fix)
     return found
