@@ -25,7 +25,8 @@ from p2p.cli.doctor.facts import Clock, ClusterFacts, Member, Outcome, Visit
 from p2p.cli.output.shapes import number, plain, table, whole_or_none
 from p2p.cli.parallel import at_once
 
-CONNECT_SECONDS, ANSWER_SECONDS = 1.0, 1.5
+CONNECT_SECONDS = 1.5  # enough for a far node even if the first packet is lost
+ANSWER_SECONDS = 1.5
 WHOLE_SECONDS = 4.0  # for all requests together
 FAR_FACTOR = 4  # these limits are this much longer once a node is known to be far
 TWO_LOOKS_SECONDS = 1.0  # minimum time between the two reads of the term

@@ -14,12 +14,13 @@ from typing import Any, NamedTuple
 import aiohttp
 from aiohttp.connector import Connection
 
+LATE_ACK_SECONDS = 0.15  # the most that a busy peer's delayed acknowledgements add to TCP's upper estimate
 _TCP_INFO = struct.Struct("68xII")  # Linux's tcpi_rtt and tcpi_rttvar, in microseconds
 
 
 class Timing(NamedTuple):
-    round_trip_seconds: float  # follows a change gradually
-    delay_seconds: float  # shows a sudden queue at once
+    round_trip_seconds: float
+    delay_seconds: float  # an upper estimate
 
 
 class TimedResponse(aiohttp.ClientResponse):
@@ -42,4 +43,7 @@ def _network_part(seconds: float, tcp: Any) -> Timing:
         return Timing(seconds, seconds)
     if not mean_us:
         return Timing(seconds, seconds)
-    return Timing(min(seconds, mean_us / 1e6), min(seconds, (mean_us + 4 * deviation_us) / 1e6))
+    delay_seconds = min(seconds, (mean_us + 4 * deviation_us) / 1e6)
+    if delay_seconds > LATE_ACK_SECONDS:  # the mean of a connection that is seldom used would take a minute to follow
+        return Timing(delay_seconds, delay_seconds)
+    return Timing(min(seconds, mean_us / 1e6), delay_seconds)
