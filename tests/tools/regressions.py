@@ -1535,6 +1535,13 @@ FAULTS: dict[str, Fault] = {
         "if False:",
         "tests/unit/coordination/leader/test_rulings.py::test_gang_member_that_fails_before_the_gpu_fault_of_another_shows",
     ),
+    "a full uplink deposes a far leader": Fault(
+        "91aa0968",
+        "p2p/raft/election/rank.py",
+        "FAR_LONGEST_ELECTION_SECONDS = 15.0",
+        "FAR_LONGEST_ELECTION_SECONDS = 5.0",
+        "tests/simulation/test_sites.py::test_leader_behind_a_full_uplink_outlasts_a_long_stall",
+    ),
     "no term lasts long enough to adapt the election timeout": Fault(
         "e3253409",
         "p2p/raft/replica.py",
