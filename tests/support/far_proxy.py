@@ -5,15 +5,19 @@ response has arrived, and the two then look sequential. The proxy therefore imit
 computation: it holds all responses until the client, the nodes and their jobs are asleep, and then delivers them
 together. Load makes such a round longer, and does not change what is sent in it.
 
-The client must be a child process of the test. A client that sends requests on a timer has no stable count.
+The client must be a child of the test, which a fork of `tests.support.forked` is not. Its count is exact if it awaits
+all concurrent requests before it sends more. A bound needs a margin if the client has independent chains of requests,
+which a node that stays busy can put out of step, or if it sends requests on a timer.
 """
 
 from __future__ import annotations
 
+import os
 import selectors
 import socket
 import threading
-from collections.abc import Iterator, Sequence
+import time
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -26,6 +30,7 @@ from tests.support.ports import free_port
 from tests.support.secured import TOKEN, secured_node
 
 DELAY_SECONDS = 0.03  # longer than the timers with which a node batches its work
+BUSY_NODE_SECONDS = 1.5  # a node has timers, so it may never be seen asleep; the client must not time out
 LOOK_SECONDS = 0.005
 CHUNK_BYTES = 1 << 18
 
@@ -47,6 +52,7 @@ class _Direction:
     target: socket.socket
     held: bytearray = field(default_factory=bytearray)
     released: bytearray = field(default_factory=bytearray)
+    has_received: bool = False
     source_closed: bool = False
     close_released: bool = False
 
@@ -60,6 +66,7 @@ class _Direction:
         except OSError:
             chunk = b""
         self.held += chunk
+        self.has_received = True
         self.source_closed = not chunk
 
     def release(self) -> None:
@@ -97,6 +104,12 @@ class _Connection:
     def is_waiting(self) -> bool:
         return not self._is_established or self.down.is_waiting
 
+    @property
+    def awaits_first_response(self) -> bool:
+        """A node responds to the start of a TLS handshake as soon as it can."""
+        is_open = self._is_established and not self.up.source_closed
+        return is_open and self.up.has_received and not self.down.has_received
+
     def forward(self) -> None:
         if self._is_established:
             if self.up.held:
@@ -129,7 +142,8 @@ class FarProxy:
         self._nodes = nodes
         self._delay_seconds = delay_seconds
         self._counts = Counts()
-        self._runners: list[int] = []
+        self._node_pids: list[int] = []
+        self._earlier_children = _own_children()
         self._listeners: list[socket.socket] = []
         self._connections: list[_Connection] = []
         self._selector = selectors.DefaultSelector()
@@ -154,7 +168,8 @@ class FarProxy:
 
     def start_counting(self) -> Counts:
         """Return the counts of the connections that are opened from now until the next call."""
-        self._runners = [process.pid for process in runner_and_jobs(*self._nodes)]
+        processes = [node.process for node in self._nodes] + runner_and_jobs(*self._nodes)
+        self._node_pids = [process.pid for process in processes]
         self._counts = Counts()
         return self._counts
 
@@ -169,13 +184,23 @@ class FarProxy:
                     connection.finish_round()
 
     def _relay_until_idle(self) -> None:
-        """Return once no thread has run between two looks, and none has left bytes for the proxy."""
+        until = time.monotonic() + BUSY_NODE_SECONDS
         while not self._stopped.is_set():
             if self._relay(LOOK_SECONDS):
-                continue
-            before = _sleeping_threads(self._runners)
-            if before is not None and not self._relay(0) and before == _sleeping_threads(self._runners):
+                until = time.monotonic() + BUSY_NODE_SECONDS
+            elif self._have_nodes_responded(until) and self._are_clients_idle():
                 return
+
+    def _have_nodes_responded(self, until: float) -> bool:
+        if any(connection.awaits_first_response for connection in self._connections):
+            return False
+        return time.monotonic() > until or _sleeping_threads(self._node_pids) is not None
+
+    def _are_clients_idle(self) -> bool:
+        """Whether no thread has run between two looks, and none has left bytes for the proxy."""
+        clients = _own_children() - self._earlier_children
+        before = _sleeping_threads(clients)
+        return before is not None and not self._relay(0) and before == _sleeping_threads(clients)
 
     def _relay(self, seconds: float) -> bool:
         """Move the bytes that may move, and return whether anything arrived."""
@@ -209,23 +234,30 @@ class FarProxy:
             self._selector.register(direction.source, selectors.EVENT_READ, direction)
 
 
-def _sleeping_threads(others: Sequence[int]) -> dict[str, list[bytes]] | None:
-    """The context switches of each thread in this process's descendants, and in `others` and theirs. None if one of
-    the threads is runnable or waits for a disk."""
+def _own_children() -> set[int]:
+    """Those of the main thread, which runs the tests."""
+    return _children(Path(f"/proc/self/task/{os.getpid()}"))
+
+
+def _children(thread: Path) -> set[int]:
+    return set(map(int, (thread / "children").read_bytes().split()))
+
+
+def _sleeping_threads(pids: Iterable[int]) -> dict[str, list[bytes]] | None:
+    """The context switches of each thread of these processes and their descendants. None if one of the threads is
+    runnable, waits for a disk, or has just exited."""
     switches = {}
-    pending = [*map(str, others)]
-    for thread in Path("/proc/self/task").iterdir():
-        with suppress(FileNotFoundError, ProcessLookupError):
-            pending += (thread / "children").read_text().split()
-    while pending:
-        with suppress(FileNotFoundError, ProcessLookupError):
-            for thread in Path("/proc", pending.pop(), "task").iterdir():
+    pending = {pid for pid in pids if Path(f"/proc/{pid}").exists()}
+    with suppress(FileNotFoundError, ProcessLookupError):
+        while pending:
+            for thread in Path(f"/proc/{pending.pop()}/task").iterdir():
                 status = (thread / "status").read_bytes()
                 if b"State:\tR" in status or b"State:\tD" in status:
                     return None
                 switches[thread.name] = status.split(b"ctxt_switches")[1:]
-                pending += (thread / "children").read_text().split()
-    return switches
+                pending |= _children(thread)
+        return switches
+    return None
 
 
 class FarLaptop:
@@ -239,7 +271,7 @@ class FarLaptop:
     def p2pctl(self, *words: object, **options: Any) -> tuple[Said, Counts]:
         """Run a command, with the options of `tests.support.cli.p2pctl`."""
         counts = self.proxy.start_counting()
-        return p2pctl(*words, **(self.variables | options)), counts
+        return p2pctl(*words, started=True, **(self.variables | options)), counts
 
 
 @contextmanager
