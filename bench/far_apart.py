@@ -129,7 +129,7 @@ class Situations:
             script = scripted.start(run, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
             assert script.stdout is not None
             script.stdout.readline()
-            terminal.wait_for("step 2")
+            eventually(lambda: "step 2" in terminal.raw)
             terminal.clear()
             laptop.disconnect()
             time.sleep(OFFLINE_SECONDS)
