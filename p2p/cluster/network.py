@@ -1,7 +1,7 @@
 """A node's model of the network: round trips from gossip, and rates from file transfers.
 
 It chooses only an order or a moment, so every guarantee holds when it is wrong or empty. It sends nothing of its own,
-lives in memory, and may be used from any thread. See docs/internals/network.md.
+lives in memory, and may be used from any thread. See docs/internals/membership.md.
 """
 
 from __future__ import annotations
