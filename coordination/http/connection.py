@@ -24,6 +24,7 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, TypeVar
+from urllib.parse import parse_qs
 
 from config import submitter
 from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable, OutcomeUnknown, Refused
@@ -36,6 +37,7 @@ from coordination.http.endpoint import (
     detect_dead_peer,
     exchange,
     json_body,
+    outlast_outages,
     reason,
     time_limit,
 )
@@ -158,9 +160,16 @@ class Connection:
         return self.request("DELETE", path, {})
 
     def notify(self, path: str, body: Any) -> None:
-        """Send an optional POST once, and ignore any failure."""
-        with suppress(CoordinationError, _Stale):
-            self._send(self._preferred, "POST", path, json.dumps(body).encode(), self._headers(write=True))
+        """Send an optional, idempotent POST to the first node that accepts it, and ignore any failure."""
+        data = json.dumps(body).encode()
+
+        def attempt(node: Endpoint) -> JsonObject:
+            with suppress(_Stale):
+                return self._send(node, "POST", path, data, self._headers(write=True))
+            return self._send(node, "POST", path, data, self._headers(write=True), new=True)
+
+        with suppress(CoordinationError):
+            self._on_any_node(attempt)
 
     def request(
         self,
@@ -198,7 +207,7 @@ class Connection:
                     unknown, error.idempotency_key = error, key
                 raise
 
-        pinned = pinned or path.startswith(NODE_SPECIFIC) or path == "/clean"
+        pinned = pinned or _is_node_specific(path)
         started = time.monotonic()
         while True:
             try:
@@ -241,9 +250,10 @@ class Connection:
                     if response.status < 300:
                         sock.settimeout(silence)
                 except NETWORK_ERRORS as error:
-                    if self.pool.was_stale(connection, error) and not new:
+                    if self._was_stale(connection, error) and not new:
                         return attempt(node, new=True)
                     raise _no_response(node, error) from None
+                outlast_outages(sock)  # from here on, the caller's `silence` decides
                 unfinished.pop_all()
                 stack.callback(self._finish_stream, connection, response)
                 if response.status >= 300:
@@ -257,14 +267,17 @@ class Connection:
     def _finish_stream(self, connection: http.client.HTTPConnection, response: http.client.HTTPResponse) -> None:
         is_whole = response.length == 0 or (response.isclosed() and not response.closed)
         response.close()
-        if is_whole:
+        if is_whole and connection.sock is not None:
+            detect_dead_peer(connection.sock)
             self._give_back(connection)
         else:
             connection.close()
 
     def connect(self) -> http.client.HTTPConnection:
         """A new connection to the first node that accepts one, which the caller closes. Raises NodeUnreachable."""
-        return self._on_any_node(partial(self._take, new=True))
+        connection = self._on_any_node(partial(self._take, new=True))
+        outlast_outages(connection.sock)
+        return connection
 
     def check_listens(self) -> None:
         """Make sure that a connection is open for the next request. Raises NodeUnreachable."""
@@ -286,16 +299,23 @@ class Connection:
         node = self._preferred
         self.pool.open_ahead(node, partial(self._connect, node), count)
 
-    def address(self) -> Address:
-        """The cluster as a source or destination of files."""
+    def port_address(self) -> Address:
+        """The cluster for a `PortLink`, which has a connection of its own and repeats no request unasked."""
         return Address(
             ", ".join(self.urls),
-            partial(self._on_any_node, self._take),
+            self.connect,
             bearer(self.token),
             alternatives=len(self.nodes) - 1,
             on_broken=lambda connection: self._avoid(node_of(connection)),
+        )
+
+    def address(self) -> Address:
+        """The cluster as a source or destination of files."""
+        return replace(
+            self.port_address(),
+            connect=partial(self._on_any_node, self._take),
             release=self._give_back,
-            was_stale=self.pool.was_stale,
+            was_stale=self._was_stale,
             login=None if self._observations is None else Login(self._observations, self._address_of, self._move_to),
         )
 
@@ -414,7 +434,7 @@ class Connection:
         except NETWORK_ERRORS as error:
             self._check_interrupted()
             failure = _lost_write(node, error) if write else _no_response(node, error)
-            if self.pool.was_stale(connection, error) and not new:
+            if self._was_stale(connection, error) and not new:
                 raise _Stale(failure) from None
             raise failure from None
         finally:
@@ -439,6 +459,11 @@ class Connection:
 
     def _take(self, node: Endpoint, *, new: bool = False) -> http.client.HTTPConnection:
         return self.pool.take(node, partial(self._connect, node), new=new or not self.policy.keep_alive)
+
+    def _was_stale(self, connection: http.client.HTTPConnection, error: Exception) -> bool:
+        """After a timeout, another node is more promising than another connection."""
+        prefers_failover = isinstance(error, TimeoutError) and error.errno is None and len(self.nodes) > 1
+        return self.pool.was_stale(connection, error) and not prefers_failover
 
     def _give_back(self, connection: http.client.HTTPConnection) -> None:
         if self.policy.keep_alive:
@@ -475,6 +500,11 @@ def concerns_another_node(error: Exception) -> bool:
     return (
         isinstance(error, Refused) and error.status in (502, 503) and error.field in ("node", "attempt", "id", "port")
     )
+
+
+def _is_node_specific(path: str) -> bool:
+    route, _, query = path.partition("?")
+    return route.startswith(NODE_SPECIFIC) or (route == "/clean" and "node" not in parse_qs(query))
 
 
 def _is_verdict(error: CoordinationError) -> bool:

@@ -22,7 +22,9 @@ MAX_RESPONSE_BYTES = 256 << 20
 NETWORK_ERRORS = (OSError, http.client.HTTPException)
 UNTRUSTED, NOT_TLS = "certificate verify failed", "it does not speak TLS"  # two results of `reason`
 # Each system has some of these. The last is in milliseconds, and also limits how long sent data stays unacknowledged.
-_KEEPALIVE = {"TCP_KEEPIDLE": 10, "TCP_KEEPALIVE": 10, "TCP_KEEPINTVL": 2, "TCP_KEEPCNT": 5, "TCP_USER_TIMEOUT": 20_000}
+_KEEPALIVE_OPTIONS = ("TCP_KEEPIDLE", "TCP_KEEPALIVE", "TCP_KEEPINTVL", "TCP_KEEPCNT", "TCP_USER_TIMEOUT")
+_QUICK_KEEPALIVE = (10, 10, 2, 5, 20_000)
+_USUAL_KEEPALIVE = (7200, 7200, 75, 9, 0)
 
 JsonObject = dict[str, Any]
 
@@ -152,9 +154,18 @@ def json_body(response: http.client.HTTPResponse) -> JsonObject | None:
 def detect_dead_peer(sock: socket.socket) -> None:
     """Make the socket fail after 20 s without a packet from the other machine, whose kernel responds even if the node
     is busy. The probes also keep a NAT from forgetting the connection."""
+    _set_keepalive(sock, _QUICK_KEEPALIVE)
+
+
+def outlast_outages(sock: socket.socket) -> None:
+    """Undo `detect_dead_peer`, for a connection whose work cannot be resumed on another."""
+    _set_keepalive(sock, _USUAL_KEEPALIVE)
+
+
+def _set_keepalive(sock: socket.socket, values: tuple[int, ...]) -> None:
     with suppress(OSError):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for name, value in _KEEPALIVE.items():
+        for name, value in zip(_KEEPALIVE_OPTIONS, values, strict=True):
             if hasattr(socket, name):
                 sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 

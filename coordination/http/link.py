@@ -83,8 +83,7 @@ def address(
 
 
 class Link:
-    """One connection to one node, for one thread. Only `end` may be called by others. Its requests must be
-    idempotent."""
+    """One connection to one node, for one thread. Only `end` may be called by others."""
 
     def __init__(self, address: Address) -> None:
         self.address = address

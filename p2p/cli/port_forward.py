@@ -53,7 +53,7 @@ def relay(
 ) -> None:
     """Connect to the target, and copy data until either side closes. `on_open` receives a function with which another
     thread can abort the connection. Raises CliError if the target cannot be reached, and has read nothing then."""
-    link = PortLink(client.address(), target)
+    link = PortLink(client.connection.port_address(), target)
     with (
         suppress(*NETWORK_ERRORS),  # one side closed the connection
         client.stream(link.path) as answer,

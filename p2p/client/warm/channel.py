@@ -33,7 +33,7 @@ class Channel:
 
     def __init__(self, connection: Connection, ports: dict[str, Any], port: int, secret: bytes) -> None:
         """`ports` is the response to ``GET /jobs/ID/ports``."""
-        self._link = PortLink(connection.address(), JobPort(ports["node"], ports["job"], ports["attempt"], port))
+        self._link = PortLink(connection.port_address(), JobPort(ports["node"], ports["job"], ports["attempt"], port))
         self._sending, self._decoder = threading.Lock(), wire.Decoder()
         with ExitStack() as stack:
             stack.callback(self._link.close)

@@ -103,7 +103,9 @@ def test_write_without_a_key_is_not_resent_to_any_node(monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize(
-    "words", [["daemons"], ["daemons", "stop", "x"], ["clean"], ["events", "--after", "7"]], ids=str
+    "words",
+    [["daemons"], ["daemons", "stop", "x"], ["clean"], ["clean", "--caches"], ["events", "--after", "7"]],
+    ids=str,
 )
 def test_node_specific_command_does_not_fail_over(words: list[str]) -> None:
     with scripted(reply()) as other:

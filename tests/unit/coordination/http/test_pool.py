@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import select
+import socket
 import ssl
 import subprocess
 import sys
@@ -16,7 +17,7 @@ import pytest
 from coordination.errors import OutcomeUnknown
 from coordination.http import pool
 from coordination.http.connection import Connection, Policy
-from coordination.http.link import Link
+from coordination.http.link import Link, LinkBroken
 from coordination.http.target import Target
 from p2p.cli.client import Client
 from tests.support.certificates import Authority
@@ -61,7 +62,11 @@ def transfer(connection):
         link.post("/x", b"data")
 
 
-REPEATABLE = [read, keyed_write, stream, transfer]
+def notification(connection):
+    connection.notify("/x", {})
+
+
+REPEATABLE = [read, keyed_write, stream, transfer, notification]
 
 
 def test_all_requests_of_a_command_use_one_connection(node, connection):
@@ -70,7 +75,7 @@ def test_all_requests_of_a_command_use_one_connection(node, connection):
     for request in REPEATABLE * 2:
         with ThreadPoolExecutor(1) as thread:
             thread.submit(request, client.connection.another()).result()
-    assert node.requests == [(0, "/x")] * 8
+    assert node.requests == [(0, "/x")] * 10
 
 
 def test_session_tickets_do_not_make_a_connection_look_closed(node, connection):
@@ -103,6 +108,25 @@ def test_write_without_a_key_never_meets_a_stale_connection(node, connection):
     connection.check_listens()
     connection.request("POST", "/x", {})
     assert node.requests == [(0, "/first"), (1, "/x")]
+
+
+def test_request_to_a_port_is_not_repeated(node, connection):
+    read(connection)
+    node.stale = {0, 1}
+    with closing(Link(connection.port_address())) as link, pytest.raises(LinkBroken):
+        link.post("/port", b"data")
+    assert node.requests == [(0, "/x"), (1, "/port")]
+
+
+def test_kernel_limits_silence_except_during_a_stream(connection):
+    unused = connection.address().connect()
+    connection.pool.give_back(unused, used=False)
+    option = (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
+    assert unused.sock.getsockopt(*option) > 0
+    with connection.stream("/x") as response:
+        assert unused.sock.getsockopt(*option) == 0
+        response.read()
+    assert unused.sock.getsockopt(*option) > 0
 
 
 def test_outcome_stays_unknown_if_the_write_cannot_be_repeated(node, connection):
