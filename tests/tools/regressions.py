@@ -2829,6 +2829,34 @@ FAULTS: dict[str, Fault] = {
         "True, await",
         "tests/unit/p2p/api/routes/test_untrusted_trees.py::test_node_reads_only_the_trees_of_its_own_jobs",
     ),
+    "a write without a key uses a stale connection": Fault(
+        "6c210889",
+        "coordination/http/connection.py",
+        "new: bool = not repeatable",
+        "new: bool = False",
+        "tests/unit/coordination/http/test_pool.py::test_write_without_a_key_never_meets_a_stale_connection",
+    ),
+    "a stale connection fails a request": Fault(
+        "6c210889",
+        "coordination/http/pool.py",
+        "return idle_seconds >= RECENT_SECONDS or not is_node_slow",
+        "return False",
+        "tests/unit/coordination/http/test_pool.py::test_request_on_a_stale_connection_is_repeated",
+    ),
+    "a forked child shares its parent's connections": Fault(
+        "6c210889",
+        "coordination/http/pool.py",
+        "for pool in _pools:",
+        "for pool in ():",
+        "tests/unit/coordination/http/test_pool.py::test_forked_child_neither_uses_nor_breaks_its_parents_connection",
+    ),
+    "a project is sent again to try another node": Fault(
+        "c2d902a0",
+        "p2p/transfer/sending/faster_node.py",
+        "if _size(parts, missing_there) <= most_bytes:",
+        "if True:",
+        "tests/unit/p2p/transfer/sending/test_faster_node.py::test_upload_stays_if_the_other_node_lacks_much_more",
+    ),
 }
 
 
