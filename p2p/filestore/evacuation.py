@@ -50,6 +50,7 @@ class Evacuation:
         self._files, self._on_idle = files, on_idle
         self._staying: Mapping[str, bool] = {}
         self._slowness: Mapping[str, slowness.Slowness] = {}
+        self._zones: Mapping[str, str] = {}
         self._short: dict[str, _Short] = {}
         self._queue: list[str] = []  # a root for each missing copy, the most urgent last
         self._copying: dict[tuple[str, str], asyncio.Task[None]] = {}  # by root and node
@@ -69,7 +70,8 @@ class Evacuation:
                 if ARCHIVE not in nodes and len(holders := staying.keys() & nodes) < wanted:
                     short[root] = _Short(held[root], holders)
         self._staying, self._short = staying, short
-        self._slowness = slowness.of_targets(self._files.network, [self._files.node], staying)
+        self._slowness = slowness.of_targets(self._files.network, staying)
+        self._zones = self._files.peers.zones()
         self._refused = {copy: refusal for copy, refusal in self._refused.items() if copy[0] in short}
         shortfall = Shortfall(
             files=sum(one.held.files for one in short.values()),
@@ -108,8 +110,8 @@ class Evacuation:
                 self._copying[root, node] = asyncio.create_task(copy, name=f"evacuate-{root[:12]}")
 
     def _choose_node(self, root: str) -> str | None:
-        """Prefers a node that has not refused the tree, then a long-lived one for one copy, then a fast one, and then
-        the least busy."""
+        """Prefers a node that has not refused the tree, then a long-lived one for one copy, then another zone, then
+        a fast node, and then the least busy."""
         holders, now = self._short[root].holders, time.monotonic()
         nodes = [
             node
@@ -124,11 +126,15 @@ class Evacuation:
             key=lambda node: (
                 (root, node) in self._refused,
                 only_on_spot and self._staying[node],
+                self._shares_zone(node, holders),
                 self._slowness[node],
                 busy[node],
             ),
             default=None,
         )
+
+    def _shares_zone(self, node: str, holders: Set[str]) -> bool:
+        return node in self._zones and self._zones[node] in map(self._zones.get, holders)
 
     def _alternatives(self, root: str, chosen: str) -> list[str]:
         """The nodes to which a slow copy may move."""
@@ -137,6 +143,9 @@ class Evacuation:
         nodes = self._staying.keys() - self._short[root].holders
         if not self._staying.get(chosen):
             nodes = {node for node in nodes if not self._staying[node]}
+        others = self._short[root].holders - {chosen}
+        if not self._shares_zone(chosen, others):
+            nodes = {node for node in nodes if not self._shares_zone(node, others)}
         return sorted((node for node in nodes if (root, node) not in self._refused), key=self._slowness.__getitem__)
 
     async def _copy(self, root: str, size_bytes: int, chosen: str) -> None:
@@ -150,6 +159,8 @@ class Evacuation:
         else:
             self._refused.pop((root, node), None)
             self._given[root, node] = time.monotonic()
+            if root in self._short and node in self._staying:
+                self._short[root].holders.add(node)  # the copy may have moved
         self._start_copies()
         if not self._copying:
             self._on_idle()

@@ -16,6 +16,8 @@ from contextlib import contextmanager, suppress
 from functools import partial
 
 from coordination.http.link import Address, Links
+from coordination.leader.files.holders import ARCHIVE
+from coordination.links import FAR_SECONDS
 from p2p.cluster.network import Network
 from p2p.filestore import local_parts, slowness
 from p2p.filestore.keeper import COMING_SECONDS
@@ -34,6 +36,7 @@ THREADS = 32  # concurrent downloads of each priority
 AGAIN_SECONDS = 2.0
 PATIENCE_SECONDS = 60.0  # a fetch fails after this long without progress
 ACTIVE_SECONDS = 5.0  # a fetch without data for this long pauses no repair
+NEARER_SECONDS = 2.0  # how often a download from far nodes looks for a new holder
 TURN_SECONDS = 15.0  # the paused repairs get one request this often
 
 
@@ -42,17 +45,19 @@ class _Waited(Exception):
 
 
 class _NeedsHolders(Exception):
-    """The fetch is large enough to use all nodes that have the tree, and starts again."""
+    """The fetch starts again with all holders, because it is large or there is a nearer one."""
 
 
 class Fetch:
     task: asyncio.Task[None]
     arrival: Incoming | None = None
+    download: Download | None = None
 
     def __init__(self, root: str) -> None:
         self.root, self.links = root, Links()
         self.hints: dict[str, None] = {}  # nodes that may have it
         self.relies_on_hints = False  # instead of asking the leader, which may be far away
+        self.preferred: set[str] = set()  # the sources that its download has started with
         self.took, self.moved_at = 0, 0.0  # bytes received, and when the last ones came
         self.objects: set[str] = set()  # the large ones that it lacked when its last try began
         self.waiting = 0  # callers
@@ -67,11 +72,15 @@ class Fetch:
         return max(self.wishes, default=Priority.REPAIR)
 
     def count(self, size: int) -> None:
-        self.took, self.moved_at = self.took + size, time.monotonic()
+        self.took += size
+
+    def note_data(self) -> None:
+        self.moved_at = time.monotonic()
 
 
 class Fetches:
-    """`sources` lists where to get a tree. `make_room` runs on a thread, and raises OSError if space is short."""
+    """`sources` lists where to get a tree. `make_room` runs on a thread, and raises OSError if space is short.
+    `holders` asks the leader for the nodes that have a root."""
 
     def __init__(
         self,
@@ -82,7 +91,9 @@ class Fetches:
         make_room: Callable[[int], None],
         on_arrival: Callable[[], None],
         network: Network | None = None,
+        holders: Callable[[str], Awaitable[Sequence[str] | None]] | None = None,
     ) -> None:
+        self._holders = holders
         self._network = network or Network("")
         self.meter = RateMeter(self._observe)
         self._store, self._pace, self._sources = store, pace, sources
@@ -170,6 +181,7 @@ class Fetches:
     async def _fetch(self, fetch: Fetch) -> None:
         loop = asyncio.get_running_loop()
         until = loop.time() + PATIENCE_SECONDS
+        looking = asyncio.create_task(self._look_for_nearer(fetch), name=f"nearer-{fetch.root[:12]}")
         try:
             while True:
                 sources, took = await self._sources(fetch), fetch.took
@@ -183,7 +195,9 @@ class Fetches:
                     fetch.relies_on_hints = False
                     continue
                 except Unavailable as error:
-                    fetch.relies_on_hints = False
+                    if fetch.relies_on_hints:
+                        fetch.relies_on_hints = False
+                        continue
                     if fetch.took > took:
                         until = loop.time() + PATIENCE_SECONDS
                     elif loop.time() >= until:
@@ -192,6 +206,23 @@ class Fetches:
                 await asyncio.sleep(AGAIN_SECONDS)
         finally:
             fetch.links.end()  # the thread may still be running
+            looking.cancel()
+
+    async def _look_for_nearer(self, fetch: Fetch) -> None:
+        """The nodes of a site often fetch a tree at the same time. The first to finish can serve the others."""
+        while self._holders is not None:
+            await asyncio.sleep(NEARER_SECONDS)
+            if fetch.download is None or not all(map(self._is_far, fetch.preferred)):
+                continue
+            holders = set(await self._holders(fetch.root) or ()) - {self._network.me, ARCHIVE}
+            nearer = {node for node in holders if not self._is_far(node)}
+            if nearer:
+                fetch.hints.update(dict.fromkeys(nearer))
+                fetch.download.interrupt(_NeedsHolders())
+                return
+
+    def _is_far(self, node: str) -> bool:
+        return (self._network.round_trip(self._network.me, node) or 0.0) >= FAR_SECONDS
 
     def _download(self, fetch: Fetch, sources: Sequence[Address], loop: asyncio.AbstractEventLoop) -> None:
         begun = self._store.arriving(fetch.root)
@@ -217,9 +248,18 @@ class Fetches:
             while True:
                 local_parts.fill(self._store, arrival, lambda: fetch.links.ended)
                 download = Download(
-                    arrival, links=fetch.links, pace=self._pace, meter=self.meter, done=fetch.count, turn=turn
+                    arrival,
+                    links=fetch.links,
+                    pace=self._pace,
+                    meter=self.meter,
+                    done=fetch.count,
+                    on_data=fetch.note_data,
+                    turn=turn,
                 )
-                download.run(sources, but=later, reserve=self._reserve(fetch, sources))
+                reserve = self._reserve(fetch, sources)
+                fetch.preferred = {source.node for source in sources} - reserve
+                fetch.download = download
+                download.run(sources, but=later, reserve=reserve)
                 later = set()
                 with suppress(Missing):
                     arrival.finish()

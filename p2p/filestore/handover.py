@@ -44,7 +44,7 @@ class Handover:
         left = [entry for entry in left if entry.root not in self._offered or not self._offered[entry.root].done()]
         if left and left[0].root not in self._offered:
             self._until = self._until if self._offered else time.monotonic() + MOST_SECONDS
-            slow = slowness.of_targets(self._files.network, [self._files.node], staying)
+            slow = slowness.of_targets(self._files.network, staying)
             nodes = sorted(staying, key=lambda node: (staying[node], slow[node]))[:MOST_ASKED]
             task = self._offered[left[0].root] = asyncio.create_task(self._offer(left[0], nodes), name="handover")
             task.add_done_callback(lambda _: self._on_idle())

@@ -65,6 +65,7 @@ NODE_POLL_SECONDS, CLIENT_POLL_SECONDS = 5.0, 30.0  # a fetch waits this long fo
 HEARD_SECONDS = 60.0  # how long a verification result is kept for its caller
 HOLDERS_SECONDS = 3.0  # a transfer does not wait for a slow leader, because it can try the other nodes instead
 BRIEF_SECONDS = 0.3  # the same when the source is known, or this node is leaving
+MOST_GUESSES = 2  # nodes that a fetch tries after its hints, before it asks the leader
 KNOWN_TREES = 8
 ASK_THREADS = 64  # more than the leader's repairs occupy, so that the outputs of its own jobs do not wait for them
 SPACE_SECONDS = 60.0  # how long another node's reported free space stays valid
@@ -151,6 +152,7 @@ class NodeFiles:
             make_room=lambda size: self.make_room(size),  # noqa: PLW0108 - the loops set these two later
             on_arrival=lambda: self.on_change(),  # noqa: PLW0108
             network=self.network,
+            holders=self._known_holders,
         )
         self._soon: set[asyncio.Task[Any]] = set()
         self._spreading: dict[tuple[str, int], asyncio.Task[list[str]]] = {}  # by root and number of copies
@@ -270,7 +272,10 @@ class NodeFiles:
 
     async def _sources(self, fetch: Fetch) -> Sequence[Address]:
         """The sources for one try of a fetch. The archive is one only if no node is known to have the tree."""
-        known = None if fetch.relies_on_hints else await self._known_holders(fetch.root, is_brief=bool(fetch.hints))
+        if fetch.relies_on_hints:
+            guesses = [node for node in self.others() if node not in fetch.hints][:MOST_GUESSES]
+            return self.addresses([*self.fastest_first(fetch.hints, fetch.left), *guesses])
+        known = await self._known_holders(fetch.root, is_brief=bool(fetch.hints))
         nodes = self.fastest_first([*(known or ()), *fetch.hints], fetch.left)
         if not known:
             nodes += self.fastest_first(self.others(), fetch.left)
@@ -466,21 +471,22 @@ class NodeFiles:
         held = self.store.find(root)
         size_bytes = held.size if held is not None else 0
         # An attempt's tree is nearly always new, and a surplus copy of a small one costs less than asking a far leader.
-        is_assumed_new = bool(of) and size_bytes <= WHOLE_BYTES and self._is_any_far(candidates)
+        is_assumed_new = bool(of) and held is not None and size_bytes <= WHOLE_BYTES and self._is_any_far(candidates)
         if wanted > len(has & risks.keys()) and candidates and not is_assumed_new:
             has |= set(await self._known_holders(root, is_brief=self.node not in risks) or ()) & set(candidates)
         candidates = [node for node in candidates if node not in has]
         random.shuffle(candidates)
+        zones = self.peers.zones()
         refusals: list[str] = []
         while (lacking := wanted - len(has & risks.keys())) > 0 and candidates:
-            holders = [CopyTarget(risks[node]) for node in has if node in risks]
-            targets = {node: CopyTarget(risks[node], self._shortage(node)) for node in candidates}
+            holders = [CopyTarget(risks[node], zone=zones.get(node, "")) for node in has if node in risks]
+            targets = {node: CopyTarget(risks[node], self._shortage(node), zones.get(node, "")) for node in candidates}
             ranks = {node: preference(target, holders) for node, target in targets.items()}
-            slow = slowness.of_targets(self.network, [self.node], candidates, size_bytes)
+            slow = slowness.of_targets(self.network, candidates, size_bytes)
             candidates.sort(key=lambda node: (ranks[node][0], node not in near, ranks[node], slow[node]))
             spare = {node: targets[node] for node in candidates[lacking:] if node not in gang}
             giving = (
-                self._give_own(root, size_bytes, node, partial(_as_durable, spare, targets[node], holders))
+                self._give_own(root, size_bytes, node, partial(_as_durable, spare, targets[node], holders), spare)
                 for node in candidates[:lacking]
             )
             results = dict(await asyncio.gather(*giving))
@@ -495,12 +501,22 @@ class NodeFiles:
         return any((self.network.round_trip(self.node, node) or 0.0) >= FAR_SECONDS for node in nodes)
 
     async def _give_own(
-        self, root: str, size_bytes: int, node: str, alternatives: Callable[[], Sequence[str]]
+        self,
+        root: str,
+        size_bytes: int,
+        node: str,
+        alternatives: Callable[[], Sequence[str]],
+        spare: dict[str, CopyTarget],
     ) -> tuple[str, str]:
+        """Removes the node that gets the copy from `spare`, so that no other copy moves there."""
         giving = asyncio.create_task(self.outgoing.send(root, size_bytes, node, alternatives), name=f"send-{root[:12]}")
         try:
             await _wait_unless(giving, lambda: not self.store.has(root))
-            return giving.result() if giving.done() else (node, f"{self.node} no longer has these files")
+            if not giving.done():
+                return node, f"{self.node} no longer has these files"
+            node, why = giving.result()
+            spare.pop(node, None)
+            return node, why
         finally:
             await cancel_all([giving])
 

@@ -25,9 +25,9 @@ LOOK_SECONDS = 0.25
 SILENT_SECONDS = 8.0  # a node responds to a poll within half of this time
 SLOW_RATE = FAST_RATE / 2  # a faster copy stays where it is
 LEAST_MEASURED_SECONDS = 1.0
-MOST_TRIALS = 2  # for one copy
+MOST_TRIALS = 2  # for one copy, unless its node is silent
 TRIAL_SECONDS = 20.0  # for the second node to report a rate
-REST_SECONDS = 120.0  # after a trial without a gain, only a silent node causes another
+REST_SECONDS = 120.0  # after a trial without a gain, other copies get none
 GAIN = 1.5  # how much sooner the second node must finish
 
 
@@ -68,7 +68,7 @@ class OutgoingCopies:
         try:
             while not copy.task.done():
                 await asyncio.wait([copy.task], timeout=LOOK_SECONDS)
-                if len(started) <= MOST_TRIALS and self._is_lagging(copy):
+                if self._needs_trial(copy, trials=len(started) - 1):
                     faster = self._faster_node(copy, size_bytes, alternatives())
                     if faster is not None:
                         started.append(self._start(root, faster))
@@ -109,9 +109,12 @@ class OutgoingCopies:
     def _is_silent(self, copy: _Copy) -> bool:
         return self._now() - copy.heard_at > SILENT_SECONDS + 2 * self._network.delay(copy.node)
 
-    def _is_lagging(self, copy: _Copy) -> bool:
-        is_slow = copy.rate is not None and copy.rate < SLOW_RATE and self._now() >= self._rest_until
-        return not copy.task.done() and (is_slow or self._is_silent(copy))
+    def _needs_trial(self, copy: _Copy, *, trials: int) -> bool:
+        if copy.task.done():
+            return False
+        is_slow = copy.rate is not None and copy.rate < SLOW_RATE
+        is_resting = not trials and self._now() < self._rest_until
+        return (is_slow and trials < MOST_TRIALS and not is_resting) or self._is_silent(copy)
 
     def _seconds_left(self, copy: _Copy) -> float:
         if self._is_silent(copy):

@@ -19,7 +19,7 @@ from p2p.cluster.membership.untrusted import is_marked
 from p2p.cluster.refused_nodes import ASKER
 from p2p.cluster.releases import level_of, voters_below
 from p2p.cluster.state_durations import is_leaving
-from p2p.filestore.copy_targets import risk_of
+from p2p.filestore.copy_targets import risk_of, zones_of
 
 
 class PeerAddresses:
@@ -70,6 +70,9 @@ class PeerAddresses:
         nodes, now = {self._node, *self.others()}, time.time()
         members = (member for member in self._cluster.members() if member.node in nodes and not is_leaving(member))
         return {str(member.node): risk_of(member, now) for member in members}
+
+    def zones(self) -> dict[str, str]:
+        return zones_of(self._cluster.members())
 
     def voters_without_files(self) -> list[str]:
         """The voters whose release cannot record files. While there are any, the queue records none."""

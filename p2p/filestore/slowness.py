@@ -5,7 +5,7 @@ Only large differences count. The nodes of a fast network are therefore equal, a
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from coordination.links import FAR_SECONDS
@@ -28,26 +28,28 @@ class Slowness(NamedTuple):
     has_low_rate: bool = False  # matters for a small tree too, because a job's later files follow its first ones
 
 
-def of_targets(
-    network: Network, sources: Collection[str], targets: Iterable[str], size_bytes: int = TYPICAL_BYTES
-) -> dict[str, Slowness]:
-    """Each target is judged by its best source."""
-    return _compare(network, {target: [(source, target) for source in sources] for target in targets}, size_bytes)
+def of_targets(network: Network, targets: Iterable[str], size_bytes: int = TYPICAL_BYTES) -> dict[str, Slowness]:
+    """For a copy from this node."""
+    return _compare(network, {target: (network.me, target) for target in targets}, size_bytes)
 
 
 def of_sources(network: Network, sources: Iterable[str], size_bytes: int = TYPICAL_BYTES) -> dict[str, Slowness]:
     """For a download to this node."""
-    return _compare(network, {source: [(source, network.me)] for source in sources}, size_bytes)
+    return _compare(network, {source: (source, network.me) for source in sources}, size_bytes)
+
+
+def slow_receivers(network: Network, nodes: Iterable[str]) -> set[str]:
+    """The nodes that download much more slowly than the best one, whatever their distance."""
+    seconds = {node: TYPICAL_BYTES / (network.links_of(node).download_rate or ASSUMED_RATE) for node in nodes}
+    return _outliers(seconds, MARGIN_SECONDS)
 
 
 def is_much_longer(seconds: float, other_seconds: float, margin_seconds: float = MARGIN_SECONDS) -> bool:
     return seconds > max(FACTOR * other_seconds, other_seconds + margin_seconds)
 
 
-def _compare(network: Network, ways: Mapping[str, list[Ends]], size_bytes: int) -> dict[str, Slowness]:
-    round_trips = {}
-    for node, pairs in ways.items():
-        round_trips[node] = min((network.round_trip(*ends) or 0.0 for ends in pairs), default=0.0)
+def _compare(network: Network, ways: Mapping[str, Ends], size_bytes: int) -> dict[str, Slowness]:
+    round_trips = {node: network.round_trip(*ends) or 0.0 for node, ends in ways.items()}
     far = _outliers(round_trips, FAR_SECONDS)
     slow: set[str] = set()
     low_rate: set[str] = set()
@@ -59,10 +61,10 @@ def _compare(network: Network, ways: Mapping[str, list[Ends]], size_bytes: int) 
     return {node: Slowness(node in far, node in slow, node in low_rate) for node in ways}
 
 
-def _slow(network: Network, ways: Mapping[str, list[Ends]], size_bytes: int) -> set[str]:
+def _slow(network: Network, ways: Mapping[str, Ends], size_bytes: int) -> set[str]:
     seconds = {}
-    for node, pairs in ways.items():
-        estimate = min((network.transfer_seconds(*ends, size_bytes) for ends in pairs), default=0.0)
+    for node, ends in ways.items():
+        estimate = network.transfer_seconds(*ends, size_bytes)
         seconds[node] = max(estimate, size_bytes / ASSUMED_RATE)  # higher rates depend on the machines' load
     return _outliers(seconds, MARGIN_SECONDS)
 

@@ -30,7 +30,7 @@ from p2p.cluster.membership.untrusted import is_marked
 from p2p.cluster.state_durations import is_leaving
 from p2p.filestore import slowness
 from p2p.filestore.bulk_copies import BulkCopies
-from p2p.filestore.copy_targets import SPOT, CopyTarget, preference, risk_of, transience
+from p2p.filestore.copy_targets import SPOT, CopyTarget, preference, risk_of, transience, zones_of
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.priorities import Priority
 from p2p.loops.base import Loop
@@ -100,6 +100,8 @@ class FileCopiesLoop(Loop):
         """Discards the state of an earlier term."""
         self._holders: FileHolders = self._dispatcher.files
         self._nodes = Nodes({}, set(), set(), set(), set())
+        self._zones: Mapping[str, str] = {}
+        self._slow: Set[str] = set()
         self._backlog: deque[tuple[int, str, int]] = deque()
         self._bundled: dict[str, tuple[int, str, int]] = {}  # entries of the backlog, by root
         self._refused: dict[tuple[str, str], float] = {}  # when a rejected copy may be retried
@@ -123,6 +125,8 @@ class FileCopiesLoop(Loop):
             if not self._leads:
                 return
         before, self._nodes = self._nodes, self._look_at_nodes()
+        self._zones = zones_of(self._cluster.members())
+        self._slow = slowness.slow_receivers(self._cluster.network, self._nodes.targets)
         now = self._monotonic()
         # A node may have rejected a copy because it was restarting, so it is retried as soon as it returns.
         self._refused = {
@@ -308,18 +312,19 @@ class FileCopiesLoop(Loop):
         return best if load[best] < MOST_PER_NODE else None
 
     def _best_targets(self, has: Set[str], candidates: Set[str], near: Set[str] = frozenset()) -> list[str]:
-        """The equally good destinations for a tree that is on the nodes `has`."""
+        """The equally good destinations for a tree that is on the nodes `has`. Distance does not count, because no job
+        waits for a repair, and a far copy survives the loss of a site."""
         risks, free_bytes = self._nodes.counted, self._holders.free_bytes
-        holders = [CopyTarget(risks[node]) for node in has if node in risks]
+        holders = [CopyTarget(risks[node], zone=self._zones.get(node, "")) for node in has if node in risks]
         ranks = {
-            node: preference(CopyTarget(risks[node], shortage(free_bytes.get(node))), holders) for node in candidates
+            node: preference(
+                CopyTarget(risks[node], shortage(free_bytes.get(node)), self._zones.get(node, "")), holders
+            )
+            for node in candidates
         }
-        keys = {node: (rank[0], node not in near, rank) for node, rank in ranks.items()}
+        keys = {node: (rank[0], node not in near, rank, node in self._slow) for node, rank in ranks.items()}
         best = min(keys.values(), default=None)
-        equal = [node for node, key in keys.items() if key == best]
-        slow = slowness.of_targets(self._cluster.network, has - self._nodes.away, equal)
-        fastest = min(slow.values(), default=None)
-        return [node for node in equal if slow[node] == fastest]
+        return [node for node, key in keys.items() if key == best]
 
     def _note_bundle(self, node: str, taken: Set[str], left_out: Set[str]) -> None:
         for root in taken:

@@ -111,12 +111,15 @@ class Download:
         pace: Pace | None = None,
         meter: RateMeter | None = None,
         done: Callable[[int], None] = lambda size: None,
+        on_data: Callable[[], None] = lambda: None,
         turn: Callable[[bool], bool] = lambda is_idle: True,
     ) -> None:
         """`done` is called with the size of new parts, by one thread at a time. Ending `links` cancels the download.
-        `turn` gets whether no request is open, and returns whether the next one may be sent now."""
+        `turn` gets whether no request is open, and returns whether the next one may be sent now. `on_data` is
+        also called while a part is incomplete."""
         self._arrival, self._links, self._pace, self._done = arrival, links or Links(), pace or Pace(), done
         self._turn = turn
+        self._on_data = on_data
         self._meter = meter or RateMeter()
         self._reserve: Set[str] = frozenset()
         self._reserve_until = 0.0
@@ -156,6 +159,10 @@ class Download:
                 raise Stopped
             if self._missing:
                 raise Unavailable("; ".join(dict.fromkeys(self._said)) or "no node that can be reached has these files")
+
+    def interrupt(self, error: Exception) -> None:
+        """Makes `run` raise this error. Any thread may call it."""
+        self._finish(error)
 
     def _work(self) -> None:
         """Downloads from one node until it fails, and then from the next."""
@@ -255,6 +262,7 @@ class Download:
                     piece = buffer[start : min(start + READ_BYTES, size)]
                     read_into(response, piece)
                     count(len(piece))
+                    self._on_data()
                 try:
                     arrival.write_all(numbers, buffer[:size])
                 except BadPart:

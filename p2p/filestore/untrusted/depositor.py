@@ -54,7 +54,7 @@ class Depositor:
         """A node that is leaving comes last."""
         nodes, risks = self._peers.others(), self._peers.staying()
         random.shuffle(nodes)
-        slow = slowness.of_targets(self._network, [self._node], nodes)
+        slow = slowness.of_targets(self._network, nodes)
         return sorted(nodes, key=lambda node: (transience(risks.get(node, POOL + 1)), node != self._last, slow[node]))
 
     async def _while_alive(self, address: Address, root: str, attempts: str, copies: int) -> tuple[list[str], int]:

@@ -3,6 +3,7 @@ last test destroys that node."""
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import ssl
@@ -10,6 +11,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,11 +23,12 @@ from coordination.http.link import Address, Link
 from p2p.cli.sync_models import command as sync_models
 from p2p.transfer.fetching.landing import Wanted, land
 from p2p.transfer.sending.scan import Scanned, scan
-from p2p.transfer.sending.upload import upload
+from p2p.transfer.sending.upload import await_copies, upload
 from tests.support.certificates import Authority
 from tests.support.cli import environment
 from tests.support.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess, destroy, wait_until
 from tests.support.patience import HUNG
+from tests.support.platforms.builds import LATEST_RELEASE, node_prefix
 
 TOKEN = "a-token-that-only-tests-have"
 VOTERS = ("n1", "n2", "n3")
@@ -87,6 +90,24 @@ def folder(tmp_path: Path) -> Path:
     (made / "weights").write_bytes(bytes(range(256)) * 40_000)
     (made / "config.json").write_text("{}")
     return made
+
+
+@pytest.mark.campaign("versions")
+@pytest.mark.parametrize("released", [("n3", HIDDEN), VOTERS])
+def test_copies_go_to_and_from_nodes_of_the_latest_release(tmp_path: Path, folder: Path, released) -> None:
+    prefix = node_prefix(LATEST_RELEASE, tmp_path / "release")
+    with Sharing(tmp_path) as mixed:
+        for name in released:
+            mixed[name].prefix = prefix
+        mixed.start().leader()
+        for node in mixed.all:
+            for size_bytes in (100, 5_000_000):
+                (folder / "weights").write_bytes(os.urandom(size_bytes))
+                scanned = scan(folder)
+                with closing(Link(way(node))) as link:
+                    upload(link, scanned)
+                    keep = partial(await_copies, link, scanned.tree.root, copies=4)
+                    wait_until(lambda keep=keep: set(keep()["nodes"]) == set(mixed.nodes))
 
 
 @pytest.mark.parametrize("via", [HIDDEN, "n1"])

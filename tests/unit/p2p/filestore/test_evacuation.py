@@ -27,6 +27,7 @@ class Files:
         self.store = self.leader = self
         self.settings = SimpleNamespace(copies=2)
         self.node = "me"
+        self.peers = SimpleNamespace(zones=dict)
         self.network = Network(self.node)
         self.outgoing = OutgoingCopies(self.network, self.give)
         self._idle = asyncio.Event()

@@ -90,3 +90,22 @@ async def test_fetch_is_cancelled_with_its_last_waiter(node: FetchingNode) -> No
     await asyncio.wait([waiting[1], fetch.task], timeout=HUNG)
     assert fetch.task.cancelled()
     assert fetch.links.ended
+
+
+async def test_download_from_a_far_node_moves_to_a_new_holder_nearby(node: FetchingNode, monkeypatch) -> None:
+    monkeypatch.setattr(fetches, "NEARER_SECONDS", 0.01)
+    monkeypatch.setattr("coordination.http.link.SILENCE_SECONDS", 10 * HUNG)
+    far, near = node.others
+
+    async def holders(root):
+        if node.store.arriving(root).is_missing(0):
+            return [far.name]
+        node.ways = [far.address, near.address]
+        return [far.name, near.name]
+
+    far.send = lambda source, number, data: source.hang() if number else data
+    node.ways = [far.address]
+    node.fetches._holders = holders
+    node.fetches._network.observe_round_trip(far.name, 0.2)
+    await asyncio.wait_for(node.fetches.wait(node.fetches.begin(node.root, ())), HUNG)
+    assert 0 not in near.sent, "what has arrived is kept"

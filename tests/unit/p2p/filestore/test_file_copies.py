@@ -12,6 +12,7 @@ import pytest
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.reports import surplus_on
 from coordination.queue import commands as c
+from p2p.cluster.membership.link_report import LinkReport
 from p2p.cluster.membership.member import State
 from p2p.filestore.priorities import Priority
 from p2p.loops.file_copies import LOST_AFTER, MOST_PER_NODE, REPORT_SECONDS, FileCopiesLoop
@@ -293,5 +294,14 @@ async def test_repair_avoids_a_slow_node(replicator: Replicator) -> None:
     replicator.join("n1", A)
     replicator.join("n2")
     replicator.join("n3")
-    replicator.cluster.network.observe_transfer("n1", "n2", 10_000_000, 10)
+    replicator.cluster.network.observe_report(LinkReport("n2", {}, 1_000_000, 0))
+    assert await replicator.turn() == [(A, "n3")]
+
+
+async def test_repair_prefers_another_zone_to_a_faster_node(replicator: Replicator) -> None:
+    replicator.name(A)
+    replicator.join("n1", A, zone="eu")
+    replicator.join("n2", zone="eu")
+    replicator.join("n3", zone="us")
+    replicator.cluster.network.observe_report(LinkReport("n3", {}, 1_000_000, 0))
     assert await replicator.turn() == [(A, "n3")]

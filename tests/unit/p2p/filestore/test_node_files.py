@@ -204,7 +204,7 @@ async def test_copy_and_download_avoid_a_slow_or_far_node(here, fault):
     assert here.files.fetches._reserve(fetch, sources) == {"n2"}
 
 
-@pytest.mark.parametrize("rule", ["spot", "space", "gang"])
+@pytest.mark.parametrize("rule", ["spot", "space", "zone", "gang"])
 async def test_copy_neither_starts_on_nor_moves_to_a_faster_node_that_is_less_durable(here, rule):
     async def send(root, size_bytes, node, alternatives):
         assert (node, alternatives()) == ("n3", [])
@@ -213,7 +213,7 @@ async def test_copy_neither_starts_on_nor_moves_to_a_faster_node_that_is_less_du
     here.files.outgoing.send = send
     here.cluster.network.observe_transfer("n1", "n3", 10_000_000, 100)
     for node in ("n1", "n2"):
-        here.cluster.put(node, spot=rule == "spot")
+        here.cluster.put(node, spot=rule == "spot", zone="eu" if rule == "zone" else "")
     if rule == "space":
         here.files._free_on["n2"] = 1 << 30, time.monotonic()
     options = {"near": ["n3"], "gang": ["n1", "n2"]} if rule == "gang" else {}
@@ -238,4 +238,4 @@ async def test_nodes_of_a_fast_network_are_equal(here, size_bytes):
     network.observe_round_trip("n3", 0.03)
     network.observe_transfer("n1", "n2", 10**10, 10)
     network.observe_transfer("n1", "n3", 10**9, 15)
-    assert set(slowness.of_targets(network, ["n1"], ["n2", "n3", "new"], size_bytes).values()) == {slowness.Slowness()}
+    assert set(slowness.of_targets(network, ["n2", "n3", "new"], size_bytes).values()) == {slowness.Slowness()}

@@ -88,11 +88,20 @@ async def test_fast_copy_stays():
 
 
 @pytest.mark.parametrize(("uplink", "rate"), [(SLOW, FAST), (math.inf, SLOW)])
-async def test_one_short_trial_shows_that_the_uplink_or_every_node_is_slow(uplink, rate):
+async def test_two_short_trials_show_that_the_uplink_or_every_node_is_slow(uplink, rate):
     sender = Sender(uplink, **dict.fromkeys("abcdef", rate))
     assert await sender.send() == ("a", "")
-    assert sender.asked == ["a", "b"]
-    assert sender.seconds < 1.05 * SIZE / SLOW
+    assert sender.asked == ["a", "b", "c"]
+    assert sender.seconds <= SIZE / SLOW + 2 * 3, "each trial shares the link for one poll"
+
+
+async def test_next_copy_gets_no_trial_after_useless_ones(monkeypatch):
+    monkeypatch.setattr(outgoing_copies, "REST_SECONDS", 1000)
+    sender = Sender(SLOW, **dict.fromkeys("abcdef", FAST))
+    await sender.send()
+    sender.asked.clear()
+    await sender.send()
+    assert sender.asked == ["a"]
 
 
 @pytest.mark.parametrize("fault", [OFF, FULL])
