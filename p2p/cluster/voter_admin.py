@@ -228,7 +228,12 @@ class VoterAdmin:
         """Gives the replica the current round trips. Called on every node."""
         everyone = self._view.config.everyone
         if len(everyone) > 1:
-            self._driver().measured(Distances.among(everyone, self._gossip.network.round_trip))
+            spot = frozenset(filter(self._is_spot, everyone))
+            self._driver().measured(Distances.among(everyone, self._gossip.network.round_trip), spot)
+
+    def _is_spot(self, voter: VoterId) -> bool:
+        member = self._gossip.member(node_of(voter))
+        return member is not None and member.meta.get("spot") is True
 
     def _round_trip(self, node: NodeId) -> float | None:
         return self._gossip.network.round_trip(node_of(self._me), node)

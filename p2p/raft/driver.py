@@ -333,8 +333,8 @@ class Driver:
     def unreachable(self, voter: VoterId) -> None:
         self._put(Unreachable(voter))
 
-    def measured(self, distances: Distances) -> None:
-        self._put(Measured(distances))
+    def measured(self, distances: Distances, spot: frozenset[VoterId]) -> None:
+        self._put(Measured(distances, spot))
 
     def override_priority(self, priority: int | None) -> None:
         """Sets this voter's election priority. None restores the one that it started with."""

@@ -169,6 +169,7 @@ class Measured:
     """The current round trips between the voters and learners. Expected about once a second."""
 
     distances: Distances
+    spot: frozenset[VoterId] = frozenset()  # a long-lived leader does not hand over to these, however near they are
 
 
 @dataclass(frozen=True, slots=True)
@@ -370,10 +371,10 @@ class Replica:
                 self.election.priority, self.unfit = priority, why
                 if why and self.role != FOLLOWER:
                     self._step_down(now, why)
-            case Measured(distances):
+            case Measured(distances, spot):
                 self._distances = distances
                 self._apply_distances()
-                self._hand_over_to_nearer(now)
+                self._hand_over_to_nearer(spot, now)
             case NotifyRemoved(voter):
                 self._notify_removed(voter, now)
             case Found(config):
@@ -1265,7 +1266,7 @@ class Replica:
             state.handover = _Handover(best.voter, now + self.election.timeout)
             self._continue_handover(best, now)
 
-    def _hand_over_to_nearer(self, now: float) -> None:
+    def _hand_over_to_nearer(self, spot: frozenset[VoterId], now: float) -> None:
         """Transfers leadership to a steady voter of equal priority that is much nearer to a majority."""
         state = self._leader_state
         if state is None or state.handover is not None or not state.established:
@@ -1274,6 +1275,8 @@ class Replica:
         heard = [p for p in state.progress.values() if p.voter in voters and now - p.contact < self.election.timeout]
         available = [self.me, *(p.voter for p in heard)]
         equals = [p.voter for p in heard if p.priority == self.election.priority and p.ready and not p.regressed]
+        if self.me not in spot:
+            equals = [voter for voter in equals if voter not in spot]
         rivals = {voter: self._distances.to_majority(voter, available, len(voters)) for voter in equals}
         move = self._far_leader.consider(self._own_distance(heard), rivals, voters, now)
         if move is None or any(p.ready and p.priority > self.election.priority for p in heard):

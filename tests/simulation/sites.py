@@ -48,12 +48,12 @@ class Tcp(Network):
         self._world.at(arrival, self._deliver, link, 0, to, Received(sender, message))
 
 
-def report_distances(world: World, belief: Belief) -> None:
+def report_distances(world: World, belief: Belief, spot: frozenset[VoterId] = frozenset()) -> None:
     """Gives every replica its node's figures once a second, as `VoterAdmin.report_distances` does."""
     voters = [node.voter for node in world.nodes.values()]
     for name, node in world.nodes.items():
-        node.receive(Measured(Distances.among(voters, lambda a, b, name=name: belief(name, a, b))))
-    world.after(1.0, report_distances, world, belief)
+        node.receive(Measured(Distances.among(voters, lambda a, b, name=name: belief(name, a, b)), spot))
+    world.after(1.0, report_distances, world, belief, spot)
 
 
 class Sites:
@@ -66,6 +66,7 @@ class Sites:
         self.net.loss = loss
         self.world.net = self.net
         self.nodes = self.world.nodes
+        self.spot: frozenset[VoterId] = frozenset()
         self.rng = self.world.stream("sites")
         self.belief: Belief = lambda observer, a, b: self.net.round_trip(a, b)
 
@@ -73,7 +74,7 @@ class Sites:
         for node in self.nodes.values():
             node.timers = timers or Timers()
             node.boot()
-        self.world.after(1.0, report_distances, self.world, self._believed)
+        self.world.after(1.0, report_distances, self.world, self._believed, self.spot)
         self.run(10.0)
         return self
 

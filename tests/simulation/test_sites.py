@@ -66,9 +66,11 @@ def test_leader_behind_a_full_uplink_outlasts_a_long_stall() -> None:
 
 
 def test_quick_responses_of_a_dead_voter_do_not_shorten_the_timeout() -> None:
-    sites = started(0, *CONTINENTS)
+    sites = Sites(0).start()
     sites.nodes["n2"].crash(power=True)
-    sites.fill_uplink("n1", 3.0)
+    for queued_seconds in (0.3, 0.7):
+        sites.net.queued_seconds["n1"] = queued_seconds
+        sites.run(10)
     assert sites.changes == 0
 
 
@@ -103,11 +105,13 @@ def test_far_leader_hands_over_once_and_reports_why(seed: int) -> None:
     assert sites.changes == 1
 
 
-@pytest.mark.parametrize("obstacle", ["priority", "preempt", "unknown", "small ratio", "small gain"])
+@pytest.mark.parametrize("obstacle", ["priority", "preempt", "spot", "unknown", "small ratio", "small gain"])
 def test_far_leader_stays(obstacle: str) -> None:
     sites = Sites(0)
     if obstacle == "priority":
         sites.nodes["n3"].priority = 1
+    if obstacle == "spot":
+        sites.spot = frozenset(sites.nodes[name].voter for name in ("n1", "n2"))
     if obstacle == "unknown":  # older releases report nothing
         sites.belief = lambda observer, a, b: 0.2 if "n3" in (a, b) else None
     sites.start(Timers(preempt_steady=math.inf) if obstacle == "preempt" else None)
@@ -184,20 +188,16 @@ def test_voters_that_each_believe_themselves_far_do_not_pass_the_leadership_arou
     assert sites.changes == changes
 
 
-@MORE
-def test_delay_that_follows_the_leader_moves_it_less_and_less_often() -> None:
+def test_leader_that_is_far_again_and_again_moves_less_and_less_often() -> None:
     """As when leading fills a node's uplink."""
-    sites = Sites(0).start()
-    hourly = []
-    for _ in range(2):
-        before = sites.changes
-        for _ in range(360):
-            sites.net.round_trips = {}
-            sites.move_away(sites.leader.name)
-            sites.run(10)
-        hourly.append(sites.changes - before)
-    assert hourly[0] <= 13
-    assert hourly[1] <= 2
+    rule = distance.FarLeader()
+    voters = ("a@1", "b@1", "c@1")
+    moved_at = []
+    for now in range(4_000):
+        if rule.consider(0.2, {"b@1": 0.001}, voters, now):
+            rule.note_move(now)
+            moved_at.append(now)
+    assert moved_at == [30, 91, 212, 453, 934, 1895, 3816]
 
 
 @SEEDS

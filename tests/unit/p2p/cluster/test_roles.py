@@ -89,7 +89,8 @@ class FakeDriver:
     def notify_removed(self, voter: VoterId) -> None:
         self.removal_notices.append(voter)
 
-    def measured(self, distances: Distances) -> None:
+    def measured(self, distances: Distances, spot: frozenset[VoterId]) -> None:
+        self.spot = spot
         self.distances = distances
 
     def stand(self) -> None:
@@ -809,10 +810,12 @@ def test_address_book_lists_living_members_before_replaced_ones(tmp_path: Path) 
 # -- the network -------------------------------------------------------------------------------------------------------
 
 
-async def test_replica_is_given_the_round_trips() -> None:
+async def test_replica_is_given_the_round_trips_and_the_spot_nodes() -> None:
     local = LocalNode()
     local.gossip.network.observe_round_trip("b", 0.2)
+    local.gossip.records["c"].meta = {"spot": True}
     await local._turn()
+    assert local.driver.spot == {C}
     assert local.driver.distances.between(A, B) == 0.2
 
 
