@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
+from coordination.leader.files.lost import reports_loss
 from p2p.cli import follow
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
@@ -19,14 +20,13 @@ from p2p.system.errors import CliError, Failed, Unreachable
 
 NOTICE_SECONDS = 5.0  # a shorter interruption is not mentioned
 PAUSE_SECONDS = 1.0
-ONLINE_FAILURES = 2  # the first one may be due to an outage that has just ended
 NOTICE = "no node responds; waiting to reconnect (Ctrl-C leaves the job running)"
 
 T = TypeVar("T")
 
 
 def contact_for(client: Client, until: float | None) -> follow.Contact:
-    if terminal.is_terminal(sys.stderr):
+    if terminal.is_terminal(sys.stdout) and terminal.is_terminal(sys.stderr):
         return PatientContact(client, terminal.say, until)
     return follow.Contact(terminal.say)
 
@@ -39,14 +39,21 @@ class PatientContact(follow.Contact):
         self._client = client
         self._until = until
         self._notice_lock = threading.Lock()
+        self._is_offline = False
+
+    def answered(self) -> None:
+        super().answered()
+        self._is_offline = False
 
     def failed(self, error: CliError) -> None:
         if not isinstance(error, Unreachable):
-            self.await_cluster()  # so that the time offline does not count against this request
+            if self._is_offline:
+                self.answered()  # the time offline does not count against this request
             super().failed(error)
             return
         if follow.is_past(self._until):
             raise error
+        self._is_offline = True
         with self._notice_lock:
             if not self._warned and time.monotonic() - self._since >= NOTICE_SECONDS:
                 self._warned = True
@@ -58,18 +65,24 @@ class PatientContact(follow.Contact):
         while error := self._probe():
             was_offline = True
             self.failed(error)
-        self.answered()
+        if was_offline:
+            self.answered()
         return was_offline
 
     def across_outages(self, call: Callable[[], T]) -> T:
-        failures = 0
+        """The first failure may be due to an outage that has just ended, and the other nodes may return later."""
+        deadline: float | None = None
         while True:
             try:
                 return call()
-            except Unreachable:
-                failures = 0 if self.await_cluster() else failures + 1
-                if failures == ONLINE_FAILURES:
+            except Unreachable as error:
+                if reports_loss(str(error)):
                     raise
+                if self.await_cluster() or deadline is None:
+                    deadline = time.monotonic() + follow.BRIEF_SECONDS
+                elif follow.is_past(deadline):
+                    raise
+            time.sleep(follow.AGAIN_SECONDS)
 
     def _probe(self) -> Unreachable | None:
         try:

@@ -36,6 +36,8 @@ class ScriptedClient(Client):
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch):
     monkeypatch.setattr(follow, "PATIENCE_SECONDS", -1)
+    monkeypatch.setattr(follow, "BRIEF_SECONDS", 0)
+    monkeypatch.setattr(follow, "AGAIN_SECONDS", 0)
     monkeypatch.setattr(follow, "FAR_SECONDS", -1)
     monkeypatch.setattr(offline, "NOTICE_SECONDS", 0)
     monkeypatch.setattr(offline, "PAUSE_SECONDS", 0)
@@ -80,9 +82,16 @@ def test_unavailable_files_are_not_awaited_while_a_node_responds():
     def download():
         raise Unreachable("no node has the files")
 
-    contact = offline.PatientContact(ScriptedClient(GONE, {}, {}, Failed("unhealthy", status=503)), print, None)
+    contact = offline.PatientContact(ScriptedClient(GONE, {}, Failed("unhealthy", status=503)), print, None)
     with pytest.raises(Unreachable, match="no node has the files"):
         contact.across_outages(download)
+
+
+def test_files_may_return_later_than_the_first_node(monkeypatch):
+    monkeypatch.setattr(follow, "BRIEF_SECONDS", 3600)
+    files = ScriptedClient(*[GONE] * 5, "content")
+    contact = offline.PatientContact(ScriptedClient(GONE, *[{}] * 5), print, None)
+    assert contact.across_outages(lambda: files.get("/trees")) == "content"
 
 
 def test_stopped_download_spares_a_connection_that_it_has_released():
