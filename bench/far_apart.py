@@ -111,12 +111,12 @@ class Situations:
         return [self._fast_and_slow("30 MB of output beside a slow host", slow, write_output, COPIED_JOBS)]
 
     def entry(self) -> list[Result]:
-        worker, slow = self._followers()
+        slow = self._followers()[0]
         self._lab.use(slow)
 
         def upload() -> float:
             self._project.write({"data.bin": os.urandom(LARGE_BYTES)})
-            return self._seconds(f"p2pctl run --node {worker.name} -- test -s data.bin")
+            return self._seconds("p2pctl run -- test -s data.bin")
 
         return [self._fast_and_slow("30 MB of input with a slow first address", slow, upload, max(self._rounds, 2))]
 

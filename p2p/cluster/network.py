@@ -56,6 +56,7 @@ class Network:
         self._reports: _Recent[LinkReport] = _Recent(ROUND_TRIP_MEMORY_SECONDS, now)
         self._rates_from: _Recent[float] = _Recent(RATE_MEMORY_SECONDS, now)
         self._rates_to: _Recent[float] = _Recent(RATE_MEMORY_SECONDS, now)
+        self._doubted_until = -math.inf
 
     # -- questions -----------------------------------------------------------------------------------------------------
 
@@ -96,7 +97,16 @@ class Network:
         steps = min(int((self.round_trip(self.me, node) or 0.0) / FAR_SECONDS), MOST_STEPS - 1)
         rate = self.links_of(node).download_rate
         is_slow = rate is not None and megabits(rate) < SLOW_MEGABITS
-        return steps + MOST_STEPS * is_slow
+        return 2 * (steps + MOST_STEPS * is_slow) + self.is_doubted(node)
+
+    def is_doubted(self, node: str) -> bool:
+        """Whether a client's upload to the node was slow, and nothing else is known of its downloads. The client may be
+        the slow end, so this only breaks the last tie, and is not shown."""
+        with self._lock:
+            if node == self.me:
+                return self._now() < self._doubted_until and not self._rates_from.items()
+            report = self._reports.get(node)
+        return report is not None and report.is_doubted
 
     def links_of(self, node: str) -> NodeLinks:
         report = self.own_report() if node == self.me else self.report_of(node)
@@ -130,6 +140,14 @@ class Network:
             if steady_seconds >= LEAST_SLOW_SECONDS or rate >= (rates.get(peer) or FAST_RATE):
                 rates.put(peer, rate)
 
+    def observe_client_upload(self, size_bytes: int, seconds: float) -> None:
+        if size_bytes < LEAST_TRANSFER_BYTES:
+            return
+        if megabits(size_bytes) >= SLOW_MEGABITS * seconds:
+            self._doubted_until = -math.inf
+        elif seconds >= LEAST_SLOW_SECONDS:
+            self._doubted_until = self._now() + RATE_MEMORY_SECONDS
+
     # -- what gossip carries -------------------------------------------------------------------------------------------
 
     def own_report(self, is_voter: Callable[[str], bool] = lambda peer: False) -> LinkReport:
@@ -140,7 +158,7 @@ class Network:
             upload_rate = _own_rate(self._rates_to, seconds)
         peers = sorted(seconds, key=lambda peer: (not is_voter(peer), seconds[peer]))[:MAX_PEERS]
         round_trips_ms = {peer: min(round(seconds[peer] * 1000), MAX_ROUND_TRIP_MS) for peer in peers}
-        return LinkReport(self.me, round_trips_ms, download_rate, upload_rate)
+        return LinkReport(self.me, round_trips_ms, download_rate, upload_rate, self.is_doubted(self.me))
 
     def report_of(self, node: str) -> LinkReport | None:
         with self._lock:

@@ -26,11 +26,13 @@ class Slowness(NamedTuple):
     is_far: bool = False
     is_slow: bool = False  # for this tree
     has_low_rate: bool = False  # matters for a small tree too, because a job's later files follow its first ones
+    is_doubted: bool = False  # see `Network.is_doubted`
 
 
 def of_targets(network: Network, targets: Iterable[str], size_bytes: int = TYPICAL_BYTES) -> dict[str, Slowness]:
     """For a copy from this node."""
-    return _compare(network, {target: (network.me, target) for target in targets}, size_bytes)
+    ranks = _compare(network, {target: (network.me, target) for target in targets}, size_bytes)
+    return {target: rank._replace(is_doubted=network.is_doubted(target)) for target, rank in ranks.items()}
 
 
 def of_sources(network: Network, sources: Iterable[str], size_bytes: int = TYPICAL_BYTES) -> dict[str, Slowness]:

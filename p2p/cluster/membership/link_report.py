@@ -17,12 +17,14 @@ class LinkReport(NamedTuple):
     round_trips_ms: Mapping[str, int]  # to at most `MAX_PEERS` nodes
     download_rate: int  # of its fastest recent download, in bytes per second; 0 if it is unknown
     upload_rate: int
+    is_doubted: bool = False  # see `Network.is_doubted`
 
     @classmethod
     def from_wire(cls, wire: Any) -> LinkReport:
         """Raises MalformedMessage. Fields that a newer version appends are ignored."""
         match wire:
-            case [node, dict(round_trips), download_rate, upload_rate, *_] if len(round_trips) <= MAX_PEERS:
+            case [node, dict(round_trips), download_rate, upload_rate, bool(is_doubted), *_]:
+                number(len(round_trips), "the number of round trips", MAX_PEERS)
                 checked = {
                     identifier(peer, "node id"): number(milliseconds, "a round trip", MAX_ROUND_TRIP_MS)
                     for peer, milliseconds in round_trips.items()
@@ -32,5 +34,6 @@ class LinkReport(NamedTuple):
                     checked,
                     number(download_rate, "a rate", MAX_RATE),
                     number(upload_rate, "a rate", MAX_RATE),
+                    is_doubted,
                 )
-        raise MalformedMessage(f"a link report has a node, at most {MAX_PEERS} round trips and two rates")
+        raise MalformedMessage("a link report has a node, round trips, two rates and a flag")

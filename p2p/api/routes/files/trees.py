@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any
@@ -98,7 +99,9 @@ async def take(request: web.Request) -> web.Response:
         if files.store.has(root):  # another upload has completed it
             return answer(request, {"root": root, "missing": ""})
         raise Refused(404, "this node does not expect these files: POST /trees first", field="root")
-    await read_parts(request, arrival.parts, arrival.write_all)
+    began = time.monotonic()
+    size_bytes = await read_parts(request, arrival.parts, arrival.write_all)
+    files.network.observe_client_upload(size_bytes, time.monotonic() - began)
     progress = await _progress(request, arrival)
     if "copies" in request.query and not progress["missing"]:
         progress["kept"] = await _replicate(context(request), root, copies)

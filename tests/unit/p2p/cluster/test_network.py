@@ -79,6 +79,17 @@ def test_small_or_short_transfer_does_not_show_a_slow_link(network, size, second
     assert network.rate("me", "a") is None
 
 
+def test_slow_upload_from_a_client_breaks_ties_until_a_node_has_sent_quickly(network):
+    entry = Network("entry")
+    entry.observe_client_upload(30 * MB, 24.0)
+    network.observe_report(entry.own_report())
+    network.observe_round_trip("far", 0.08)
+    assert 0 < network.remoteness("entry") < network.remoteness("far")
+    assert network.links_of("entry").download_rate is None
+    entry.observe_transfer("me", "entry", 30 * MB, 0.3)
+    assert not entry.own_report().is_doubted
+
+
 def test_everything_is_forgotten(network, clock):
     network.observe_round_trip("a", 0.2)
     network.observe_transfer("a", "me", 30 * MB, 24.0)

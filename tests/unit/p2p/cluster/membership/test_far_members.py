@@ -69,9 +69,9 @@ def test_report_survives_the_wire(report):
     [
         None,
         ["a", {}, 0],
-        ["a", {"b": -1}, 0, 0],
-        ["a", {}, float("nan"), 0],
-        ["a", {f"n{number}": 1 for number in range(MAX_PEERS + 1)}, 0, 0],
+        ["a", {"b": -1}, 0, 0, False],
+        ["a", {}, float("nan"), 0, False],
+        ["a", {f"n{number}": 1 for number in range(MAX_PEERS + 1)}, 0, 0, False],
     ],
 )
 def test_malformed_report_is_rejected(wire):
