@@ -108,6 +108,10 @@ class Link:
         self._ended = True
         abort(self._socket)
 
+    def check_not_ended(self) -> None:
+        if self._ended:
+            raise LinkBroken(f"{self.address.node}: the transfer was cancelled")
+
     @contextmanager
     def get(self, path: str) -> Iterator[http.client.HTTPResponse]:
         """A 200 response, which must be read to its end. Raises LinkRefused, and LinkBroken, also while it is read."""
@@ -203,8 +207,7 @@ class Link:
             connection.sock.settimeout(SILENCE_SECONDS)
             self._connection, self._socket = connection, connection.sock
             self.node = node_of(connection)
-        if self._ended:
-            raise LinkBroken(f"{self.address.node}: the transfer was cancelled")
+        self.check_not_ended()
         return self._connection
 
 

@@ -87,6 +87,11 @@ class Network:
             ends = (self.links_of(source).upload_rate, self.links_of(target).download_rate)
         return min(filter(None, ends), default=None)
 
+    def rate_from(self, source: str) -> float | None:
+        """That of this node's own last download from the source."""
+        with self._lock:
+            return self._rates_from.get(source)
+
     def transfer_seconds(self, source: str, target: str, size_bytes: int) -> float:
         """An estimate, which is optimistic where nothing is known."""
         rate = self.rate(source, target) or ASSUMED_RATE

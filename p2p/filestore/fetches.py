@@ -255,6 +255,7 @@ class Fetches:
                     done=fetch.count,
                     on_data=fetch.note_data,
                     turn=turn,
+                    needs_stripes=partial(slowness.needs_stripes, self._network),
                 )
                 reserve = self._reserve(fetch, sources)
                 fetch.preferred = {source.node for source in sources} - reserve

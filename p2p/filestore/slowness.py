@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from coordination.links import FAR_SECONDS
 from p2p.cluster.network import ASSUMED_RATE, Network
+from p2p.transfer.stripes import FULL_WINDOW_BYTES
 
 FACTOR = 3.0
 MARGIN_SECONDS = 2.0
@@ -44,6 +45,12 @@ def slow_receivers(network: Network, nodes: Iterable[str]) -> set[str]:
     """The nodes that download much more slowly than the best one, whatever their distance."""
     seconds = {node: TYPICAL_BYTES / (network.links_of(node).download_rate or ASSUMED_RATE) for node in nodes}
     return _outliers(seconds, MARGIN_SECONDS)
+
+
+def needs_stripes(network: Network, source: str) -> bool:
+    """Whether the source is far, and not known to send much within a round trip."""
+    round_trip = network.round_trip(source, network.me) or 0.0
+    return round_trip >= FAR_SECONDS and (network.rate_from(source) or 0.0) * round_trip < FULL_WINDOW_BYTES
 
 
 def is_much_longer(seconds: float, other_seconds: float, margin_seconds: float = MARGIN_SECONDS) -> bool:

@@ -8,6 +8,7 @@ the tree's *root*. Equal folders therefore have equal roots, and a transfer can 
 - `fetching` brings the files of jobs into a local folder.
 - `download` and `incoming` transfer and verify the chunks of a tree, for clients and for nodes. A node writes small
   files into `packs`. `listing` downloads the tree itself, and `rates` measures the downloads.
+  `stripes` divides a chunk among connections to a far node.
 
 Nodes use this package too, but it imports nothing of theirs. Their half is `p2p.filestore`.
 """

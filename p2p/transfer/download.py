@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from itertools import takewhile
 
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused, Links, read_into
-from p2p.transfer import listing
+from p2p.transfer import listing, stripes
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.incoming import BadPart, Incoming
 from p2p.transfer.parts import batches, ranges
@@ -113,13 +113,16 @@ class Download:
         done: Callable[[int], None] = lambda size: None,
         on_data: Callable[[], None] = lambda: None,
         turn: Callable[[bool], bool] = lambda is_idle: True,
+        needs_stripes: Callable[[str], bool] = lambda node: False,
     ) -> None:
         """`done` is called with the size of new parts, by one thread at a time. Ending `links` cancels the download.
         `turn` gets whether no request is open, and returns whether the next one may be sent now. `on_data` is
-        also called while a part is incomplete."""
+        also called while a part is incomplete. `needs_stripes` is whether one connection to a node is too slow."""
         self._arrival, self._links, self._pace, self._done = arrival, links or Links(), pace or Pace(), done
         self._turn = turn
         self._on_data = on_data
+        self._needs_stripes = needs_stripes
+        self._without_stripes: set[str] = set()  # the nodes that have rejected them
         self._meter = meter or RateMeter()
         self._reserve: Set[str] = frozenset()
         self._reserve_until = 0.0
@@ -189,7 +192,9 @@ class Download:
             while (batch := self._next(link, size, is_extra=is_extra)) is not None:
                 began, before = time.monotonic(), len(batch.parts)
                 try:
-                    self._fetch(link, batch, buffer)
+                    self._fetch_stripes(link, batch, buffer)
+                    if batch.parts:
+                        self._fetch(link, batch, buffer)
                     failures, taken = 0, time.monotonic() - began
                     size = min(max(int(size / max(taken, 0.001)), CHUNK_BYTES), 2 * size, MOST_BATCH_BYTES)
                     if not is_extra and size >= FAST_SHARE * MOST_BATCH_BYTES:
@@ -253,7 +258,7 @@ class Download:
         arrival = self._arrival
         expected_bytes = sum(arrival.parts.lengths[number] for number in batch.parts)
         with (
-            link.get(f"/trees/{arrival.tree.root}/parts?parts={ranges(batch.parts)}") as response,
+            link.get(self._path_of(batch.parts)) as response,
             self._meter.receiving(link.address.node, expected_bytes) as count,
         ):
             while batch.parts:
@@ -263,17 +268,49 @@ class Download:
                     read_into(response, piece)
                     count(len(piece))
                     self._on_data()
+                self._write(link, batch, numbers, buffer[:size])
+
+    def _fetch_stripes(self, link: Link, batch: _Batch, buffer: memoryview) -> None:
+        """Like `_fetch`, for as long as the source needs stripes. A tunnel would put them all on one connection."""
+        node = link.address.node
+        if link.address.prefix or node in self._without_stripes or not self._needs_stripes(node):
+            return
+        lengths = self._arrival.parts.lengths
+        expected_bytes = sum(lengths[number] for number in batch.parts)
+        if expected_bytes < stripes.LEAST_BYTES:
+            return
+        with self._meter.receiving(node, expected_bytes) as count:
+
+            def on_bytes(size: int) -> None:
+                count(size)
+                self._on_data()
+
+            while batch.parts and self._needs_stripes(node):
+                numbers, size = _first_group(batch.parts, lengths)
                 try:
-                    arrival.write_all(numbers, buffer[:size])
-                except BadPart:
-                    self._report_damage(link.address)
-                    self._came(batch, len(list(takewhile(lambda number: not arrival.is_missing(number), numbers))))
-                    raise
-                except OSError as error:  # a local disk error, so no other node can help
-                    self._finish(error)
-                    raise _Enough from None
-                self._came(batch, len(numbers))
-                self._pace.spend(size, self._links)
+                    stripes.download(link, self._path_of(numbers), buffer[:size], on_bytes)
+                except LinkRefused:
+                    self._without_stripes.add(node)
+                    return
+                self._write(link, batch, numbers, buffer[:size])
+
+    def _path_of(self, numbers: Iterable[int]) -> str:
+        return f"/trees/{self._arrival.tree.root}/parts?parts={ranges(numbers)}"
+
+    def _write(self, link: Link, batch: _Batch, numbers: list[int], data: memoryview) -> None:
+        """Verifies and stores the first parts of the batch."""
+        arrival = self._arrival
+        try:
+            arrival.write_all(numbers, data)
+        except BadPart:
+            self._report_damage(link.address)
+            self._came(batch, len(list(takewhile(lambda number: not arrival.is_missing(number), numbers))))
+            raise
+        except OSError as error:  # a local disk error, so no other node can help
+            self._finish(error)
+            raise _Enough from None
+        self._came(batch, len(numbers))
+        self._pace.spend(len(data), self._links)
 
     def _came(self, batch: _Batch, count: int) -> None:
         """The first `count` parts of the batch are here. Raises _Enough if other links have delivered the rest."""

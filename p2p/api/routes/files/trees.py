@@ -267,15 +267,22 @@ async def listing(request: web.Request) -> web.StreamResponse:
 
 @routes.get("/trees/{root}/parts", Policy(MEMBER, LOCAL, check=check_reads, held=True, for_workers=True))
 async def parts(request: web.Request) -> web.StreamResponse:
-    """Returns the concatenated bytes of ?parts=."""
-    check_query(request, "parts")
+    """Returns the concatenated bytes of ?parts=. A node that has the tree also accepts ?offset= and ?length=."""
+    check_query(request, "parts", "offset", "length")
+    is_stripe = "offset" in request.query or "length" in request.query
     files, root = context(request).files, root_of(request)
     try:
         numbered = await files.run(files.numbered, root)
     except Missing:
+        if is_stripe:
+            raise Refused(404, "this node does not have these files", field="root") from None
         return await from_elsewhere(request, root, request.rel_url.raw_path_qs, partial(_archived_parts, request))
     with parts_errors():
         pieces, size = await files.run(_pieces, numbered, query_text(request, "parts") or "")
+    if is_stripe:
+        offset = query_int(request, "offset", least=0, most=size) or 0
+        size = query_int(request, "length", least=1, most=size - offset) or size - offset
+        pieces = _stripe(pieces, offset, size)
     response = web.StreamResponse(headers={"Content-Type": BYTES, "Content-Length": str(size)})
     await response.prepare(request)
     if request.method != "HEAD":
@@ -306,6 +313,19 @@ def _pieces(numbered: Parts, text: str) -> tuple[list[Piece], int]:
         else:
             pieces.append(Piece(part.object, part.offset, part.length))
     return pieces, checked_size(size)
+
+
+def _stripe(pieces: list[Piece], offset: int, length: int) -> list[Piece]:
+    """The pieces that hold this range of their concatenated bytes."""
+    found = []
+    position = 0
+    for piece in pieces:
+        start = max(offset - position, 0)
+        end = min(offset + length - position, piece.length)
+        if start < end:
+            found.append(piece._replace(offset=piece.offset + start, length=end - start))
+        position += piece.length
+    return found
 
 
 async def from_elsewhere(

@@ -95,6 +95,7 @@ async def test_fetch_is_cancelled_with_its_last_waiter(node: FetchingNode) -> No
 async def test_download_from_a_far_node_moves_to_a_new_holder_nearby(node: FetchingNode, monkeypatch) -> None:
     monkeypatch.setattr(fetches, "NEARER_SECONDS", 0.01)
     monkeypatch.setattr("coordination.http.link.SILENCE_SECONDS", 10 * HUNG)
+    monkeypatch.setattr(fetches.slowness, "needs_stripes", lambda network, source: False)
     far, near = node.others
 
     async def holders(root):

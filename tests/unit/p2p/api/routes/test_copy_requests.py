@@ -7,9 +7,10 @@ import os
 import pytest
 
 from coordination.queue.commands import LEVEL
+from p2p.api.routes.files import trees
 from p2p.filestore import bundles, node_files
 from p2p.filestore.copy_targets import ESTABLISHED
-from p2p.transfer import listing
+from p2p.transfer import listing, stripes
 from tests.support.patience import HUNG
 from tests.unit.p2p.api.boxes import boxes
 from tests.unit.p2p.api.routes.test_trees import folder_of
@@ -56,7 +57,7 @@ async def pair(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("size_bytes", "requests"), [(1_000, ["hold", "tree"]), (1_000_000, ["holders", "hold", "tree", "parts"])]
+    ("size_bytes", "requests"), [(1_000, ["hold", "tree"]), (100_000, ["holders", "hold", "tree", "parts"])]
 )
 async def test_copies_share_one_connection_in_each_direction(pair, size_bytes, requests):
     for _ in range(3):
@@ -65,12 +66,30 @@ async def test_copies_share_one_connection_in_each_direction(pair, size_bytes, r
 
 
 @pytest.mark.parametrize(
-    ("size_bytes", "requests"), [(1_000, ["holders", "tree"]), (1_000_000, ["holders", "tree", "parts"])]
+    ("size_bytes", "requests"), [(1_000, ["holders", "tree"]), (100_000, ["holders", "tree", "parts"])]
 )
 async def test_downloads_share_one_connection(pair, size_bytes, requests):
     for _ in range(3):
         await pair.target.ensure(pair.new_tree(size_bytes))
     assert (pair.requests, len(pair.connections)) == (3 * requests, 1)
+
+
+@pytest.mark.parametrize(("rate", "requests"), [(None, stripes.MOST_STRIPES), (1e5, stripes.MOST_STRIPES), (1e8, 1)])
+async def test_far_source_sends_in_stripes_unless_it_is_known_to_be_fast(pair, tmp_path, rate, requests):
+    pair.target.network.rate_from = lambda source: rate
+    folder = folder_of(tmp_path / "tree", **{f"file{number}": os.urandom(300_001) for number in range(4)})
+    pair.source.store.add(folder.tree, folder.files, link=False)
+    await pair.target.ensure(folder.tree.root)
+    assert pair.requests.count("parts") == requests
+    assert pair.target.store.verify(folder.tree.root)
+
+
+async def test_source_of_an_older_release_sends_without_stripes(pair, monkeypatch):
+    check_query = trees.check_query
+    monkeypatch.setattr(trees, "check_query", lambda request, *names: check_query(request, *set(names) - {"offset"}))
+    root = pair.new_tree(5_000_000)
+    await pair.target.ensure(root)
+    assert pair.target.store.verify(root)
 
 
 async def test_corrupt_content_of_a_small_tree_is_requested_again(pair, monkeypatch):
