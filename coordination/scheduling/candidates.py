@@ -121,14 +121,21 @@ class Candidates:
 
     def set_open(self, name: str, on: bool) -> None:
         """Sets whether this node may be given work now."""
+        if on:
+            self._note_remoteness(name)
         if on and name not in self.open:
             self.open.add(name)
-            self._remote_costs[name] = REMOTE_COST * self._remoteness(name)
             self.nodes[name].version += 1
             self._touch(name)
             self.news.add(name)
         elif not on:
             self.open.discard(name)  # its entries are skipped when they come up
+
+    def _note_remoteness(self, name: str) -> None:
+        cost = REMOTE_COST * self._remoteness(name)
+        if cost != self._remote_costs.get(name, 0.0):
+            self._remote_costs[name] = cost
+            self.note_change(name)
 
     def note_change(self, name: str) -> None:
         """Invalidates a node's scores after its files changed, or after a direct call of `Node.take`."""

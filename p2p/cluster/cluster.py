@@ -24,6 +24,7 @@ from coordination.clock import Clock
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
+from coordination.links import FAR_SECONDS
 from p2p.cluster import bootstrap
 from p2p.cluster.address_book import AddressBook, own_address
 from p2p.cluster.autopilot import LEAVING_PRIORITY
@@ -36,7 +37,6 @@ from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.events import Conflict, Joined
 from p2p.cluster.membership.hint import LeaderHint
 from p2p.cluster.membership.member import Member, MembershipError, State
-from p2p.cluster.network import FAR_SECONDS
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable, Route, routes
 from p2p.cluster.refused_nodes import RefusedNodes
 from p2p.cluster.snapshot_download import SnapshotDownloader

@@ -65,9 +65,8 @@ async def _read_list(request: web.Request) -> bytes:
     return b"".join(pieces)
 
 
-async def read_parts(request: web.Request, parts: Parts, write: Callable[[Sequence[int], bytes], None]) -> int:
-    """Passes the bytes of ?parts= to `write`, which blocks and verifies them, and returns their number.
-    Raises Problem (400, 413, 507)."""
+async def read_parts(request: web.Request, parts: Parts, write: Callable[[Sequence[int], bytes], None]) -> None:
+    """Passes the bytes of ?parts= to `write`, which blocks and verifies them. Raises Problem (400, 413, 507)."""
     files = context(request).files
     with parts_errors():
         groups, size = await files.run(_grouped, parts, query_text(request, "parts") or "")
@@ -78,7 +77,6 @@ async def read_parts(request: web.Request, parts: Parts, write: Callable[[Sequen
             await files.run(write, numbers, await request.content.readexactly(length))
         if await request.content.readany():
             raise Problem(400, f"is longer than the {size} bytes of these parts", field="(body)")
-    return size
 
 
 def _grouped(parts: Parts, text: str) -> tuple[list[tuple[list[int], int]], int]:

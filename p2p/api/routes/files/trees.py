@@ -7,7 +7,7 @@ from __future__ import annotations
 import asyncio
 import json
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
@@ -100,8 +100,15 @@ async def take(request: web.Request) -> web.Response:
             return answer(request, {"root": root, "missing": ""})
         raise Refused(404, "this node does not expect these files: POST /trees first", field="root")
     began = time.monotonic()
-    size_bytes = await read_parts(request, arrival.parts, arrival.write_all)
-    files.network.observe_client_upload(size_bytes, time.monotonic() - began)
+    size_bytes = 0
+
+    def write(numbers: Sequence[int], data: bytes) -> None:
+        nonlocal size_bytes
+        size_bytes += len(data)
+        files.network.observe_client_upload(size_bytes, time.monotonic() - began)
+        arrival.write_all(numbers, data)
+
+    await read_parts(request, arrival.parts, write)
     progress = await _progress(request, arrival)
     if "copies" in request.query and not progress["missing"]:
         progress["kept"] = await _replicate(context(request), root, copies)

@@ -9,8 +9,8 @@ from coordination.scheduling.scoring import RoomScoring
 NEED = need_of('{"cpus":1.0}')
 
 
-def two_nodes():
-    candidates = Candidates(RoomScoring(), {"far": 19, "near": 0}.get)
+def two_nodes(remoteness=None):
+    candidates = Candidates(RoomScoring(), (remoteness or {"far": 19, "near": 0}).get)
     for name in ("far", "near"):
         candidates.put(Node(name, 1000, 8000, 8000, [], {}, 1000, 8000, 8000, {}))
         candidates.set_open(name, True)
@@ -22,6 +22,15 @@ def test_far_node_gets_a_job_once_the_near_one_is_full():
     assert candidates.best(NEED).name == "near"
     candidates.take(NEED, "near", ())
     assert candidates.best(NEED).name == "far"
+
+
+def test_waiting_node_is_judged_again_with_its_next_claim():
+    remoteness = {"far": 0, "near": 0}
+    candidates = two_nodes(remoteness)
+    assert candidates.best(NEED).name == "far"
+    remoteness["far"] = 1
+    candidates.set_open("far", True)
+    assert candidates.best(NEED).name == "near"
 
 
 def test_space_for_outputs_outranks_distance():
