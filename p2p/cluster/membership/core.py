@@ -657,8 +657,10 @@ class MembershipCore:
     # --- probing --------------------------------------------------------------------------------------------------
 
     def _probe_next(self) -> None:
-        if self._probe is not None and not self._probe.acked and self._now < self._probe.deadline:
-            self._timers.set(PROBE, min(self._probe.deadline, self._now + self.config.probe_interval_seconds))
+        if self._probe is not None and not self._probe.acked and self._probe.extra_seconds > 0:
+            seconds = min(self._probe.extra_seconds, self.config.probe_interval_seconds)
+            self._probe.extra_seconds -= seconds
+            self._timers.set(PROBE, self._now + seconds)
             return
         self._end_probe()
         interval = self.health.scaled(self.config.probe_interval_seconds)
@@ -667,7 +669,8 @@ class MembershipCore:
         if node is None:
             return
         target = self._roster.members[node]
-        self._probe = probe = OwnProbe(target, self._now, self._now + interval + self._extra_seconds(node))
+        extra_seconds = self._extra_seconds(node)
+        self._probe = probe = OwnProbe(target, self._now, self._now + interval + extra_seconds, extra_seconds)
         self.stats["probes"] += 1
         self._timers.set(HELP, self._now + self.health.scaled(self.config.probe_timeout_seconds))
         if target.address is None:

@@ -16,6 +16,7 @@ class OwnProbe:
     target: Member
     began: float
     deadline: float
+    extra_seconds: float  # what remains of the time that a far target gets after the interval
     acked: bool = False
     refused: bool = False  # the target's machine refused the connection: no process listens there
     asked_others: bool = False
