@@ -403,8 +403,8 @@ FAULTS: dict[str, Fault] = {
     "every node waits for a busy server in turn": Fault(
         "87d2c2e2",
         "p2p/worker/agent/inputs/remote.py",
-        "not in (NOT_FOUND, BUSY, NO_ROOM)",
-        "not in (NOT_FOUND, NO_ROOM)",
+        "not in (NOT_FOUND, BUSY)",
+        "!= NOT_FOUND",
         "tests/unit/p2p/worker/agent/inputs/test_shared_urls.py::test_no_other_node_is_asked_after_a_long_wait_for_the_server",
     ),
     "a node keeps running after its gossip has stopped": Fault(
@@ -798,8 +798,8 @@ FAULTS: dict[str, Fault] = {
     "snapshots take six checkpoints on the job's disk": Fault(
         "2d74abca",
         "p2p/worker/snapshots/storing/capture.py",
-        "lent = lasting if has_keeper and self.saves.is_repeated else set()",
-        "lent = set()",
+        "if has_keeper and self.saves.is_repeated else set()",
+        "if False else set()",
         "tests/unit/p2p/worker/snapshots/test_disk_use.py::test_lending_changes_nothing_that_the_program_can_see",
     ),
     "a deleted checkpoint keeps the space of the next save": Fault(
@@ -2828,6 +2828,27 @@ FAULTS: dict[str, Fault] = {
         "root in await self.readable(node), await",
         "True, await",
         "tests/unit/p2p/api/routes/test_untrusted_trees.py::test_node_reads_only_the_trees_of_its_own_jobs",
+    ),
+    "gossip gives a far member no more time": Fault(
+        "686139e8",
+        "p2p/cluster/membership/core.py",
+        "extra_seconds = self._extra_seconds(node)",
+        "extra_seconds = 0.0",
+        "tests/unit/p2p/cluster/membership/test_far_members.py::test_far_member_has_longer_to_respond",
+    ),
+    "a waiting node keeps its first distance": Fault(
+        "52c20c4b",
+        "coordination/scheduling/candidates.py",
+        "if cost != self._remote_costs.get(name, 0.0):",
+        "if name not in self.open:",
+        "tests/unit/coordination/scheduling/test_remote_nodes.py::test_waiting_node_is_judged_again_with_its_next_claim",
+    ),
+    "a far download uses one connection": Fault(
+        "6777ef8c",
+        "p2p/transfer/download.py",
+        "self._fetch_stripes(link, batch, buffer)",
+        "pass",
+        "tests/unit/p2p/api/routes/test_copy_requests.py::test_far_source_sends_in_stripes_unless_it_is_known_to_be_fast",
     ),
     "a write without a key uses a stale connection": Fault(
         "6c210889",

@@ -82,8 +82,13 @@ def test_failed_array_shows_the_errors_of_its_members(
 ) -> None:
     array = {"id": "a", "state": "failed", "kind": "command", "count": 6, "counts": {"failed": 6}}
     members = [{"id": f"a.{n}", "state": "failed", "error": "no data" if n else "no disk"} for n in range(6)]
-    fake = SimpleNamespace(read=lambda path: {"jobs": members} if "state=failed" in path else array, get=None)
+    fake = SimpleNamespace(
+        read=lambda path: {"jobs": members} if "state=failed" in path else array,
+        get=None,
+        open_ahead=lambda count: None,
+        quiet=True,
+    )
     monkeypatch.setattr("p2p.cli.call.Call.client", lambda _: fake)
-    monkeypatch.setattr("p2p.cli.jobs.command.full_id", lambda *_, **__: "a")
+    monkeypatch.setattr("p2p.cli.jobs.command.id_to_read", lambda *_: "a")
     assert main([command, "a"]) == 0
     assert "a.1 and 4 more: no data; a.0: no disk" in capsys.readouterr().out
