@@ -286,10 +286,12 @@ class Download:
                 self._on_data()
 
             while batch.parts and self._needs_stripes(node):
-                numbers, size = _first_group(batch.parts, lengths)
+                numbers, size = _as_many_as_fit(batch.parts, lengths, len(buffer))
                 try:
                     stripes.download(link, self._path_of(numbers), buffer[:size], on_bytes)
-                except LinkRefused:
+                except LinkRefused as error:
+                    if error.status >= 500:
+                        raise
                     self._without_stripes.add(node)
                     return
                 self._write(link, batch, numbers, buffer[:size])
@@ -342,6 +344,18 @@ class Download:
                 link.post(f"/trees/{self._arrival.tree.root}/verify")
         except (LinkBroken, LinkRefused):
             pass  # reported again with the next corrupt part
+
+
+def _as_many_as_fit(numbers: Iterable[int], lengths: Sequence[int], room_bytes: int) -> tuple[list[int], int]:
+    """The first parts, with their size. Each set of stripes costs a round trip, so it should be large."""
+    fitting: list[int] = []
+    size = 0
+    for number in numbers:
+        if size + lengths[number] > room_bytes:
+            break
+        fitting.append(number)
+        size += lengths[number]
+    return fitting, size
 
 
 def _first_group(numbers: Iterable[int], lengths: Sequence[int]) -> tuple[list[int], int]:

@@ -52,6 +52,7 @@ class Pair:
 async def pair(tmp_path, monkeypatch):
     monkeypatch.setattr(node_files, "POLL_SECONDS", HUNG)
     monkeypatch.setattr(listing, "LATE_SECONDS", HUNG)
+    monkeypatch.setattr("p2p.filestore.fetches.NEARER_SECONDS", HUNG)
     async with boxes(tmp_path, "a b") as nodes:
         yield Pair(nodes, tmp_path)
 
@@ -77,7 +78,7 @@ async def test_downloads_share_one_connection(pair, size_bytes, requests):
 @pytest.mark.parametrize(("rate", "requests"), [(None, stripes.MOST_STRIPES), (1e5, stripes.MOST_STRIPES), (1e8, 1)])
 async def test_far_source_sends_in_stripes_unless_it_is_known_to_be_fast(pair, tmp_path, rate, requests):
     pair.target.network.rate_from = lambda source: rate
-    folder = folder_of(tmp_path / "tree", **{f"file{number}": os.urandom(300_001) for number in range(4)})
+    folder = folder_of(tmp_path / "tree", **{f"file{number}": os.urandom(2_001) for number in range(600)})
     pair.source.store.add(folder.tree, folder.files, link=False)
     await pair.target.ensure(folder.tree.root)
     assert pair.requests.count("parts") == requests

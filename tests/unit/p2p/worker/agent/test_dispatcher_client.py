@@ -143,9 +143,10 @@ async def test_capacity_freed_while_a_claim_is_parked_reaches_the_leader(led: Bo
 
 
 async def test_next_job_takes_one_request_one_commit_and_no_new_connection(
-    led: Boxes, client: DispatcherClient
+    led: Boxes, client: DispatcherClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The response to the report is held back until the job has arrived, as after a lost packet."""
+    monkeypatch.setattr("p2p.worker.agent.dispatcher_client.CALL_SECONDS", HUNG)
     jobs = await submitted(led, 4)
     one_cpu = replace(FREE, cpus=1.0)
     room = WorkerCapacity(one_cpu, one_cpu, 1)
