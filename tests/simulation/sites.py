@@ -76,6 +76,7 @@ class Sites:
             node.boot()
         self.world.after(1.0, report_distances, self.world, self._believed, self.spot)
         self.run(10.0)
+        self._first_elections = len(self.schedule.watch.changes.at)
         return self
 
     def _believed(self, observer: str, a: str, b: str) -> float | None:
@@ -105,5 +106,5 @@ class Sites:
 
     @property
     def changes(self) -> int:
-        """The number of elections after the first."""
-        return len(self.schedule.watch.changes.at) - 1
+        """The number of elections since the start, at which two voters can win one after the other."""
+        return len(self.schedule.watch.changes.at) - self._first_elections
