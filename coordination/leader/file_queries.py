@@ -9,8 +9,8 @@ from coordination.leader.files.cached_trees import GATHER_SECONDS, CacheReport, 
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import Absence
-from coordination.leader.files.next_versions import next_versions
 from coordination.leader.files.reports import surplus_on
+from coordination.leader.next_versions import next_versions
 from coordination.leader.node_maintenance import NodeMaintenance
 
 

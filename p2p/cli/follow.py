@@ -549,13 +549,16 @@ class Output:
     def _copy_log(self, source: Source, log: LogStream, *, follow: bool) -> int:
         """Copies the log of one attempt, however often the connection breaks. Returns the attempt's number."""
         attempt = log.attempt
+        silence_notice = ""
 
         def on_failure(error: CoordinationError) -> None:
+            nonlocal silence_notice
             if isinstance(error, NodeUnreachable) and not log.started and not follow:
                 raise error
             if follow and concerns_another_node(error):
                 self._silent_attempt = attempt
-                self._warn_once(_silent_node(self._record, attempt, source.rank))
+                silence_notice = _silent_node(self._record, attempt, source.rank)
+                self._warn_once(silence_notice)
                 time.sleep(AGAIN_SECONDS)
             else:
                 self._contact.failed(cli_error(error, "/jobs"))
@@ -564,6 +567,8 @@ class Output:
             for chunk in filter(None, log.read(on_failure)):
                 self._contact.answered()
                 self._silent_attempt = None
+                if not log.cut_off:  # the node itself has responded, so its next silence is news
+                    self._notices.discard(silence_notice)
                 self._write(source, chunk)
                 self._contact.answered()  # the time that a slow reader took is not the node's
         except CoordinationError as error:

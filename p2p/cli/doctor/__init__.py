@@ -3,7 +3,8 @@ machine.
 
 `asking` and `machine` collect `facts` over the network and locally, and `reading` parses the responses. The pure
 `judge_*` modules turn facts into `findings`, which `show` prints. Nothing is changed, and a run takes about five
-seconds at most, however many nodes are dead. The check of ``--gpus`` is separate, and submits jobs (`gpu_jobs`).
+seconds at most, however many nodes are dead, or twenty if some are far.
+The check of ``--gpus`` is separate, and submits jobs (`gpu_jobs`).
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from p2p.cli.doctor.facts import ClusterFacts, Visit
 from p2p.cli.doctor.findings import Finding, Level, warning
 from p2p.cli.doctor.machine import MachineFacts, inspect_machine, token_source
 from p2p.cli.parallel import at_once
+from p2p.system.background import Background
 from p2p.system.errors import Usage
 
 MACHINE_SECONDS = 5.0
@@ -41,13 +43,11 @@ def examine(call: Call, env: Mapping[str, str], *, say: Progress) -> JsonObject:
     node, skipped = _first_live(target)
     address, port = node.address, node.port
     local = is_this_machine(address)
-    machine, cluster = at_once(
-        [
-            lambda: inspect_machine(port, local=local, token_file=call.token_file, env=env, folder=folder),
-            lambda: ask_cluster(address, target, say, scheme=node.scheme),
-        ],
-        time.monotonic() + MACHINE_SECONDS,
-    )
+    ask = partial(ask_cluster, address, target, say, scheme=node.scheme)
+    inspect = partial(inspect_machine, port, local=local, token_file=call.token_file, env=env, folder=folder)
+    inspecting = Background(partial(at_once, [inspect], time.monotonic() + MACHINE_SECONDS))
+    (cluster,) = at_once([ask], time.monotonic() + asking.FAR_FACTOR * MACHINE_SECONDS)
+    (machine,) = inspecting.result()
     findings = judged(machine, cluster)
     after_problems = sum(finding.level is Level.PROBLEM for finding in findings)
     findings[after_problems:after_problems] = [
@@ -99,7 +99,7 @@ def judged(machine: MachineFacts | None, cluster: ClusterFacts | Visit | None) -
 
 
 def _timed_out(what: str) -> Finding:
-    says = f"checking {what} timed out after {MACHINE_SECONDS:g} s"
+    says = f"checking {what} timed out"
     return Finding("doctor", Level.PROBLEM, says, "try again; if it persists, a disk or a driver may be hanging")
 
 

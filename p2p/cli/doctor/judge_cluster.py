@@ -10,7 +10,6 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 
 from coordination.alert_catalogue import NODE_REFUSED
-from coordination.links import link_notes
 from coordination.wording import few, span
 from p2p.cli.doctor.facts import Clock, ClusterFacts, Member, Outcome, SelfReport
 from p2p.cli.doctor.findings import (
@@ -22,6 +21,7 @@ from p2p.cli.doctor.findings import (
     see,
     warning,
 )
+from p2p.cli.output.links import link_notes
 
 SKEW_REFUSED_SECONDS, SKEW_WARNING_SECONDS = 30.0, 2.0
 YOUNG_SECONDS = 60.0  # a younger cluster may still get voters: the autopilot promotes one member at a time
@@ -146,7 +146,7 @@ def network(c: ClusterFacts) -> list[Finding] | None:
     networks = {m.node: m.network for m in c.members if m.state == "alive" and m.network}
     if not networks:
         return None
-    fix = "no action is needed if you expect this; the cluster prefers near and fast nodes where it has a choice"
+    fix = "none if you expect this; to spread voters and copies over your sites, give each site its own label `zone`"
     return [warning("network", note, fix) for note in link_notes(networks)]
 
 

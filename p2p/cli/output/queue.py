@@ -9,11 +9,11 @@ from coordination.http.endpoint import JsonObject
 from coordination.job_warnings import MAY_HANG
 from coordination.jobs import outcome
 from coordination.jobs.received import as_record
-from coordination.links import link_notes
 from coordination.removal import departures, is_released, is_removed, removed_lines
 from coordination.troubles import worst_first
 from coordination.wording import clock, count, few, span
 from p2p.cli.output.cluster import age, copy_age, gone_for
+from p2p.cli.output.links import link_notes
 from p2p.cli.output.terminal import Table, plain
 
 Shown = list[str | Table]
