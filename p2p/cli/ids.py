@@ -62,12 +62,21 @@ def full_id(
 
 def id_to_read(client: Client, text: str, ask: Ask) -> str:
     """Like `full_id`, but looks the text up as a prefix, a service and a name in the same round trip."""
+    return full_id(client, text, ask=prefetching(ask, _other_lookups(text)))
+
+
+def connections_to_read(text: str) -> int:
+    """The number of concurrent requests of `id_to_read`."""
+    return 1 + len(_other_lookups(text))
+
+
+def _other_lookups(text: str) -> list[str]:
     paths: list[str] = []
     if text.isprintable() and not is_whole(id_of(text)) and split_number(text) is None:
         paths = job_names.paths_of(text)
         if service := service_path(text):
             paths.append(service)
-    return full_id(client, text, ask=prefetching(ask, paths))
+    return paths
 
 
 def _resolve(

@@ -31,7 +31,7 @@ from p2p.cli.follow import (
     job_record,
     wait,
 )
-from p2p.cli.ids import full_id, id_to_read
+from p2p.cli.ids import connections_to_read, full_id, id_to_read
 from p2p.cli.job_numbers import numbering, shown_id
 from p2p.cli.jobs import log_lines, processes
 from p2p.cli.jobs.command import Id, Ids
@@ -101,7 +101,7 @@ def logs(
         kept = client.get(processes.stack_path(full_id(client, id), rank=member, attempt=attempt))
         return Answer(kept, processes.stack(kept))
     part = Part(attempt=attempt, tail=tail, offset=offset, limit=limit, rank=member, node=node)
-    client.open_ahead(2 if stream == "both" else 1)
+    client.open_ahead(max(connections_to_read(id), 2 if stream == "both" else 1))
     id = id_to_read(client, id, partial(get_with_retries, client, contact=Contact(say)) if follow else client.get)
     # An offset in one log means nothing in another's.
     single_log = (part.rank, part.node, part.offset, part.limit) != (None,) * 4
