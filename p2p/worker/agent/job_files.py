@@ -153,7 +153,8 @@ class JobFiles:
 
     def save(self, job: LocalJob, report: AttemptReport, saved: Callable[[], None]) -> None:
         """Stores the job's files in the background, then sets `job.outcome.outputs` and calls `saved`."""
-        if job.key not in self._tasks:
+        task = self._tasks.get(job.key)
+        if task is None or task.done():  # a finished task is forgotten a moment later, and will not call `saved` again
             self._begin(job, self._save(job, report, saved))
 
     async def _save(self, job: LocalJob, report: AttemptReport, saved: Callable[[], None]) -> None:

@@ -136,3 +136,18 @@ async def test_every_attempt_gets_a_result_through_legal_transitions(tmp_path, m
     assert transitions <= EDGES.keys()
     assert {item.id for item in dispatcher.finished} == claimed | {"adopted"}
     assert set(runner.ran.values()) == {1}
+
+
+async def test_repeated_exit_is_answered_in_the_moment_after_its_files_were_stored():
+    """The first task has then finished, but its callbacks have not run yet."""
+    files, job, answered = Files(random.Random(0)), Mock(), Mock()
+    repeated = asyncio.Event()
+
+    def repeat():
+        files.save(job, None, answered)
+        repeated.set()
+
+    files.save(job, None, lambda: asyncio.get_running_loop().call_soon(repeat))
+    await repeated.wait()
+    await asyncio.gather(*files._tasks.values())
+    answered.assert_called_once()
