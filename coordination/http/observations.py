@@ -28,7 +28,7 @@ LONG_UPLOAD_SECONDS = 8.0
 MUCH_FASTER = 2.0
 UNTRIED_EXTRA_SHARE = 0.25  # of an upload; it is wasted if the client's own link is the slow one
 MAX_CANDIDATES = 3
-_LOOPBACK = ("127.0.0.1", "::1", "localhost")
+LOOPBACK_HOSTS = ("127.0.0.1", "::1", "localhost")
 
 
 class _Upload(NamedTuple):
@@ -95,7 +95,7 @@ class Observations:
 
     def _is_tunnel(self, node: Endpoint) -> bool:
         """The local port of ``p2pctl fleet tunnel`` accepts a connection immediately, however far its node is."""
-        return node.host in _LOOPBACK and any(other.host not in _LOOPBACK for other in self._nodes)
+        return node.host in LOOPBACK_HOSTS and any(other.host not in LOOPBACK_HOSTS for other in self._nodes)
 
     def _is_much_slower(self, node: Endpoint, other: Endpoint) -> bool:
         if node not in self._uploads or other not in self._uploads:

@@ -22,6 +22,7 @@ from coordination.errors import CoordinationError, NodeUnreachable, Refused
 from coordination.http.connection import TRANSIENT, concerns_another_node
 from coordination.http.endpoint import JsonObject
 from coordination.http.logs import SILENCE_SECONDS, LogStream
+from coordination.http.observations import LOOPBACK_HOSTS
 from coordination.job_warnings import MAY_HANG, Trait, has
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record, get_record, job_path, records_in
@@ -49,7 +50,6 @@ AGAIN_SECONDS = 0.3
 LAST_WORDS_SECONDS = 15.0
 SHORT_JOB_SECONDS, MUCH_AT_RISK_SECONDS = 30.0, 900.0
 HOLD_SECONDS = 1  # a far client's request waits this long for the job's end, and shows other changes that much later
-THIS_MACHINE = ("127.0.0.1", "::1", "localhost")
 NOT_FOUND = 404
 MOST_LOGS_AT_ONCE = 16  # that `Output.copy` requests
 
@@ -263,7 +263,7 @@ def _may_hold(client: Client, contact: Contact, until: float | None) -> bool:
     is_far = FAR_SECONDS < contact.fastest_seconds < math.inf
     if not (is_far and contact.can_hold):
         return False
-    if client.connection.node.host in THIS_MACHINE or client.connection.policy.deadline is not None:
+    if client.connection.node.host in LOOPBACK_HOSTS or client.connection.policy.deadline is not None:
         return False
     return until is None or time.monotonic() + HOLD_SECONDS < until
 

@@ -24,7 +24,6 @@ from coordination.clock import Clock
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
-from coordination.links import FAR_SECONDS
 from p2p.cluster import bootstrap
 from p2p.cluster.address_book import AddressBook, own_address
 from p2p.cluster.autopilot import LEAVING_PRIORITY
@@ -270,8 +269,7 @@ class Cluster:
                     self.driver.unreachable(voter)
 
     def _is_far(self, node: NodeId) -> bool:
-        round_trip = self.network.round_trip(node_of(self.me), node) or 0.0
-        return round_trip >= FAR_SECONDS or self.network.delay(node) >= QUEUED_SECONDS
+        return self.network.is_far(node) or self.network.delay(node) >= QUEUED_SECONDS
 
     def _on_clone(self, voter: VoterId) -> None:
         self._callbacks.alert(

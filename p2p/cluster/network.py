@@ -1,6 +1,6 @@
 """A node's model of the network: round trips from gossip, and rates from file transfers.
 
-It chooses only an order or a moment, so every guarantee holds when it is wrong or empty. It sends nothing of its own,
+It only ranks nodes and sets timeouts, so every guarantee holds when it is wrong or empty. It sends nothing of its own,
 lives in memory, and may be used from any thread. See docs/internals/membership.md.
 """
 
@@ -67,6 +67,10 @@ class Network:
         with self._lock:
             measured = self._between(a, b)
             return self._through_third(a, b) if measured is None else measured
+
+    def is_far(self, node: str) -> bool:
+        """Whether the node is known to be far from this one."""
+        return (self.round_trip(self.me, node) or 0.0) >= FAR_SECONDS
 
     def delay(self, peer: str) -> float:
         """The longest that the network has recently delayed an exchange with the peer, as when a link is full."""

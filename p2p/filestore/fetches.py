@@ -17,7 +17,6 @@ from functools import partial
 
 from coordination.http.link import Address, Links
 from coordination.leader.files.holders import ARCHIVE
-from coordination.links import FAR_SECONDS
 from p2p.cluster.network import Network
 from p2p.filestore import local_parts, slowness
 from p2p.filestore.keeper import COMING_SECONDS
@@ -212,17 +211,14 @@ class Fetches:
         """The nodes of a site often fetch a tree at the same time. The first to finish can serve the others."""
         while self._holders is not None:
             await asyncio.sleep(NEARER_SECONDS)
-            if fetch.download is None or not all(map(self._is_far, fetch.preferred)):
+            if fetch.download is None or not all(map(self._network.is_far, fetch.preferred)):
                 continue
             holders = set(await self._holders(fetch.root) or ()) - {self._network.me, ARCHIVE}
-            nearer = {node for node in holders if not self._is_far(node)}
+            nearer = {node for node in holders if not self._network.is_far(node)}
             if nearer:
                 fetch.hints.update(dict.fromkeys(nearer))
                 fetch.download.interrupt(_NeedsHolders())
                 return
-
-    def _is_far(self, node: str) -> bool:
-        return (self._network.round_trip(self._network.me, node) or 0.0) >= FAR_SECONDS
 
     def _download(self, fetch: Fetch, sources: Sequence[Address], loop: asyncio.AbstractEventLoop) -> None:
         begun = self._store.arriving(fetch.root)

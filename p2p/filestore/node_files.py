@@ -28,7 +28,6 @@ from coordination.leader.grants import Rights
 from coordination.leader.leases import AttemptId
 from coordination.leader.snapshots.offers import SnapshotOffer
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
-from coordination.links import FAR_SECONDS
 from coordination.queue.commands import Began, SpareSnapshot
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
@@ -498,7 +497,7 @@ class NodeFiles:
         return Copies(sorted(has), wanted, refusals if lacking > 0 else [])
 
     def _is_any_far(self, nodes: Iterable[str]) -> bool:
-        return any((self.network.round_trip(self.node, node) or 0.0) >= FAR_SECONDS for node in nodes)
+        return any(map(self.network.is_far, nodes))
 
     async def _give_own(
         self,

@@ -32,7 +32,8 @@ from p2p.cli.top import picture
 from p2p.cli.top.picture import Picture, Sample
 from p2p.system.errors import CliError, Failed, Unknown, Unreachable
 
-CONNECT_SECONDS, ANSWER_SECONDS = 1.5, 3.0
+CONNECT_SECONDS = 1.5
+ANSWER_SECONDS = 3.0
 PACE = 10.0  # minimum pause after a refresh, as a multiple of its duration
 LONGEST_REST_SECONDS = 30.0
 MOST_CACHED = 100  # responses

@@ -25,7 +25,10 @@ from tests.support.patience import HUNG
 from tests.support.secured import TOKEN, secured_node
 from tests.support.terminals import OnTerminal
 
-RECORD, OUTPUT, LISTINGS, FILES = 7, 8, 9, 10
+RECORD = 7
+OUTPUT = 8
+LISTINGS = 9
+FILES = 10
 SLOW = pytest.mark.campaign("interfaces")
 IMPATIENT = """
 import sys

@@ -17,7 +17,10 @@ from tests.support.patience import HUNG
 from tests.support.ports import free_port
 from tests.support.servers.kept_node import kept_node, silent_url
 
-A, B, C = NODES = [Endpoint(name, 1) for name in "abc"]
+A = Endpoint("a", 1)
+B = Endpoint("b", 1)
+C = Endpoint("c", 1)
+NODES = [A, B, C]
 MB = 1_000_000
 PATIENT = Policy(connect=100 * HUNG)
 

@@ -15,7 +15,9 @@ from tests.unit.coordination.leader.placing.test_rounds import Workers
 from tests.unit.coordination.leader.test_new_leader import leading
 from tests.unit.coordination.scheduling.virtual_cluster import box
 
-OLD, NEW, OTHER = (letter * 64 for letter in "abc")
+OLD = "a" * 64
+NEW = "b" * 64
+OTHER = "c" * 64
 
 
 def with_input(name, root):
