@@ -27,7 +27,7 @@ import secrets
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import islice
 from pathlib import Path
@@ -227,6 +227,26 @@ class Store:
             if not self.has(tree.root):
                 self.loans.release([tree.root])
         self.touch(tree.root)
+
+    def add_whole(self, trees: Sequence[tuple[Tree, Mapping[str, bytes | memoryview]]]) -> None:
+        """Durably adds trees whose contents are in memory, by object id. Objects that the store has may be left out.
+
+        One tree's failure does not affect the others. The first BadPart, Missing or OSError is raised at the end, and
+        `has` tells which trees were added.
+        """
+        errors: list[Exception] = []
+        for tree, contents in trees:
+            try:
+                if not self.has(tree.root):
+                    arrival = self.receive(tree)
+                    for id in contents.keys() & arrival.missing_objects():
+                        arrival.write_all(list(arrival.parts.of_objects([id])), contents[id])
+                    arrival.finish()
+                self.touch(tree.root)
+            except (BadPart, Missing, OSError) as error:
+                errors.append(error)
+        if errors:
+            raise errors[0]
 
     def complete(self, arrivals: Mapping[Incoming, Collection[str]], losses: int) -> bool:
         """Moves each arrival's objects, and then its tree, to their final names.
