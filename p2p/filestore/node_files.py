@@ -47,6 +47,7 @@ from p2p.filestore.store import Incoming, Missing, Store
 from p2p.filestore.untrusted.depositor import Depositor
 from p2p.filestore.untrusted.deposits import Deposits
 from p2p.filestore.untrusted.readers import Readers
+from p2p.system.batched_threads import BatchedThreads
 from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.download import Pace, Unavailable, fetch_tree
 from p2p.transfer.listing import WHOLE_BYTES
@@ -137,7 +138,7 @@ class NodeFiles:
             untrusted_nodes=untrusted_nodes,
             is_untrusted=is_untrusted,
         )
-        self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="files")
+        self._threads = BatchedThreads(THREADS, "files")
         self._ask_threads = ThreadPoolExecutor(ASK_THREADS, thread_name_prefix="files-ask")
         self._depositor = Depositor(node, store, self.peers, self.network, self._ask_threads)
         self.deposits = Deposits()
@@ -173,7 +174,7 @@ class NodeFiles:
 
     async def run(self, work: Callable[..., T], *arguments: Any) -> T:
         """Runs blocking work on the file threads, so that it never delays other work such as lease renewals."""
-        return await asyncio.get_running_loop().run_in_executor(self._threads, work, *arguments)
+        return await self._threads.run(work, *arguments)
 
     def spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         """Starts a task that `stop` cancels."""
@@ -186,8 +187,8 @@ class NodeFiles:
         await self.fetches.stop()
         await self._bundles.stop()
         await cancel_all([*self._soon, *self._checks.values()])
-        for pool in (self._threads, self._ask_threads):
-            await asyncio.to_thread(pool.shutdown, cancel_futures=True)
+        await self._threads.stop()
+        await asyncio.to_thread(self._ask_threads.shutdown, cancel_futures=True)
 
     async def free_bytes(self) -> int | None:
         """How many more bytes of files this node can take; None if that is not known."""
