@@ -52,13 +52,14 @@ class Cost(NamedTuple):
 
 
 @contextmanager
-def three_nodes(tree: Path = ROOT) -> Iterator[ClusterProcesses]:
-    """Three voters with default settings, which run the checkout `tree`."""
+def three_nodes(tree: Path = ROOT, prefix: Sequence[str] = ()) -> Iterator[ClusterProcesses]:
+    """Three voters with default settings, which run the checkout `tree`. See `NodeProcess` for `prefix`."""
     for package in PACKAGES:
         compileall.compile_dir(tree / package, quiet=2)
     with ClusterProcesses(new_folder(), 3, flags=["--no-populate"], settings={}) as cluster:
         for node in cluster.all:
             node.program = tree / "scripts/p2p_orchestrator.py"
+            node.prefix = list(prefix)
             if tree != ROOT:
                 node.environment["PYTHONPATH"] = str(tree)
         yield cluster.start(voters=3)
