@@ -129,8 +129,17 @@ class WorkerPullLoop(Loop):
         self._resumes = ResumeReports(resume_checks, allocations, dispatcher)
         self._notes = AttemptNotes(resume_checks, allocations, dispatcher)
         self._outbox = ResultOutbox(
-            dispatcher, allocations, self.stats, self.hooks, files, logs, self._resumes, self._notes
+            dispatcher,
+            allocations,
+            self.stats,
+            self.hooks,
+            files,
+            logs,
+            self._resumes,
+            self._notes,
+            before_send=self._capacity.report_deferred,
         )
+        self._prepared: list[LocalJob] = []  # in this iteration of the event loop
         self._lost = asyncio.Event()
         # Whether the runner is connected and the leader knows its attempts, which are then all attempts of this node.
         self._synced = False
@@ -355,6 +364,7 @@ class WorkerPullLoop(Loop):
         raise AssertionError("unreachable: the retries have no limit")
 
     def _on_report(self, reports: list[AttemptReport]) -> None:
+        is_capacity_due = False
         for report in reports:
             job = self.allocations.jobs.get(report.key)
             if job is None:
@@ -380,11 +390,16 @@ class WorkerPullLoop(Loop):
                 self._outbox.add(with_cause(job, report))
                 if self._exits.expect_slow_result(report):
                     self._capacity.note_exits(self._exits)
+                    is_capacity_due = True
+                elif job.key in self._outbox.cohorts:
+                    self._capacity.defer()
+                else:
+                    is_capacity_due = True
                 if job.gpus:
                     self.gpu_faults.poke()
         if self.runner.outdated and self._synced and not self.running_jobs():
             self._lost.set()  # stop claiming jobs; the next iteration replaces the runner
-        elif self._outbox:
+        elif is_capacity_due:
             self._capacity.report()
 
     def _on_lost(self) -> None:
@@ -466,6 +481,7 @@ class WorkerPullLoop(Loop):
                 await self._pause(RETRY_SECONDS)
                 continue
             claimed = [self.allocations.add(job) for job in jobs]  # from now on the heartbeats list them
+            self._outbox.cohorts.add(claimed, time.monotonic())
             self.stats["jobs_pulled"] += len(claimed)
             await self.stop_attempts(notices)
             await self._start_uninterrupted(claimed)
@@ -538,10 +554,15 @@ class WorkerPullLoop(Loop):
             self._end_unstarted(job, problem.cause, str(problem))
             return
         job.enter(Phase.READY)
+        jobs = [job]
+        if _starts_without_waiting(job):  # such jobs share a request to the runner
+            self._prepared.append(job)
+            await asyncio.sleep(0)
+            jobs, self._prepared = self._prepared, []
         try:
-            await self._start([job])
+            await self._start(jobs)
         except RunnerError as error:
-            self._failed(RunnerUnavailable(str(error)))  # the job is started after the reconnect
+            self._failed(RunnerUnavailable(str(error)))  # the jobs are started after the reconnect
 
     def _end_unstarted(self, job: LocalJob, reason: str, error: str) -> None:
         """Finishes an attempt that never reached the runner."""
@@ -685,6 +706,11 @@ class WorkerPullLoop(Loop):
                         list(self._logs.unstored) if self._logs is not None else (),
                     )
             await asyncio.sleep(PRUNE_CHECK_SECONDS)
+
+
+def _starts_without_waiting(job: LocalJob) -> bool:
+    """Whether `_start` needs no thread for this job, so that it cannot hold up others."""
+    return job.spec.gang is None and not job.spec.confined and not has_input_files(job)
 
 
 def _seconds_until_kill(notice_seconds: float) -> float:

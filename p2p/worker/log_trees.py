@@ -129,6 +129,9 @@ class TreeWriter:
             self._store.touch(tree.root)
             return tree.root
         make_room(len(pack) + len(self._spooled) * SEGMENT_BYTES)
+        if not self._spooled:
+            self._store.add_whole([(tree, {entry.object: pack})])
+            return tree.root
         arrival = self._store.receive(tree)
         for number in arrival.missing():
             part = arrival.parts[number]

@@ -7,7 +7,7 @@ import os
 import signal
 import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import chain, islice
@@ -28,8 +28,10 @@ from p2p.runner import logs as runner_logs
 from p2p.runner.client import AttemptReport, RunnerClient
 from p2p.runner.scripts import WINDOWS_LINES
 from p2p.system.job_user import acting
+from p2p.system.tasks import wait_for_event
 from p2p.worker import failure_summary, input_notes
 from p2p.worker.agent.attempt_notes import AttemptNotes
+from p2p.worker.agent.cohorts import Cohorts
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.inputs import hub_caches
 from p2p.worker.agent.job_files import JobFiles, completed, ran_to_end
@@ -81,10 +83,13 @@ class ResultOutbox:
         logs: JobLogs | None = None,
         resumes: ResumeReports | None = None,
         notes: AttemptNotes | None = None,
+        before_send: Callable[[], None] = lambda: None,
     ) -> None:
         self._dispatcher, self._allocations, self._stats = dispatcher, allocations, stats
         self._files, self._logs, self._hooks, self._resumes = files, logs, hooks, resumes
         self._notes = notes
+        self._before_send = before_send
+        self.cohorts = Cohorts()
         self._logs_seen: set[Key] = set()
         # Results that wait for their logs. The report is here once it waits for nothing else.
         self._awaiting_logs: dict[Key, AttemptReport | None] = {}
@@ -104,6 +109,7 @@ class ResultOutbox:
             report = report._replace(reason=SERVICE_EXITED, error="exit code 0")  # the next attempt needs its state
         job.outcome.yields_place = completed(report) or report.reason in (*UNSPENT, "cancelled")
         self._reports[report.key] = report
+        self.cohorts.arrive(report, time.monotonic())
         self.added.set()
 
     @property
@@ -121,7 +127,13 @@ class ResultOutbox:
         del self._reports[report.key]
         job = self._allocations.jobs[report.key]
         job.enter(Phase.STORING)
-        files.save(job, report, lambda: self.add(report))
+        files.save(job, report, partial(self._on_files_saved, report))
+
+    def _on_files_saved(self, report: AttemptReport) -> None:
+        if report.key in self._awaiting_logs:
+            self._awaiting_logs[report.key] = report
+        else:
+            self.add(report)
 
     def _save_logs(self, logs: JobLogs, looked: _Looked, looked_at: list[Key]) -> None:
         logs.empty.add(looked.empty_logs)
@@ -167,12 +179,19 @@ class ResultOutbox:
         """Starts to store the files of finished attempts, even while `deliver` waits for a slow leader."""
         if self._sending:
             async with self._looking:
-                await self._ready_results()
+                await self._ready_results(without=self._sending)
 
     async def deliver(self, runner: RunnerClient) -> None:
-        """Reports a batch to the leader, then acknowledges it to the runner. On any error it stays in the outbox."""
+        """Reports a batch to the leader, then acknowledges it to the runner. On any error it stays in the outbox.
+        If all results wait for their cohorts, this only waits for a change."""
+        now = time.monotonic()
+        held = self.cohorts.held(now, time.time() * 1000)
+        if held.keys and self._reports.keys() <= held.keys:
+            self.added.clear()
+            await wait_for_event(self.added, held.until - now)
+            return
         async with self._looking:
-            items = await self._ready_results()
+            items = await self._ready_results(without=held.keys)
             self._sending = {(item.id, item.attempt) for item in items}
         try:
             if items:
@@ -180,9 +199,9 @@ class ResultOutbox:
         finally:
             self._sending = set()
 
-    async def _ready_results(self) -> tuple[AttemptDone, ...]:
+    async def _ready_results(self, *, without: Container[Key]) -> tuple[AttemptDone, ...]:
         """The results of a batch that wait for nothing. Starts to store the files and logs of the others."""
-        keys = [key for key in islice(self._reports, REPORT_BATCH) if key not in self._sending]
+        keys = list(islice((key for key in self._reports if key not in without), REPORT_BATCH))
         if not keys:
             return ()
         ended = [(self._reports[key], self._allocations.jobs[key]) for key in keys]
@@ -206,6 +225,7 @@ class ResultOutbox:
             items = await self._resumes.before_results(items)
         if self._notes is not None:
             await self._notes.before_results((self._reports[item.id, item.attempt], item.ok) for item in items)
+        self._before_send()
         answers = await self._dispatcher.finish(items)
         refused = sum(answer is not None for answer in answers)
         self._stats["jobs_reported"] += len(keys) - refused
@@ -217,6 +237,7 @@ class ResultOutbox:
                 files.reported(self._allocations.jobs[key])
             self._hooks.metrics.forget(key)
             self._logs_seen.discard(key)
+            self.cohorts.remove(key)
             del self._reports[key]
             del self._allocations.jobs[key]
         self.delivered.set()

@@ -1,0 +1,107 @@
+"""Keeps very short attempts together, so that they share requests, flushes and journal entries.
+
+A *cohort* consists of the recently claimed members of one array, or of the other jobs of one claim. A member that has
+completed waits briefly for those that are behind it: before its files are stored, and again before its result is sent.
+The leader then fills their places with one claim. A lone job, a longer one and a failure never wait.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import NamedTuple
+
+from p2p.runner.client import AttemptReport
+from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.phases import Phase
+
+WAIT_SECONDS = 0.05  # at most, at each of the two points
+SHORT_MS = 100  # an attempt that runs longer leaves its cohort
+MEMBER_SECONDS = 1.0  # after its claim, so that an attempt with slow transfers leaves too
+LARGE_CLAIM = 64  # so many jobs form large batches without waiting
+
+
+class _Stage(IntEnum):
+    UNFINISHED = 0
+    EXITED = 1
+    STORING = 2
+    STORED = 3
+
+
+@dataclass(slots=True)
+class _Member:
+    job: LocalJob
+    cohort: str
+    leaves_at: float
+    waits_until: float = -math.inf
+
+    @property
+    def stage(self) -> _Stage:
+        if self.job.phase is Phase.ENDED:
+            return _Stage.EXITED if self.job.outcome.outputs is None else _Stage.STORED
+        return _Stage.STORING if self.job.phase is Phase.STORING else _Stage.UNFINISHED
+
+    def is_slow(self, now: float, unix_ms: float) -> bool:
+        runs_long = self.job.is_running and unix_ms - (self.job.started_ms or 0) > SHORT_MS
+        return runs_long or now >= self.leaves_at
+
+
+class Held(NamedTuple):
+    """The attempts that wait, and when the first of them stops waiting."""
+
+    keys: set[Key]
+    until: float
+
+
+class Cohorts:
+    """Reads no clock. `now` is in monotonic seconds."""
+
+    def __init__(self) -> None:
+        self._members: dict[Key, _Member] = {}
+
+    def __contains__(self, key: Key) -> bool:
+        return key in self._members
+
+    def add(self, claimed: Sequence[LocalJob], now: float) -> None:
+        if len(claimed) >= LARGE_CLAIM:
+            return
+        for job in claimed:
+            cohort = job.spec.array["id"] if job.spec.array else claimed[0].id
+            self._members[job.key] = _Member(job, cohort, now + MEMBER_SECONDS)
+
+    def arrive(self, report: AttemptReport, now: float) -> None:
+        """Notes that an attempt has exited, or that its files are stored."""
+        member = self._members.get(report.key)
+        if member is None:
+            return
+        if _completed_quickly(report):
+            member.waits_until = now + WAIT_SECONDS
+        else:
+            self.remove(report.key)
+
+    def remove(self, key: Key) -> None:
+        self._members.pop(key, None)
+
+    def held(self, now: float, unix_ms: float) -> Held:
+        """The members of a cohort that wait at the same point are released together."""
+        self._members = {key: member for key, member in self._members.items() if not member.is_slow(now, unix_ms)}
+        groups: dict[tuple[str, int], list[_Member]] = {}
+        for member in self._members.values():
+            groups.setdefault((member.cohort, member.stage), []).append(member)
+        keys: set[Key] = set()
+        until = math.inf
+        for (cohort, stage), members in groups.items():
+            is_ahead = any((cohort, earlier) in groups for earlier in range(stage))
+            deadline = min(member.waits_until for member in members)
+            if stage in (_Stage.EXITED, _Stage.STORED) and is_ahead and now < deadline:
+                keys.update(member.job.key for member in members)
+                until = min(until, deadline)
+        return Held(keys, until)
+
+
+def _completed_quickly(report: AttemptReport) -> bool:
+    if report.started_ms is None or report.ended_ms is None:
+        return False
+    return report.reason == "exit" and report.exit_code == 0 and report.ended_ms - report.started_ms <= SHORT_MS
