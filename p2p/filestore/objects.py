@@ -17,7 +17,8 @@ import os
 import secrets
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from heapq import merge
 from itertools import groupby, islice
@@ -59,6 +60,11 @@ class ObjectFiles:
         self.loosening = threading.RLock()  # no pack is deleted while it is held
         self.copies: dict[str, bytes] = {}  # paths of unflushed copies of packed objects, to become their own files
         self.unreadable: list[Path] = []  # packs whose objects are lost
+        self._lock = threading.Lock()  # held while objects appear, disappear or are measured, but never during a flush
+        self.used_bytes = 0  # complete from the first `measure` on
+        self._loose_bytes: Counter[str] = Counter()  # by prefix
+        self._prefixes: set[str] = set()  # whose folders are known to be durable
+        self._unflushed: dict[str, str] = {}  # the objects whose names are not durable yet, with their earlier paths
         for pack in self._folder.iterdir():
             try:
                 self._index(str(pack), read_index(str(pack)), pack.stat().st_mtime)
@@ -69,8 +75,10 @@ class ObjectFiles:
                 self.unreadable.append(pack)
 
     def _index(self, pack: str, places: dict[str, Place], added_at: float) -> None:
-        self._packs[pack] = _Pack(places, added_at)
-        self._packed.update(places)
+        with self._lock:
+            self.used_bytes += sum(place.length for id, place in places.items() if id not in self._packed)
+            self._packs[pack] = _Pack(places, added_at)
+            self._packed.update(places)
 
     # -- lookup. Packs come first, because an object leaves its pack only after it has become loose --------------------
 
@@ -88,8 +96,12 @@ class ObjectFiles:
         """None if there is no such object."""
         if (place := self._packed.get(id)) is not None:
             return place.length
+        status = self._status(id)
+        return None if status is None else status.st_size
+
+    def _status(self, id: str) -> os.stat_result | None:
         try:
-            return os.stat(self.name(id)).st_size
+            return os.stat(self.name(id))
         except OSError:
             return None
 
@@ -179,16 +191,38 @@ class ObjectFiles:
 
     # -- adding and deleting -------------------------------------------------------------------------------------------
 
-    def add(self, files: Mapping[str, str]) -> None:
-        """Durably moves files that are already flushed to the names of their objects."""
-        changed = {self._loose / prefix for prefix in {id[:2] for id in files}}
-        for folder in list(changed):
-            if not folder.exists():
-                folder.mkdir(mode=0o700, exist_ok=True)
-                changed.add(self._loose)
+    def add(self, files: Mapping[str, str], sizes: Mapping[str, int]) -> None:
+        """Durably moves files that are already flushed to the names of their objects. `sizes` may include further
+        objects that the caller relies on. If another thread is still adding those, they become durable too."""
         for id, path in files.items():
-            os.replace(path, self.name(id))
-        sync_all(changed, self._loose)
+            self._move_in(id, path, sizes[id])
+        with self._lock:
+            unflushed = {id: self._unflushed[id] for id in sizes if id in self._unflushed}
+        prefixes = {id[:2] for id in unflushed}
+        folders = [f"{self._loose}/{prefix}" for prefix in prefixes]
+        if not prefixes <= self._prefixes:
+            folders.append(str(self._loose))
+        sync_all(folders, self._loose)
+        with self._lock:
+            self._prefixes |= prefixes
+            for id, path in unflushed.items():
+                if self._unflushed.get(id) is path:
+                    del self._unflushed[id]
+
+    def _move_in(self, id: str, path: str, size: int) -> None:
+        with self._lock:
+            replaced = self._status(id)
+            try:
+                os.replace(path, self.name(id))
+            except FileNotFoundError:
+                self._prefixes.discard(id[:2])
+                (self._loose / id[:2]).mkdir(mode=0o700, exist_ok=True)
+                os.replace(path, self.name(id))
+            self._unflushed[id] = path
+            self._count(id[:2], size - (replaced.st_size if replaced else 0))
+        if replaced is not None:
+            with suppress(FileNotFoundError):
+                os.unlink(path)  # a rename onto the same file leaves both names
 
     def add_packs(self, drafts: Mapping[str, Mapping[str, Place]]) -> None:
         """Durably takes over packs that are sealed and flushed. Each is given by its path, with its objects."""
@@ -202,8 +236,32 @@ class ObjectFiles:
 
     def forget(self, id: str) -> None:
         """Deletes an object if it is packed. Its space is freed when its pack is loosened."""
-        self._packed.pop(id, None)
+        with self._lock:
+            if (place := self._packed.pop(id, None)) is not None:
+                self.used_bytes -= place.length
         self.copies.pop(id, None)
+
+    def remove(self, id: str, dispose: Callable[[str], object]) -> None:
+        """Deletes an object. If it has a file, `dispose` must take that from its path."""
+        self.forget(id)
+        with self._lock:
+            status = self._status(id)
+            with suppress(FileNotFoundError):
+                dispose(self.name(id))
+                self._count(id[:2], -status.st_size if status else 0)
+
+    def measure(self) -> None:
+        """Corrects `used_bytes` by the size of every file."""
+        for prefix in {entry.name for entry in os.scandir(self._loose)}.union(self._loose_bytes):
+            with self._lock:
+                size = 0
+                with suppress(FileNotFoundError), os.scandir(self._loose / prefix) as entries:
+                    size = sum(entry.stat().st_size for entry in entries)
+                self._count(prefix, size - self._loose_bytes[prefix])
+
+    def _count(self, prefix: str, size: int) -> None:
+        self._loose_bytes[prefix] += size
+        self.used_bytes += size
 
     # -- loosening -----------------------------------------------------------------------------------------------------
 
@@ -244,7 +302,7 @@ class ObjectFiles:
             damaged = [id for id, draft in drafts.items() if not self._write(id, places[id].length, draft)]
             if not damaged:
                 sync_all(drafts.values(), self._folder)
-                self.add(drafts)
+                self.add(drafts, {id: place.length for id, place in places.items()})
             return damaged
         finally:
             delete(self._drafts)

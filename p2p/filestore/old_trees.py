@@ -17,7 +17,7 @@ from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from p2p.filestore.keeper import ASK_AT_ONCE
 from p2p.filestore.store import Store
 
-# A sweep reads every tree's list, so it runs after this many deleted bytes and for at most this share of the time.
+# A sweep runs after this many deleted bytes and for at most this share of the time.
 # A node that lacks space sweeps immediately (`Keeper.make_room`).
 SWEEP_BYTES, SWEEP_SHARE = 2 << 30, 0.02
 T = TypeVar("T")
@@ -64,7 +64,7 @@ class OldTrees:
     async def drop(self, root: str) -> bool:
         """Deletes the copy here unless something needs the tree; returns whether it did."""
         store = self._files.store
-        held = next((held for held in store.held() if held.root == root), None)
+        held = store.find(root)
         try:
             if held is None or self.is_in_use(root) or await self._needed([root]):
                 return False
@@ -83,8 +83,10 @@ class OldTrees:
     async def free(self, roots: Collection[str]) -> tuple[int, bool]:
         """Deletes unneeded local copies and frees their space. Returns the bytes, and whether none had to be
         skipped."""
-        store, wanted = self._files.store, set(roots)
-        here = [held for held in store.held() if held.root in wanted and not store.cached.has_root(held.root)]
+        store = self._files.store
+        here = [
+            held for held in map(store.find, set(roots)) if held is not None and not store.cached.has_root(held.root)
+        ]
         dropped, complete = 0, True
         for at in range(0, len(here), ASK_AT_ONCE):
             some = here[at : at + ASK_AT_ONCE]

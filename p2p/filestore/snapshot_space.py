@@ -50,16 +50,14 @@ class SnapshotSpace:
 
     def _own_objects(self, spares: Sequence[Spare]) -> list[dict[str, int]]:
         """For each snapshot, the sizes of the objects that only spare snapshots refer to."""
-        roots = {root for spare in spares for root in spare.roots}
-        staying = set(self._objects(held.root for held in self._store.held() if held.root not in roots))
-        staying.update(id for arrival in self._store.arrivals() for id in arrival.sizes)
-        return [{id: size for id, size in self._objects(spare.roots).items() if id not in staying} for spare in spares]
+        own = self._store.objects_only_in(root for spare in spares for root in spare.roots)
+        return [{id: size for id, size in self._objects(spare.roots).items() if id in own} for spare in spares]
 
     def _objects(self, roots: Iterable[str]) -> dict[str, int]:
         sizes: dict[str, int] = {}
         for root in roots:
             with suppress(Missing):
-                sizes |= {one.object: one.size for one in self._store.tree(root).entries if one.is_file and one.size}
+                sizes |= self._store.tree(root).object_sizes()
         return sizes
 
 

@@ -9,14 +9,16 @@
     incoming/ROOT/           an arriving tree, and its complete or partial objects
     folders/ROOT/            a tree as a folder, the lower layer of overlays (`shared_folder`)
     cache/ID                 an entry of the cache of trees (`cache_entries`), which keeps its tree here
-    downloads/               URLs that are being downloaded (`remote_fetch`)
+    downloads/               URLs that are being downloaded (`remote_fetch`), and trees that are being added (`drafts`)
     staging/                 files of a snapshot that is being taken (`p2p.worker.snapshots.storing.capture`)
     ready/                   private copies of objects, for a job that may move here (`ready_copies`)
-    trash/                   files that are being deleted
+    trash/                   files that are being deleted, and the lists of dropped trees until the next sweep
 
 Files get their final names only once they are durable, so a crash leaves complete trees and resumable arrivals.
 `keeper` decides which trees to delete.
 """
+
+# ruff: noqa: PTH101, PTH104, PTH105, PTH108 - a Path for each small file takes longer than the work on it
 
 from __future__ import annotations
 
@@ -34,10 +36,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2p.filestore.cache_entries import CacheEntries
+from p2p.filestore.decoded_trees import DecodedTrees
+from p2p.filestore.drafts import Content, TreeDrafts
 from p2p.filestore.flush import sync_all
 from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.objects import ObjectFiles
 from p2p.filestore.ready_copies import ReadyCopies
+from p2p.filestore.references import References
 from p2p.filestore.shared_folder import SharedFolders
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.content import CHUNK_BYTES, chunk_length, digest_of, digests_of, object_id, read_fully
@@ -52,7 +57,7 @@ __all__ = ["BadPart", "Held", "Incoming", "Missing", "Store"]
 log = logging.getLogger(__name__)
 
 ABANDONED_SECONDS = 3600.0  # an arrival without progress for this long is deleted
-DECODED_ENTRIES = range(1_000, 150_000)  # of the trees that stay decoded in memory, each and in total
+TOUCH_SECONDS = 10.0  # the last use of a tree is recorded on the disk with this precision
 _AT_ONCE = 200  # objects removed per lock acquisition
 _FICLONE = 0x40049409  # ioctl: share the blocks of another file, on btrfs, XFS and others
 
@@ -86,17 +91,21 @@ class Store:
         self.cached = CacheEntries(folder / "cache")
         self.ready = ReadyCopies(folder / "ready", self._write_object)
         self._held: dict[str, Held] = {}
-        self._decoded: dict[str, Tree] = {}  # large trees, least recently used first
+        self._unflushed: set[str] = set()  # those of them whose names are not durable yet
+        self._changed: set[str] = set()  # see `take_changes`
+        self._decoded = DecodedTrees()
+        self._references = References(self)
+        self._adding: dict[object, Collection[str]] = {}  # the objects of the trees that each caller is adding
         self._arrivals: dict[str, Incoming] = {}
         self._spared: set[str] | None = None  # objects of trees that have begun to arrive during a sweep
         self._busy: Counter[str] = Counter()  # roots that are being read
         self._leaving: Counter[str] = Counter()  # see `drop_if`
+        self._is_measured = False
         self._clones = True  # whether this file system can share blocks, as far as is known
         self.losses = 0  # how often damaged objects were deleted
         self.lost: set[str] = set()  # trees that were dropped as corrupt
         self._damaged: set[Incoming] = set()  # their arrivals
         self._forgotten = self._swept = 0  # trees that were dropped, and how many of them a sweep has seen
-        self.used_bytes = 0  # by objects; known from the first `sweep` on
         for entry in os.scandir(self._trees):
             root, _, rest = entry.name.partition(".")
             size, _, files = rest.partition(".")
@@ -110,7 +119,8 @@ class Store:
     # -- lookup --------------------------------------------------------------------------------------------------------
 
     def has(self, root: str) -> bool:
-        return root in self._held
+        """Whether the tree is complete and durable here."""
+        return root in self._held and root not in self._unflushed
 
     def find(self, root: str) -> Held | None:
         return self._held.get(root)
@@ -118,20 +128,45 @@ class Store:
     def held(self) -> list[Held]:
         return list(self._held.values())
 
+    def roots(self) -> list[str]:
+        return list(self._held)
+
+    @property
+    def count(self) -> int:
+        return len(self._held)
+
+    @property
+    def used_bytes(self) -> int:
+        """By objects; known from the first `measure` or `sweep` on."""
+        return self.content.used_bytes
+
+    def take_changes(self) -> tuple[list[str], list[str]]:
+        """The roots that were added, and those that were dropped, since the last call. For one caller; never blocks."""
+        gained: list[str] = []
+        lost: list[str] = []
+        while self._changed:
+            root = self._changed.pop()
+            (gained if self.has(root) else lost).append(root)
+        return gained, lost
+
+    def decoded(self, root: str) -> Tree | None:
+        """A complete tree, if it was added or used recently. Never blocks."""
+        return self._decoded.get(root)
+
     def tree(self, root: str) -> Tree:
         """A complete tree. Raises Missing, and OSError if it cannot be read now."""
         held = self._held.get(root)
         if held is None:
             raise Missing(f"this node has no files {root[:12]}")
         try:
-            raw = self._file_of(held).read_bytes()
+            raw = _read(self._file_of(held))
             if digest_of(raw).hex() != root:
                 raise BadTree("it is damaged")
             return self._decoded.get(root) or decode(raw)
         except (OSError, BadTree) as error:
             if isinstance(error, OSError) and error.errno not in (errno.ENOENT, errno.EIO):
                 raise  # for example too many open files, which does not mean corruption
-            if self.has(root):
+            if root in self._held:
                 log.warning("files %s: their list cannot be read: %s", root[:12], error)
                 self._forget([root])
                 self.lost.add(root)
@@ -144,8 +179,10 @@ class Store:
             self._busy[root] += 1
         try:
             tree = self.tree(root)
-            self.touch(root)
-            self._keep_decoded(tree)
+            with self._lock:
+                if root in self._held:
+                    self.touch(root)
+                    self._decoded.keep(tree)
             yield tree
         finally:
             with self._lock:
@@ -153,24 +190,17 @@ class Store:
                 if not self._busy[root]:
                     del self._busy[root]
 
-    def _keep_decoded(self, tree: Tree) -> None:
-        """Every job with an environment uses its tree, and decoding 20,000 entries takes 0.1 s."""
-        if len(tree.entries) in DECODED_ENTRIES:
-            with self._lock:
-                self._decoded.pop(tree.root, None)
-                self._decoded[tree.root] = tree
-                while sum(len(one.entries) for one in self._decoded.values()) not in DECODED_ENTRIES:
-                    del self._decoded[next(iter(self._decoded))]
-
     def touch(self, root: str) -> None:
         """Marks the tree as used."""
         with self._lock, suppress(OSError, KeyError):
             held = self._held[root]
-            os.utime(self._file_of(held))
-            self._held[root] = held._replace(used_at=time.time())
+            now = time.time()
+            if now // TOUCH_SECONDS != held.used_at // TOUCH_SECONDS:
+                os.utime(self._file_of(held))
+            self._held[root] = Held(held.root, held.size, held.files, now)
 
-    def _file_of(self, held: Held) -> Path:
-        return self._trees / f"{held.root}.{held.size}.{held.files}"
+    def _file_of(self, held: Held) -> str:
+        return f"{self._trees}/{held.root}.{held.size}.{held.files}"
 
     def has_object(self, id: str, size: int) -> bool:
         return self.content.size(id) == size or id in self.loans
@@ -204,93 +234,156 @@ class Store:
     def arrivals(self) -> list[Incoming]:
         return list(self._arrivals.values())
 
-    def add(self, tree: Tree, files: Mapping[str, Path], *, link: bool, keep_writable: bool = False) -> None:
-        """Adds a tree from local `files`, by object id. Raises BadPart if one has changed since it was hashed.
+    def add(self, tree: Tree, files: Mapping[str, Content], *, link: bool, keep_writable: bool = False) -> None:
+        """As `add_whole`, for one tree."""
+        self.add_whole([(tree, files)], link=link, keep_writable=keep_writable)
 
-        With `link` the files are hard-linked instead of copied, so they become read-only and must not change. The tree
-        relies on the loans of objects that are not among the `files`. `keep_writable` is for files that an overlay
-        shows, since it takes its permissions from them.
-        """
-        for entry in self._lent(tree):
-            if entry.object in files:
-                self.own(entry, files[entry.object] if link else None)
-        try:
-            while not self.has(tree.root):
-                self.loans.rely(tree.root, (entry.object for entry in self._lent(tree)))
-                arrival = self.receive(tree)
-                arrival.keeps_writable |= keep_writable
-                for id in arrival.missing_objects():
-                    arrival.take(id, files[id], link=link)
-                with suppress(Missing):  # an object was just found corrupt
-                    arrival.finish()
-        finally:
-            if not self.has(tree.root):
-                self.loans.release([tree.root])
-        self.touch(tree.root)
+    def add_whole(
+        self, trees: Sequence[tuple[Tree, Mapping[str, Content]]], *, link: bool = False, keep_writable: bool = False
+    ) -> None:
+        """Verifies and durably adds trees, which share their flushes. Each comes with its contents by object id, in
+        memory or in local files. Objects that the store has may be left out. The tree relies on those that are lent.
 
-    def add_whole(self, trees: Sequence[tuple[Tree, Mapping[str, bytes | memoryview]]]) -> None:
-        """Durably adds trees whose contents are in memory, by object id. Objects that the store has may be left out.
+        With `link` the files are hard-linked instead of copied, so they become read-only and must not change.
+        `keep_writable` is for files that an overlay shows, since it takes its permissions from them.
 
         One tree's failure does not affect the others. The first BadPart, Missing or OSError is raised at the end, and
         `has` tells which trees were added.
         """
         errors: list[Exception] = []
-        for tree, contents in trees:
-            try:
-                if not self.has(tree.root):
-                    arrival = self.receive(tree)
-                    for id in contents.keys() & arrival.missing_objects():
-                        arrival.write_all(list(arrival.parts.of_objects([id])), contents[id])
-                    arrival.finish()
-                self.touch(tree.root)
-            except (BadPart, Missing, OSError) as error:
-                errors.append(error)
+        try:
+            with self._sparing({id for tree, _ in trees for id in tree.object_sizes()}):
+                errors = self._add_together(trees, link=link, keep_writable=keep_writable)
+        finally:
+            if failed := [tree.root for tree, _ in trees if tree.root not in self._held]:
+                self.loans.release(failed)
+        for tree, _ in trees:
+            arrival = self._arrivals.get(tree.root)
+            if arrival is not None and self.has(tree.root):
+                with suppress(Missing, OSError):  # it is abandoned later
+                    arrival.finish_from_store()
         if errors:
             raise errors[0]
 
+    @contextmanager
+    def _sparing(self, ids: Collection[str]) -> Iterator[None]:
+        """No sweep deletes these objects meanwhile."""
+        caller = object()
+        with self._lock:
+            self._adding[caller] = ids
+            if self._spared is not None:
+                self._spared.update(ids)
+        try:
+            yield
+        finally:
+            with self._lock:
+                del self._adding[caller]
+
+    def _add_together(
+        self, trees: Sequence[tuple[Tree, Mapping[str, Content]]], *, link: bool, keep_writable: bool
+    ) -> list[Exception]:
+        """Returns the errors of the trees that were not added."""
+        errors: list[Exception] = []
+        drafts = TreeDrafts(self.downloads, link=link)
+        losses = self.losses
+        for tree, contents in trees:
+            try:
+                self._draft(drafts, tree, contents, link=link)
+            except (BadPart, Missing, OSError) as error:
+                errors.append(error)
+        try:
+            if not drafts.lists or self._publish(drafts.lists, drafts.objects, losses, keep_writable=keep_writable):
+                return errors
+        except OSError as error:
+            if len(trees) == 1:
+                drafts.discard()
+                return [error]
+        # An object was just found corrupt, or the disk has failed for some of the trees.
+        drafts.discard()
+        return [error for item in trees for error in self._add_together([item], link=link, keep_writable=keep_writable)]
+
+    def _draft(self, drafts: TreeDrafts, tree: Tree, contents: Mapping[str, Content], *, link: bool) -> None:
+        for entry in self._lent(tree):
+            if (content := contents.get(entry.object)) is not None:
+                self.own(entry, content if link and isinstance(content, Path) else None)
+        self.touch(tree.root)
+        if not self.has(tree.root) and tree.root not in drafts.roots:
+            self.loans.rely(tree.root, (entry.object for entry in self._lent(tree)))
+            sizes = tree.object_sizes()
+            drafts.add(tree, {id: sizes[id] for id in self.lacking(sizes, tree.root)}, contents)
+
     def complete(self, arrivals: Mapping[Incoming, Collection[str]], losses: int) -> bool:
-        """Moves each arrival's objects, and then its tree, to their final names.
+        """Publishes arrivals, each with the objects that are files in its folder. Returns as `_publish`."""
+        files = {id: f"{arrival.folder}/{id}" for arrival, objects in arrivals.items() for id in objects}
+        lists = {f"{arrival.folder}/tree": arrival.tree for arrival in arrivals}
+        for path in lists:
+            os.utime(path)
+        return self._publish(lists, files, losses, arrivals)
+
+    def _publish(
+        self,
+        lists: Mapping[str, Tree],
+        files: Mapping[str, str],
+        losses: int,
+        arrivals: Collection[Incoming] = (),
+        *,
+        keep_writable: bool = False,
+    ) -> bool:
+        """Durably moves the `files` of objects, and then the `lists` of their trees, to their final names.
 
         Returns False if an object was lost since `losses` was read. The caller must then check its objects again.
         """
-        waiting = {id: arrival for arrival, objects in arrivals.items() for id in objects}
-        files = {id: f"{arrival.folder}/{id}" for id, arrival in waiting.items()}
         packs = {pack: places for arrival in arrivals for pack, places in arrival.packs.seal().items()}
-        sync_all([*files.values(), *packs, *(arrival.folder / "tree" for arrival in arrivals)], self.folder)
-        entries = (entry for arrival in arrivals for entry in arrival.tree.entries)
-        executable = {entry.object for entry in entries if entry.mode & 0o111 and entry.is_file}
-        write = 0o200 if any(arrival.keeps_writable for arrival in arrivals) else 0
-        for id, path in files.items():
-            os.chmod(path, (0o555 if id in executable else 0o444) | write)  # noqa: PTH101
-        for id in executable.difference(waiting):
-            with suppress(OSError):  # another tree stored it without that permission
-                os.chmod(self.content.name(id), 0o555 | write)  # noqa: PTH101, S103
+        sync_all([*files.values(), *packs, *lists], self.folder)
+        entries = [entry for tree in lists.values() for entry in tree.entries if entry.size]
+        sizes = {entry.object: entry.size for entry in entries}
+        self._set_permissions(entries, files, write=0o200 if keep_writable else 0)
         for arrival in arrivals:
             arrival.release_packs()
-        self.content.add_packs(packs)
-        self.content.add(files)
-        self.used_bytes += sum(arrival.sizes[id] for id, arrival in waiting.items())
-        self.used_bytes += sum(place.length for places in packs.values() for place in places.values())
+        is_published = False
+        try:
+            self.content.add_packs(packs)
+            self.content.add(files, sizes)
+            is_published = self._name_trees(lists, losses, arrivals)
+        finally:
+            if not is_published:
+                self._references.note_suspects(sizes)
+        return is_published
+
+    def _set_permissions(self, entries: Iterable[Entry], files: Mapping[str, str], *, write: int) -> None:
+        executable = {entry.object for entry in entries if entry.mode & 0o111}
+        for id, path in files.items():
+            os.chmod(path, (0o555 if id in executable else 0o444) | write)
+        for id in executable.difference(files):
+            with suppress(OSError):  # another tree stored it without that permission
+                os.chmod(self.content.name(id), 0o555 | write)  # noqa: S103
+
+    def _name_trees(self, lists: Mapping[str, Tree], losses: int, arrivals: Collection[Incoming]) -> bool:
         with self._lock:
             if self.losses != losses:
                 return False
-            leftovers = [self._publish(arrival) for arrival in arrivals]
+            for path, tree in lists.items():
+                self._hold(tree, path)
+            for arrival in arrivals:
+                self._arrivals.pop(arrival.tree.root, None)
+            leftovers = [self._throw_away(arrival.folder) for arrival in arrivals]
         sync_all([self._trees], self._trees)
+        for tree in lists.values():
+            self._unflushed.discard(tree.root)
+            self._changed.add(tree.root)
         for folder in leftovers:
-            delete(folder)
+            delete(Path(folder))
         return True
 
-    def _publish(self, arrival: Incoming) -> Path:
-        """Makes an arrival a tree of the store, and returns its folder for deletion."""
-        tree, folder = arrival.tree, arrival.folder
+    def _hold(self, tree: Tree, path: str) -> None:
         held = Held(tree.root, tree.size, tree.files, time.time())
-        os.utime(folder / "tree")
-        (folder / "tree").replace(self._file_of(held))
+        os.replace(path, self._file_of(held))
+        if tree.root not in self._held:
+            self._unflushed.add(tree.root)
         self._held[tree.root] = held
-        self._arrivals.pop(tree.root, None)
+        self._references.note_added(tree.root)
         self.lost.discard(tree.root)
-        self._keep_decoded(tree)
-        return self._throw_away(folder)
+        self._decoded.keep(tree)
 
     # -- reading -------------------------------------------------------------------------------------------------------
 
@@ -405,8 +498,8 @@ class Store:
             draft.chmod(0o555 if entry.mode & 0o111 else 0o444)
             sync_all([draft], self.folder)
             with self._sweeping:
-                self.content.add({id: str(draft)})
-                self.used_bytes += entry.size
+                self._references.note_suspects([id])
+                self.content.add({id: str(draft)}, {id: entry.size})
                 self.loans.end([id])
         finally:
             draft.unlink(missing_ok=True)
@@ -510,8 +603,8 @@ class Store:
                 self._forget([tree.root for tree in hit])
                 self.lost.update(tree.root for tree in hit)
                 for id in ids:
-                    self.content.forget(id)
-                    Path(self.content.name(id)).unlink(missing_ok=True)
+                    self.content.remove(id, os.unlink)
+                self._is_measured = False  # a damaged file may have changed its size
             break
         log.warning("%d files are damaged on this disk, and %d trees have them", len(ids), len(hit))
         for tree in hit:
@@ -528,11 +621,10 @@ class Store:
                 self._damaged.discard(arrival)
             elif not self.lacking({id: arrival.sizes[id] for id in lacking}):
                 try:
-                    for id in lacking:
-                        arrival.take(id, self.object_path(id), link=True)
-                    arrival.finish()
+                    self.lose([id for id in lacking if not self.is_sound(id)])
+                    arrival.finish_from_store()
                     restored = True
-                except (Missing, BadPart, OSError) as error:
+                except (Missing, OSError) as error:
                     log.warning("files %s: cannot restore them yet: %s", root[:12], error)
         return restored
 
@@ -566,12 +658,20 @@ class Store:
         with self._lock:
             for root in roots:
                 held = self._held.pop(root, None)
-                self._decoded.pop(root, None)
+                self._decoded.discard(root)
                 if held is not None:
-                    self._file_of(held).unlink(missing_ok=True)
+                    self._changed.add(root)
+                    self._remove_list(held)
                     self._forgotten += 1
             sync_all([self._trees], self._trees)  # before any of their objects is deleted
             self.loans.release(roots)
+
+    def _remove_list(self, held: Held) -> None:
+        try:
+            self._references.note_dropped(held.root, self._throw_away(self._file_of(held)))
+        except OSError:  # a full disk may have no room for another name in the trash
+            self._references.note_doubt()
+            os.unlink(self._file_of(held))
 
     def withdraw(self, arrival: Incoming, *, untouched_since: float) -> None:
         """Forgets an arrival that was rejected before any data came, so that it keeps no objects of other trees."""
@@ -589,37 +689,66 @@ class Store:
 
     @property
     def has_garbage(self) -> bool:
-        """Whether trees were dropped whose objects no sweep has deleted yet."""
-        return self._swept < self._forgotten
+        """Whether trees may have been dropped whose objects no sweep has deleted yet."""
+        return self._swept < self._forgotten or self._references.is_in_doubt
+
+    def measure(self) -> None:
+        """Finds `used_bytes` and empties the trash. Unlike the first `sweep`, it reads no tree."""
+        with self._sweeping:
+            self._measure()
+            self._empty_trash()
+
+    def _measure(self) -> None:
+        if not self._is_measured:
+            self.content.measure()
+            self._is_measured = True
+
+    def recheck(self) -> None:
+        """Makes the next sweep read every tree and measure every object, to find what has changed on the disk."""
+        self._is_measured = False
+        self._references.note_doubt()
+
+    def objects_only_in(self, roots: Iterable[str]) -> set[str]:
+        """The objects that a sweep would delete if these trees were dropped."""
+        with self._sweeping:
+            self._references.update()
+            return self._references.only_in(roots).difference(*self._awaited())
 
     def sweep(self, *, abandoned_seconds: float = ABANDONED_SECONDS, keep: Iterable[str] = ()) -> int:
         """Deletes abandoned arrivals, and objects that no tree needs, other than those to `keep`. Returns the bytes of
-        the remaining objects."""
+        the remaining objects. It reads only the trees that were added or dropped since the last sweep."""
         with self._sweeping:
+            self._measure()
             self._abandon(time.time() - abandoned_seconds)
             with self._lock:
                 self._spared = set()
-                roots, arrivals, forgotten = list(self._held), dict(self._arrivals), self._forgotten
+                awaited = self._awaited()
+                forgotten = self._forgotten
             try:
-                named = set(keep)
-                for root in roots:
-                    with suppress(Missing):
-                        named |= _objects_of(self.tree(root)) - self.loans.of(root)
-                for arrival in arrivals.values():
-                    named.update(arrival.sizes)
-                for entry in os.scandir(self._incoming):
-                    if entry.name not in arrivals:  # from before a restart
-                        with suppress(OSError, BadTree):
-                            named |= _objects_of(decode(Path(entry.path, "tree").read_bytes()))
-                self.used_bytes = self._delete_but(named)
+                self._delete_unused(set(keep).union(*awaited, *self._interrupted()))
+            except OSError:
+                self._references.note_doubt()
+                raise
             finally:
-                self._spared = None
+                with self._lock:
+                    self._spared = None
             self._folders.sweep(lambda root: root in self._held or root in self._arrivals)
-            for entry in os.scandir(self._trash):
-                delete(Path(entry.path))
+            self._empty_trash()
             self._loosen_garbage()
             self._swept = forgotten
         return self.used_bytes
+
+    def _awaited(self) -> list[Collection[str]]:
+        """The objects of the trees that are on their way."""
+        with self._lock:
+            return [*self._adding.values(), *(arrival.sizes for arrival in self._arrivals.values())]
+
+    def _interrupted(self) -> Iterator[set[str]]:
+        """The objects of each arrival from before a restart."""
+        for entry in os.scandir(self._incoming):
+            if entry.name not in self._arrivals:
+                with suppress(OSError, BadTree):
+                    yield _objects_of(decode(_read(f"{entry.path}/tree")))
 
     def _abandon(self, before: float) -> None:
         for entry in list(os.scandir(self._incoming)):
@@ -634,37 +763,52 @@ class Store:
                         self._arrivals.pop(entry.name, None)
                         self._throw_away(Path(entry.path))
 
-    def _delete_but(self, named: set[str]) -> int:
-        """Deletes all other objects; returns the bytes of what is left."""
-        used = 0
-        unnamed: list[tuple[str, int]] = []
-        for id, size in self.objects():
-            if id in named:
-                used += size
-            else:
-                unnamed.append((id, size))
-        left = iter(unnamed)
+    def _delete_unused(self, kept: set[str]) -> None:
+        self._references.update()
+        left = iter(self._references.take_unused() | self._replaced_by_loans())
         while some := list(islice(left, _AT_ONCE)):
             with self._lock:
                 assert self._spared is not None, "a sweep is under way"
-                for id, size in some:
-                    if id in self._spared:
-                        used += size
+                for id in some:
+                    if id in kept or id in self._spared:
+                        self._references.note_suspects([id])
                     else:
-                        self.content.forget(id)
-                        self._throw_away(Path(self.content.name(id)))
-        return used
+                        self.content.remove(id, self._throw_away)
 
-    def _throw_away(self, path: Path) -> Path:
+    def _replaced_by_loans(self) -> set[str]:
+        """The objects whose trees all rely on a loan instead."""
+        by_roots: dict[frozenset[str], set[str]] = {}
+        for id, loan in self.loans.all().items():
+            if not self.content.is_lent(id):
+                by_roots.setdefault(frozenset(loan.roots), set()).add(id)
+        return {id for roots, ids in by_roots.items() for id in ids & self._references.only_in(roots)}
+
+    def _throw_away(self, path: Path | str) -> str:
         """Moves a path to the trash, which is much faster than deleting it."""
-        thrown = self._trash / secrets.token_hex(8)
+        thrown = f"{self._trash}/{secrets.token_hex(8)}"
         with suppress(FileNotFoundError):
-            path.rename(thrown)
+            os.rename(path, thrown)
         return thrown
+
+    def _empty_trash(self) -> None:
+        paths = [entry.path for entry in os.scandir(self._trash)]
+        with self._lock:  # a list may have just been moved there
+            paths = [path for path in paths if not self._references.needs(path)]
+        for path in paths:
+            delete(Path(path))
 
 
 def _objects_of(tree: Tree) -> set[str]:
-    return {entry.object for entry in tree.entries if entry.is_file and entry.size}
+    return set(tree.object_sizes())
+
+
+def _read(path: str) -> bytes:
+    """Takes half the system calls of `Path.read_bytes`."""
+    handle = os.open(path, os.O_RDONLY)
+    try:
+        return read_fully(handle, os.fstat(handle).st_size, 0)
+    finally:
+        os.close(handle)
 
 
 def _copy(source: int, start: int, into: int, entry: Entry, *, cloned: bool) -> bool:

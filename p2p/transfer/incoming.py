@@ -7,7 +7,6 @@ written to a file that is named by its id, or with many other small ones into a 
 from __future__ import annotations
 
 import os
-import shutil
 import threading
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -16,8 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from p2p.system.portable import BINARY, pread, pwrite
-from p2p.transfer.content import CHUNK_BYTES, digest_of, hash_file, object_id, read_fully
+from p2p.system.portable import BINARY, pwrite
+from p2p.transfer.content import digest_of, read_fully
 from p2p.transfer.durable import write_behind
 from p2p.transfer.packs import Drafts
 from p2p.transfer.parts import Part, Parts
@@ -64,7 +63,6 @@ class Incoming:
         self.packs = Drafts()
         self._stored: set[str] = set()  # objects that the store got from another tree meanwhile
         self._moves = 0  # how many files other arrivals have taken over
-        self.keeps_writable = False  # see `Store.add`
         self.missing_bytes = 0
         self.touched_at = time.time()  # the last activity
         self.written_at = 0.0  # the last write of data
@@ -231,37 +229,18 @@ class Incoming:
         with self._lock:
             self.packs = Drafts()
 
-    def take(self, id: str, source: Path, *, link: bool) -> None:
-        """Adds a whole local file. Raises BadPart if it has changed since it was hashed."""
-        self.touched_at = time.time()
-        target = self._prefix + id
-        draft = f"{target}.{threading.get_ident()}"  # others may take the same file now
-        try:
-            if not (link and _link(source, draft)):
-                _unlink(draft)  # one from before a restart may be a hard link
-                shutil.copyfile(source, draft)
-            if not _has_content(draft, id, self.sizes[id]):
-                raise BadPart(f"{source} changed while it was being stored")
-            with self._whole:
-                if self._lacks(id):
-                    os.replace(draft, target)  # noqa: PTH105 - see `_prefix`
-                    self._mark_received(dict.fromkeys(self.parts.of_objects([id]), id), target)
-        except OSError:
-            if self._lacks(id):
-                raise
-            # Another caller has added it, and the tree may be complete.
-        finally:
-            _unlink(draft)  # also a rename onto the same file leaves both names
-
-    def _lacks(self, id: str) -> bool:
-        return any(map(self.is_missing, self.parts.of_objects([id])))
-
     def finish(self) -> None:
         """Moves the complete tree into the store. Idempotent. Raises Missing if an object was lost meanwhile."""
         with self._whole:
             while not self._finished:
                 losses = self._store.losses
                 self._finished = self._store.complete({self: self._waiting_objects()}, losses)
+
+    def finish_from_store(self) -> None:
+        """As `finish`, when the store has got the missing objects in another way."""
+        self.prepare()
+        self.skip_stored(self.missing_objects())
+        self.finish()
 
     def _waiting_objects(self) -> list[str]:
         """The objects that are files in this arrival's folder. Raises Missing unless its packs or the store have all
@@ -292,30 +271,6 @@ def finish_together(store: Objects, arrivals: Iterable[Incoming]) -> None:
                 arrival._finished = True
 
 
-def _has_content(path: str, id: str, size: int) -> bool:
-    handle = os.open(path, os.O_RDONLY | BINARY)
-    try:
-        if size < CHUNK_BYTES:
-            data = pread(handle, size + 1, 0)  # one extra byte detects growth
-            if len(data) == size:
-                return digest_of(data).hex() == id
-        found, chunks = hash_file(handle)
-        return found == size and object_id(chunks) == id
-    finally:
-        os.close(handle)
-
-
 def _unlink(path: str) -> None:
     with suppress(FileNotFoundError):
         os.unlink(path)  # noqa: PTH108 - see `Incoming._prefix`
-
-
-def _link(source: Path, target: str) -> bool:
-    """Returns False on another file system, or at the link limit."""
-    try:
-        os.link(source, target)
-    except FileNotFoundError:
-        raise
-    except OSError:
-        return False
-    return True

@@ -78,6 +78,10 @@ class Tree:
     def is_single_file(self) -> bool:
         return len(self.entries) == 1 and not self.entries[0].path
 
+    def object_sizes(self) -> dict[str, int]:
+        """The size of each file that has content, by id."""
+        return {entry.object: entry.size for entry in self.entries if entry.size}
+
     def by_path(self) -> dict[bytes, Entry | None]:
         """Every file and link, and None for every directory. The empty path is the tree itself."""
         found: dict[bytes, Entry | None] = {b"": None}

@@ -116,11 +116,11 @@ async def test_new_leader_keeps_the_alert_while_it_waits_for_file_reports(watch:
 
 async def test_files_that_stay_over_their_disk_share_raise_an_alert(watch: Watch) -> None:
     watch.files.settings = FileSettings(disk_share=1e-9)
-    watch.files.store.used_bytes = 10**12
+    watch.files.store.content.used_bytes = 10**12
     assert await watch.look() == {}, "the next sweep may free enough"
     severity, told = (await watch.look(after=PATIENCE_SECONDS))["files_over_share"]
     assert severity == "warning" and told.startswith("files use 1000.0 GB, ")
-    watch.files.store.used_bytes = 0
+    watch.files.store.content.used_bytes = 0
     assert await watch.look() == {}
 
 

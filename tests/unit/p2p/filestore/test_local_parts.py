@@ -160,7 +160,8 @@ async def test_parts_of_a_superseded_tree_are_neither_downloaded_nor_stored_agai
 async def test_linked_file_of_a_job_is_never_shared(node):
     source = node.source(model="ab")
     id, of_job = source.tree.entries[0].object, node.folder / "0/folder/model"
-    (arrival := node.store.receive(source.tree)).take(id, of_job, link=True)
+    arrival = node.store.receive(source.tree)
+    arrival.path_of(id).hardlink_to(of_job)  # as release 0.4.0 leaves it
     arrival.touched_at = 0
     of_job.write_bytes(content("zz"))
     await node.fetch(node.source(renamed="ab"))

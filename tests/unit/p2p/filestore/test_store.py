@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from p2p.filestore import drafts
 from p2p.filestore.store import BadPart, Missing, Store
-from p2p.transfer import incoming
 from p2p.transfer.sending.scan import scan
 from tests.unit.p2p.transfer.trees import LARGE, bring, kept, written
 
@@ -90,17 +90,18 @@ def test_concurrent_adds_of_the_same_file_do_not_interfere(
 ) -> None:
     """Two jobs on a node save the same weights, and one finishes just before this `step` of the other."""
     first, second = (written(tmp_path / name, {"weights": LARGE, "step": b"1"}) for name in ("a", "b"))
-    store, original = Store(tmp_path / "store"), getattr(incoming, step)
+    store, original = Store(tmp_path / "store"), getattr(drafts, step)
 
     def overtaken(*arguments: object) -> object:
-        monkeypatch.setattr(incoming, step, original)
+        monkeypatch.setattr(drafts, step, original)
         store.add(second.tree, second.files, link=link)
         return original(*arguments)
 
-    monkeypatch.setattr(incoming, step, overtaken)
+    monkeypatch.setattr(drafts, step, overtaken)
     store.add(first.tree, first.files, link=link)
     assert store.verify(first.tree.root)
-    assert not list((tmp_path / "store/incoming").iterdir())
+    assert store.used_bytes == first.tree.size
+    assert not list(store.downloads.iterdir())
 
 
 def test_files_of_another_tree_are_not_fetched_again(tmp_path: Path) -> None:
@@ -205,7 +206,7 @@ def test_received_data_is_never_written_into_a_hard_linked_file(tmp_path: Path) 
     source = written(tmp_path / "source", {"f": b"as it was"})
     store = Store(tmp_path / "store")
     arrival = store.receive(source.tree)
-    arrival.take(arrival.parts[0].object, tmp_path / "source/f", link=True)
+    arrival.path_of(arrival.parts[0].object).hardlink_to(tmp_path / "source/f")  # as release 0.4.0 does
     (tmp_path / "source/f").write_bytes(b"as it is now")
     arrival = Store(tmp_path / "store").receive(source.tree)
     arrival.write(0, b"as it was")

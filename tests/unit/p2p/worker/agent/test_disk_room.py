@@ -30,7 +30,7 @@ async def node(tmp_path, monkeypatch):
     (folder / "model.pt").write_bytes(os.urandom(2 * MB))
     os.utime(folder, (1, 1))
     store = Store(tmp_path / "files")
-    store.used_bytes = 40 * GB
+    store.content.used_bytes = 40 * GB
     files = SimpleNamespace(run=asyncio.to_thread, caches=None, store=store)
     room = JobRoom(store, Keeper(store, FileSettings(), set), lambda root, but: [], 256 * MB)
     logs = SimpleNamespace(load=lambda: asyncio.sleep(0), unstored=())

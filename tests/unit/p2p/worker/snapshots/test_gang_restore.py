@@ -63,7 +63,7 @@ class Member(Node):
         arrival = await self.run(self.store.receive, self.remote.tree(root))
         self.received += arrival.missing_bytes
         for id in arrival.missing_objects():
-            arrival.take(id, self.remote.object_path(id), link=False)
+            arrival.write_all(list(arrival.parts.of_objects([id])), self.remote.object_path(id).read_bytes())
         arrival.finish()
 
 
