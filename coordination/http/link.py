@@ -33,6 +33,10 @@ class LinkBroken(Exception):
     """The node does not respond, or its response was cut short."""
 
 
+class LinkLate(LinkBroken):
+    """The node has not begun to respond within the time that the caller allowed."""
+
+
 class LinkRefused(Exception):
     """The node rejected the request with this status and message."""
 
@@ -113,12 +117,13 @@ class Link:
             raise LinkBroken(f"{self.address.node}: the transfer was cancelled")
 
     @contextmanager
-    def get(self, path: str) -> Iterator[http.client.HTTPResponse]:
-        """A 200 response, which must be read to its end. Raises LinkRefused, and LinkBroken, also while it is read."""
+    def get(self, path: str, *, late_seconds: float | None = None) -> Iterator[http.client.HTTPResponse]:
+        """A 200 response, which must be read to its end. Raises LinkRefused, and LinkBroken, also while it is read.
+        Raises LinkLate if it has not begun after `late_seconds`."""
         with ExitStack() as stack:
             for tries_left in range(self.address.alternatives, -1, -1):
                 try:
-                    response = stack.enter_context(self._request("GET", path))
+                    response = stack.enter_context(self._request("GET", path, late_seconds=late_seconds))
                     break
                 except LinkBroken:
                     if not tries_left:
@@ -160,11 +165,13 @@ class Link:
         path: str,
         body: bytes | Iterable[bytes] | None = None,
         headers: Mapping[str, str] | None = None,
+        late_seconds: float | None = None,
     ) -> Iterator[http.client.HTTPResponse]:
         whole = False
         self._is_reusable = False
         try:
-            response = self._send(method, path, body, {"Accept": "*/*", **self.address.headers, **(headers or {})})
+            headers = {"Accept": "*/*", **self.address.headers, **(headers or {})}
+            response = self._send(method, path, body, headers, late_seconds)
             if response.status != 200:
                 detail = str((json_body(response) or {}).get("detail") or f"HTTP {response.status}")
                 whole = True
@@ -183,7 +190,12 @@ class Link:
                 self.close()
 
     def _send(
-        self, method: str, path: str, body: bytes | Iterable[bytes] | None, headers: Mapping[str, str]
+        self,
+        method: str,
+        path: str,
+        body: bytes | Iterable[bytes] | None,
+        headers: Mapping[str, str],
+        late_seconds: float | None,
     ) -> http.client.HTTPResponse:
         may_repeat = True
         while True:
@@ -192,7 +204,7 @@ class Link:
                 # A node that rejects a body responds before it has read it, and closes the connection.
                 with suppress(BrokenPipeError, ConnectionResetError) if body else nullcontext():
                     connection.request(method, self.address.prefix + path, body, headers)
-                return connection.getresponse()
+                return self._response(connection, late_seconds)
             except NETWORK_ERRORS as error:
                 if self._ended or not may_repeat or not self.address.was_stale(connection, error):
                     raise
@@ -200,6 +212,18 @@ class Link:
                 self.close()
                 if not isinstance(body, bytes | None):  # the chunks are consumed, so the caller must resume
                     raise
+
+    def _response(self, connection: http.client.HTTPConnection, late_seconds: float | None) -> http.client.HTTPResponse:
+        if late_seconds is None:
+            return connection.getresponse()
+        sock = connection.sock
+        sock.settimeout(late_seconds)
+        try:
+            response = connection.getresponse()
+        except TimeoutError:
+            raise LinkLate(f"{self.address.node}: no response within {late_seconds:g} s") from None
+        sock.settimeout(SILENCE_SECONDS)
+        return response
 
     def _connected(self) -> http.client.HTTPConnection:
         if self._connection is None:

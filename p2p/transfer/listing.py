@@ -7,7 +7,6 @@ ignores the header.
 
 from __future__ import annotations
 
-import threading
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import replace
@@ -15,7 +14,7 @@ from typing import NamedTuple
 
 import msgpack
 
-from coordination.http.link import Address, Link, LinkBroken, LinkRefused, Links
+from coordination.http.link import Address, Link, LinkBroken, LinkLate, LinkRefused, Links
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import MAX_BYTES, BadTree, Tree, decode
 
@@ -38,10 +37,6 @@ class NotListed(Exception):
         self.failures = failures
 
 
-class _Late(Exception):
-    """The node may have lost power, which an open connection does not show."""
-
-
 def from_any(root: str, sources: Sequence[Address], links: Links, *, with_content: bool) -> Listing:
     """Asks the sources in turn. Raises NotListed."""
     failures: list[tuple[Address, Exception]] = []
@@ -53,7 +48,7 @@ def from_any(root: str, sources: Sequence[Address], links: Links, *, with_conten
         try:
             with links.to(source) as link:
                 return _request(root, link, is_patient=was_late or not queue)
-        except _Late:
+        except LinkLate:  # the node may have lost power, which an open connection does not show
             queue.append((source, True))
         except (LinkBroken, LinkRefused, BadTree) as error:
             failures.append((source, error))
@@ -61,26 +56,9 @@ def from_any(root: str, sources: Sequence[Address], links: Links, *, with_conten
 
 
 def _request(root: str, link: Link, *, is_patient: bool) -> Listing:
-    is_late = threading.Event()
-
-    def give_up() -> None:
-        is_late.set()
-        link.end()
-
-    timer = threading.Timer(LATE_SECONDS, give_up)
-    if not is_patient:
-        timer.start()
-    try:
-        with link.get(f"/trees/{root}") as response:
-            timer.cancel()
-            body = response.read(MAX_BYTES + 1)
-        return _decode(root, body, is_whole=response.headers.get_content_type() == WHOLE_TREE)
-    except (LinkBroken, BadTree):
-        if is_late.is_set():
-            raise _Late from None
-        raise
-    finally:
-        timer.cancel()
+    with link.get(f"/trees/{root}", late_seconds=None if is_patient else LATE_SECONDS) as response:
+        body = response.read(MAX_BYTES + 1)
+    return _decode(root, body, is_whole=response.headers.get_content_type() == WHOLE_TREE)
 
 
 def _decode(root: str, body: bytes, *, is_whole: bool) -> Listing:

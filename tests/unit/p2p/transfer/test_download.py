@@ -220,6 +220,6 @@ def test_list_comes_from_the_next_node_if_the_first_is_silent(two: list[Source],
 
 
 def test_list_arrives_although_every_node_is_late(two: list[Source], monkeypatch) -> None:
-    monkeypatch.setattr(listing, "LATE_SECONDS", 0)
+    monkeypatch.setattr(listing, "LATE_SECONDS", 1e-6)
     root = two[0].tree.root
     assert fetch_tree(root, [source.address for source in two]).root == root
