@@ -56,6 +56,7 @@ FIRST_COPIES = 27  # a `Submit` whose first component is an array. A voter of a 
 WAITING_COPIES = 27  # `NoteWaiting`
 CONTINUED_COPIES = 28  # no new entry, but a leader of a lower level rejects `continues` in a component
 STOP_SIGNALS = 28  # no new entry, but a leader of a lower level would not pass on the signal of a cancellation
+PUSHED_TREES = 29  # no new entry, but a node of a lower level lacks ``POST /trees/bundle``
 OPEN_HOSTS = 29  # `Release.untrusted_code`; a leader of a lower level would also place members' jobs on open hosts
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
 LEVEL = max(OPEN_HOSTS, *(feature.level for feature in FEATURES.values()))

@@ -6,15 +6,12 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence, Set
 
 from p2p.filestore.bundles import MOST_TREES
 from p2p.system.tasks import cancel_all
-
-log = logging.getLogger(__name__)
 
 LEAST_COPIES = 16  # a shorter backlog is copied tree by tree
 RETRY_SECONDS = 10.0  # a tree may be left out of a bundle for a transient reason, such as a node failure
@@ -91,8 +88,6 @@ class BundleFetches:
     async def _run(self, roots: frozenset[str]) -> None:
         try:
             await self._fetch(roots)
-        except OSError as error:
-            log.info("a bundle of %d trees was not stored: %s", len(roots), error)  # their single copies report it
         finally:
             del self._tasks[roots]
 

@@ -1,26 +1,42 @@
 """Transfers many small trees in one request, and stores them with one flush of the disk. Blocks.
 
-Copying a tree on its own costs several requests and flushes, however small it is. That is too slow to replace a node
-that holds thousands of small outputs. A *bundle* is a msgpack list with one ``[list of the tree, its parts in order]``
-for each tree. It leaves out any tree that is large, absent or corrupt: such a tree is copied on its own.
+Copying a tree on its own costs several requests and flushes, however small it is. That is too slow for the outputs of
+short jobs (`pushes`), and to replace a node that holds thousands of them (`bulk_copies`).
+
+A *bundle* is a msgpack list with one ``[list of the tree, its parts in order]`` for each tree.
+It leaves out any tree that is large, absent or corrupt: such a tree is copied on its own.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from typing import NamedTuple
 
 import msgpack
 
 from coordination.http.link import Link, LinkBroken
-from p2p.filestore.store import Store
-from p2p.transfer.incoming import BadPart, Missing, finish_together
+from p2p.filestore.store import Held, Store
+from p2p.transfer.incoming import BadPart, Missing
 from p2p.transfer.parts import Parts
 from p2p.transfer.tree import BadTree, Tree, decode
 
+log = logging.getLogger(__name__)
+
 MOST_TREES = 100  # their roots must fit in a request line of 8,000 characters
-SMALL_BYTES, SMALL_FILES = 256 << 10, 32
+SMALL_BYTES = 256 << 10
+SMALL_FILES = 128
 MOST_BYTES = 2 * MOST_TREES * SMALL_BYTES  # a tree's list may be as large as its content
+
+
+class Unpacked(NamedTuple):
+    roots: list[str]  # of the bundle's trees that are in the store now
+    new_bytes: int  # of those that were not there before
+
+
+def is_small(tree: Held | Tree) -> bool:
+    return tree.size <= SMALL_BYTES and tree.files <= SMALL_FILES
 
 
 def pack(store: Store, roots: Iterable[str]) -> bytes:
@@ -28,7 +44,7 @@ def pack(store: Store, roots: Iterable[str]) -> bytes:
     trees = []
     for root in roots:
         held = store.find(root)
-        if held is not None and held.size <= SMALL_BYTES and held.files <= SMALL_FILES:
+        if held is not None and is_small(held):
             with suppress(Missing, OSError):
                 tree = store.tree(root)
                 if len(tree.raw) <= SMALL_BYTES // 2:
@@ -59,19 +75,40 @@ def download(link: Link, roots: Collection[str]) -> bytes:
     return bundle
 
 
-def unpack(store: Store, bundle: bytes, roots: Collection[str], make_room: Callable[[int], None]) -> None:
-    """Adds the intact trees of the bundle that have one of these roots. Raises OSError if the disk is full."""
+def unpack(store: Store, bundle: bytes, roots: Collection[str] | None, make_room: Callable[[int], None]) -> Unpacked:
+    """Adds the intact trees of the bundle, or only those with one of these `roots`. A tree that cannot be stored is
+    left out, and its single copy reports the reason."""
+    trees = [(tree, contents) for tree, contents in _decode(bundle) if roots is None or tree.root in roots]
+    new = [tree for tree, _ in trees if not store.has(tree.root)]
     try:
-        trees = [(raw, memoryview(content)) for raw, content in msgpack.unpackb(bundle)]
+        make_room(sum(tree.size for tree in new))
+        store.add_whole(trees)
+    except (BadPart, Missing, OSError) as error:
+        log.info("a bundle of %d trees was not stored completely: %s", len(trees), error)
+    store.restore()
+    stored = [tree.root for tree, _ in trees if store.has(tree.root)]
+    return Unpacked(stored, sum(tree.size for tree in new if store.has(tree.root)))
+
+
+def _decode(bundle: bytes) -> list[tuple[Tree, dict[str, memoryview]]]:
+    """The well-formed small trees, each with its unverified contents by object id."""
+    try:
+        items = [(raw, memoryview(content)) for raw, content in msgpack.unpackb(bundle, max_array_len=MOST_TREES)]
     except (ValueError, TypeError, msgpack.UnpackException):
-        return
-    make_room(len(bundle))
-    arrivals = []
-    for raw, content in trees:
-        with suppress(BadTree, BadPart, TypeError):
+        return []
+    trees = []
+    for raw, content in items:
+        with suppress(BadTree, TypeError):
             tree = decode(raw)
-            if tree.root in roots and not store.has(tree.root):
-                arrival = store.receive(tree)
-                arrival.write_all(range(len(arrival.parts)), content)
-                arrivals.append(arrival)
-    finish_together(store, arrivals)
+            if is_small(tree):
+                trees.append((tree, _split(tree, content)))
+    return trees
+
+
+def _split(tree: Tree, content: memoryview) -> dict[str, memoryview]:
+    contents = {}
+    offset = 0
+    for id, size in Parts(tree).sizes().items():
+        contents[id] = content[offset : offset + size]
+        offset += size
+    return contents

@@ -122,6 +122,10 @@ class Fetches:
     def bytes_fetched(self) -> int:
         return self._bytes + sum(fetch.took for fetch in self._under_way.values())
 
+    def count_pushed(self, size_bytes: int) -> None:
+        """Counts files that another node has sent without a fetch."""
+        self._bytes += size_bytes
+
     def begin(self, root: str, hints: Collection[str]) -> Fetch:
         """Starts the fetch of this tree, or returns the running one."""
         fetch = self._under_way.get(root)

@@ -43,7 +43,8 @@ from p2p.filestore.old_trees import OldTrees
 from p2p.filestore.outgoing_copies import OutgoingCopies
 from p2p.filestore.peer_addresses import PeerAddresses
 from p2p.filestore.priorities import Priority
-from p2p.filestore.store import Incoming, Missing, Store
+from p2p.filestore.pushes import Pushed, Pushes
+from p2p.filestore.store import Held, Incoming, Missing, Store
 from p2p.filestore.untrusted.depositor import Depositor
 from p2p.filestore.untrusted.deposits import Deposits
 from p2p.filestore.untrusted.readers import Readers
@@ -145,6 +146,7 @@ class NodeFiles:
         self.readers = Readers(lambda *asked: self.leader.tree_rights(*asked))  # noqa: PLW0108 - late binding
         self._asking = Links()  # requests to other nodes that are in progress
         self._pace, self._bundles = Pace(settings.bandwidth_mb * 1e6), BundleFetches(self._fetch_bundles)
+        self._pushes = Pushes(self._push_bundle, self.peers.accepts_pushes)
         self.fetches = Fetches(
             store,
             self._pace,
@@ -186,6 +188,7 @@ class NodeFiles:
             await self.errands.stop()
         await self.fetches.stop()
         await self._bundles.stop()
+        await self._pushes.stop()
         await cancel_all([*self._soon, *self._checks.values()])
         await self._threads.stop()
         await asyncio.to_thread(self._ask_threads.shutdown, cancel_futures=True)
@@ -429,6 +432,28 @@ class NodeFiles:
             if answer["done"]:
                 return set(answer["has"])
 
+    async def take_bundle(self, bundle: bytes) -> dict[str, Any]:
+        """Stores the trees that another node has pushed: ``{"has", "free_bytes"}``. Raises Refused (503)."""
+
+        def store() -> tuple[bundles.Unpacked, int | None]:
+            return bundles.unpack(self.store, bundle, None, self.make_room), self.measure_space()
+
+        wait_seconds = self._pace.charge(len(bundle))
+        if wait_seconds > POLL_SECONDS:
+            raise Refused(503, "this node has reached its limit files.bandwidth_mb; nothing was stored")
+        if wait_seconds:
+            await asyncio.sleep(wait_seconds)
+        unpacked, free_bytes = await self.run(store)
+        self.fetches.count_pushed(unpacked.new_bytes)
+        self.on_change()
+        return {"has": unpacked.roots, "free_bytes": free_bytes}
+
+    async def _push_bundle(self, roots: Sequence[str], node: str) -> set[str]:
+        bundle = await self.run(bundles.pack, self.store, roots)
+        response = await self.ask(node, "/trees/bundle", bundle)
+        self._free_on[node] = response.get("free_bytes"), time.monotonic()
+        return set(response.get("has", ()))
+
     async def spread(self, root: str, copies: int = 0, near: Collection[str] = ()) -> list[str]:
         """Replicates a tree to `copies` nodes (0: the setting, -1: all), preferring `near`. Returns the holders.
 
@@ -470,8 +495,9 @@ class NodeFiles:
         candidates = [node for node in risks if node != self.node]
         held = self.store.find(root)
         size_bytes = held.size if held is not None else 0
-        # An attempt's tree is nearly always new, and a surplus copy of a small one costs less than asking a far leader.
-        is_assumed_new = bool(of) and held is not None and size_bytes <= WHOLE_BYTES and self._is_any_far(candidates)
+        small = held if held is not None and _is_worth_pushing(held, is_first=bool(of) and not near) else None
+        # An attempt's tree is nearly always new, and a surplus copy of a small one costs less than asking the leader.
+        is_assumed_new = bool(of) and small is not None
         if wanted > len(has & risks.keys()) and candidates and not is_assumed_new:
             has |= set(await self._known_holders(root, is_brief=self.node not in risks) or ()) & set(candidates)
         candidates = [node for node in candidates if node not in has]
@@ -483,13 +509,18 @@ class NodeFiles:
             targets = {node: CopyTarget(risks[node], self._shortage(node), zones.get(node, "")) for node in candidates}
             ranks = {node: preference(target, holders) for node, target in targets.items()}
             slow = slowness.of_targets(self.network, candidates, size_bytes)
+            if small is not None:
+                candidates.sort(key=partial(self._pushes.preference, root))
             candidates.sort(key=lambda node: (ranks[node][0], node not in near, ranks[node], slow[node]))
+            pushes = await self._push(small, candidates[:lacking])
+            results = {node: pushed.failure for node, pushed in pushes.items() if pushed.is_stored or pushed.failure}
             spare = {node: targets[node] for node in candidates[lacking:] if node not in gang}
-            giving = (
-                self._give_own(root, size_bytes, node, partial(_as_durable, spare, targets[node], holders), spare)
-                for node in candidates[:lacking]
-            )
-            results = dict(await asyncio.gather(*giving))
+            giving = []
+            for node, pushed in pushes.items():
+                if node not in results:
+                    alternatives = partial(_as_durable, spare, targets[node], holders)
+                    giving.append(self._give_own(root, size_bytes, node, alternatives, spare, pushed.silent_seconds))
+            results.update(await asyncio.gather(*giving))
             candidates = [node for node in candidates if node not in results]
             has.update(node for node, why in results.items() if not why)
             refusals += filter(None, results.values())
@@ -497,8 +528,11 @@ class NodeFiles:
                 return Copies(sorted(has - {self.node}), wanted, list(dict.fromkeys(refusals)))
         return Copies(sorted(has), wanted, refusals if lacking > 0 else [])
 
-    def _is_any_far(self, nodes: Iterable[str]) -> bool:
-        return any(map(self.network.is_far, nodes))
+    async def _push(self, small: Held | None, nodes: Sequence[str]) -> dict[str, Pushed]:
+        if small is None:
+            return dict.fromkeys(nodes, Pushed())
+        results = {node: self._pushes.push(small, node) for node in nodes}
+        return {node: await result for node, result in results.items()}
 
     async def _give_own(
         self,
@@ -507,9 +541,11 @@ class NodeFiles:
         node: str,
         alternatives: Callable[[], Sequence[str]],
         spare: dict[str, CopyTarget],
+        silent_seconds: float,
     ) -> tuple[str, str]:
         """Removes the node that gets the copy from `spare`, so that no other copy moves there."""
-        giving = asyncio.create_task(self.outgoing.send(root, size_bytes, node, alternatives), name=f"send-{root[:12]}")
+        sending = self.outgoing.send(root, size_bytes, node, alternatives, silent_seconds)
+        giving = asyncio.create_task(sending, name=f"send-{root[:12]}")
         try:
             await _wait_unless(giving, lambda: not self.store.has(root))
             if not giving.done():
@@ -570,6 +606,11 @@ class NodeFiles:
                 if address is addresses[-1] or links.ended:
                     raise
         raise LinkBroken("there is no route to the node")
+
+
+def _is_worth_pushing(tree: Held, *, is_first: bool) -> bool:
+    """A push sends every file, although the target may have most of a tree that is not an attempt's first."""
+    return bundles.is_small(tree) and (is_first or tree.size <= WHOLE_BYTES)
 
 
 def _as_durable(targets: Mapping[str, CopyTarget], other: CopyTarget, holders: Collection[CopyTarget]) -> list[str]:

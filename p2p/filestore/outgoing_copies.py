@@ -59,11 +59,17 @@ class OutgoingCopies:
         self._rest_until = -math.inf
 
     async def send(
-        self, root: str, size_bytes: int, node: str, alternatives: Callable[[], Sequence[str]]
+        self,
+        root: str,
+        size_bytes: int,
+        node: str,
+        alternatives: Callable[[], Sequence[str]],
+        silent_seconds: float = 0.0,
     ) -> tuple[str, str]:
         """Copies a tree to `node`, or to one of the `alternatives`, of which the best comes first. Returns the node,
-        and the reason if the copy failed there."""
+        and the reason if the copy failed there. The caller has already waited `silent_seconds` for `node`."""
         copy = self._start(root, node)
+        copy.heard_at -= silent_seconds
         started = [copy]
         try:
             while not copy.task.done():

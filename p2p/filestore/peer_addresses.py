@@ -12,12 +12,12 @@ from coordination.errors import InvalidInput
 from coordination.http.endpoint import Endpoint, bearer
 from coordination.http.link import DIRECT, Address, address
 from coordination.http.pool import Pool
-from coordination.queue.commands import FILES, UNTRUSTED
+from coordination.queue.commands import FILES, PUSHED_TREES, UNTRUSTED
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import Member, State
 from p2p.cluster.membership.untrusted import is_marked
 from p2p.cluster.refused_nodes import ASKER
-from p2p.cluster.releases import level_of, voters_below
+from p2p.cluster.releases import is_below, level_of, voters_below
 from p2p.cluster.state_durations import is_leaving
 from p2p.filestore.copy_targets import risk_of, zones_of
 
@@ -73,6 +73,9 @@ class PeerAddresses:
 
     def zones(self) -> dict[str, str]:
         return zones_of(self._cluster.members())
+
+    def accepts_pushes(self, node: str) -> bool:
+        return not is_below(self._cluster, node, PUSHED_TREES)
 
     def voters_without_files(self) -> list[str]:
         """The voters whose release cannot record files. While there are any, the queue records none."""

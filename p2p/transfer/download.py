@@ -63,14 +63,17 @@ class Pace:
 
     def spend(self, size: int, links: Links | None = None) -> None:
         """Waits until `size` more bytes are allowed, or `links` is ended."""
+        if (wait := self.charge(size)) > 0:
+            (links.wait if links is not None else time.sleep)(wait)
+
+    def charge(self, size: int) -> float:
+        """Counts `size` bytes, and returns the seconds until they are allowed."""
         if not self._rate:
-            return
+            return 0.0
         with self._lock:
             now = time.monotonic()
             self._free_at = max(self._free_at, now) + size / self._rate
-            wait = self._free_at - now
-        if wait > 0:
-            (links.wait if links is not None else time.sleep)(wait)
+            return self._free_at - now
 
 
 def fetch_tree(root: str, sources: Sequence[Address], links: Links | None = None) -> Tree:

@@ -195,6 +195,14 @@ async def hold_bundle(request: web.Request) -> web.Response:
     return answer(request, await context(request).files.hold_bundle(_roots_of(request)))
 
 
+@routes.post("/trees/bundle", Policy(NODE, LOCAL, held=True))
+async def take_bundle(request: web.Request) -> web.Response:
+    """Stores the small trees of the bundle in the body (`p2p.filestore.bundles`). Responds with ``{"has",
+    "free_bytes"}``, where `has` lists the roots of those that are verified and on this node's disk."""
+    check_query(request)
+    return answer(request, await context(request).files.take_bundle(await read_raw(request)))
+
+
 @routes.post("/trees/cache", Policy(NODE, LOCAL, held=True))
 async def take_cached(request: web.Request) -> web.Response:
     """Makes this node take over the cache entry in the body from the leaving node ?source=. Responds as ``hold``."""

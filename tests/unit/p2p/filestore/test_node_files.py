@@ -206,7 +206,7 @@ async def test_copy_and_download_avoid_a_slow_or_far_node(here, fault):
 
 @pytest.mark.parametrize("rule", ["spot", "space", "zone", "gang"])
 async def test_copy_neither_starts_on_nor_moves_to_a_faster_node_that_is_less_durable(here, rule):
-    async def send(root, size_bytes, node, alternatives):
+    async def send(root, size_bytes, node, alternatives, silent_seconds):
         assert (node, alternatives()) == ("n3", [])
         return node, ""
 
@@ -223,7 +223,7 @@ async def test_copy_neither_starts_on_nor_moves_to_a_faster_node_that_is_less_du
 async def test_copy_returns_to_the_slow_node_if_the_faster_one_fails(here):
     results = [("n2", "its disk is full"), ("n3", "")]
 
-    async def send(root, size_bytes, node, alternatives):
+    async def send(root, size_bytes, node, alternatives, silent_seconds):
         assert node == "n3"
         return results.pop(0)
 

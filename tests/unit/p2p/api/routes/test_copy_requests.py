@@ -2,24 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+from types import SimpleNamespace
 
 import pytest
 
-from coordination.queue.commands import LEVEL
+from coordination.errors import Refused
+from coordination.queue.commands import LEVEL, PUSHED_TREES
 from p2p.api.routes.files import trees
-from p2p.filestore import bundles, node_files
+from p2p.filestore import bundles, node_files, pushes
 from p2p.filestore.copy_targets import ESTABLISHED
 from p2p.transfer import listing, stripes
+from p2p.transfer.download import Pace
 from tests.support.patience import HUNG
 from tests.unit.p2p.api.boxes import boxes
 from tests.unit.p2p.api.routes.test_trees import folder_of
+
+BOTH = (["a", "b"], 2, [])
 
 
 class Pair:
     """Two nodes that are far apart. `requests` names those to each other and to the leader, in order."""
 
     def __init__(self, nodes, folder):
+        self.nodes = nodes
         self.source = nodes.a.files
         self.target = nodes.b.files
         self.requests = []
@@ -39,8 +46,11 @@ class Pair:
 
     async def _note(self, request):
         last = request.path.rpartition("/")[2]
-        self.requests.append(last if last in ("hold", "parts") else "tree")
+        self.requests.append(last if last in ("bundle", "hold", "parts") else "tree")
         self.connections.add(request.transport)
+
+    async def replicate(self, *roots):
+        return await asyncio.gather(*(self.source.replicate(root, of=[("job", 1)]) for root in roots))
 
     def new_tree(self, size_bytes):
         folder = folder_of(self._folder / os.urandom(8).hex(), data=os.urandom(size_bytes), empty=b"", a=b"1", b=b"1")
@@ -51,6 +61,7 @@ class Pair:
 @pytest.fixture
 async def pair(tmp_path, monkeypatch):
     monkeypatch.setattr(node_files, "POLL_SECONDS", HUNG)
+    monkeypatch.setattr(pushes, "RESPONSE_SECONDS", HUNG)
     monkeypatch.setattr(listing, "LATE_SECONDS", HUNG)
     monkeypatch.setattr("p2p.filestore.fetches.NEARER_SECONDS", HUNG)
     async with boxes(tmp_path, "a b") as nodes:
@@ -58,12 +69,50 @@ async def pair(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("size_bytes", "requests"), [(1_000, ["hold", "tree"]), (100_000, ["holders", "hold", "tree", "parts"])]
+    ("level", "size_bytes", "requests", "connections"),
+    [
+        (LEVEL, 1_000, ["bundle"], 1),
+        (PUSHED_TREES - 1, 1_000, ["hold", "tree"], 2),
+        (LEVEL, bundles.SMALL_BYTES, ["holders", "hold", "tree", "parts"], 2),
+    ],
 )
-async def test_copies_share_one_connection_in_each_direction(pair, size_bytes, requests):
+async def test_copies_share_one_connection_in_each_direction(pair, level, size_bytes, requests, connections):
+    pair.nodes.a.cluster.gossip.member = lambda node: SimpleNamespace(meta={"entries": level})
+    pair.target.network.rate_from = lambda source: 1e8
     for _ in range(3):
         assert (await pair.source.replicate(pair.new_tree(size_bytes), of=[("job", 1)])).nodes == ["a", "b"]
-    assert (pair.requests, len(pair.connections)) == (3 * requests, 2)
+    assert (pair.requests, len(pair.connections)) == (3 * requests, connections)
+
+
+async def test_concurrent_small_trees_share_one_request(pair):
+    roots = [pair.new_tree(1_000) for _ in range(4)]
+    assert await pair.replicate(*roots, roots[0]) == 5 * [BOTH]
+    assert pair.requests == ["bundle"]
+    assert all(map(pair.target.store.verify, roots))
+    assert pair.target.fetches.bytes_fetched == 4 * 1_002
+
+
+async def test_tree_that_does_not_fit_fails_alone_and_with_its_reason(pair):
+    def make_room(size_bytes):
+        if size_bytes > 5_000:
+            raise OSError("no room")
+
+    pair.target.make_room = make_room
+    assert await pair.replicate(pair.new_tree(9_000), pair.new_tree(10)) == [(["a"], 2, ["b: no room"]), BOTH]
+
+
+async def test_bundle_beyond_the_bandwidth_limit_is_not_stored(pair):
+    pair.target._pace = Pace(1 / HUNG)
+    with pytest.raises(Refused, match="bandwidth_mb"):
+        await pair.target.take_bundle(bundles.pack(pair.source.store, [pair.new_tree(1_000)]))
+    assert not pair.target.store.held()
+
+
+async def test_tree_that_is_corrupted_in_a_bundle_is_downloaded(pair, monkeypatch):
+    monkeypatch.setattr(bundles, "_content", lambda store, tree: bytes(tree.size))
+    root = pair.new_tree(1_000)
+    assert await pair.replicate(root) == [BOTH]
+    assert pair.target.store.verify(root)
 
 
 @pytest.mark.parametrize(
