@@ -126,6 +126,7 @@ class Collected(NamedTuple):
     extents: Mapping[str, Extent] = {}
     warnings: Sequence[JobWarning] = ()
     may_have_reports: bool = True  # False saves looking for its report files again
+    names: Collection[str] = ()  # the entries of its folder, if the reader has listed it and added nothing
 
     def summary(self, result: bytes | None) -> bytes | None:
         """The value of `AttemptDone.metrics`."""
@@ -136,7 +137,7 @@ class Collected(NamedTuple):
         return metric_summary.packed(extents)
 
 
-NOTHING, NO_REPORTS = Collected(), Collected(may_have_reports=False)
+NOTHING = Collected()
 
 
 class MetricReader(SnapshotMetrics):

@@ -16,8 +16,7 @@ import os
 import stat
 import tempfile
 from bisect import bisect_right
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import IO, NamedTuple
 
@@ -30,7 +29,7 @@ from p2p.transfer.content import CHUNK_BYTES, digest_of, read_fully
 from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
 from p2p.worker.inspection import python_stack
 from p2p.worker.reports import progress_log, report_file
-from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES, opened
+from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES, names_in, opened
 
 VERSION = 1
 PACK = b"pack"
@@ -57,17 +56,18 @@ class Written(NamedTuple):
     is_cut: bool  # the cap has moved a part of it into another file, see `Stream`
 
 
-def written_in(folder: str) -> list[Written]:
-    """The logs and curves in an attempt's folder that are not empty."""
+def written_in(folder: str, names: Collection[str] = ()) -> list[Written]:
+    """The logs and curves in an attempt's folder that are not empty. `names` are its entries, if they are known."""
     found = []
-    with suppress(OSError):
-        names = os.listdir(folder)  # noqa: PTH208 - once per job: a Path costs more
-        for name in sorted(_NAMES.intersection(names)):
-            with suppress(OSError):
-                status = os.lstat(f"{folder}/{name}")
-                is_cut = f"{name}.old" in names or f"{name}.cut" in names
-                if stat.S_ISREG(status.st_mode) and (status.st_size or is_cut):
-                    found.append(Written(name, status.st_size, status.st_mtime_ns, is_cut))
+    names = names or names_in(folder)
+    for name in sorted(_NAMES.intersection(names)):
+        try:
+            status = os.lstat(f"{folder}/{name}")
+        except OSError:
+            continue
+        is_cut = f"{name}.old" in names or f"{name}.cut" in names
+        if stat.S_ISREG(status.st_mode) and (status.st_size or is_cut):
+            found.append(Written(name, status.st_size, status.st_mtime_ns, is_cut))
     return found
 
 

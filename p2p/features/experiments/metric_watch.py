@@ -31,10 +31,11 @@ from p2p.runner.confinement.behalf import thread_time
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.allocations import Allocations
 from p2p.worker.folder_layout import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, STDIN_FILE
-from p2p.worker.hooks import NO_REPORTS, NOTHING, AttemptHook, Collected, MetricReader
+from p2p.worker.hooks import NOTHING, AttemptHook, Collected, MetricReader
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.reports import progress_log, report_file
 from p2p.worker.reports.pace import Pace
+from p2p.worker.reports.small_files import names_in
 from p2p.worker.snapshots.metrics import Metrics
 from p2p.worker.snapshots.places import Listing
 from p2p.worker.snapshots.restore import Contents
@@ -87,6 +88,7 @@ class MetricWatch(AttemptHook, MetricReader):
     def __init__(self, allocations: Allocations, dispatcher: DispatcherClient, interval_seconds: float) -> None:
         self._allocations, self._dispatcher, self._interval_seconds = allocations, dispatcher, interval_seconds
         self._attempts: dict[Key, _Attempt] = {}
+        self._without_metrics: dict[Key, Collected] = {}  # finished attempts that need no collector
         self._matcher = Matcher()
         self.voters_are_upgraded: Callable[[], bool] = lambda: True
         self.on_ahead: Callable[[LocalJob], None] = lambda job: None  # see `JobSnapshots.note_new_metrics`
@@ -198,6 +200,8 @@ class MetricWatch(AttemptHook, MetricReader):
     def for_snapshot(self, job: LocalJob, listing: Listing) -> Metrics:
         if job.rank:
             return Metrics()
+        if job.key in self._without_metrics:
+            return Metrics(history.packed({}))
         attempt, saved_at = self._attempt(job), metric_files.last_save(listing)
         with suppress(OSError):
             saved_at = max(saved_at, (job.folder / CHECKPOINT_FILE).lstat().st_mtime)
@@ -230,8 +234,11 @@ class MetricWatch(AttemptHook, MetricReader):
         interrupted: list[Key] = []
         until = time.monotonic() + SLICE_SECONDS
         for job, completed in ended:
-            if not self.may_have_any(job, has_outputs=job.key in with_outputs or job.outcome.outputs is not None):
-                found[job.key] = NO_REPORTS
+            has_outputs = job.key in with_outputs or job.outcome.outputs is not None
+            if has_outputs and (found or interrupted) and time.monotonic() >= until:
+                skipped.append(job.key)
+            elif not self.may_have_any(job, has_outputs=has_outputs):
+                found[job.key] = self._without_metrics[job.key]
             elif interrupted:
                 skipped.append(job.key)
             elif (collected := self.finish(job, until, completed=completed)) is None:
@@ -242,15 +249,15 @@ class MetricWatch(AttemptHook, MetricReader):
 
     def may_have_any(self, job: LocalJob, *, has_outputs: bool) -> bool:
         """Whether a finished attempt needs `finish`. For most short jobs this is the only cost of metrics. Blocks."""
-        if has_outputs or job.key in self._attempts or job.spec.metrics:
+        if job.key in self._attempts or job.spec.metrics:
             return True
-        try:
-            names = os.listdir(job.directory)  # noqa: PTH208 - once per job: a Path costs more
-        except OSError:
-            return False
-        if job.spec.cwd or job.spec.has_work_folder:
-            return not _REPORTS.isdisjoint(names)
-        return not _USUAL.issuperset(names)  # the job ran in this folder
+        if has_outputs and job.key in self._without_metrics:
+            return False  # it was searched before its outputs were stored
+        names = names_in(job.directory)
+        if _has_sources(job, names, has_outputs=has_outputs):
+            return True
+        self._without_metrics[job.key] = Collected(may_have_reports=False, names=names)
+        return False
 
     def finish(self, job: LocalJob, until: float, *, completed: bool) -> Collected | None:
         """Reads the rest of an attempt's metrics until a monotonic time. Returns None if it must be called again.
@@ -280,6 +287,19 @@ class MetricWatch(AttemptHook, MetricReader):
 
     def forget(self, key: Key) -> None:
         self._attempts.pop(key, None)
+        self._without_metrics.pop(key, None)
+
+
+def _has_sources(job: LocalJob, names: Collection[str], *, has_outputs: bool) -> bool:
+    """Whether a collector may find values or a reason to warn. `names` are the entries of the attempt's folder."""
+    if not _REPORTS.isdisjoint(names):
+        return True
+    if not has_outputs:
+        ran_in_folder = not (job.spec.cwd or job.spec.has_work_folder)
+        return ran_in_folder and not _USUAL.issuperset(names)
+    if not names or job.rank or job.spec.stop_early or metric_files.INHERITED in names:
+        return True
+    return bool(metric_files.find(job) or metric_files.in_shared_directory(job))
 
 
 def _search(job: LocalJob, collector: Collector) -> None:

@@ -20,7 +20,7 @@ from coordination.job_warnings import JobWarning, Trait, has
 from coordination.jobs import error_text
 from coordination.jobs.values import ignored_files
 from coordination.leader import failure_signs
-from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone, AttemptLog
+from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone
 from coordination.reads.masking import masked_text
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
 from coordination.wording import last_line, span
@@ -36,8 +36,7 @@ from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.inputs import hub_caches
 from p2p.worker.agent.job_files import JobFiles, completed, ran_to_end
 from p2p.worker.agent.job_secrets import SECRET_MISSING, mask_report_files
-from p2p.worker.agent.logs.job_logs import JobLogs, is_long
-from p2p.worker.agent.logs.pending_logs import LogSource
+from p2p.worker.agent.logs.job_logs import Finished, JobLogs, Noted, is_long
 from p2p.worker.agent.outputs import denials, image_notes, missing_files
 from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.allocations import Allocations
@@ -63,9 +62,7 @@ class _Looked(NamedTuple):
     """The contents of the folders of finished attempts."""
 
     left: list[AttemptReport]  # have files that are not stored yet
-    logs: list[LogSource]  # seen for the first time
-    empty_logs: list[AttemptLog]  # likewise
-    urgent: set[Key]  # whose results wait for these logs
+    logs: Noted  # seen for the first time
     items: tuple[AttemptDone, ...]  # results that wait for nothing
     unread: list[Key]  # have metrics that are not read yet, and are looked at again
 
@@ -135,16 +132,11 @@ class ResultOutbox:
         else:
             self.add(report)
 
-    def _save_logs(self, logs: JobLogs, looked: _Looked, looked_at: list[Key]) -> None:
-        logs.empty.add(looked.empty_logs)
-        self._logs_seen.update((item.id, item.attempt) for item in looked.empty_logs)
-        for source in looked.logs:
-            self._logs_seen.add(source.key)
-            if source.key in looked.urgent:
-                self._awaiting_logs[source.key] = None
-                logs.add(source, partial(self._on_logs_saved, source.key))
-            else:
-                logs.add(source)
+    def _save_logs(self, logs: JobLogs, noted: Noted, looked_at: list[Key]) -> None:
+        self._logs_seen.update((item.id, item.attempt) for item in noted.empty)
+        self._logs_seen.update(source.key for source in chain(noted.awaited, noted.later))
+        self._awaiting_logs.update((source.key, None) for source in noted.awaited)
+        logs.take(noted, self._on_logs_saved)
         for key in self._awaiting_logs.keys() & self._reports.keys() & set(looked_at):
             self._awaiting_logs[key] = self._reports.pop(key)
             self._allocations.jobs[key].enter(Phase.STORING)
@@ -166,14 +158,16 @@ class ResultOutbox:
         left = {job.key: report for job, report in with_folder if files is not None and files.has_left(job, report)}
         # Before the logs are stored, which include the curves.
         metrics, unread = self._hooks.metrics.collect([(job, ran_to_end(report)) for job, report in with_folder], left)
-        unseen = [(job, report) for job, report in with_folder if job.key in metrics and job.key not in self._logs_seen]
-        sources, empty = logs.note(unseen) if logs is not None else ([], [])
-        urgent = {job.key for job, report in unseen if job.key in left or job.outcome.outputs or is_long(report)}
-        urgent &= {source.key for source in sources}
-        waiting = {*left, *urgent, *unread, *list(self._awaiting_logs)}
+        unseen = []
+        for job, report in with_folder:
+            if job.key in metrics and job.key not in self._logs_seen:
+                is_awaited = bool(job.key in left or job.outcome.outputs or is_long(report))
+                unseen.append(Finished(job, report, is_awaited, metrics[job.key].names))
+        noted = logs.note(unseen) if logs is not None else Noted({}, [], [])
+        waiting = {*left, *(source.key for source in noted.awaited), *unread, *list(self._awaiting_logs)}
         ready = [(report, job) for report, job in ended if job.key not in waiting]
         items = collect_results(self._allocations, ready, metrics)
-        return _Looked(list(left.values()), sources, empty, urgent, items, unread)
+        return _Looked(list(left.values()), noted, items, unread)
 
     async def start_saving(self) -> None:
         """Starts to store the files of finished attempts, even while `deliver` waits for a slow leader."""
@@ -211,7 +205,7 @@ class ResultOutbox:
             for report in looked.left:
                 self._save_files(files, report)
         if logs is not None:
-            self._save_logs(logs, looked, keys)
+            self._save_logs(logs, looked.logs, keys)
         for key in filter(self._reports.__contains__, looked.unread):
             self._reports[key] = self._reports.pop(key)  # behind the others
         items = looked.items
@@ -326,7 +320,8 @@ def _read_files(
     if report.started_ms is None or not job.outcome.has_folder:
         return result, checkpoint, warnings
     try:
-        result = read_json(f"{job.directory}/result.json", MAX_RESULT_BYTES, warnings)
+        if not metrics.names or "result.json" in metrics.names:
+            result = read_json(f"{job.directory}/result.json", MAX_RESULT_BYTES, warnings)
     except ValueError as problem:
         # Exit code 0 always completes the job: an unreadable result must not repeat a day of training.
         warnings.append(job_warnings.RESULT_DROPPED(str(problem)))

@@ -33,6 +33,14 @@ def opened(path: str | Path) -> Iterator[int | None]:
         os.close(handle)
 
 
+def names_in(folder: str) -> list[str]:
+    """The entries of a folder; none if it cannot be listed."""
+    try:
+        return os.listdir(folder)  # noqa: PTH208 - once per job: a Path costs more
+    except OSError:
+        return []
+
+
 def last_bytes(path: Path, max_bytes: int) -> bytes:
     """The end of a regular file; empty if it cannot be read."""
     with suppress(OSError), opened(path) as handle:

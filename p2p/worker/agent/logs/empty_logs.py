@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice
 
@@ -36,10 +35,10 @@ class EmptyLogs:
         self._added = asyncio.Event()
 
     def item_of(self, job: LocalJob, report: AttemptReport) -> AttemptLog | None:
-        """The record for a finished attempt whose folder has no logs. Returns None if they may have been lost instead,
-        in a power cut or with the folder. Blocks."""
+        """The record for a finished attempt whose folder has no logs. Returns None if they may have been lost in a
+        power cut instead."""
         ended_ms = report.ended_ms or 0
-        if report.reason == "machine_restarted" or ended_ms < self._boot_ms or not os.access(job.directory, os.R_OK):
+        if report.reason == "machine_restarted" or ended_ms < self._boot_ms:
             return None
         return AttemptLog(job.id, job.attempt, job.rank, 0, int(ended_ms), final=True)
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import os
 import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
@@ -31,7 +32,7 @@ from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing
 from p2p.runner.client import AttemptReport
-from p2p.system.tasks import wait_for_event
+from p2p.system.tasks import cancel_all, spawn, wait_for_event
 from p2p.worker.agent.logs.empty_logs import EmptyLogs
 from p2p.worker.agent.logs.pending_logs import LogSource, PendingLogs
 from p2p.worker.allocations import Allocations
@@ -75,6 +76,21 @@ class _Periodic:
     nodes: Collection[str] = ()
 
 
+class Finished(NamedTuple):
+    job: LocalJob
+    report: AttemptReport
+    is_awaited: bool  # its result waits for its logs
+    names: Collection[str]  # see `written_in`
+
+
+class Noted(NamedTuple):
+    """The logs of finished attempts."""
+
+    awaited: dict[LogSource, list[Written]]
+    later: list[LogSource]
+    empty: list[AttemptLog]
+
+
 class _Found(NamedTuple):
     task: _Task
     folder: str
@@ -101,7 +117,8 @@ class JobLogs:
         self._tasks: dict[Key, _Task] = {}
         self._periodic: dict[Key, _Periodic] = {}
         self._replaced: dict[str, Collection[str]] = {}  # periodic trees to delete, and the nodes that have them
-        self._batches = 0  # in progress
+        self._batches: set[asyncio.Task[None]] = set()
+        self._is_running = False
         self._is_loaded = False
         self._wake, self._progress = asyncio.Event(), asyncio.Event()
         self._wake_at = math.inf
@@ -112,28 +129,45 @@ class JobLogs:
 
     # -- finished attempts ---------------------------------------------------------------------------------------------
 
-    def note(self, ended: Sequence[tuple[LocalJob, AttemptReport]]) -> tuple[list[LogSource], list[AttemptLog]]:
-        """Returns the attempts that have written logs, and those that have not. Saves the former for a restart.
-        Blocks."""
-        sources, empty = [], []
-        for job, report in ended:
-            if written_in(job.directory):
-                sources.append(LogSource(job.id, job.attempt, job.rank, final=report.reason != "machine_restarted"))
-            elif (item := self.empty.item_of(job, report)) is not None:
-                empty.append(item)
-        if sources:
-            self._pending.add(sources)
-        return sources, empty
+    def note(self, ended: Sequence[Finished]) -> Noted:
+        """Finds the logs for `take`, and lists those for a restart that no result waits for. The runner still has the
+        other attempts then. Blocks."""
+        noted = Noted({}, [], [])
+        for job, report, is_awaited, names in ended:
+            if files := written_in(job.directory, names):
+                source = LogSource(job.id, job.attempt, job.rank, final=report.reason != "machine_restarted")
+                if is_awaited:
+                    noted.awaited[source] = files
+                else:
+                    noted.later.append(source)
+            elif (names or os.access(job.directory, os.R_OK)) and (item := self.empty.item_of(job, report)):
+                noted.empty.append(item)
+        if noted.later:
+            self._pending.add(noted.later)
+        return noted
 
-    def add(self, source: LogSource, then: Callable[[], None] | None = None) -> None:
-        """Stores the logs with the next batch. With `then`, stores them now and calls it on success or failure."""
+    def take(self, noted: Noted, then: Callable[[Key], None]) -> None:
+        """Starts to store the awaited logs in this iteration of the event loop, so that they travel with the outputs.
+        Calls `then` for each of them on success or failure. The others are stored with the next batch."""
+        self.empty.add(noted.empty)
+        for source in noted.later:
+            self._add(source)
+        found = []
+        for source, files in noted.awaited.items():
+            task = self._add(source, partial(then, source.key))
+            found.append(_Found(task, self._allocations.directory_of(*source.key), files))
+        if self._is_running:
+            self._begin(found)
+
+    def _add(self, source: LogSource, then: Callable[[], None] | None = None) -> _Task:
         due_at = time.monotonic() + (BATCH_SECONDS if then is None else 0.0)
         earlier = self._tasks.get(source.key)
         waiters = [*(earlier.waiters if earlier is not None else ()), *([then] if then is not None else ())]
-        self._tasks[source.key] = _Task(source, due_at, waiters)
+        task = self._tasks[source.key] = _Task(source, due_at, waiters)
         if due_at < self._wake_at:
             self._wake_at = due_at
             self._wake.set()
+        return task
 
     async def flush(self) -> None:
         """Returns when everything that attempts have written so far is stored. The caller sets the time limit."""
@@ -159,39 +193,43 @@ class JobLogs:
 
     async def run(self) -> None:
         await self.load()
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._copy_periodically(), name="logs-periodic")
-            group.create_task(self.empty.run(), name="logs-empty")
-            while True:
-                self._wake.clear()
-                idle = [task for task in self._tasks.values() if not task.is_busy]
-                self._wake_at = min((task.due_at for task in idle), default=math.inf)
-                seconds = self._wake_at - time.monotonic() if self._batches < MOST_AT_ONCE else math.inf
-                if seconds > 0:
-                    await wait_for_event(self._wake, seconds if seconds < math.inf else None)
-                    continue
-                await self._begin(group, idle)
+        self._is_running = True
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._copy_periodically(), name="logs-periodic")
+                group.create_task(self.empty.run(), name="logs-empty")
+                await self._begin_when_due()
+        finally:
+            self._is_running = False
+            await cancel_all(self._batches)
 
-    async def _begin(self, group: asyncio.TaskGroup, idle: list[_Task]) -> None:
-        """Starts the next batches. Attempts that are not due yet join them, unless they have failed before."""
-        now = time.monotonic()
-        ready = [task for task in idle if task.due_at <= now or task.failed_at == math.inf]
-        ready.sort(key=lambda task: (not task.waiters, task.due_at))
-        found = await asyncio.to_thread(self._look, ready[:BATCH_ATTEMPTS])
-        for batch in _batches(found):
-            if self._batches < MOST_AT_ONCE:
-                self._batches += 1
-                for one in batch:
-                    one.task.is_busy = True
-                keeping = group.create_task(self._keep(batch), name="logs-batch")
-                keeping.add_done_callback(lambda _, batch=batch: self._release(batch))  # type: ignore[misc]
+    async def _begin_when_due(self) -> None:
+        """Attempts that are not due yet join the batches, unless they have failed before."""
+        while True:
+            self._wake.clear()
+            now = time.monotonic()
+            idle = [task for task in self._tasks.values() if not task.is_busy]
+            self._wake_at = min((task.due_at for task in idle), default=math.inf)
+            seconds = self._wake_at - now if len(self._batches) < MOST_AT_ONCE else math.inf
+            if seconds > 0:
+                await wait_for_event(self._wake, seconds if seconds < math.inf else None)
+                continue
+            ready = [task for task in idle if task.due_at <= now or task.failed_at == math.inf]
+            ready.sort(key=lambda task: (not task.waiters, task.due_at))
+            self._begin(await asyncio.to_thread(self._look, ready[:BATCH_ATTEMPTS]))
+
+    def _begin(self, found: list[_Found]) -> None:
+        for batch in _batches(found)[: MOST_AT_ONCE - len(self._batches)]:
+            for attempt in batch:
+                attempt.task.is_busy = True
+            keeping = spawn(self._batches, self._keep(batch), name="logs-batch")
+            keeping.add_done_callback(partial(self._release, batch))
 
     def _look(self, tasks: list[_Task]) -> list[_Found]:
         folders = [self._allocations.directory_of(*task.source.key) for task in tasks]
         return [_Found(task, folder, written_in(folder)) for task, folder in zip(tasks, folders, strict=True)]
 
-    def _release(self, batch: list[_Found]) -> None:
-        self._batches -= 1
+    def _release(self, batch: list[_Found], _: asyncio.Task[None]) -> None:
         for one in batch:
             one.task.is_busy = False
         self._wake.set()
@@ -217,7 +255,7 @@ class JobLogs:
             last = self._periodic.setdefault(job.key, _Periodic([], now))
             if files and files != last.files and not job.ended and (everything or job.key not in self._tasks):
                 last.at = now
-                self.add(LogSource(job.id, job.attempt, job.rank, final=False))
+                self._add(LogSource(job.id, job.attempt, job.rank, final=False))
 
     def _is_due(self, job: LocalJob) -> bool:
         last = self._periodic.get(job.key)
@@ -236,8 +274,11 @@ class JobLogs:
             log.warning("the logs of %d attempts are not stored yet: %s", len(batch), error, exc_info=not is_expected)
             if not isinstance(error, Refused):  # the leader runs an older release, which does not store logs
                 self._warn(batch, f"they could not be stored ({error}), so only {self._allocations.node} had them")
+            if awaited := [attempt.task.source for attempt in batch if attempt.task.waiters]:
+                await asyncio.to_thread(self._pending.add, awaited)  # their results no longer wait
             batch = self._postpone(batch)
-        await asyncio.to_thread(self._pending.remove, [one.task.source for one in batch])
+        if listed := [attempt.task.source for attempt in batch if attempt.task.source in self._pending]:
+            await asyncio.to_thread(self._pending.remove, listed)
         done = [one.task for one in batch if self._tasks.get(one.task.source.key) is one.task]
         for task in done:
             del self._tasks[task.source.key]

@@ -39,6 +39,10 @@ class PendingLogs:
         self._path, self._lock = path, threading.Lock()
         self._listed: dict[Key, LogSource] = {}
 
+    def __contains__(self, source: LogSource) -> bool:
+        """Does not block."""
+        return self._listed.get(source.key) == source
+
     def load(self) -> list[LogSource]:
         with self._lock:
             with suppress(OSError):
@@ -58,7 +62,7 @@ class PendingLogs:
 
     def remove(self, sources: Iterable[LogSource]) -> None:
         with self._lock, suppress(OSError):  # storing a log again is harmless
-            if not [self._listed.pop(source.key) for source in sources if self._listed.get(source.key) == source]:
+            if not [self._listed.pop(source.key) for source in sources if source in self]:
                 return
             if not self._listed:
                 self._path.unlink()
