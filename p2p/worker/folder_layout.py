@@ -1,6 +1,7 @@
 """The names in an attempt's folder that the node shares with the job's programs."""
 
 CHECKPOINT_FILE = "checkpoint.json"
+WORK = "work"  # its private working directory
 OUTPUTS = "outputs"  # stored as its outputs
 CHECKPOINTS = "checkpoints"  # restored for the next attempt
 STDIN_FILE = "stdin"

@@ -102,7 +102,7 @@ def walk(
                 yield Found(path, stamp)
 
 
-def read_manifest(path: Path, most_bytes: int = MOST_MANIFEST_BYTES) -> Any:
+def read_manifest(path: str | Path, most_bytes: int = MOST_MANIFEST_BYTES) -> Any:
     """What the node has noted in an attempt's folder, or None. The job may have put anything in its place."""
     with opened(path) as handle, suppress(OSError, ValueError, TypeError, msgpack.UnpackException):
         if handle is not None:

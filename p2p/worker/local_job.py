@@ -22,7 +22,7 @@ from p2p.system.job_user import JobUser
 from p2p.system.reach import Reach
 from p2p.worker import folder_paths, job_environment, overlays
 from p2p.worker.confinement.site import Confinement
-from p2p.worker.folder_layout import CHECKPOINTS, OUTPUTS
+from p2p.worker.folder_layout import CHECKPOINTS, OUTPUTS, WORK
 from p2p.worker.gpu.accounting import CpuWork, GpuGrant
 from p2p.worker.gpu.devices import Fault
 from p2p.worker.job_spec import ClaimedSpec, Shape
@@ -201,6 +201,7 @@ class LocalJob:
     key: Key = field(init=False)
     shape: Shape = field(init=False)
     gpus: tuple[str, ...] = field(init=False)
+    _paths: dict[str, Path] = field(init=False, default_factory=dict, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         self.key, self.gpus = (self.id, self.attempt), tuple(self.spec.gpus)
@@ -233,7 +234,12 @@ class LocalJob:
 
     @property
     def folder(self) -> Path:
-        return Path(self.directory)
+        return self._path("")
+
+    def _path(self, name: str) -> Path:
+        if name not in self._paths:
+            self._paths[name] = self.folder / name if name else Path(self.directory)
+        return self._paths[name]
 
     def make_folder(self) -> None:
         """Blocks. Raises OSError."""
@@ -283,19 +289,22 @@ class LocalJob:
     @property
     def work(self) -> Path:
         """The private working directory of a job with uploaded files."""
-        return self.folder / "work"
+        return self._path(WORK)
 
     @property
     def cwd(self) -> Path:
         """The directory in which the job's process starts. Its `output_paths` are relative to it."""
-        return Path(self.chosen_cwd() or (self.directory if self.spec.folder else self.home or job_environment.home()))
+        chosen = self.chosen_cwd()
+        if chosen and chosen == str(self.work):
+            return self.work
+        return Path(chosen or (self.directory if self.spec.folder else self.home or job_environment.home()))
 
     def chosen_cwd(self) -> str | None:
         """`cwd` as text, or None if no field of the job determines it."""
         spec = self.spec
         cwd = job_environment.folder(spec.cwd, self.home)
         if spec.working_dir:
-            return str(self.work / (cwd or ""))
+            return str(self.work / cwd if cwd else self.work)
         if cwd is None and (spec.has_work_folder or spec.output_paths or spec.follows):
             return str(self.work)
         return cwd
@@ -307,11 +316,11 @@ class LocalJob:
 
     @property
     def outputs_folder(self) -> Path:
-        return self.folder / OUTPUTS
+        return self._path(OUTPUTS)
 
     @property
     def checkpoints_folder(self) -> Path:
-        return self.folder / CHECKPOINTS
+        return self._path(CHECKPOINTS)
 
     @property
     def gpu_grant(self) -> GpuGrant:

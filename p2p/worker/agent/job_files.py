@@ -58,7 +58,7 @@ class _AtQuota(NamedTuple):
 
 
 class JobFiles:
-    """Not thread-safe. A job has at most one task here at a time: before it starts, or after it has finished."""
+    """Not thread-safe. A short job can exit while its preparation still waits for the runner's response."""
 
     def __init__(
         self,
@@ -71,7 +71,8 @@ class JobFiles:
         self.undeclared = undeclared or UndeclaredFiles()
         self._files, self.snapshots, self.work, self._hooks = files, snapshots, work, hooks
         self.outside = OutsideFiles(self.undeclared, lambda: snapshots.runner_pid())  # noqa: PLW0108 - it is set later
-        self._tasks: dict[Key, asyncio.Task[None]] = {}
+        self._preparing: dict[Key, asyncio.Task[None]] = {}
+        self._saving: dict[Key, asyncio.Task[None]] = {}
         self._failed_at_quota: dict[str, _AtQuota] = {}  # by job, until its next attempt here
         self.expected: dict[Key, bytes] = {}  # packed outputs, which clients may download while they are copied
         self.fetch_secrets: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `JobSecrets.fetch`
@@ -83,14 +84,14 @@ class JobFiles:
         """Gets the job's secrets and builds its folder in the background, then calls `ready` with any error."""
         if job.phase is Phase.CLAIMED:
             job.enter(Phase.PREPARING)
-            self._begin(job, self._prepare(job, ready))
+            self._begin(self._preparing, job, self._prepare(job, ready))
 
-    def _begin(self, job: LocalJob, work: Coroutine[None, None, None]) -> None:
-        task = self._tasks[job.key] = asyncio.create_task(work, name=f"files-of-{job.id}")
+    def _begin(self, tasks: dict[Key, asyncio.Task[None]], job: LocalJob, work: Coroutine[None, None, None]) -> None:
+        task = tasks[job.key] = asyncio.create_task(work, name=f"files-of-{job.id}")
 
         def ended(task: asyncio.Task[None]) -> None:
-            if self._tasks.get(job.key) is task:
-                del self._tasks[job.key]
+            if tasks.get(job.key) is task:
+                del tasks[job.key]
             if not task.cancelled() and (error := task.exception()) is not None:
                 log.error("the files of job %s: %r", job.id, error, exc_info=error)
 
@@ -131,16 +132,19 @@ class JobFiles:
             await hook.add_files(job)
         if job.reach is not None:
             await self._files.run(reach_checks.check_outputs, job)
-        await self.snapshots.restore(job)
-        if job.reach is not None:  # a snapshot may have links too
-            await self._files.run(reach_checks.check_mounts, job)
+        await self.snapshots.restore(job, then=self._complete_folder)
         if job.spec.resume_with or job.outcome.restore_warnings:
             await self.record_resume(job)
-        await self._files.run(self.undeclared.mark_start, job)
+
+    def _complete_folder(self, job: LocalJob) -> None:
+        """Blocks."""
+        if job.reach is not None:  # a snapshot may have links too
+            reach_checks.check_mounts(job)
+        self.undeclared.mark_start(job)
 
     def cancel(self, key: Key) -> None:
         """Cancels the preparation of a job, if it is in progress."""
-        if (task := self._tasks.get(key)) is not None:
+        if (task := self._preparing.get(key)) is not None:
             task.cancel()
 
     # -- after it has finished -----------------------------------------------------------------------------------------
@@ -153,9 +157,9 @@ class JobFiles:
 
     def save(self, job: LocalJob, report: AttemptReport, saved: Callable[[], None]) -> None:
         """Stores the job's files in the background, then sets `job.outcome.outputs` and calls `saved`."""
-        task = self._tasks.get(job.key)
+        task = self._saving.get(job.key)
         if task is None or task.done():  # a finished task is forgotten a moment later, and will not call `saved` again
-            self._begin(job, self._save(job, report, saved))
+            self._begin(self._saving, job, self._save(job, report, saved))
 
     async def _save(self, job: LocalJob, report: AttemptReport, saved: Callable[[], None]) -> None:
         await self._await_upgrade(job)
@@ -168,9 +172,11 @@ class JobFiles:
             log.exception("the outputs of job %s", job.id)
             outputs, warnings = None, self._give_up(job, report, f"{type(error).__name__}: {error}")
         self._expect(job, report, outputs, job.outcome.project)
-        copied, outside = await asyncio.gather(
-            self._replicate(job, outputs), self.outside.warnings(job, report.ended_ms)
-        )
+        if job.spec.is_like_shell:
+            searching = self.outside.warnings(job, report.ended_ms)
+            copied, outside = await asyncio.gather(self._replicate(job, outputs), searching)
+        else:
+            copied, outside = await self._replicate(job, outputs), []
         few_copies = [_too_few_copies(copies) for copies in copied if copies.refusals][:1]
         if not all(copies.nodes for copies in copied):  # they were lent, and the node gave them up
             outputs, few_copies = None, self._give_up(job, report, "they were given up before another node had them")
@@ -197,7 +203,9 @@ class JobFiles:
         if self.snapshots.is_futile(job):
             return []  # they are published only if the job is not retried, and the leader then has them copied
         trees, near = filter(None, (outputs, job.outcome.project)), self.snapshots.copied_to(job)
-        return await asyncio.gather(*(self._files.replicate(tree.root, near=near, of=[job.key]) for tree in trees))
+        copying = [self._files.replicate(tree.root, near=near, of=[job.key]) for tree in trees]
+        # A task would start later than the copies of other jobs and of logs, and so not share their request.
+        return [await copying[0]] if len(copying) == 1 else await asyncio.gather(*copying)
 
     async def _await_upgrade(self, job: LocalJob) -> None:
         """Waits until every voter can record files. Until then a leader would store the result without them. The files
@@ -253,9 +261,17 @@ class JobFiles:
             self._failed_at_quota[job.id] = _AtQuota(job.folder, is_unstored)
             if is_unstored:
                 return None, [self._leave_at_quota(job)]
-        final, warnings = None, []
-        if await self._files.run(self.snapshots.has_files, job):
-            final = await self.snapshots.finish(job, report, completed=completed(report), on_stored=expect)
+        choose = partial(self._choose_outputs, job, report)
+        if self.snapshots.expects_files(job) or await self._files.run(self.snapshots.has_files, job):
+            return await self.snapshots.finish(job, report, completed=completed(report), on_stored=expect, then=choose)
+        return await self._files.run(choose, None)
+
+    def _choose_outputs(
+        self, job: LocalJob, report: AttemptReport, final: Final | None
+    ) -> tuple[Outputs | None, list[JobWarning]]:
+        """Blocks."""
+        warnings = []
+        if final is not None:
             if final.interruption and report.reason == STOPPED_EARLY:
                 warnings.append(job_warnings.STOPPED_IN_SAVE(final.interruption))
             elif final.is_passed_over and (final.resumes or report.reason in STOPPED_FOR) and not job.is_session:
@@ -263,8 +279,7 @@ class JobFiles:
                 log.warning("job %s, attempt %d: %s", *job.key, warnings[0]["message"])
         if not _publishes(job, report, final):
             return None, warnings
-        choose = partial(outputs_of, job, final, self.undeclared, self._files.store, completed=ran_to_end(report))
-        outputs, more = await self._files.run(choose)
+        outputs, more = outputs_of(job, final, self.undeclared, self._files.store, completed=ran_to_end(report))
         if outputs is not None and report.reason in UNSPENT and not job.is_session:
             advice = "" if warnings else f"; to continue from them next time, submit with {output_flag(job)}"
             fetch = f"p2pctl fetch --attempt {job.attempt} {job.id}"
@@ -278,7 +293,7 @@ class JobFiles:
 
     async def stop(self) -> None:
         """Interrupted work is started again when the worker returns."""
-        await cancel_all(self._tasks.values())
+        await cancel_all([*self._preparing.values(), *self._saving.values()])
         await self._hooks.setup.stop()
         await self.snapshots.stop()
 

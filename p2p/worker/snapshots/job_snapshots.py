@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from signal import SIGKILL
-from typing import Any
+from typing import Any, TypeVar
 
 from coordination.causes import IDLE, STOPPED_EARLY
 from coordination.errors import Refused
@@ -55,7 +55,9 @@ from p2p.worker.snapshots.writers import JobWriters, SessionWriters
 
 log = logging.getLogger(__name__)
 
+T = TypeVar("T")
 TURN_SECONDS = 1.0
+FIRST_SCAN_SECONDS = 0.5  # the least age of a job; a shorter one is read only after its exit
 SLOT_SECONDS = 8.0  # a job has at most one snapshot in each; the members of a gang have the same slots
 FOLLOWED_SLOT_SECONDS = 4.0
 CATCH_UP_SECONDS = 0.1  # between two checks
@@ -171,31 +173,44 @@ class JobSnapshots:
 
     # -- before a job starts -------------------------------------------------------------------------------------------
 
-    async def restore(self, job: LocalJob) -> None:
-        """Raises OSError and Unavailable."""
-        if job.spec.may_be_restored:
-            others = [other for other in self._running if other.id != job.id and not other.ended]
-            initial = await self._files.run(resuming.initial_files, job) if resuming.may_resume(job) else None
-            received = self._received(job) if job.spec.follows else NOTHING
-            contents = await snapshot_restore.restore(self._files, job, others, received)
-            if initial is not None:
-                await self._files.run(resuming.set_arguments, job, contents, initial)
-            await self._files.run(self._metrics().record_start, job, contents)
-            await self._keep_path(job, contents)
-            attempt, store, metrics = await self._attempt(job), self._files.store, self._metrics()
-            await self._files.run(self.resume_checks.start, job, contents, store, metrics, attempt.new_work.has_resumed)
-            await self._files.run(attempt.new_work.start_from, contents, metrics.is_metric_file)
-            await self._files.run(attempt.watcher.start_from, contents)
-            attempt.copies.note_restored(
-                large_objects(one for path, one in contents.entries.items() if path in contents.own)
-            )
+    async def restore(self, job: LocalJob, then: Callable[[LocalJob], None] = lambda job: None) -> None:
+        """`then` is called last, on a file thread. Raises OSError and Unavailable."""
+        if not job.spec.may_be_restored:
+            await self._files.run(then, job)
+            return
+        others = [other for other in self._running if other.id != job.id and not other.ended]
+        initial = await self._files.run(resuming.initial_files, job) if resuming.may_resume(job) else None
+        received = self._received(job) if job.spec.follows else NOTHING
+        contents = await snapshot_restore.restore(self._files, job, others, received)
+        if initial is not None:
+            await self._files.run(resuming.set_arguments, job, contents, initial)
+        attempt = await self._attempt(job)
+        await self._files.run(self._start_from, attempt, contents, self._is_alone(job), then)
+        attempt.copies.note_restored(
+            large_objects(entry for path, entry in contents.entries.items() if path in contents.own)
+        )
 
-    async def _keep_path(self, job: LocalJob, contents: Contents) -> None:
-        unsaved = [one.job for one in self._attempts.values() if one.job.outcome.outputs is None]
-        at_work = {other.key for other in (*unsaved, *(one for one in self._running if not one.ended))} - {job.key}
-        is_alone = all(other != job.id for other, _ in at_work)
-        warnings = await self._files.run(partial(same_path.arrange, job, contents, is_alone=is_alone))
-        job.outcome.restore_warnings += warnings
+    def _is_alone(self, job: LocalJob) -> bool:
+        """Whether no other attempt of the job runs on this node, or has files that are not stored yet."""
+        attempts = [attempt.job for attempt in self._attempts.values() if attempt.job.id == job.id]
+        at_work = [other for other in attempts if other.outcome.outputs is None]
+        at_work += [other for other in self._running if other.id == job.id and not other.ended]
+        return all(other.key == job.key for other in at_work)
+
+    def _start_from(
+        self, attempt: _Attempt, contents: Contents, is_alone: bool, then: Callable[[LocalJob], None]
+    ) -> None:
+        """Blocks."""
+        job, metrics = attempt.job, self._metrics()
+        metrics.record_start(job, contents)
+        job.outcome.restore_warnings += same_path.arrange(job, contents, is_alone=is_alone)
+        if job.ended:  # it was cancelled meanwhile, so nothing would remove the watches on its files
+            return
+        if contents.entries:
+            self.resume_checks.start(job, contents, self._files.store, metrics, attempt.new_work.has_resumed)
+            attempt.new_work.start_from(contents, metrics.is_metric_file)
+        attempt.watcher.start_from(contents)
+        then(job)
 
     # -- while it runs -------------------------------------------------------------------------------------------------
 
@@ -226,9 +241,13 @@ class JobSnapshots:
 
     def has_files(self, job: LocalJob) -> bool:
         """Whether a job has something to keep. A member of a gang must also report having nothing. Blocks."""
-        if job.key in self._attempts or job.nodes > 1 or job.spec.output_paths or job.is_session:
+        if self.expects_files(job):
             return True
         return _has_entries(f"{job.directory}/{OUTPUTS}") or _has_entries(f"{job.directory}/{CHECKPOINTS}")
+
+    def expects_files(self, job: LocalJob) -> bool:
+        """Whether the job `has_files`, whatever is in its folder."""
+        return job.key in self._attempts or job.nodes > 1 or bool(job.spec.output_paths) or job.is_session
 
     def note_new_metrics(self, job: LocalJob) -> None:
         """The job has reported a value that may describe its last save. May be called from any thread."""
@@ -257,6 +276,9 @@ class JobSnapshots:
                 log.warning("job %s, attempt %d: %s", *attempt.job.key, problem)
 
     async def _watch(self, attempt: _Attempt) -> None:
+        age_seconds = time.monotonic() - _monotonic(attempt.job.started_ms or 0)
+        if age_seconds < FIRST_SCAN_SECONDS:
+            await asyncio.sleep(FIRST_SCAN_SECONDS - age_seconds)
         while not attempt.job.ended:
             due_at = max(attempt.due_at, attempt.held_until)
             due_in = max(due_at - time.monotonic(), TURN_SECONDS if attempt.is_copying else 0.0)
@@ -380,28 +402,29 @@ class JobSnapshots:
         report: AttemptReport,
         *,
         completed: bool,
-        on_stored: Callable[[Final], None] = lambda final: None,
-    ) -> Final:
+        on_stored: Callable[[Final], None],
+        then: Callable[[Final], T],
+    ) -> T:
         """Takes and records the final snapshot of an attempt. `on_stored` is called before anything waits for another
-        node. Raises the errors of `Watcher.finish`."""
+        node. Returns the result of `then`, which is called on a file thread once no snapshot is left to record. Raises
+        the errors of `Watcher.finish`."""
         attempt = await self._attempt(job)
         if attempt.watching is not None:
             attempt.watching.cancel()
-        ended_at = time.monotonic() if report.ended_ms is None else _monotonic(report.ended_ms)
-        end = End(
-            at=ended_at,
-            graceful_from=_graceful_from(attempt, report, ended_at),
-            was_asked=report.reason in ASKED_FOR,
-            was_killed=report.exit_code is None or report.exit_code in (128 + 9, 128 + 15),  # as a shell reports it
-            is_unsynced=report.reason == "machine_restarted",
-            trusted_until=trusted_until(job, report),
-            is_preempted=report.reason in UNSPENT and not job.is_session,
-        )
+        end = _end_of(attempt, report)
         ending = COMPLETED if completed else STOPPED if report.reason in STOPPED_FOR else FAILED
         attempt.watcher.capture.other_nodes = self.other_nodes()
-        try:
-            final = await self._files.run(attempt.watcher.finish, end, ending)
+        has_earlier = attempt.copying is not None or attempt.copies.has_any
+
+        def store() -> tuple[Final, T | None]:
+            final = attempt.watcher.finish(end, ending)
             attempt.results = {final.outputs.root, final.checkpoints.root, (final.project or final.outputs).root}
+            return final, None if has_earlier or final.taken is not None else then(final)
+
+        try:
+            final, result = await self._files.run(store)
+            if result is not None:
+                return result
             on_stored(final)
             if (
                 attempt.copying is not None
@@ -414,7 +437,7 @@ class JobSnapshots:
         except Exception:
             await self._record_last(attempt, None)
             raise
-        return final
+        return await self._files.run(then, final)
 
     async def _record_last(self, attempt: _Attempt, taken: Taken | None) -> None:
         copying = asyncio.create_task(self._copy_last(attempt, taken))
@@ -480,7 +503,8 @@ class JobSnapshots:
         """Cleans up after the leader has accepted the result."""
         if (attempt := self._attempts.pop(job.key, None)) is not None:
             attempt.new_work.close()
-            self._spawn(attempt.copies.discard_old(is_over=True), job)
+            if attempt.copies.has_trees:
+                self._spawn(attempt.copies.discard_old(is_over=True), job)
 
     async def stop(self) -> None:
         for attempt in self._attempts.values():
@@ -489,6 +513,20 @@ class JobSnapshots:
         await cancel_all(self._tasks)
         await asyncio.to_thread(self.resume_checks.forget, self.resume_checks.attempts)
         await asyncio.to_thread(self._reads.close_if_unused)
+
+
+def _end_of(attempt: _Attempt, report: AttemptReport) -> End:
+    job = attempt.job
+    ended_at = time.monotonic() if report.ended_ms is None else _monotonic(report.ended_ms)
+    return End(
+        at=ended_at,
+        graceful_from=_graceful_from(attempt, report, ended_at),
+        was_asked=report.reason in ASKED_FOR,
+        was_killed=report.exit_code is None or report.exit_code in (128 + 9, 128 + 15),  # as a shell reports it
+        is_unsynced=report.reason == "machine_restarted",
+        trusted_until=trusted_until(job, report),
+        is_preempted=report.reason in UNSPENT and not job.is_session,
+    )
 
 
 def _graceful_from(attempt: _Attempt, report: AttemptReport, ended_at: float) -> float:

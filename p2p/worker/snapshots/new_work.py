@@ -70,6 +70,8 @@ class NewWork:
     def _read_kinds(self) -> set[bytes]:
         if self._read_before_exit is not None:
             return self._read_before_exit
+        if not self._watches:
+            return set()
         self._events.collect()
         read = (path for path, watch in self._watches.items() if self._events.of(watch) is Access.READ)
         return set(map(_kind, read))

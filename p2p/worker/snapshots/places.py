@@ -99,6 +99,8 @@ class Places:
 
     def is_private(self, place: Place) -> bool:
         """Whether a place is in the attempt's own folder, and not in a directory of the host that others may use."""
+        if _is_plainly_below(str(place.path), str(self.folder)):
+            return True
         return Path(os.path.realpath(place.path)).is_relative_to(os.path.realpath(self.folder))
 
     def list(self) -> Listing:
@@ -146,6 +148,13 @@ class OneFolder(Places):
         self.all = self.declared = [_declared(job, path, self._others)]
 
 
+def _is_plainly_below(path: str, folder: str) -> bool:
+    """Whether `path` leads down from `folder` through no link. Resolving both would examine every directory above."""
+    while path.startswith(folder + "/") and not path.endswith("/..") and not os.path.islink(path):  # noqa: PTH114 - slow
+        path = path.rpartition("/")[0]
+    return path == folder
+
+
 def returned_folders(job: LocalJob) -> list[str]:
     """The followed folders that come back with the project, as they would be in it after a run in a shell. They are
     listed only after the job's exit."""
@@ -167,7 +176,7 @@ def _declared(job: LocalJob, path: str, others: Iterable[Path]) -> Place:
 
 
 def _place(job: LocalJob, prefix: bytes, place: Path, others: Iterable[Path], *, is_project: bool) -> Place:
-    inside = (other.relative_to(place) for other in others if other.is_relative_to(place))
+    inside = (other.relative_to(place) for other in others if other.parts[: len(place.parts)] == place.parts)
     skipped = {prefix + b"/" + os.fsencode(other) for other in inside}
     has_copies = ignored_files.VARIABLE in job.spec.env and place.is_relative_to(job.work)
     has_image = is_project and job.spec.image_start
@@ -184,12 +193,13 @@ def _of_image(job: LocalJob, prefix: bytes, place: Path) -> image_layout.Manifes
 def list_place(place: Place) -> Listing:
     """Everything in a place, with directories before their contents. The directories that the node creates for every
     job, and a directory that is a whole project, are not listed themselves."""
-    try:
-        top = Stamp.of(place.path.stat())
-    except OSError:
-        return {}
-    is_named = place.prefix.startswith(DECLARED + b"/")
-    listing, start = {place.prefix: top} if is_named else {}, place.prefix + b"/"
+    listing: Listing = {}
+    start = place.prefix + b"/"
+    if place.prefix.startswith(DECLARED + b"/"):
+        try:
+            listing[place.prefix] = Stamp.of(place.path.stat())
+        except OSError:
+            return {}
 
     def skips(path: bytes, name: bytes) -> bool:
         return start + path in place.skipped or name == _FOLLOW or (place.is_project and name in _NOT_SOURCE)
@@ -200,7 +210,7 @@ def list_place(place: Place) -> Listing:
 
     # An unreadable directory is reported when it is stored.
     listing |= {start + one.path: one.stamp for one in walk(place.path, skips=skips, is_foreign=is_foreign)}
-    return _without(of_image, listing) if (of_image := place.of_image()) else listing
+    return _without(of_image, listing) if listing and (of_image := place.of_image()) else listing
 
 
 def _without(of_image: image_layout.Manifest, listing: Listing) -> Listing:

@@ -66,6 +66,11 @@ class SnapshotCopies:
     def has_any(self) -> bool:
         return bool(self._copied)
 
+    @property
+    def has_trees(self) -> bool:
+        """Whether `discard_old` may have anything to delete."""
+        return bool(self._made)
+
     def in_use(self) -> set[str]:
         """The trees that the journal may be about to name."""
         return _roots([self._newest, *(one.taken.snapshot for one in self._copied)])

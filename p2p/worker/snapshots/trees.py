@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
-from functools import cache
 
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
@@ -28,9 +27,14 @@ FindWork = Callable[[Files, Collection[bytes]], Work]  # the new work among the 
 class SnapshotTrees:
     def __init__(self, job: LocalJob, capture: Capture, metrics: Callable[[Listing], Metrics], work: FindWork) -> None:
         self._job, self._capture, self._metrics, self._work = job, capture, metrics, work
-        self._uploaded = cache(capture.uploaded)
+        self._upload: set[Entry] | None = None
         self.given: Listing = {}  # what the working directory had in the places, if that is known
         self.has_state = False  # of the last snapshot, which may be the restored one; see `Snapshot`
+
+    def _uploaded(self) -> set[Entry]:
+        if self._upload is None:
+            self._upload = self._capture.uploaded()
+        return self._upload
 
     def note_restored(self, entries: Iterable[Entry]) -> None:
         self.has_state = self._holds_state(entries)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import threading
 from collections.abc import Callable, Iterator, Mapping, Set
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from time import monotonic
 from typing import NamedTuple
 
@@ -227,7 +227,7 @@ class Watcher:
             raise _Postponed("its files change faster than they can be copied")
         self._compare_mapped()
         lent = self.capture.reserve(state.listing, lambda path: path in activity.open or activity.growth.is_log(path))
-        with self._scratch() as scratch, ExitStack() as pause:
+        with self.capture.of({}) as scratch, ExitStack() as pause:
             if pauses:
                 pause.enter_context(self._paused())
                 state = self._choose()
@@ -247,10 +247,6 @@ class Watcher:
         self._received.note_stored()
         self._logs.spend(began, self._clock(), deadline_seconds)
         return taken
-
-    def _scratch(self) -> AbstractContextManager[Files]:
-        """For `Received`. A job that follows nothing needs no folder for it."""
-        return self.capture.of({}) if self._job.spec.follows else nullcontext(Files({}, self._job.folder))
 
     def _add_received(self, files: Files, scratch: Files) -> None:
         files.received = self._received.entries(scratch)
@@ -365,7 +361,7 @@ class Watcher:
             state = _State(activity.listing) if ran_to_end else self._last_state(end, ending)
             damage = "" if ran_to_end else self._damage(end)
             returned = {} if end.is_preempted else self._returned()
-            with self._scratch() as scratch, self.capture.of(activity.listing | returned) as files:
+            with self.capture.of({}) as scratch, self.capture.of(activity.listing | returned) as files:
                 if (problem := self._add_last_received(files, scratch)) and ending != COMPLETED:
                     damage = damage or problem
                 self._link_last(files, returned)
@@ -399,7 +395,8 @@ class Watcher:
 
     def _link_last(self, files: Files, returned: Listing) -> None:
         activity = self._activity
-        self.capture.link(files, self._marks(set(filter(activity.growth.is_log, activity.listing))))
+        marks = self._marks(activity.listing.keys())
+        self.capture.link(files, {path: mark for path, mark in marks.items() if activity.growth.is_log(path)})
         files.listing = activity.listing
         files.returned = returned
 

@@ -28,7 +28,7 @@ from p2p.filestore.remote_fetch import is_remote, shown
 from p2p.filestore.shared_folder import SINGLE
 from p2p.filestore.store import Missing
 from p2p.filestore.tree_cache import TreeCache
-from p2p.filestore.unpack import unpack
+from p2p.filestore.unpack import fill, unpack
 from p2p.system.job_user import acting
 from p2p.transfer.durable import delete
 from p2p.transfer.sending.omitted import STEP_OUTPUT
@@ -136,22 +136,25 @@ class WorkFolders:
             await self._files.run(self.hub.show, job, [(revisions[at], trees[at], job.work / at) for at in trees])
 
     def _has_large(self, inputs: Mapping[str, str]) -> bool:
-        roots = set(inputs.values())
-        return any(held.size >= copies.LARGE_BYTES for held in self._files.store.held() if held.root in roots)
+        found = filter(None, map(self._files.store.find, inputs.values()))
+        return any(held.size >= copies.LARGE_BYTES for held in found)
 
     def _lay_out(self, job: LocalJob, root: str | None) -> None:
         store, work = self._files.store, job.work
-        delete(work)  # of a start that was interrupted
+        was_interrupted = os.access(job.directory, os.F_OK)
         job.make_folder()
         job.launch.mounts, job.launch.variables = [], {}
-        with acting(job.user):
-            (job.folder / input_notes.FILE).unlink(missing_ok=True)
+        if was_interrupted:
+            delete(work)
+            with acting(job.user):
+                (job.folder / input_notes.FILE).unlink(missing_ok=True)
         if root is None:
             with acting(job.user):
                 work.mkdir()
             return
         with store.using(root) as tree:
-            job.act(unpack, tree, work, store.copy_object)
+            with placing(job, ""):
+                job.act(unpack if tree.is_single_file else fill, tree, work, store.copy_object)
             if job.spec.project:
                 job.act(volume.check_upload, job, tree)
         self._set_times(job)

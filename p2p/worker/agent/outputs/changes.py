@@ -8,6 +8,7 @@ entered. Ignore files do not apply, because they usually name exactly the result
 
 from __future__ import annotations
 
+import io
 import os
 import re
 import sys
@@ -21,7 +22,7 @@ import msgpack
 
 from p2p.transfer.sending.choose import NEVER_SENT
 from p2p.worker import image_layout
-from p2p.worker.folder_layout import EARLIER_TEMPORARY, FOLLOW, HUB_VIEW, JUPYTER, TEMPORARY
+from p2p.worker.folder_layout import CHECKPOINTS, EARLIER_TEMPORARY, FOLLOW, HUB_VIEW, JUPYTER, OUTPUTS, TEMPORARY, WORK
 from p2p.worker.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, UNKNOWN, Stamp, read_manifest, walk
 from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import opened
@@ -34,6 +35,9 @@ CACHES = NEVER_SENT | {
     "dask-scratch-space",
 }  # fmt: skip
 _CACHES = frozenset(map(os.fsencode, CACHES))
+_KNOWN_FOLDERS = frozenset(
+    (WORK, OUTPUTS, CHECKPOINTS, JUPYTER, image_layout.MIRROR, HUB_VIEW, TEMPORARY, EARLIER_TEMPORARY, FOLLOW)
+)
 _CACHE_SUFFIXES = (b".egg-info", b".dist-info", b".pyc")
 _CORE_NAME = re.compile(rb"core(\..+)?", re.DOTALL)
 _ELF_CORE = re.compile(rb"\x7fELF.{12}(\x04\x00|\x00\x04)", re.DOTALL)  # e_type is ET_CORE, in either byte order
@@ -57,18 +61,23 @@ def record_start(job: LocalJob) -> None:
     if not job.spec.has_work_folder:
         return
     found = {path: stamp.last_change for path, stamp in _results(job)}
-    manifest = job.folder / MANIFEST
-    manifest.write_bytes(msgpack.packb(found))
-    # A write in the same clock tick as the copy would leave a file's ctime unchanged, so wait for the next tick.
-    newest = max((ctime_ns for _, ctime_ns in found.values()), default=0)
-    if job.spec.inputs:  # their files are not listed
-        newest = manifest.stat().st_ctime_ns
+    with open(f"{job.directory}/{MANIFEST}", "wb", io.DEFAULT_BUFFER_SIZE) as manifest:  # noqa: PTH123 - slow
+        manifest.write(msgpack.packb(found))
+        manifest.flush()
+        newest_ns = max((ctime_ns for _, ctime_ns in found.values()), default=0)
+        if job.spec.inputs:  # their files are not listed
+            newest_ns = os.fstat(manifest.fileno()).st_ctime_ns
+        _await_tick(manifest.fileno(), newest_ns)
+
+
+def _await_tick(handle: int, after_ns: int) -> None:
+    """A write in the same clock tick as the copy would leave a file's ctime unchanged."""
     for waits in range(MAX_TICK_WAITS):
-        if manifest.stat().st_ctime_ns > newest:
+        if os.fstat(handle).st_ctime_ns > after_ns:
             return
         if waits:
             time.sleep(TICK_SECONDS)
-        os.utime(manifest)
+        os.utime(handle)
 
 
 def changes(job: LocalJob) -> Iterator[Change]:
@@ -79,7 +88,7 @@ def changed(job: LocalJob) -> Iterator[tuple[bytes, Stamp]]:
     """The files and symbolic links that differ from the manifest, without core dumps."""
     if not job.spec.has_work_folder or job.started_ms is None:
         return
-    before = read_manifest(job.folder / MANIFEST, sys.maxsize)
+    before = read_manifest(f"{job.directory}/{MANIFEST}", sys.maxsize)
     for path, stamp in _results(job):
         if not isinstance(before, dict):  # an older release started the attempt, or the job deleted the manifest
             is_changed = stamp.ctime_ns >= job.started_ms * 1_000_000
@@ -95,15 +104,20 @@ def strays(job: LocalJob, since_ns: int | None = None) -> Iterator[Change]:
     if not job.spec.has_work_folder or job.started_ms is None:
         return
     since_ns = since_ns or job.started_ms * 1_000_000 + 1
-    own = (job.work, job.outputs_folder, job.checkpoints_folder, job.folder / JUPYTER, job.folder / image_layout.MIRROR)
-    of_node = (HUB_VIEW, TEMPORARY, EARLIER_TEMPORARY, FOLLOW)
-    beside = [one for one in job.folder.glob("*") if one not in own and one.name not in of_node]
-    for top in [*beside, *(job.work / path for path in job.spec.inputs)]:
+    for top in [*_beside_work(job), *(job.work / path for path in job.spec.inputs)]:
         if not os.path.islink(top):  # noqa: PTH114 - Path raises EACCES
             start = os.fsencode(os.path.relpath(top, job.folder)) + b"/"
             for path, stamp, _ in walk(top, skips=lambda path, name: False, is_foreign=lambda path, names: False):
                 if stamp.is_file and stamp.mtime_ns >= since_ns:
                     yield Change(start + path, stamp.size, is_link=False)
+
+
+def _beside_work(job: LocalJob) -> list[Path]:
+    """The directories in the attempt's folder that have no purpose of their own."""
+    with suppress(OSError), os.scandir(job.directory) as entries:
+        unknown = (entry for entry in entries if entry.name not in _KNOWN_FOLDERS)
+        return [job.folder / entry.name for entry in unknown if entry.is_dir(follow_symlinks=False)]
+    return []
 
 
 def _results(job: LocalJob) -> Iterator[tuple[bytes, Stamp]]:

@@ -40,7 +40,7 @@ def _outputs_of(
     warnings = _unwritten(job, final) if completed and not job.is_session else []
     if job.reach is not None and (denials := list(Places(job).denials())):
         warnings.append(job_warnings.SOME_OUTPUTS_DROPPED(job_warnings.first_of(denials)))
-    if os.path.lexists(job.outputs_folder) and not _can_read_outputs(job):
+    if not _can_read_outputs(job) and os.path.lexists(job.outputs_folder):
         problem = "$P2P_OUTPUT_DIR is not a readable directory"
         if final is None or not final.outputs.entries:
             raise BadTree(problem)

@@ -63,7 +63,8 @@ async def restore(
     """Returns what was restored, and sets the job's `restore_warnings`. `others` are the jobs that run on this node.
     Waits for nodes that are away for a moment. Raises OSError, and Unavailable if a gang's members could differ."""
     contents, sources = Contents(), list(_sources(job))
-    await files.run(_make_folders, job)
+    if not job.spec.working_dir:  # otherwise they exist
+        await files.run(_make_folders, job)
     for n, source in enumerate(sources):
         own = None
         try:

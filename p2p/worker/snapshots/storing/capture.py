@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import errno
 import os
-import secrets
 import stat
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -26,10 +25,10 @@ from p2p.transfer.tree import BadTree, Entry, Tree
 from p2p.worker import job_folders
 from p2p.worker.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.growth import Mark
-from p2p.worker.snapshots.places import Listing, Places, user_path
+from p2p.worker.snapshots.places import Listing, Place, Places, user_path
 from p2p.worker.snapshots.project_manifest import describe
 from p2p.worker.snapshots.storing import lending
-from p2p.worker.snapshots.storing.files import Changed, Files
+from p2p.worker.snapshots.storing.files import Changed, Files, StagingFolder
 from p2p.worker.snapshots.storing.saves import Saves
 from p2p.worker.snapshots.storing.staging import Plan, Staging, is_as_listed
 from p2p.worker.snapshots.volume import Volume
@@ -64,9 +63,7 @@ class Capture:
     @contextmanager
     def of(self, listing: Listing) -> Iterator[Files]:
         """Within it, call `copy` or `link`, and then `keep` for each tree."""
-        staging = self.store.folder / STAGING / secrets.token_hex(8)
-        staging.mkdir(mode=0o700, parents=True)
-        files = Files(listing, staging, self._places.job.seen_paths())
+        files = Files(listing, StagingFolder(f"{self.store.folder}/{STAGING}"), self._places.job.seen_paths)
         try:
             yield files
         except OSError as error:
@@ -75,8 +72,9 @@ class Capture:
             raise
         finally:
             files.opened.close()
-            self.store.loans.release([staging.name])
-            delete(staging)
+            if (staging := files.folder.created) is not None:
+                self.store.loans.release([staging.name])
+                delete(staging)
 
     def _unknown(self, files: Files) -> list[bytes]:
         """The files that have to be read, the newest first."""
@@ -151,16 +149,16 @@ class Capture:
     def copy(self, files: Files, plan: Plan, resume: Callable[[], None] = lambda: None) -> None:
         """Reads the files of a running job. Calls `resume` as soon as a paused job can continue. Raises Changed,
         BadTree and OSError."""
-        job, staging = self._places.job, Staging(self._places, files, plan.growing, lambda: self.is_aborted)
-        unknown = self._unknown(files)
+        job, unknown = self._places.job, self._unknown(files)
+        staging = Staging(self._places, files, unknown, plan.growing, lambda: self.is_aborted)
         lent = {path for path in unknown if path in plan.lent and files.listing[path].size >= LARGE_BYTES}
         previous = {path: self.known[path][1] for path in plan.extended if self._may_extend(path, files.listing[path])}
         if lent:
             job.act(staging.open_lent, lent)
         copied = [path for path in unknown if path not in lent]
-        job.act(staging.copy_urgent, copied, plan.urgent, previous, writes=files.staging)
+        job.act(staging.copy_urgent, copied, plan.urgent, previous, writes=staging.folder)
         resume()
-        job.act(staging.copy_rest, writes=files.staging)
+        job.act(staging.copy_rest, writes=staging.folder)
         self._read(files)
         if changed := staging.changed_in_place():
             self._in_place.update(changed)
@@ -173,20 +171,27 @@ class Capture:
         return stamp.inode == now.inode and entry.size < now.size
 
     def link(self, files: Files, logs: Mapping[bytes, Mark]) -> None:
-        """Reads the files of a finished job. Those in its own folder are hard-linked and become read-only. The
-        others are copied, or lent if they do not fit. Raises Changed for a concurrent write other than an append to a
-        log, OSError, and BadTree if there is no space for files that stay on the host anyway."""
-        shared = [place for place in self._places.all if not self._places.is_private(place)]
-        staging = Staging(self._places, files, logs, lambda: self.is_aborted)
-        self._places.job.act(staging.read_links)
+        """Reads the files of a finished job. Those in its own folder are hard-linked and become read-only, unless they
+        are few and small. The others are copied, or lent if they do not fit. Raises Changed for a concurrent write
+        other than an append to a log, OSError, and BadTree if there is no space for files that stay on the host
+        anyway."""
         self._forget_recalled()
         if loans := self.store.loans:
             self.known = {path: one for path, one in self.known.items() if one[1].object not in loans}
         unknown = self._unknown(files)
+        staging = Staging(self._places, files, unknown, logs, lambda: self.is_aborted)
+        self._places.job.act(staging.read_links)
+        written = (place for place in self._places.all if any(map(place.holds, unknown)))
+        shared = [place for place in written if not self._places.is_private(place)]
         others = [path for path in unknown if any(place.holds(path) for place in shared) or not staging.link(path)]
+        if others:
+            self._copy_finished(files, staging, others, shared)
+        self._read(files)
+
+    def _copy_finished(self, files: Files, staging: Staging, others: list[bytes], shared: list[Place]) -> None:
         copied = {path: files.listing[path] for path in others}
         try:
-            lendable = lending.lendable(self._places, copied, loans, lambda path: not self.other_nodes)
+            lendable = lending.lendable(self._places, copied, self.store.loans, lambda path: not self.other_nodes)
             lent = self._make_room_for(copied, set(), lending.on_local_disks(self._places, lendable))
         except OSError as error:
             if shared:
@@ -195,21 +200,15 @@ class Capture:
         if lent:
             job_folders.protect(self._places.folder)
             self._places.job.act(staging.open_lent, lent)
-        self._places.job.act(staging.copy_all, [path for path in others if path not in lent], writes=files.staging)
-        self._read(files)
+        self._places.job.act(staging.copy_all, [path for path in others if path not in lent], writes=staging.folder)
 
     def _read(self, files: Files) -> None:
         """Hashes what is staged or lent. Raises BadTree and Changed."""
         if files.lent:
             with ThreadPoolExecutor(THREADS, thread_name_prefix="hash") as pool:
                 files.entries |= zip(files.lent, pool.map(partial(self._lend, files), files.lent), strict=True)
-        scanned = scan(files.staging)
-        files.sources |= scanned.files
-        for entry in scanned.tree.entries:
-            path = files.staged[int(entry.path)]
-            files.entries[path] = entry._replace(path=path, mode=stat.S_IFREG | (files.listing[path].mode & 0o777))
-            if entry.size >= LARGE_BYTES and entry.object in self.store.loans:
-                self.store.own(entry, scanned.files[entry.object])
+        if files.staged:
+            self._hash_staged(files)
         if absent := self.known.keys() - files.entries.keys():
             unreadable = self._places.job.act(
                 list[bytes], (path for path in absent if self._is_unreadable(files, path))
@@ -217,6 +216,15 @@ class Capture:
             files.earlier = {path: self.known[path] for path in unreadable}
         if self._places.job.spec.project:
             self._places.job.act(self._describe, files)
+
+    def _hash_staged(self, files: Files) -> None:
+        scanned = scan(files.staging)
+        files.sources |= scanned.files
+        for entry in scanned.tree.entries:
+            path = files.staged[int(entry.path)]
+            files.entries[path] = entry._replace(path=path, mode=stat.S_IFREG | (files.listing[path].mode & 0o777))
+            if entry.size >= LARGE_BYTES and entry.object in self.store.loans:
+                self.store.own(entry, scanned.files[entry.object])
 
     @cached_property
     def _volume(self) -> Volume:
@@ -263,13 +271,20 @@ class Capture:
             return error.errno in (errno.EACCES, errno.EIO, errno.ESTALE)
         return False
 
-    def keep(self, files: Files, trees: Iterable[Tree]) -> None:
+    def keep(self, files: Files, trees: Collection[Tree]) -> None:
         """Raises Changed, BadPart and OSError."""
         try:
-            for tree in trees:
-                self.store.add(tree, files.sources, link=True)
-        except KeyError:
+            self._add(files, trees)
+        except (KeyError, Missing):
             self.known = {}
             raise Changed("an earlier snapshot is not on this node any more") from None
         stored = {path: entry for path, entry in files.entries.items() if entry.is_file and path in files.listing}
         self.known = {path: (files.listing[path], entry) for path, entry in stored.items()} | files.earlier
+
+    def _add(self, files: Files, trees: Collection[Tree]) -> None:
+        if files.sources or any(tree.size >= LARGE_BYTES for tree in trees):  # only `add` can rely on loans
+            files.write_contents()
+            for tree in trees:
+                self.store.add(tree, files.sources, link=True)
+        else:
+            self.store.add_whole([(tree, files.contents) for tree in trees])

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import os
+import secrets
 import stat
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -13,7 +13,7 @@ from pathlib import Path
 
 from p2p.system.syscalls import copy_range
 from p2p.transfer import project_manifest
-from p2p.transfer.content import CHUNK_BYTES
+from p2p.transfer.content import CHUNK_BYTES, digest_of
 from p2p.transfer.project_manifest import ABOVE, OUTPUT_DIR, ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
@@ -23,9 +23,26 @@ from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, HISTORY, OUTPUTS, RECEIVED, Listing
 
+_EMPTY = tree_of(())
+
 
 class Changed(Exception):
     """A file has changed since it was listed."""
+
+
+class StagingFolder:
+    """A folder in `parent` that is created when it is first used, which must not be on a job's behalf."""
+
+    def __init__(self, parent: str) -> None:
+        self._parent = parent
+        self.created: Path | None = None
+
+    def path(self) -> Path:
+        if self.created is None:
+            path = Path(self._parent, secrets.token_hex(8))
+            path.mkdir(mode=0o700, parents=True)
+            self.created = path
+        return self.created
 
 
 @dataclass
@@ -34,8 +51,8 @@ class Files:
     snapshot's version of the files that cannot be read now, because a snapshot loses only what the job has deleted."""
 
     listing: Listing
-    staging: Path
-    paths: Sequence[str] = ()  # of the attempt's folder, for the manifest
+    folder: StagingFolder
+    seen_paths: Callable[[], Sequence[str]] = tuple  # of the attempt's folder, for the manifest
     entries: dict[bytes, Entry] = field(default_factory=dict)  # files and links
     outside_links: dict[bytes, bytes] = field(default_factory=dict)
     skipped: dict[bytes, str] = field(default_factory=dict)
@@ -45,6 +62,7 @@ class Files:
     lent: dict[bytes, int] = field(default_factory=dict)  # descriptors, which `opened` closes
     opened: ExitStack = field(default_factory=ExitStack)
     sources: dict[str, Path] = field(default_factory=dict)  # by object id
+    contents: dict[str, bytes] = field(default_factory=dict)  # likewise, of the files that are staged in memory
     project: ProjectManifest | None = None
     drafts: Collection[bytes] = ()  # created after the state that the listing shows
     open: dict[bytes, bool] = field(default_factory=dict)  # see `Manifest`
@@ -52,18 +70,25 @@ class Files:
     returned: Listing = field(default_factory=dict)  # only for `outputs`; see `places.returned_folders`
     corrected: Listing = field(default_factory=dict)  # see `Volume.corrections`
 
+    @property
+    def staging(self) -> Path:
+        return self.folder.path()
+
     def before(self, drafts: Collection[bytes], listing: Listing) -> Files:
         """The contents of the earlier `listing`, which lacks the `drafts` and may have shorter logs."""
         entries = {path: entry for path, entry in self.entries.items() if path in listing or path in self.returned}
         sizes = {path: entry.size for path, entry in entries.items() if path in listing and entry.is_file}
         longer = [path for path, size in sizes.items() if size > listing[path].size]
         for number, path in enumerate(longer):
-            entries[path] = self._shortened(entries[path], listing[path].size, self.staging / f"shortened-{number}")
+            entries[path] = self._shortened(entries[path], listing[path].size, f"shortened-{number}")
         skipped = {path: text for path, text in self.skipped.items() if path in listing}
         grown = {*self.grown, *longer}
         return replace(self, listing=listing, entries=entries, skipped=skipped, grown=grown, drafts=drafts)
 
-    def _shortened(self, entry: Entry, size: int, copy: Path) -> Entry:
+    def _shortened(self, entry: Entry, size: int, name: str) -> Entry:
+        if entry.object in self.contents:
+            return self.entry(entry.path, self.contents[entry.object][:size], entry.mode)
+        copy = self.staging / name
         with ExitStack() as stack:
             source = self.lent.get(entry.path) or stack.enter_context(self.sources[entry.object].open("rb")).fileno()
             target, offset = stack.enter_context(copy.open("wb")).fileno(), 0
@@ -75,6 +100,8 @@ class Files:
         """The entries of a tree for everything below a prefix, with relative paths."""
         start = prefix + b"/" if prefix else b""
         kept = [path for path in self.listing if path.startswith(start) and path not in without]
+        if not kept:
+            return []
         kept = [path for path in kept if path in self.entries or self._is_readable_directory(path)]
         parents = {parent_of(path) for path in kept}
         entries = (self.entries.get(path) or self._directory(path) for path in kept if path not in parents)
@@ -93,7 +120,8 @@ class Files:
 
     @cached_property
     def _declared(self) -> list[Entry]:
-        return replace(self, listing=self.listing | self.returned).below(DECLARED)
+        files = replace(self, listing=self.listing | self.returned) if self.returned else self
+        return files.below(DECLARED)
 
     def _packed(self, project: ProjectManifest) -> bytes:
         others = {entry.path for entry in self.outputs.entries} - {entry.path for entry in self._declared}
@@ -101,7 +129,8 @@ class Files:
 
     @cached_property
     def checkpoints(self) -> Tree:
-        return tree_of(self.below(CHECKPOINTS))
+        entries = self.below(CHECKPOINTS)
+        return tree_of(entries) if entries else _EMPTY
 
     def whole(self, history: bytes = b"") -> Tree:
         """All places under their prefixes, the manifest, and the history of the job's metrics."""
@@ -111,7 +140,7 @@ class Files:
         lacking = {*self.drafts, *self.skipped} - links.keys() - self.earlier.keys()
         left_out = [path for path in lacking if parent_of(path) not in lacking]
         added = {
-            manifest.PATH: Manifest(times, links, self.paths, left_out, self._hard_links(), self.open).packed(),
+            manifest.PATH: Manifest(times, links, self.seen_paths(), left_out, self._hard_links(), self.open).packed(),
             HISTORY: history,
         }
         added[project_manifest.PATH] = b"" if self.project is None else self._packed(self.project)
@@ -139,11 +168,18 @@ class Files:
         changed = (entry for entry in self.below(ABOVE) if entry not in uploaded)
         return tree_of([described, *(entry._replace(path=ABOVE + b"/" + entry.path) for entry in changed)])
 
-    def entry(self, path: bytes, data: bytes) -> Entry:
-        written = self.staging / os.fsdecode(path)
-        written.unlink(missing_ok=True)  # the store may have linked an earlier version
-        written.write_bytes(data)
-        return self._scanned(written)._replace(path=path)
+    def entry(self, path: bytes, data: bytes, mode: int = 0o644) -> Entry:
+        """Stages a file in memory."""
+        digests = (digest_of(data[at : at + CHUNK_BYTES]) for at in range(0, len(data), CHUNK_BYTES))
+        entry = Entry(path, stat.S_IFREG | (mode & 0o777), len(data), b"".join(digests))
+        self.contents[entry.object] = data
+        return entry
+
+    def write_contents(self) -> None:
+        """Adds the `contents` to the `sources`."""
+        for id in self.contents.keys() - self.sources.keys():
+            (self.staging / id).write_bytes(self.contents[id])
+            self.sources[id] = self.staging / id
 
     def _scanned(self, file: Path) -> Entry:
         scanned = scan(file)

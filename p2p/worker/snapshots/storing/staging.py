@@ -1,5 +1,7 @@
 """Copies or links a job's files into a staging folder, and checks that each is as it was listed. Blocks.
 
+A few small files are staged in memory instead, which costs less than creating the folder.
+
 Copying has two steps, so that a paused job waits only for the first. That step takes what the job is about to change.
 The second takes the other files, and the old part of large files that have only been seen to grow. That part must then
 have the same digests as in the previous snapshot.
@@ -12,12 +14,13 @@ import stat
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import cached_property, partial
+from pathlib import Path
 from typing import NamedTuple
 
 from p2p.filestore.loans import LARGE_BYTES
 from p2p.system.job_user import as_node
 from p2p.system.syscalls import copy_range
-from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES
+from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES, read_fully
 from p2p.transfer.durable import write_behind
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import Entry
@@ -28,6 +31,8 @@ from p2p.worker.snapshots.places import Places, user_path
 from p2p.worker.snapshots.storing.files import Changed, Files
 
 PINNED = 100  # this many of the newest files are opened first, so the job can replace them during the copy
+MEMORY_FILES = 16
+MEMORY_BYTES = 128 << 10  # of these files together
 
 
 class Plan(NamedTuple):
@@ -40,12 +45,20 @@ class Plan(NamedTuple):
 
 
 class Staging:
-    """Fills in `files`. Call all methods but `link` on the job's behalf. They raise Changed and OSError."""
+    """Fills in `files` for the `paths`. Create it and call `link` as the node, and the other methods on the job's
+    behalf. They raise Changed and OSError."""
 
     def __init__(
-        self, places: Places, files: Files, growing: Mapping[bytes, Mark], is_aborted: Callable[[], bool]
+        self,
+        places: Places,
+        files: Files,
+        paths: Collection[bytes],
+        growing: Mapping[bytes, Mark],
+        is_aborted: Callable[[], bool],
     ) -> None:
         self._places, self._files, self._growing, self._is_aborted = places, files, growing, is_aborted
+        is_small = len(paths) <= MEMORY_FILES and sum(files.listing[path].size for path in paths) <= MEMORY_BYTES
+        self.folder: Path | None = None if is_small else files.staging
         self._pinned: dict[bytes, int | None] = {}
         self._rest: list[Callable[[], None]] = []
         self._old_digests: dict[bytes, bytes] = {}  # from the second chunk on, because a header often changes
@@ -83,18 +96,31 @@ class Staging:
             source = self._pinned[path] if path in self._pinned else self._open(path, stack)
             if source is None:
                 return
-            size, old_chunks = self._files.listing[path].size, previous.size // CHUNK_BYTES if previous else 0
-            copy = partial(self._copy_range, path, source, len(self._files.staged))
-            self._files.staged.append(path)
-            if previous is not None and old_chunks > 1:
-                copy(0, CHUNK_BYTES)
-                copy(old_chunks * CHUNK_BYTES, size)
-                self._rest.append(partial(copy, CHUNK_BYTES, old_chunks * CHUNK_BYTES))
-                self._old_digests[path] = previous.content[DIGEST_BYTES : old_chunks * DIGEST_BYTES]
+            if self.folder is None:
+                self._copy_to_memory(path, source)
             else:
-                copy(0, size)
-            if os.fstat(source).st_size > size:
+                self._copy_to_folder(path, source, previous)
+            if os.fstat(source).st_size > self._files.listing[path].size:
                 self._files.grown.add(path)
+
+    def _copy_to_memory(self, path: bytes, source: int) -> None:
+        listed = self._files.listing[path]
+        data = read_fully(source, listed.size, 0) if listed.size else b""
+        if len(data) < listed.size or (data and not self._is_intact(path, source)):
+            raise Changed(f"{user_path(path)} changed while it was read")
+        self._files.entries[path] = self._files.entry(path, data, listed.mode)
+
+    def _copy_to_folder(self, path: bytes, source: int, previous: Entry | None) -> None:
+        size, old_chunks = self._files.listing[path].size, previous.size // CHUNK_BYTES if previous else 0
+        copy = partial(self._copy_range, path, source, len(self._files.staged))
+        self._files.staged.append(path)
+        if previous is not None and old_chunks > 1:
+            copy(0, CHUNK_BYTES)
+            copy(old_chunks * CHUNK_BYTES, size)
+            self._rest.append(partial(copy, CHUNK_BYTES, old_chunks * CHUNK_BYTES))
+            self._old_digests[path] = previous.content[DIGEST_BYTES : old_chunks * DIGEST_BYTES]
+        else:
+            copy(0, size)
 
     def _copy_range(self, path: bytes, source: int, number: int, offset: int, end: int) -> None:
         with as_node():
@@ -111,6 +137,8 @@ class Staging:
 
     def _is_intact(self, path: bytes, handle: int) -> bool:
         listed, now = self._files.listing[path], Stamp.of(os.fstat(handle))
+        if now == listed:
+            return True
         if path in self._growing and now.inode == listed.inode and now.size > listed.size:
             return self._growing[path].holds(handle)
         if now.ctime_ns in self._ctimes[listed.inode]:
@@ -127,9 +155,15 @@ class Staging:
         return ctimes
 
     def link(self, path: bytes) -> bool:
-        """A file that has other hard links may be the user's own, which must stay writable. A restricted job could
-        keep a file open, and change it in the store."""
-        if self._places.job.is_restricted or len(self._ctimes[self._files.listing[path].inode]) > 1:
+        """Stages a file without asking for space, and returns whether that is possible. A file that has other hard
+        links may be the user's own, which must stay writable. A restricted job could keep a file open, and change it
+        in the store."""
+        if self._places.job.is_restricted:
+            return False
+        if self.folder is None:
+            self._copy(path)
+            return True
+        if len(self._ctimes[self._files.listing[path].inode]) > 1:
             return False
         location = self._places.locate(path)
         try:

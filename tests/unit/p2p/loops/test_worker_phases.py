@@ -149,5 +149,5 @@ async def test_repeated_exit_is_answered_in_the_moment_after_its_files_were_stor
 
     files.save(job, None, lambda: asyncio.get_running_loop().call_soon(repeat))
     await repeated.wait()
-    await asyncio.gather(*files._tasks.values())
+    await asyncio.gather(*files._saving.values())
     answered.assert_called_once()

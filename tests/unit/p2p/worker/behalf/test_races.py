@@ -55,7 +55,11 @@ def test_only_the_work_is_restricted_and_it_can_call_the_node(confining):
 
 
 @pytest.mark.parametrize("has_ended", [False, True])
-def test_snapshot_reads_nothing_through_a_link_that_appeared_during_the_scan(host, has_ended):
+@pytest.mark.parametrize("memory_files", [0, 1])
+def test_snapshot_reads_nothing_through_a_link_that_appeared_during_the_scan(
+    host, has_ended, memory_files, monkeypatch
+):
+    monkeypatch.setattr("p2p.worker.snapshots.storing.staging.MEMORY_FILES", memory_files)
     job = host.job()
     (job.outputs_folder / "sub").mkdir()
     host.swap(job.outputs_folder / "sub")
@@ -64,6 +68,7 @@ def test_snapshot_reads_nothing_through_a_link_that_appeared_during_the_scan(hos
     capture = Capture(places, Store(host.folder / "node/store"), lambda size: None)
     with capture.of(listing) as files:
         capture.link(files, {}) if has_ended else capture.copy(files, Plan())
+        files.write_contents()
         assert [path.read_bytes() for path in files.staging.iterdir()] == [TOKEN] * (not host.confines)
         assert bool(files.skipped) == host.confines
 

@@ -2,6 +2,7 @@ import pytest
 
 from p2p.filestore import objects, store
 from p2p.worker.snapshots import instant, watcher
+from p2p.worker.snapshots.storing import staging
 
 
 @pytest.fixture(autouse=True)
@@ -11,3 +12,11 @@ def _simulated_costs(monkeypatch):
     monkeypatch.setattr(instant, "sleep", lambda seconds: None)
     for module in (store, objects):
         monkeypatch.setattr(module, "sync_all", lambda paths, near: None)
+
+
+@pytest.fixture(params=["read_fully", "copy_range"])
+def copier(request, monkeypatch):
+    """Stage small files in memory and then in a folder. Return the name of the function that copies them."""
+    if request.param == "copy_range":
+        monkeypatch.setattr(staging, "MEMORY_FILES", 0)
+    return request.param

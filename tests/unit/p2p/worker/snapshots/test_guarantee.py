@@ -6,6 +6,7 @@ The next attempt sees the folder as it was between two saves, at most two saves 
 from __future__ import annotations
 
 import os
+from functools import partial
 from random import Random
 
 import pytest
@@ -107,14 +108,16 @@ def saved_in(folder):
 def trained(tmp_path, monkeypatch, pattern, seed):
     """Run a program until a random moment after its second snapshot of a save. It keeps running during copies."""
     dice, attempt = Random(f"{pattern} {seed}"), Attempt(tmp_path)
-    program, copy_range = Program(attempt, dice, pattern), staging.copy_range
+    program = Program(attempt, dice, pattern)
     copy_seconds = dice.choice((0, 0, 0.2))
 
-    def copy_slowly(*arguments):
+    def copy_slowly(copy, *arguments):
         attempt.advance(copy_seconds)
-        return copy_range(*arguments)
+        return copy(*arguments)
 
-    monkeypatch.setattr(staging, "copy_range", copy_slowly)
+    for name in ("copy_range", "read_fully"):
+        monkeypatch.setattr(staging, name, partial(copy_slowly, getattr(staging, name)))
+    monkeypatch.setattr(staging, "MEMORY_FILES", 2)  # so that both kinds of staging occur
     attempt.start(program.run())
     attempt.run(program.startup + max(3 * program.period, 45))
     copy_seconds = 0

@@ -54,8 +54,8 @@ def safetensors():
 
 def test_an_unchanged_folder_gets_no_further_snapshot_and_only_changed_files_are_read(job, monkeypatch):
     saved(job, large=b"x" * 1_000, small=b"1")
-    copied, copy_range = [], staging.copy_range
-    monkeypatch.setattr(staging, "copy_range", lambda *arguments: copied.append(arguments[3]) or copy_range(*arguments))
+    copied, read_fully = [], staging.read_fully
+    monkeypatch.setattr(staging, "read_fully", lambda *arguments: copied.append(arguments[1]) or read_fully(*arguments))
     saved(job, small=b"22")
     job.run(60)
     assert (len(job.snapshots), copied) == (2, [2])
@@ -439,38 +439,38 @@ def test_no_file_of_one_member_is_restored_below_a_link_of_another(order):
     assert (list(contents.entries), contents.conflicts) == ([entries[0].path], {entries[1].path})
 
 
-def during_the_next_copy(monkeypatch, action):
-    copy_range = staging.copy_range
+def during_the_next_copy(monkeypatch, copier, action):
+    copy = getattr(staging, copier)
 
     def copy_and_act(*arguments):
-        monkeypatch.setattr(staging, "copy_range", copy_range)
-        length = copy_range(*arguments)
+        monkeypatch.setattr(staging, copier, copy)
+        result = copy(*arguments)
         action()
-        return length
+        return result
 
-    monkeypatch.setattr(staging, "copy_range", copy_and_act)
+    monkeypatch.setattr(staging, copier, copy_and_act)
 
 
 @pytest.mark.parametrize(
     ("name", "new"), [("model.pt", b"new weights"), ("model.pt", b"new, longer weights"), ("train.log", b"new weights")]
 )
-def test_a_host_file_that_is_rewritten_during_the_final_copy_is_read_again(tmp_path, monkeypatch, name, new):
+def test_a_host_file_that_is_rewritten_during_the_final_copy_is_read_again(tmp_path, monkeypatch, copier, name, new):
     job = Attempt(tmp_path, cwd=str(tmp_path))
     job.write(name, b"old weights")
     job.advance(1)
-    during_the_next_copy(monkeypatch, lambda: job.write(name, new, "r+b"))
+    during_the_next_copy(monkeypatch, copier, lambda: job.write(name, new, "r+b"))
     with pytest.raises(Changed, match=name):
         job.end(COMPLETED)
     (entry,) = job.end(COMPLETED).outputs.entries
     assert job.store.object_path(entry.object).read_bytes() == new
 
 
-def test_a_host_log_may_grow_during_the_final_copy(tmp_path, monkeypatch):
+def test_a_host_log_may_grow_during_the_final_copy(tmp_path, monkeypatch, copier):
     job = Attempt(tmp_path, cwd=str(tmp_path))
     job.write("train.log", b"one\n")
     job.run(2)
     job.write("train.log", b"two\n", "ab")
-    during_the_next_copy(monkeypatch, lambda: job.write("train.log", b"three\n", "ab"))
+    during_the_next_copy(monkeypatch, copier, lambda: job.write("train.log", b"three\n", "ab"))
     (entry,) = job.end(COMPLETED).outputs.entries
     assert job.store.object_path(entry.object).read_bytes() == b"one\ntwo\n"
 
