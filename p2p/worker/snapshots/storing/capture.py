@@ -271,20 +271,13 @@ class Capture:
             return error.errno in (errno.EACCES, errno.EIO, errno.ESTALE)
         return False
 
-    def keep(self, files: Files, trees: Collection[Tree]) -> None:
+    def keep(self, files: Files, trees: Iterable[Tree]) -> None:
         """Raises Changed, BadPart and OSError."""
+        contents = files.contents | files.sources
         try:
-            self._add(files, trees)
-        except (KeyError, Missing):
+            self.store.add_whole([(tree, contents) for tree in trees], link=True)
+        except Missing:
             self.known = {}
             raise Changed("an earlier snapshot is not on this node any more") from None
         stored = {path: entry for path, entry in files.entries.items() if entry.is_file and path in files.listing}
         self.known = {path: (files.listing[path], entry) for path, entry in stored.items()} | files.earlier
-
-    def _add(self, files: Files, trees: Collection[Tree]) -> None:
-        if files.sources or any(tree.size >= LARGE_BYTES for tree in trees):  # only `add` can rely on loans
-            files.write_contents()
-            for tree in trees:
-                self.store.add(tree, files.sources, link=True)
-        else:
-            self.store.add_whole([(tree, files.contents) for tree in trees])

@@ -175,12 +175,6 @@ class Files:
         self.contents[entry.object] = data
         return entry
 
-    def write_contents(self) -> None:
-        """Adds the `contents` to the `sources`."""
-        for id in self.contents.keys() - self.sources.keys():
-            (self.staging / id).write_bytes(self.contents[id])
-            self.sources[id] = self.staging / id
-
     def _scanned(self, file: Path) -> Entry:
         scanned = scan(file)
         self.sources |= scanned.files

@@ -68,8 +68,8 @@ def test_snapshot_reads_nothing_through_a_link_that_appeared_during_the_scan(
     capture = Capture(places, Store(host.folder / "node/store"), lambda size: None)
     with capture.of(listing) as files:
         capture.link(files, {}) if has_ended else capture.copy(files, Plan())
-        files.write_contents()
-        assert [path.read_bytes() for path in files.staging.iterdir()] == [TOKEN] * (not host.confines)
+        staged = [path.read_bytes() for path in files.staging.iterdir()]
+        assert [*staged, *files.contents.values()] == [TOKEN] * (not host.confines)
         assert bool(files.skipped) == host.confines
 
 

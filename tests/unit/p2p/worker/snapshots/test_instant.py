@@ -51,7 +51,7 @@ def test_write_that_sets_the_time_back_spoils_the_copy(job, monkeypatch):
         os.utime(job.out / "model", ns=(before.st_atime_ns, before.st_mtime_ns))
 
     job.write("model", b"1" * (CHUNK_BYTES + 1))
-    during_the_next_copy(monkeypatch, overwrite)
+    during_the_next_copy(monkeypatch, "copy_range", overwrite)
     job.run(10)
     assert set(read(job.next_attempt(job.snapshots[0]).out)["model"]) == set(b"2")
 
