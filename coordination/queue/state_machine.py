@@ -64,6 +64,7 @@ from coordination.queue.tables import metrics as metric_table
 from coordination.queue.tables import resume_checks as resume_check_table
 from coordination.queue.tables import rungs as rung_table
 from coordination.queue.tables import warnings as warning_table
+from coordination.queue.tables.changed_roots import ChangedRoots
 from coordination.queue.tables.files import FileTable, without_project
 from coordination.queue.tables.notifications import NotificationTable
 from coordination.queue.tables.schedules import ScheduleTable
@@ -171,6 +172,7 @@ class QueueState:
                         (SCHEMA_VERSION,),
                     )
             self._migrate()
+        self.changed_roots = ChangedRoots(self._db)
         self._q = statements()
         self._change_numbers = count(1)  # of lanes; see `PendingLanes`
         self._restore()
@@ -301,6 +303,7 @@ class QueueState:
             raise
         self.applied_index, self.applied_term, self.mark = self._index, self._term, self._mark
         self.parts.committed()
+        self.changed_roots.committed()
         self.is_behind = self._has_deferred_work()
         if self._notifications.take_added() and self.on_notification is not None:
             self.on_notification()

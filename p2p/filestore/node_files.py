@@ -166,6 +166,7 @@ class NodeFiles:
         self.lacking_bytes: int | None = None  # measured by the keeper, and not yet reported to the leader
         self._free_on: dict[str, tuple[int | None, float]] = {}  # the free space of other nodes, and when it was heard
         self.on_change: Callable[[], None] = lambda: None  # called when the set of trees changes
+        self.report_now: Callable[[], None] = lambda: None  # for a change that must not wait for a shared report
         self.on_cached: Callable[[], None] = lambda: None  # called when the cache has a new entry
         self.cache_reports = CacheReports(store, leader, node)
         self.caches: CacheLimits | None = None  # set with the keeper

@@ -1,9 +1,12 @@
 """Restores the requested number of copies of files after a node dies or joins, or a copy becomes corrupt.
 
-Only the leader does this, based on the nodes' reports. A *survey* compares every needed tree with its holders. It
+Only the leader does this, based on the nodes' reports. A *survey* compares needed trees with their holders. It
 builds a backlog of trees to copy, fewest copies first, and records missing and surplus trees in `FileHolders`. The
 leader only chooses the destination (`p2p.filestore.copy_targets`), which then fetches the tree from its holders. The
 small trees of a long backlog are copied in bundles (`p2p.filestore.bulk_copies`).
+
+A survey covers all trees only when the nodes have changed (`coordination.leader.files.survey_scope`). Otherwise, a tree
+that newly lacks copies gets a second look in the next survey, because a busy node reports its trees a moment late.
 
 Snapshots are large and short-lived, so the older one of a job is not repaired. The host of a running attempt counts as
 a copy of the newer one, and never receives it. A snapshot's copies go to the nodes that are about to restore it.
@@ -17,11 +20,13 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import NamedTuple
 
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import AWAY, LOST, UNKNOWN, Absence
+from coordination.leader.files.survey_scope import SurveyScope
 from coordination.reads.files.live_snapshots import LiveTree
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
@@ -48,8 +53,7 @@ LOST_AFTER = 2  # a tree is lost when its holders have been away this many times
 MOST_AT_ONCE = 32
 MOST_PER_NODE = 8
 LOOK_AHEAD = 32  # how many backlog entries may be skipped because their destinations are busy
-PAGE = 1_000
-TREES_PER_TURN = 3_000  # one iteration is skipped between surveys per this many trees, unless membership changes
+TREES_PER_TURN = 3_000  # one iteration is skipped between surveys per this many unsettled trees
 
 
 class Nodes(NamedTuple):
@@ -66,12 +70,14 @@ class Nodes(NamedTuple):
 class _Survey:
     """`backlog` holds (current copies, root, requested copies)."""
 
+    is_full: bool
+    unsettled: set[str] = field(default_factory=set)  # the trees that the next survey examines again
+    sufficient: set[tuple[frozenset[str], int]] = field(default_factory=set)  # holders and copies that need no action
     backlog: list[tuple[int, str, int]] = field(default_factory=list)
     missing: dict[str, Absence] = field(default_factory=dict)
     surplus: dict[str, int] = field(default_factory=dict)
     unclaimed_since: dict[str, float] = field(default_factory=dict)
     short: set[str] = field(default_factory=set)
-    trees: int = 0
     targets: dict[str, str] = field(default_factory=dict)  # for bundles, by root
     best_targets: dict[frozenset[str], list[str]] = field(default_factory=dict)  # by the nodes that have a tree
 
@@ -108,6 +114,9 @@ class FileCopiesLoop(Loop):
         self._unclaimed_since: dict[str, float] = {}  # of needed trees that no node has reported
         self._live: Mapping[str, LiveTree] = {}
         self._turns_to_skip = 0
+        self._scope = SurveyScope(self._dispatcher)
+        self._surveyed_nodes: Nodes | None = None  # as of the last survey, unless that was interrupted
+        self._unsettled: Set[str] = frozenset()
 
     async def clean_up(self) -> None:
         self._backlog.clear()
@@ -124,7 +133,7 @@ class FileCopiesLoop(Loop):
             self._reset()
             if not self._leads:
                 return
-        before, self._nodes = self._nodes, self._look_at_nodes()
+        self._nodes = self._look_at_nodes()
         self._zones = zones_of(self._cluster.members())
         self._slow = slowness.slow_receivers(self._cluster.network, self._nodes.targets)
         now = self._monotonic()
@@ -136,7 +145,7 @@ class FileCopiesLoop(Loop):
             if node in self._nodes.away or node not in self._nodes.counted or not self._has_source(root):
                 task.cancel()
         self._turns_to_skip -= 1
-        if self._turns_to_skip < 0 or self._nodes != before:
+        if self._turns_to_skip < 0 or self._nodes != self._surveyed_nodes:
             await self._survey()
         self._start_copies()
 
@@ -144,7 +153,7 @@ class FileCopiesLoop(Loop):
         """Also records in `FileHolders` which nodes are dead, forgotten or safe."""
         untrusted = self._dispatcher.untrusted_nodes()
         members = {str(m.node): m for m in self._cluster.members() if m.node not in untrusted and not is_marked(m)}
-        for node in self._holders.reported - members.keys():
+        for node in self._holders.nodes - members.keys():
             self._holders.forget(node)
         reported, patience = self._holders.reported, self._files.settings.replace_after_seconds
         away_for = {
@@ -174,16 +183,26 @@ class FileCopiesLoop(Loop):
     # -- the survey --------------------------------------------------------------------------------------------------
 
     async def _survey(self) -> None:
-        survey, after = _Survey(), ""
+        changed, were_live = self._scope.take_changes(), self._live
+        survey = _Survey(is_full=changed is None or self._nodes != self._surveyed_nodes)
+        self._surveyed_nodes = None
         self._live = await self._dispatcher.ask(lambda reader: reader.files.live_trees())
-        while page := await self._page(after):
+        if changed is None or survey.is_full:
+            pages = self._scope.all_pages()
+        else:
+            survey.surplus = self._holders.surplus
+            for root in changed & survey.surplus.keys():
+                del survey.surplus[root]
+            pages = self._scope.pages_of(chain(changed, self._unsettled, self._live, were_live))
+        async for page in pages:
             if not self._leads:
                 return
             for root, copies in page:
                 self._look_at(root, copies, survey)
-            survey.trees, after = survey.trees + len(page), page[-1][0]
-            if len(page) < PAGE:
-                break
+        self._adopt(survey)
+
+    def _adopt(self, survey: _Survey) -> None:
+        self._surveyed_nodes, self._unsettled = self._nodes, survey.unsettled
         survey.backlog.sort()
         self._cancel_all_but({root for _, root, _ in survey.backlog})
         self._bulk.plan({root: survey.targets[root] for _, root, _ in survey.backlog if root in survey.targets})
@@ -191,21 +210,22 @@ class FileCopiesLoop(Loop):
         self._backlog = deque(entry for entry in survey.backlog if entry[1] not in self._bundled)
         self._unclaimed_since = survey.unclaimed_since
         self._holders.note_survey(survey.missing, survey.short, survey.surplus)
-        self._turns_to_skip = survey.trees // TREES_PER_TURN
+        self._turns_to_skip = len(survey.unsettled) // TREES_PER_TURN
 
     def _cancel_all_but(self, wanted: Set[str]) -> None:
         for (root, node), task in self._under_way.items():
             if root not in wanted and node not in self._holders.ever_had(root):
                 task.cancel()
 
-    async def _page(self, after: str) -> list[tuple[str, int]]:
-        return await self._dispatcher.ask(lambda reader: reader.files.wanted_copies(after, PAGE))
-
     def _look_at(self, root: str, copies: int, survey: _Survey) -> None:
-        live = self._live.get(root)
+        live, case = self._live.get(root), (self._holders.ever_had(root), copies)
+        survey.surplus.pop(root, None)
+        if not live and case in survey.sufficient:
+            return
         if not self._has_source(root):
             host = live.host if live else None
-            if host is None or host not in self._nodes.targets or self._lacking({host}, copies) > 0:
+            is_missing = host is None or host not in self._nodes.targets or self._lacking({host}, copies) > 0
+            if is_missing and self._confirm(root, copies, survey):
                 survey.missing[root] = self._absence(root, survey)
             return
         has = self._counted(root)
@@ -215,17 +235,28 @@ class FileCopiesLoop(Loop):
             return
         if copies >= 0 and root in self._holders.archived:
             return  # the nodes' copies are only a cache
-        if has and self._nodes.unheard:
-            return  # in a rolling restart the other copy is on the previous leader
-        if self._lacking(has, copies) > 0:
-            survey.short.add(root)
+        may_be_elsewhere = has and self._nodes.unheard  # in a rolling restart the other copy is on the previous leader
+        is_short = self._lacking(has, copies) > 0
+        if may_be_elsewhere or not (is_short or self._more_lasting(self._nodes.targets, has)):
+            if not live and root not in survey.surplus and root not in self._holders.archived:
+                survey.sufficient.add(case)
+        elif self._confirm(root, copies, survey):
             survey.backlog.append((len(has), root, copies))
-            if (key := frozenset(has)) not in survey.best_targets:
-                survey.best_targets[key] = self._best_targets(has, self._nodes.targets - has)
-            if not live and (targets := survey.best_targets[key]):
-                survey.targets[root] = targets[int(root[:8], 16) % len(targets)]
-        elif self._more_lasting(self._nodes.targets, has):
-            survey.backlog.append((len(has), root, copies))
+            if is_short:
+                self._note_short(root, has, survey)
+
+    def _confirm(self, root: str, copies: int, survey: _Survey) -> bool:
+        """Notes that a tree lacks a copy, and returns whether to act now. A name that asks for a number of copies
+        relies on this loop to make them, so it does not wait."""
+        survey.unsettled.add(root)
+        return survey.is_full or copies != 0 or root in self._unsettled
+
+    def _note_short(self, root: str, has: Set[str], survey: _Survey) -> None:
+        survey.short.add(root)
+        if (key := frozenset(has)) not in survey.best_targets:
+            survey.best_targets[key] = self._best_targets(has, self._nodes.targets - has)
+        if root not in self._live and (targets := survey.best_targets[key]):
+            survey.targets[root] = targets[int(root[:8], 16) % len(targets)]
 
     def _absence(self, root: str, survey: _Survey) -> Absence:
         nodes, known = self._nodes, self._holders.missing.get(root)

@@ -8,9 +8,11 @@ from coordination.daemon_types import DaemonType
 from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.file_expiry import FileExpiry
 from coordination.operations import Operations
+from coordination.queue.commands import OPEN_HOSTS
 from coordination.unified_queue_populator import Populator
 from p2p.access.removal import Removals
 from p2p.access.rotation import Rotation
+from p2p.cluster.releases import voters_below
 from p2p.filestore.backup.archive import Archive
 from p2p.loops.access import AccessSyncLoop, LockOutLoop
 from p2p.loops.archive import ArchiveLoop, LeaderCheck
@@ -166,7 +168,8 @@ def _add_token_watch(node: NodeParts) -> None:
 def _add_file_loops(node: NodeParts) -> None:
     settings, name, files, dispatcher = node.settings, node.settings.node_id, node.files, node.dispatcher
     expiry = FileExpiry(dispatcher, settings.queue, settings.files.copies)
-    node.add_daemon(DaemonType.FILE_REPORT, FileReportLoop(files, node.leadership, name))
+    reports = FileReportLoop(files, node.leadership, name, may_pause=lambda: not voters_below(node.cluster, OPEN_HOSTS))
+    node.add_daemon(DaemonType.FILE_REPORT, reports)
     node.add_daemon(DaemonType.FILE_KEEPER, FileKeeperLoop(files, reserve_bytes=settings.queue.min_free_disk_mb << 20))
     node.add_daemon(DaemonType.FILE_COPIES, FileCopiesLoop(files, dispatcher, node.cluster, name))
     node.add_daemon(DaemonType.FILE_ALERTS, FileAlertsLoop(files, dispatcher, node.alerts, node=name, expiry=expiry))

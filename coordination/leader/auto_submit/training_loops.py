@@ -7,6 +7,7 @@ then with the same idempotency key.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -15,10 +16,12 @@ from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.jobs.training_loops import MAX_JOBS, TrainingLoop, name_of
 from coordination.leader.auto_submit import iterations
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.files.reports import REPORTED_MS
 from coordination.queue import commands as c
 from coordination.reads.reader import QueueReader
 
 KEPT_VERSIONS = 5
+AGAIN_SECONDS = 0.5
 REPORTED_SECONDS = 60.0  # by this time in a term, the nodes have reported their files
 REMEDY = "retry it unchanged, or repeat the iteration with the present definition: p2pctl jobs populate --force"
 _ENDED = {"failed": "failed", "cancelled": "been cancelled"}
@@ -99,7 +102,10 @@ class TrainingLoopRunner:
         if left is None:
             return f"job {last.id} wrote nothing to $P2P_OUTPUT_DIR"
         if not self._dispatcher.files.holders(left["root"]):
-            if self._dispatcher.led_for_seconds() < REPORTED_SECONDS:
+            is_new = self._dispatcher.now_ms() - (last.record["finished_at"] or 0) * 1000 < REPORTED_MS
+            if is_new:  # a busy node reports a moment late
+                asyncio.get_running_loop().call_later(AGAIN_SECONDS, self.on_ready)
+            if is_new or self._dispatcher.led_for_seconds() < REPORTED_SECONDS:
                 raise _Waits(f"no node has reported the outputs of job {last.id} to this leader yet")
             return f"no node has the outputs of job {last.id}"
         command = c.PutFiles(

@@ -6,8 +6,8 @@ here which trees are missing and which have surplus copies.
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Set
+from functools import lru_cache
 from hashlib import blake2b
 from typing import NamedTuple
 
@@ -15,11 +15,12 @@ from coordination.leader.files.cached_trees import CachedTrees
 from coordination.leader.files.lost import Absence
 
 ARCHIVE = "(archive)"  # listed among the holders of a tree that is in the archive; not a valid node id
+_NO_NODES = frozenset[str]()
 
 
 class FilesReport(NamedTuple):
     """The changes on a node since its previous report. `life` identifies a run of its process, and `number` counts its
-    reports. With `whole`, `gained` is a full list, which takes effect once a report without `more` completes it.
+    reports. With `whole`, `gained` is a full list, which a report without `more` completes.
 
     `free_bytes` is the node's free space for files. `lacking_bytes` is how much more it needs than it can free itself,
     if it has measured that since its last report.
@@ -41,9 +42,11 @@ class FileHolders:
 
     def __init__(self, on_missing: Iterable[Callable[[], None]] = ()) -> None:
         self._newest: dict[str, tuple[str, int]] = {}  # node -> life and number of its newest report
-        self._by_root: defaultdict[str, set[str]] = defaultdict(set)  # node ids
-        self._by_node: defaultdict[str, set[str]] = defaultdict(set)
-        self._beginnings: dict[str, set[str]] = {}  # full lists that have only partly arrived
+        self._by_root: dict[str, frozenset[str]] = {}  # node ids; trees with the same holders share one set
+        self._by_node: dict[str, set[str]] = {}
+        self._unconfirmed: dict[str, set[str]] = {}  # by node: its known trees that an arriving full list lacks so far
+        self._changed: set[str] = set()  # see `take_changes`
+        self.reported: set[str] = set()  # the nodes that have sent a full list to this leader
         self.away: Set[str] = frozenset()  # the dead nodes
         # The nodes that are alive and not leaving. The value is higher for a node that is less likely to stay.
         self.safe: Mapping[str, int] = {}
@@ -54,7 +57,7 @@ class FileHolders:
         self.free_bytes: dict[str, int] = {}  # for files, by node
         self.lacking_bytes: dict[str, int] = {}  # by node; see `file_expiry`
         self.missing: Mapping[str, Absence] = {}  # needed trees that no live node had in the last survey
-        self.surplus: Mapping[str, int] = {}  # required number of copies, for trees that had more
+        self.surplus: dict[str, int] = {}  # required number of copies, for trees that had more
         self.short: Set[str] = frozenset()  # trees that had too few copies
         self.is_surveyed = False
         self._on_missing = on_missing  # called when `missing` has changed
@@ -70,18 +73,14 @@ class FileHolders:
             self.free_bytes[report.node] = report.free_bytes
         if report.lacking_bytes is not None:
             self.lacking_bytes[report.node] = report.lacking_bytes
-        gained: Collection[str] = report.gained
         if report.whole:
-            self._beginnings[report.node] = set()
-        if report.node in self._beginnings:
-            self._beginnings[report.node].update(gained)
-            if report.more:
-                return True
-            gained = self._beginnings.pop(report.node)
-            self._lose(report.node, list(self._by_node[report.node]))
-        for root in gained:
-            self._by_root[root].add(report.node)
-        self._by_node[report.node].update(gained)
+            self._unconfirmed[report.node] = self._by_node.setdefault(report.node, set()).copy()
+        self._gain(report.node, report.gained)
+        if report.node in self._unconfirmed:
+            self._unconfirmed[report.node].difference_update(report.gained)
+            if not report.more:
+                self._lose(report.node, self._unconfirmed.pop(report.node))
+                self.reported.add(report.node)
         self._lose(report.node, report.lost)
         return True
 
@@ -89,20 +88,37 @@ class FileHolders:
         """Forgets a node that is permanently gone."""
         self.cached.forget(node)
         self._newest.pop(node, None)
-        self._beginnings.pop(node, None)
+        self._unconfirmed.pop(node, None)
+        self.reported.discard(node)
         self.free_bytes.pop(node, None)
         self.lacking_bytes.pop(node, None)
-        self._lose(node, list(self._by_node.pop(node, ())))
+        if node in self._by_node:
+            self._lose(node, self._by_node[node])
+            del self._by_node[node]
+
+    def _gain(self, node: str, roots: Iterable[str]) -> None:
+        new = set(roots) - self._by_node[node]
+        self._by_node[node] |= new
+        self._changed |= new
+        for root in new:
+            self._by_root[root] = _toggled(self._by_root.get(root, _NO_NODES), node)
 
     def _lose(self, node: str, roots: Iterable[str]) -> None:
-        for root in roots:
-            holders = self._by_root.get(root, set())
-            holders.discard(node)
-            if not holders:
-                self._by_root.pop(root, None)
-            self._by_node.get(node, set()).discard(root)
+        gone = self._by_node[node].intersection(roots)
+        self._by_node[node] -= gone
+        self._changed |= gone
+        for root in gone:
+            if holders := _toggled(self._by_root[root], node):
+                self._by_root[root] = holders
+            else:
+                del self._by_root[root]
 
-    def note_survey(self, missing: Mapping[str, Absence], short: Set[str], surplus: Mapping[str, int]) -> None:
+    def take_changes(self) -> set[str]:
+        """The trees that a node has gained or lost since the previous call."""
+        changed, self._changed = self._changed, set()
+        return changed
+
+    def note_survey(self, missing: Mapping[str, Absence], short: Set[str], surplus: dict[str, int]) -> None:
         is_news = missing != self.missing or not self.is_surveyed
         self.missing, self.short, self.surplus, self.is_surveyed = missing, short, surplus, True
         if is_news:
@@ -136,9 +152,9 @@ class FileHolders:
         holders = self.holders(root)
         return holders - self.suspected or holders
 
-    def ever_had(self, root: str) -> Set[str]:
+    def ever_had(self, root: str) -> frozenset[str]:
         """The nodes that have the tree, including dead ones."""
-        return self._by_root.get(root, frozenset())
+        return self._by_root.get(root, _NO_NODES)
 
     def is_on(self, node: str, root_or_tag: str) -> bool:
         """Whether a node has this tree, or a cached tree with this tag."""
@@ -149,12 +165,11 @@ class FileHolders:
     def note_copy(self, root: str, node: str) -> None:
         """Records a new copy ahead of the node's own report."""
         if node in self._by_node:
-            self._by_root[root].add(node)
-            self._by_node[node].add(root)
+            self._gain(node, [root])
 
     @property
-    def reported(self) -> Set[str]:
-        """The nodes that have reported to this leader."""
+    def nodes(self) -> Set[str]:
+        """The nodes that have sent at least a part of their full list."""
         return self._by_node.keys()
 
     def count(self, node: str) -> int:
@@ -162,4 +177,10 @@ class FileHolders:
 
     def counts(self) -> dict[str, int]:
         """The number of trees on each node that has reported to this leader."""
-        return {node: len(roots) for node, roots in self._by_node.items()}
+        return {node: len(roots) for node, roots in self._by_node.items() if node in self.reported}
+
+
+@lru_cache(maxsize=4096)
+def _toggled(holders: frozenset[str], node: str) -> frozenset[str]:
+    """Adds or removes a node. The cache makes many trees share the result."""
+    return holders ^ {node}

@@ -15,7 +15,7 @@ from coordination.reads.files.owners import DEFINITION, INPUTS, LOGS, NAME, OUTP
 from coordination.reads.reader import QueueReader
 
 T = TypeVar("T")
-REPORTED_MS = 10_000  # a node has reported its copy of a log within this time after the job finished
+REPORTED_MS = 10_000  # a node has reported its copy of a tree within this time after the job finished
 
 
 class Leader(Protocol):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -129,16 +130,25 @@ _SNAPSHOT_TREES = (
     "AND s.n = (SELECT max(n) FROM snapshots newest WHERE newest.seq = s.seq))"
 )
 # A tree is kept while any of these refers to it.
-_NEEDED = (
-    "SELECT 1 FROM files WHERE root = ?1 UNION ALL SELECT 1 FROM outputs WHERE root = ?1 "  # noqa: S608 - constants
-    "UNION ALL SELECT 1 FROM needed_files WHERE root = ?1 UNION ALL SELECT 1 FROM stored_logs WHERE root = ?1 "
-    "UNION ALL SELECT 1 FROM saved_files s JOIN jobs j ON j.seq = s.seq WHERE s.root = ?1 AND j.finished_ms IS NULL "
-    f"UNION ALL SELECT 1 FROM {EARLIER_TREES} WHERE t.root = ?1 "
-    f"UNION ALL SELECT 1 FROM {_SNAPSHOT_TREES} WHERE s.root = ?1 LIMIT 1"
+_REFERENCES = (
+    "SELECT 1 FROM outputs WHERE root = e.value UNION ALL SELECT 1 FROM files WHERE root = e.value "  # noqa: S608
+    "UNION ALL SELECT 1 FROM needed_files WHERE root = e.value "
+    "UNION ALL SELECT 1 FROM stored_logs WHERE root = e.value "
+    "UNION ALL SELECT 1 FROM saved_files s JOIN jobs j ON j.seq = s.seq "
+    "WHERE s.root = e.value AND j.finished_ms IS NULL "
+    f"UNION ALL SELECT 1 FROM {EARLIER_TREES} WHERE t.root = e.value "
+    f"UNION ALL SELECT 1 FROM {_SNAPSHOT_TREES} WHERE s.root = e.value"
+)
+# These two return one JSON object of copies by root, because each row would hand over the interpreter lock.
+_WANTED_AMONG = (
+    "SELECT json_group_object(e.value, "  # noqa: S608 - constants
+    "(SELECT iif(min(copies) < 0, -1, coalesce(max(copies), 0)) FROM files WHERE root = e.value)) "
+    f"FROM json_each(?) e WHERE e.value <> '' AND EXISTS ({_REFERENCES})"
 )
 # Each subquery reads its index in order, and only as far as the page needs.
 _WANTED = (
-    "SELECT root, min(least), max(most) FROM ("  # noqa: S608 - constants
+    "SELECT json_group_object(root, copies) FROM ("  # noqa: S608 - constants
+    "SELECT root, iif(min(least) < 0, -1, max(most)) AS copies FROM ("
     "SELECT * FROM (SELECT root, min(copies) AS least, max(copies) AS most FROM files WHERE root > ?1 "
     "GROUP BY root ORDER BY root LIMIT ?2) "
     "UNION ALL SELECT * FROM (SELECT DISTINCT root, 0, 0 FROM outputs WHERE root > ?1 ORDER BY root LIMIT ?2) "
@@ -150,7 +160,7 @@ _WANTED = (
     "WHERE t.root > ?1 ORDER BY t.root LIMIT ?2) "
     f"UNION ALL SELECT * FROM (SELECT DISTINCT s.root, 0, 0 FROM {_SNAPSHOT_TREES} "
     "WHERE s.root > ?1 ORDER BY s.root LIMIT ?2)"
-    ") GROUP BY root ORDER BY root LIMIT ?2"
+    ") GROUP BY root ORDER BY root LIMIT ?2)"
 )
 
 
@@ -262,10 +272,15 @@ class FileReads:
 
     def needed(self, roots: Iterable[str]) -> set[str]:
         """Those of these trees that a name, a job, an array, a schedule or a kind needs."""
-        for_later = self._for_later_jobs()
-        return {root for root in roots if root in for_later or self._run(_NEEDED, (root,)).fetchone() is not None}
+        return {root for root, _ in self.wanted_among(list(roots))}
 
-    def _for_later_jobs(self) -> set[str]:
+    def wanted_among(self, roots: list[str]) -> list[tuple[str, int]]:
+        """As `wanted_copies`, for the needed trees among these, in any order."""
+        wanted = dict.fromkeys(self.for_later_jobs().intersection(roots), 0)
+        wanted |= json.loads(self._run(_WANTED_AMONG, (json.dumps(roots),)).fetchall()[0][0])
+        return list(wanted.items())
+
+    def for_later_jobs(self) -> set[str]:
         """The uploaded working directories of schedules and kinds."""
         rows = self._run("SELECT DISTINCT json_extract(body, '$.job.working_dir') FROM schedules", ())
         return {root for (root,) in rows if root is not None} | {root for _, root in self._run(FOLDERS, ())}
@@ -273,9 +288,8 @@ class FileReads:
     def wanted_copies(self, after: str, limit: int) -> list[tuple[str, int]]:
         """A page of (root, copies) for the needed trees, sorted by root. `copies` is -1 for every node, and 0 for the
         configured default."""
-        rows = self._run(_WANTED, (after, limit))
-        wanted = {root: 0 for root in self._for_later_jobs() if root > after}
-        wanted |= {root: -1 if least < 0 else most for root, least, most in rows}
+        wanted = {root: 0 for root in self.for_later_jobs() if root > after}
+        wanted |= json.loads(self._run(_WANTED, (after, limit)).fetchall()[0][0])
         return sorted(wanted.items())[:limit]
 
 

@@ -158,6 +158,7 @@ async def _replicate(node_context: Context, root: str, copies: int) -> dict[str,
     files, here = node_context.files, node_context.settings.node_id
     if not files.store.has(root):
         raise Refused(404, "this node does not have these files", field="root")
+    files.report_now()
     nodes, done, refused = [here], False, False
     try:
         async with asyncio.timeout(KEEP_SECONDS):

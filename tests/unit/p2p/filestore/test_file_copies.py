@@ -6,12 +6,16 @@ import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock, patch
 
 import pytest
 
+from coordination.errors import Refused
+from coordination.leader.files import survey_scope
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.reports import surplus_on
 from coordination.queue import commands as c
+from coordination.queue.tables import changed_roots
 from p2p.cluster.membership.link_report import LinkReport
 from p2p.cluster.membership.member import State
 from p2p.filestore.priorities import Priority
@@ -73,20 +77,25 @@ class Replicator:
     def absence(self, root: str) -> str:
         return str(self.leader.dispatcher.files.absence(root))
 
+    async def survey(self) -> None:
+        await self.loop.turn()
+        for _ in range(5):
+            await asyncio.sleep(0)
+
     async def turn(self) -> list[tuple[str, str]]:
         """Run the loop until it sends no more requests, and return the (root, node) pairs it requested."""
         before = len(self.asked)
         while True:
             count = len(self.asked)
-            await self.loop.turn()
-            for _ in range(5):
-                await asyncio.sleep(0)
+            await self.survey()
+            await self.survey()  # a new shortage gets a second look
             if len(self.asked) == count:
                 return sorted(self.asked[before:])
 
 
 @pytest.fixture
-async def replicator(tmp_path: Path) -> AsyncIterator[Replicator]:
+async def replicator(tmp_path: Path, monkeypatch) -> AsyncIterator[Replicator]:
+    monkeypatch.setattr(survey_scope, "AUDITED", 0)  # the cycle through all trees would hide a missed change
     leader = LeaderWithWorkers(str(tmp_path / "state.db"))
     await leader.dispatcher.begin_term()
     made = Replicator(leader)
@@ -305,3 +314,63 @@ async def test_repair_prefers_another_zone_to_a_faster_node(replicator: Replicat
     replicator.join("n3", zone="us")
     replicator.cluster.network.observe_report(LinkReport("n3", {}, 1_000_000, 0))
     assert await replicator.turn() == [(A, "n3")]
+
+
+async def settled(replicator: Replicator, count: int = 0) -> None:
+    """Three nodes, of which n1 and n2 have `count` needed trees."""
+    for root in many(count):
+        replicator.name(root)
+    replicator.join("n1", *many(count))
+    replicator.join("n2", *many(count))
+    replicator.join("n3")
+    assert await replicator.turn() == []
+
+
+@pytest.mark.parametrize("count", [10, 100])
+async def test_survey_examines_only_changed_trees(replicator: Replicator, count: int) -> None:
+    await settled(replicator, count)
+    look_at = replicator.loop._look_at = Mock(wraps=replicator.loop._look_at)
+    replicator.name(A)
+    for node in ("n1", "n2"):
+        replicator.join(node, A, *many(count))
+    assert await replicator.turn() == []
+    assert look_at.call_count == 1
+
+
+async def test_late_report_causes_no_repair_and_no_warning(replicator: Replicator) -> None:
+    await settled(replicator)
+    replicator.name(A)
+    replicator.name(B)
+    replicator.join("n1", A)
+    await replicator.survey()
+    holders = replicator.leader.dispatcher.files
+    assert not holders.missing and not holders.short
+    replicator.join("n1", A, B)
+    replicator.join("n2", A, B)
+    await replicator.turn()
+    assert replicator.asked == []
+
+
+@pytest.mark.parametrize("fault", ["none", "missed change", "failed survey", "too many changes"])
+async def test_old_single_copy_is_repaired_when_it_becomes_needed(replicator: Replicator, monkeypatch, fault) -> None:
+    await settled(replicator, 5)
+    replicator.join("n1", A, *many(5))
+    assert await replicator.turn() == []
+    if fault == "too many changes":
+        monkeypatch.setattr(changed_roots, "MOST_ROOTS", 0)
+    replicator.name(A)
+    dispatcher = replicator.leader.dispatcher
+    if fault == "missed change":
+        assert dispatcher.state.changed_roots.take() == {A}
+        monkeypatch.setattr(survey_scope, "AUDITED", 2)
+    elif fault == "failed survey":
+        with patch.object(dispatcher, "ask", side_effect=Refused(503, "overloaded")):
+            await replicator.loop.run_once()
+    for _ in range(4):
+        await replicator.survey()
+    assert replicator.asked == [(A, "n3")]
+
+
+async def test_every_table_with_roots_announces_them(replicator: Replicator) -> None:
+    query = "SELECT t.name FROM sqlite_master t, pragma_table_info(t.name) c WHERE c.name = 'root'"
+    assert {table for (table,) in replicator.leader.dispatcher.state._run(query)} == set(changed_roots.TABLES)

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -23,13 +24,27 @@ class Node:
     lacking_bytes: int | None = None
 
     def __init__(self) -> None:
-        self.has: list[str] = []
+        self.trees: list[str] = []
         self.holders, self.drops_reports, self.reports = FileHolders(), False, 0
         self.leader, self.on_change = self, lambda: None
-        self.store = SimpleNamespace(held=lambda: [SimpleNamespace(root=root) for root in self.has])
+        self.store, self.taken, self.listings, self.size, self.now = self, set(), 0, 1, 0.0
         self.led = SimpleNamespace(leader=SimpleNamespace(node="n2", term=1))
         self.cache_reports = SimpleNamespace(send=lambda: asyncio.sleep(0))
-        self.loop = FileReportLoop(self, self.led, "n1")  # type: ignore[arg-type]
+        self.loop = FileReportLoop(self, self.led, "n1", monotonic=lambda: self.now)  # type: ignore[arg-type]
+
+    def take_changes(self):
+        before, self.taken = self.taken, set(self.trees)
+        return list(self.taken - before), list(before - self.taken)
+
+    def roots(self):
+        self.listings += 1
+        return list(self.trees)
+
+    def find(self, root):
+        return SimpleNamespace(size=self.size)
+
+    def has(self, root):
+        return root in self.trees
 
     async def free_bytes(self) -> None:
         return None
@@ -48,11 +63,11 @@ class Node:
 
 async def test_leader_learns_a_nodes_files_despite_lost_reports() -> None:
     node = Node()
-    node.has = [A, B]
+    node.trees = [A, B]
     assert await node.turn() == [A, B]
-    node.has = [B, C]
+    node.trees = [B, C]
     assert await node.turn() == [B, C]
-    node.drops_reports, node.has = True, [C]
+    node.drops_reports, node.trees = True, [C]
     assert await node.turn() == [B, C]
     node.drops_reports = False
     assert await node.turn() == [C]
@@ -75,9 +90,44 @@ async def test_report_in_several_parts_counts_only_when_complete(monkeypatch: py
         return taken
 
     monkeypatch.setattr(node.holders, "report", look)
-    node.has = [A, B, C]
+    node.trees = [A, B, C]
     assert await node.turn() == [A, B, C]
     assert seen == [{}, {}, {"n1": 3}]
+
+
+async def busy_node() -> Node:
+    """A node that has used up its burst of immediate reports."""
+    node = Node()
+    node.loop.poke = Mock()
+    for number in range(file_report.BURST):
+        node.trees.append(str(number))
+        node.on_change()
+        node.loop.poke.assert_called_once()
+        node.loop.poke.reset_mock()
+        await node.turn()
+    return node
+
+
+async def test_small_trees_of_a_busy_node_share_a_report_that_does_not_list_the_store() -> None:
+    node, poked = await busy_node(), asyncio.Event()
+    node.loop.poke = poked.set
+    node.now = file_report.PAUSE_SECONDS - 0.001
+    for root in (A, B, C):
+        node.trees.append(root)
+        node.on_change()
+    assert not poked.is_set()
+    await poked.wait()
+    assert await node.turn() == [A, B, C]
+    assert (node.reports, node.listings) == (file_report.BURST + 1, 1)
+
+
+async def test_busy_node_reports_a_loss_and_a_large_tree_immediately() -> None:
+    node = await busy_node()
+    node.trees = []
+    node.on_change()
+    node.trees, node.size = [A], file_report.LARGE_BYTES
+    node.on_change()
+    assert node.loop.poke.call_count == 2
 
 
 @pytest.fixture

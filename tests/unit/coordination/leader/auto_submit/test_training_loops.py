@@ -221,6 +221,16 @@ async def test_new_leader_waits_for_file_reports(site: Site) -> None:
     assert await site.keeper.turn(force=True) == 2
 
 
+async def test_loop_waits_for_the_report_of_new_outputs(site: Site) -> None:
+    site.clock.advance(round(REPORTED_SECONDS * 1000))
+    await site.keeper.turn()
+    site.run_all()
+    for node in list(site.dispatcher.files.reported):
+        site.dispatcher.files.forget(node)
+    assert await site.keeper.turn() == 0
+    assert site.keeper.why["loops/x"].startswith("waits: no node has reported")
+
+
 async def test_loop_waits_until_every_voter_supports_files(site: Site) -> None:
     site.dispatcher.level = lambda: c.FILES - 1
     assert await site.keeper.turn() == 0
