@@ -2,59 +2,35 @@
 
 Usage: python -m bench.peers [--rounds N] [NAME…]
 
-Needs PyPI, and ``redis-server`` for Celery and saq.
+Needs PyPI, ``redis-server`` for Celery and saq, and ``ip`` and user namespaces for HyperQueue.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
-import json
-import os
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from statistics import median
-from typing import NamedTuple
-
-import uv
 
 from bench.harness import BenchNode, node, quantile, report
 from bench.latency import submit_to_start
 from bench.peers import measured
+from bench.peers.programs import PEERS, environment_of, figures_of
 from bench.ray_head import ray_head
 from bench.throughput import bare_spawn, kernel_alone, noop, real
 from tests.support.ports import free_port
 
-HERE = Path(__file__).parent
 OURS, LEAN = "ours, fsynced", "ours, without folders"
 BARE, KERNEL = "bare asyncio spawn loop", "folders, logs and no queue"
 BATCH = 1_000
 STRONGEST = {"work": {"max_jobs": 1_000}}  # our fastest settings for short processes
-MOST_SECONDS = 60.0  # the time limit for starting and measuring one queue
 Measures = dict[str, float | None]
-
-
-class Peer(NamedTuple):
-    """The packages that a queue needs, and whether it needs Redis."""
-
-    packages: tuple[str, ...]
-    redis: bool = False
-
-
-PEERS = {
-    "huey": Peer(("huey",)),
-    "Ray": Peer(("ray",)),
-    "Dask": Peer(("distributed",)),
-    "Celery": Peer(("celery[redis]",), redis=True),
-    "saq": Peer(("saq[redis,hiredis]", "typing_extensions"), redis=True),
-    "HyperQueue": Peer(("hyperqueue",)),
-}
 
 
 def ours() -> Measures:
@@ -89,32 +65,13 @@ def kernel() -> Measures:
 def peer(name: str, python: Path) -> Measures:
     with ExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory())
-        told = {"FOLDER": folder, "DONE": f"{folder}/done", "PYTHONPATH": str(HERE)}
+        told = {}
         if PEERS[name].redis:
             told["REDIS"] = stack.enter_context(_redis())
         if name == "Ray":
             told |= stack.enter_context(ray_head([str(python)]))
-        program = HERE / f"with_{name.lower()}.py"
-        output = Path(folder, "output")
-        with output.open("wb") as file:
-            running = subprocess.Popen(
-                [python, program], stdout=file, env={**os.environ, **told}, start_new_session=True
-            )
-            stack.callback(_end_all, running)
-            try:
-                running.wait(MOST_SECONDS)
-                measures: Measures = json.loads(output.read_text().splitlines()[-1])
-            except (subprocess.TimeoutExpired, ValueError, IndexError) as error:
-                print(f"{name} could not be measured: {type(error).__name__}", file=sys.stderr)
-                return dict.fromkeys(("empty", "processes", "start_ms"))
-    return measures
-
-
-def _end_all(leader: subprocess.Popen[bytes]) -> None:
-    """Kills a program and any workers that it left behind."""
-    with suppress(ProcessLookupError):
-        os.killpg(leader.pid, signal.SIGKILL)
-    leader.wait()
+        measures = figures_of(name, python, f"with_{name.lower()}.py", Path(folder), told)
+    return measures or dict.fromkeys(("empty", "processes", "start_ms"))
 
 
 @contextmanager
@@ -127,14 +84,6 @@ def _redis() -> Iterator[str]:
             yield f"redis://127.0.0.1:{port}/0"
         finally:
             running.terminate()
-
-
-def environment_of(name: str, folder: Path) -> Path:
-    """The Python of an environment that has only this queue."""
-    program, python = os.fspath(uv.find_uv_bin()), folder / name / "bin/python"
-    subprocess.run([program, "venv", "--quiet", "--python", sys.executable, folder / name], check=True)
-    subprocess.run([program, "pip", "install", "--quiet", "--python", python, *PEERS[name].packages], check=True)
-    return python
 
 
 def _row(measures: Measures, best: Measures) -> str:
