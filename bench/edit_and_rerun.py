@@ -3,14 +3,17 @@
 The program imports pandas and scikit-learn. The reference is ``uv run`` in the shell. Each first run has a new node or
 a new folder, and an empty cache of uv, which the node's later cases find filled. Three more runs follow without a
 pause, while the node still works on the environment. In the later runs, the cases take turns. Each figure is a median.
+The project has no lock file. With ``--imports pandas``, the first job can finish before its environment is stored.
 
 Usage: python -m bench.edit_and_rerun [--rounds N] [--first-runs N] [--only-uv] [--copies] [--submit]
+                                      [--nodes N] [--imports MODULES] [--own-lock]
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import shutil
 import statistics
 import subprocess
 import sys
@@ -19,11 +22,13 @@ from pathlib import Path
 
 import uv
 
-from bench.harness import BenchNode, client_environment, new_folder, node, report
+from bench.harness import client_environment, new_folder, report
 from coordination.jobs.limits import INPUT_MODE
 from p2p.features.environments.late_bytecode import DELAY_SECONDS
+from tests.support.nodes import ClusterProcesses
 
 PACKAGES = ("numpy", "pandas", "scikit-learn")
+IMPORTS = "pandas,sklearn.ensemble"
 SETUP = "python3 -m venv .venv && .venv/bin/pip install -q -r requirements.txt"
 JOBS = {
     "uv run": ["--", "uv", "run", "train.py"],
@@ -34,11 +39,11 @@ SHELL = "shell"
 EARLY_RUNS = ("first run", "second run", "third run", "fourth run")
 
 
-def write_project(folder: Path) -> None:
+def write_project(folder: Path, imports: str = IMPORTS) -> None:
     project = f'[project]\nname = "x"\nversion = "0"\nrequires-python = ">=3.11"\ndependencies = {list(PACKAGES)}\n'
     (folder / "pyproject.toml").write_text(project)
     (folder / "requirements.txt").write_text("\n".join(PACKAGES))
-    (folder / "train.py").write_text("import pandas, sklearn.ensemble\n")
+    (folder / "train.py").write_text(f"import {imports}\n")
     subprocess.run(["git", "init", "--quiet", folder], check=True)  # or p2pctl would ask git about this whole checkout
 
 
@@ -51,21 +56,24 @@ def seconds_after_edit(command: list[str], folder: Path, env: dict[str, str]) ->
     return time.perf_counter() - began
 
 
-def wait_for_bytecode(one: BenchNode) -> None:
+def wait_for_bytecode(cluster: ClusterProcesses) -> None:
     """The node compiles in the background, which would slow down the next case."""
     time.sleep(DELAY_SECONDS)
-    while any(one.folder.glob("data/setup/*/_*")):
+    while any(any(node.data.glob("setup/*/_*")) for node in cluster.all):
         time.sleep(0.1)
     os.sync()
 
 
-def measure(jobs: dict[str, list[str]], start: list[str], rounds: int) -> dict[str, list[dict[str, float]]]:
+def measure(
+    jobs: dict[str, list[str]], start: list[str], rounds: int, options: argparse.Namespace
+) -> dict[str, list[dict[str, float]]]:
     """The seconds of each case: in each of its `EARLY_RUNS`, and then in each round. `start` is p2pctl's command."""
-    write_project(own := new_folder())
-    write_project(sent := new_folder())
+    write_project(own := new_folder(), options.imports)
+    write_project(sent := new_folder(), options.imports)
     shell = [uv.find_uv_bin(), "run", "--cache-dir", str(new_folder()), "train.py"]
-    with node() as one:
-        p2pctl = [str(Path(sys.executable).with_name("p2pctl")), "--url", one.url]
+    with ClusterProcesses(new_folder(), options.nodes, flags=["--no-populate"], settings={}) as cluster:
+        cluster.start().leader()
+        p2pctl = [str(Path(sys.executable).with_name("p2pctl")), "--url", cluster.all[0].url]
         subprocess.run([*p2pctl, "submit", "--wait", "true"], capture_output=True, check=True)  # starts the runner
         env = client_environment()
         cases = {SHELL: (shell, own, env)} | {name: ([*p2pctl, *start, *job], sent, env) for name, job in jobs.items()}
@@ -73,7 +81,9 @@ def measure(jobs: dict[str, list[str]], start: list[str], rounds: int) -> dict[s
         for name, case in cases.items():
             for run in EARLY_RUNS:
                 early[run][name] = seconds_after_edit(*case)
-            wait_for_bytecode(one)
+                if options.own_lock and name == "uv run" and run == EARLY_RUNS[0]:
+                    shutil.copy(own / "uv.lock", sent)
+            wait_for_bytecode(cluster)
         later = [{name: seconds_after_edit(*case) for name, case in cases.items()} for _ in range(rounds)]
         return {run: [seconds] for run, seconds in early.items()} | {"later runs": later}
 
@@ -85,15 +95,18 @@ def main() -> None:
     parser.add_argument("--only-uv", action="store_true", help="measure only uv run")
     parser.add_argument("--copies", action="store_true", help="as on a host that allows no overlay mounts")
     parser.add_argument("--submit", action="store_true", help="use p2pctl submit --wait, which brings no files back")
+    parser.add_argument("--nodes", type=int, default=1, help="nodes in the cluster")
+    parser.add_argument("--imports", default=IMPORTS, metavar="MODULES", help="what the program imports")
+    parser.add_argument("--own-lock", action="store_true", help="add the shell's uv.lock after the first job")
     options = parser.parse_args()
     for name in ("PYTHONDONTWRITEBYTECODE", "UV_CACHE_DIR"):
         os.environ.pop(name, None)
     jobs = {name: job for name, job in JOBS.items() if name == "uv run" or not options.only_uv}
     start = ["submit", "--wait", "--working-dir=."] if options.submit else ["run"]
     start += ["--env", f"{INPUT_MODE}=copy"] if options.copies else []
-    samples = measure(jobs, start, options.rounds)
+    samples = measure(jobs, start, options.rounds, options)
     for _ in range(options.first_runs - 1):
-        for run, more in measure(jobs, start, 0).items():
+        for run, more in measure(jobs, start, 0, options).items():
             samples[run] += more
     medians = {
         run: {name: statistics.median(sample[name] for sample in taken) for name in taken[0]}

@@ -21,7 +21,7 @@ from p2p.system.portable import READ_NO_FOLLOW
 from p2p.system.tasks import start_thread
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.durable import delete, write_behind
-from p2p.transfer.sending.scan import scan
+from p2p.transfer.sending.scan import all_files, scan
 from p2p.transfer.tree import BadTree, Entry, shown
 from p2p.worker.agent.inputs.copies import disk_bytes
 from p2p.worker.local_job import LocalJob
@@ -91,6 +91,16 @@ class Installation:
         if len(self._hashed_sizes) < tree.files:
             return f"hashing {size_text(sum(self._hashed_sizes))} of {size_text(tree.size)}"
         return f"storing {tree.files:,} files, {size_text(tree.size)}"
+
+    def is_unchanged(self) -> bool:
+        """Whether the files are still as the build left them, and no environment has gained one."""
+        try:
+            self._check_all([entry.path for entry in self.result.tree.entries])
+            added = set(all_files(self.job.work)).difference(self._written)
+        except (OSError, Missing, BadTree):
+            return False
+        tops = tuple(top + b"/" for top in self.result.manifest.environments)
+        return not any(path.startswith(tops) for path in added)
 
     def _check_all(self, paths: Collection[bytes]) -> None:
         for path in paths:

@@ -17,6 +17,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from pathlib import Path
+from typing import NamedTuple
 
 from p2p.features.environments import modules
 from p2p.features.environments.build import Site
@@ -42,7 +43,12 @@ SHOW_SECONDS = 0.2
 MOST_SECONDS = 3600.0
 RETRY_SECONDS = 600.0
 DECODED_TREES = 8
-REMEMBERED_JOBS = 64  # that have started without the tree
+REMEMBERED_JOBS = 256  # that have started without the tree
+
+
+class _Started(NamedTuple):
+    job: LocalJob
+    built_in: bytes  # identifies its result even before that has a root
 
 
 @dataclass
@@ -51,7 +57,6 @@ class _Getting:
     copying: str = ""  # such as "copying its bytecode of setup from node n2"
     may_start: asyncio.Event = field(default_factory=asyncio.Event)  # whether jobs have nothing to wait for
     root: str = ""
-    jobs: deque[LocalJob] = field(default_factory=lambda: deque(maxlen=REMEMBERED_JOBS))  # that did not wait
 
     def on_wait(self, what: str) -> None:
         self.copying = what if what.startswith("copying") else ""
@@ -68,6 +73,7 @@ class LateBytecode:
         self._site, self._files, self._cache, self._folder, self._busy = site, site.files, cache, folder, busy
         self._getting: dict[str, _Getting] = {}  # by key
         self._failed_at: dict[str, float] = {}  # by key; monotonic
+        self._started_without = deque[_Started](maxlen=REMEMBERED_JOBS)
         self.tree = lru_cache(DECODED_TREES)(site.files.store.tree)
 
     async def root_for(self, job: LocalJob, prepared: Prepared, wanted: Wanted) -> str:
@@ -97,10 +103,17 @@ class LateBytecode:
 
     def start_without(self, job: LocalJob, result: Result) -> LocalJob | None:
         """Notes that a job starts before the tree is ready. Returns the latest such job that has finished."""
-        if (getting := self._getting.get(_key(job, result))) is None:
+        if not result.uncompiled:
             return None
-        getting.jobs.append(job)
-        return next((earlier for earlier in reversed(getting.jobs) if earlier.ended), None)
+        self._started_without.append(_Started(job, result.manifest.built_in))
+        for earlier, built_in in reversed(self._started_without):
+            if earlier.ended and built_in == result.manifest.built_in and earlier.confined_user == job.confined_user:
+                return earlier
+        return None
+
+    def _forget_jobs(self, result: Result) -> None:
+        others = [started for started in self._started_without if started.built_in != result.manifest.built_in]
+        self._started_without = deque(others, maxlen=REMEMBERED_JOBS)
 
     @property
     def tasks(self) -> list[asyncio.Task[None]]:
@@ -120,6 +133,7 @@ class LateBytecode:
             self._failed_at[wanted.key] = time.monotonic()
         finally:
             del self._getting[wanted.key]
+            self._forget_jobs(prepared.result)
             getting.may_start.set()
 
     async def _make(self, getting: _Getting, job: LocalJob, prepared: Prepared) -> Cached:

@@ -5,7 +5,8 @@ of them is cancelled, when it exceeds the first one's limits, or when the node s
 the next jobs fail immediately with the same message.
 
 A large result is handed to the waiting jobs as `Unstored`. The run then belongs to the node, and keeps its turn in the
-cache until the result is stored. Later jobs and other nodes wait for that, and build only if it fails.
+cache until the result is stored. Later jobs on this node get the same files if they accept the result. Other nodes and
+restricted jobs wait for the store, and build only if that fails.
 """
 
 from __future__ import annotations
@@ -83,13 +84,23 @@ class Order(NamedTuple):
 
 @dataclass
 class Unstored:
-    """The result of a build while `storing` runs. Its files stay until all `readers` have left."""
+    """The result of a build while `storing` runs. Its files stay until all `readers` have left. `entries` are
+    those that the cache will have, by key, but without a root."""
 
     installation: Installation
     built: Built
     storing: asyncio.Task[Cached]
+    entries: dict[str, Cached]
     readers: set[Key] = field(default_factory=set)
     is_placed: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def enter(self, job: LocalJob) -> None:
+        self.readers.add(job.key)
+        self.is_placed.clear()
+
+    def suits(self, reuse: Reuse) -> bool:
+        """Blocks."""
+        return reuse.accepts(self.entries[reuse.key]) and self.installation.is_unchanged()
 
     def leave(self, job: LocalJob) -> None:
         self.readers.discard(job.key)
@@ -121,16 +132,32 @@ class Runs:
         self._work = SharedWork[Cached | Unstored]()
         self._runs: dict[Key, dict[str, _Run]] = {}  # of the jobs that are being prepared, by `Reuse.identity`
         self._failures: dict[str, _Run] = {}
+        self._installed: dict[str, _Run] = {}  # whose files later jobs may use, by `Installation.name`
         self._tasks: set[asyncio.Task[Any]] = set()
         self.busy: set[str] = set()  # names of folders
 
     async def result(self, order: Order) -> Cached | Unstored:
         """A cached tree is among the `roots` until `release`. Raises SetupFailed."""
+        if (unstored := await self._find_unstored(order)) is not None:
+            return unstored
         while True:
             found = await self._join(order)
             if isinstance(found, Cached) or (order.may_start_early and order.job.key in found.readers):
                 return found
             found.leave(order.job)
+
+    async def _find_unstored(self, order: Order) -> Unstored | None:
+        if not order.may_start_early or order.job.is_restricted:
+            return None
+        for name, run in list(self._installed.items()):
+            unstored = run.unstored
+            if unstored is None or order.reuse.key not in unstored.entries or unstored.installation.job.is_restricted:
+                continue
+            if await self._files.run(unstored.suits, order.reuse) and name in self._installed:
+                self._runs.setdefault(order.job.key, {})[order.reuse.identity] = run
+                unstored.enter(order.job)
+                return unstored
+        return None
 
     async def _join(self, order: Order) -> Cached | Unstored:
         identity, log = order.reuse.identity, _LiveLog(order.job, self._settings.log_cap_mb << 20)
@@ -217,8 +244,12 @@ class Runs:
             raise
         try:
             if order.may_start_early and await self._files.run(installation.suits_early_start):
+                self._installed[installation.name] = run
                 await self._hand_over(order, installation, built, early)
             root = await self._files.run(installation.store)
+        except BaseException:
+            self._installed.pop(installation.name, None)
+            raise
         finally:
             run.build = None
             if early.done() or installation.result.tree.files >= MANY_FILES:
@@ -236,7 +267,7 @@ class Runs:
     ) -> None:
         storing = asyncio.current_task()
         assert storing is not None
-        unstored = Unstored(installation, built, storing)
+        unstored = Unstored(installation, built, storing, {order.reuse.key: order.reuse.cached("", built)})
         early.set_result(unstored)
         if order.job.nodes == 1:  # the other members of a gang are waiting for the stored result
             await wait_for_event(unstored.is_placed, HEAD_START_SECONDS)
@@ -269,10 +300,11 @@ class Runs:
         )
 
     async def _discard_later(self, run: _Run, installation: Installation) -> None:
-        if run.unstored is not None and run.unstored.readers:
-            await run.unstored.is_placed.wait()
         if installation.result.tree.files >= MANY_FILES:
             await asyncio.sleep(DELAY_SECONDS)
+        self._installed.pop(installation.name, None)
+        if run.unstored is not None and run.unstored.readers:
+            await run.unstored.is_placed.wait()
         await self._discard(installation)
 
     async def _discard(self, installation: Installation) -> None:

@@ -130,19 +130,32 @@ class JobSetup(Setup):
             if output is not None and output.cause and not _EXCEPTION.match(end := last_line(output.tail)):
                 order.job.outcome.known_failure = end, output.cause
             return None
+        if found.unstored is not None:
+            await self._offer_with_locks(order, found.unstored)
         result = locks.without_uploaded(order.project, found.prepared.result)
         return found._replace(prepared=found.prepared._replace(result=result))
 
     async def _cache_with_locks(self, order: Order, cached: Cached) -> None:
         """Caches a new result also for the project with the lock files that its build has written."""
         result = await self._files.run(self._load, cached.root)
+        if (later := await self._files.run(self._order_with_locks, order, result)) is not None:
+            await self._cache.add(later.wanted, await self._files.run(later.reuse.adopted, cached))
+
+    async def _offer_with_locks(self, order: Order, unstored: Unstored) -> None:
+        """As `_cache_with_locks`. A recipe that reads its lock file fails here, so its jobs wait for the store."""
+        with suppress(OSError, Missing):
+            later = await self._files.run(self._order_with_locks, order, unstored.installation.result)
+            if later is not None:
+                unstored.entries[later.reuse.key] = await self._files.run(later.reuse.cached, "", unstored.built)
+
+    def _order_with_locks(self, order: Order, result: Result) -> Order | None:
         new_locks = locks.missing_from(order.project, result)
         if not new_locks or result.warnings:  # one about an outdated lock file would not be true of that project
-            return
-        with suppress(NoRecipe, BadTree):
-            project = await self._files.run(order.project.with_files, new_locks)
-            if (later := await self._files.run(self._order_for, order.job, project)) is not None:
-                await self._cache.add(later.wanted, await self._files.run(later.reuse.adopted, cached))
+            return None
+        try:
+            return self._order_for(order.job, order.project.with_files(new_locks))
+        except (NoRecipe, BadTree):
+            return None
 
     async def _obtain(self, order: Order) -> _Obtained:
         found = await self._runs.result(order)
@@ -172,14 +185,14 @@ class JobSetup(Setup):
         job = order.job
         if unstored is not None:
             spawn(self.storing, self._after_storing(order, unstored), name=f"setup-stored-{job.id}")
-            await self._place(
-                job, prepared, partial(self._placer.place_unstored, job, prepared, unstored.installation, stop)
-            )
-            unstored.leave(job)
-            return
-        prepared = await self._with_bytecode(order, prepared)
+            place = partial(self._placer.place_unstored, job, prepared, unstored.installation, stop)
+        else:
+            prepared = await self._with_bytecode(order, prepared)
+            place = partial(self._placer.place, job, prepared, stop)
         earlier = self.bytecode.start_without(job, prepared.result) if prepared.bytecode is None else None
-        await self._place(job, prepared, partial(self._placer.place, job, prepared, stop))
+        await self._place(job, prepared, place)
+        if unstored is not None:
+            unstored.leave(job)
         if earlier is not None:
             act = partial(job.act, writes=earlier.folder)
             await self._files.run(act, earlier_bytecode.move, prepared.result, earlier.work, job.work)
@@ -212,7 +225,8 @@ class JobSetup(Setup):
             _warn(job, [warning])
             return
         self.bytecode.begin(job, prepared, order.wanted)
-        self.bytecode.start_without(job, prepared.result)
+        with suppress(OSError, Missing):  # the next job would have to wait for this, and reports any failure
+            await self._files.run(self._placer.lower_layers, job, prepared)
 
     async def prefetch(self, job: LocalJob, ahead: Ahead) -> None:
         """A `setup` is not shared between nodes, so only the environment is copied."""

@@ -16,7 +16,7 @@ from p2p.worker import overlays
 from p2p.worker.agent.inputs import copies
 from tests.support.patience import HUNG
 from tests.support.platforms.programs import lack
-from tests.unit.p2p.features.environments.test_environments import REQUIREMENTS, index  # noqa: F401 - a fixture
+from tests.unit.p2p.features.environments.test_environments import PROJECT, REQUIREMENTS, index  # noqa: F401
 
 MODULE = ".venv/lib/*/site-packages/tiny.py"
 SHOW = "python -c 'import tiny; print(tiny.NAME)'"
@@ -83,6 +83,43 @@ async def test_others_wait_for_the_store_and_get_none_of_the_first_jobs_changes(
     assert await later == ["tiny", "tiny"]
     first.work.tidy()
     assert (first.builds, other.builds, list(first.folder.glob("setup/*/installed"))) == (1, 0, [])
+
+
+@pytest.mark.parametrize("mode", ["copy", "overlay"])
+async def test_rerun_does_not_wait_for_the_store_and_gets_none_of_the_first_jobs_changes(nodes, mode, tmp_path):
+    node, job = nodes[0], in_mode(mode, tmp_path)
+    await node.run(f"{PATCH}; touch .venv/new", **job)
+    node.project["train.py"] = "print(2)"
+    assert (await node.run(f"{SHOW}; test ! -e .venv/new; python train.py", **job), node.builds) == ("tiny\n2", 1)
+
+
+async def test_rerun_shares_the_unstored_result_only_with_the_lock_file_of_its_build(node):
+    node.project["pyproject.toml"] = PROJECT
+    show_lock = ["uv", "run", "cat", "uv.lock"]
+    lock = (await node.start(node.job(show_lock))).stdout
+    for builds, text in enumerate([lock, f"{lock}# edited"], 1):
+        node.project["uv.lock"] = text
+        assert ((await node.start(node.job(show_lock))).stdout, node.builds) == (text, builds)
+
+
+@pytest.mark.parametrize("change", ["source", "e/file", "e/added"])
+async def test_rerun_rejects_an_unstored_result_after_a_change(node, storing, change, monkeypatch):
+    job = {"setup": "mkdir e; touch e/pyvenv.cfg; cp source e/file", "env": {"P2P_INPUT_MODE": "overlay"}}
+    node.project["source"] = "first"
+    await node.run(**job)
+    if change == "source":
+        node.project["source"] = "second"
+    else:
+        (next(node.folder.glob("setup/*/installed/work")) / change).write_text("changed")
+    get = node.cache.get
+    monkeypatch.setattr(node.cache, "get", lambda *arguments: storing.may_run.set() or get(*arguments))
+    assert await node.run("cat e/*", **job) == node.project["source"]
+
+
+async def test_lower_layer_is_ready_before_the_next_job(node, storing, tmp_path):
+    await node.run(setup="mkdir e; touch e/pyvenv.cfg e/file", env=in_mode("overlay", tmp_path)["env"])
+    await stored(node, storing)
+    assert list(node.files.store.folders.glob("*/e/file"))
 
 
 async def test_absolute_link_leads_to_the_jobs_own_file(node, storing):

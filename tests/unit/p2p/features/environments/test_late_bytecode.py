@@ -16,6 +16,7 @@ from p2p.features.environments.build import Build
 from p2p.worker import overlays
 from p2p.worker.agent.inputs import copies
 from tests.support.nodes import wait_until
+from tests.support.patience import HUNG
 from tests.support.servers.package_index import make_wheel
 
 JOB = {"environment": "requirements.txt"}
@@ -85,13 +86,17 @@ async def test_bytecode_is_made_once_after_the_start_and_without_a_jobs_patches(
     assert (compiler.runs, [node.builds for node in nodes]) == (1, [1, 0])
 
 
+@pytest.mark.parametrize("is_stored", [True, False])
 @pytest.mark.parametrize("mode", ["copy", "overlay"])
 async def test_next_job_reuses_the_bytecode_of_unpatched_modules_while_the_compiler_runs(
-    nodes, compiler, mode, monkeypatch, tmp_path
+    nodes, compiler, mode, is_stored, monkeypatch, tmp_path
 ):
     if mode == "overlay" and (problem := overlays.probe(tmp_path / "wheels", tmp_path / "probe")):
         pytest.skip(problem)
     monkeypatch.setattr(copies, "REUSED_BYTES", 0)
+    if not is_stored:  # the head start of the first job never ends
+        monkeypatch.setattr(installation, "LARGE_BYTES", 0)
+        monkeypatch.setattr(runs, "wait_for_event", lambda *_: asyncio.wait_for(asyncio.Event().wait(), HUNG))
     node, job = nodes[0], {**JOB, "env": {"P2P_INPUT_MODE": mode, "PYTHONDONTWRITEBYTECODE": ""}}
     # The patch keeps the size and the time, so Python would accept its bytecode for the original.
     patch = 'm=$(echo .venv/lib/*/site-packages/big/m2.py); cp -p "$m" old; echo "VALUE = 7" > "$m"; touch -r old "$m"'
