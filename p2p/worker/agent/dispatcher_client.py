@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
-from dataclasses import asdict, dataclass, replace
+from contextlib import suppress
+from dataclasses import dataclass, fields, replace
 from functools import partial
 from itertools import chain, repeat
 from typing import Any, ClassVar, Generic, ParamSpec, TypeVar, cast
@@ -50,6 +51,7 @@ MAX_WAIT_SECONDS = 60.0
 CAPACITY_RETRY_SECONDS = 0.5
 PATH = "/peer/desk"
 NOT_DEPOSITED = "not_deposited"  # the only key of a response that requests deposits from an untrusted node
+CAPACITY = "capacity"  # in ``finish``, a `capacity_message`; in its response, whether the leader has read that
 
 
 P = ParamSpec("P")
@@ -86,6 +88,7 @@ class Call(Generic[P, R]):
     method: Callable[[Dispatcher], Callable[P, Coroutine[Any, Any, R]]]
     request: _Request
     response: _Response = _NOTHING
+    carries_capacity: bool = False
     seconds: ClassVar[float] = CALL_SECONDS
 
     def __get__(self, client: DispatcherClient, owner: type) -> Callable[P, Coroutine[Any, Any, R]]:
@@ -95,7 +98,8 @@ class Call(Generic[P, R]):
         if client._local.leads:
             return await self.method(client._local)(*args, **kwargs)
         body = self.request.encode(*args, **kwargs)
-        result: R = self.response.decode(await client._call(self.name, body, self.seconds, *self.response.lists), body)
+        call = client._call_with_capacity if self.carries_capacity else client._call
+        result: R = self.response.decode(await call(self.name, body, self.seconds, *self.response.lists), body)
         return result
 
 
@@ -353,6 +357,7 @@ class DispatcherClient:
         lambda d: d.results.finish,
         _with_details("items", _fields(_encode_results, items=_each(_row(AttemptDone), tuple))),
         _REFUSALS,
+        carries_capacity=True,
     )
     describe = VitalCall("describe", lambda d: d.attempts.describe, _fields(keys=_each(_ATTEMPT)), _JOBS)
     secrets_of = SlowCall(
@@ -542,18 +547,43 @@ class DispatcherClient:
         return self._local.mono_ms()
 
     def update_capacity(self, capacity: WorkerCapacity) -> None:
-        """Sets the capacity for the next claim, and sends it to a leader where a claim is already waiting."""
+        """Sets the capacity for the next claim, and sends it to a leader where a claim is already waiting. If
+        `finish` is called before the next suspension, its request carries the capacity."""
         self._capacity = capacity
         if self._local.leads:
             self._local.placement.update_capacity(capacity)
-        elif self._claiming and (self._capacity_task is None or self._capacity_task.done()):
+        else:
+            self._start_sending_capacity()
+
+    def _start_sending_capacity(self) -> None:
+        if self._claiming and (self._capacity_task is None or self._capacity_task.done()):
             self._capacity_task = asyncio.ensure_future(self._send_capacity())
 
+    def _take_unsent_capacity(self) -> WorkerCapacity | None:
+        """The capacity that the waiting claim lacks, if any. The caller must send it."""
+        if not self._claiming or self._capacity is self._sent_capacity:
+            return None
+        self._sent_capacity = self._capacity
+        return self._capacity
+
+    async def _call_with_capacity(self, call: str, body: Body, seconds: float, *required: str) -> Body:
+        """Like `_call`, and saves a ``room`` request. That follows if the call fails, or if the leader is older."""
+        capacity = self._take_unsent_capacity()
+        if capacity is None:
+            return await self._call(call, body, seconds, *required)
+        response: Body = {}
+        try:
+            response = await self._call(call, {**body, CAPACITY: capacity_message(capacity)}, seconds, *required)
+            return response
+        finally:
+            if not response.get(CAPACITY) and self._sent_capacity is capacity:
+                self._sent_capacity = None
+                self._start_sending_capacity()
+
     async def _send_capacity(self) -> None:
-        while self._claiming and self._capacity is not None and self._capacity is not self._sent_capacity:
-            self._sent_capacity = self._capacity
+        while capacity := self._take_unsent_capacity():
             try:
-                await self._call("room", capacity_message(self._capacity), CALL_SECONDS)
+                await self._call("room", capacity_message(capacity), CALL_SECONDS)
             except (Refused, OutcomeUnknown):  # the claim has its own connection, and may notice nothing
                 self._sent_capacity = None
                 await asyncio.sleep(CAPACITY_RETRY_SECONDS)
@@ -646,18 +676,20 @@ async def serve(
     dispatcher.check_leads()
     limited = UntrustedCalls(dispatcher, untrusted) if untrusted else None
     if (call := CALLS.get(name)) is not None:
+        receipt = {}
+        if call.carries_capacity and CAPACITY in body:
+            with suppress(Refused):  # the call does not depend on it, and the worker learns the reason from ``room``
+                _update_capacity(dispatcher, body[CAPACITY], limited)
+                receipt[CAPACITY] = True
         if limited is None:
-            return call.response.encode(await call.method(dispatcher)(**call.request.decode(body)))
+            return call.response.encode(await call.method(dispatcher)(**call.request.decode(body))) | receipt
         try:
-            return call.response.encode(await limited.make(name, call.request.decode(body)))
+            return call.response.encode(await limited.make(name, call.request.decode(body))) | receipt
         except NotDeposited as error:
             return {NOT_DEPOSITED: error.trees}
     if name not in ("room", "claim"):  # these two carry the capacity that the client remembers
         return None
-    capacity = capacity_of(body)
-    if limited is not None:
-        capacity = limited.capacity(capacity, worker=str(body.get("worker", untrusted)))
-    dispatcher.placement.update_capacity(capacity)
+    _update_capacity(dispatcher, body, limited)
     if name == "room":
         return {}
     worker, seconds = str(body["worker"]), min(max(0.0, float(body["wait_seconds"])), MAX_WAIT_SECONDS)
@@ -672,6 +704,18 @@ async def serve(
 
 
 # -- capacities --------------------------------------------------------------------------------------------------------
+
+
+# The fields of the first wire format.
+_OFFER_FIELDS = [field.name for field in fields(Offer) if field.name not in ("features", "arch", "unified_mb")]
+_GPU_FIELDS = [field.name for field in fields(GpuOffer) if field.name not in ("alone", "why", "occupied")]
+
+
+def _update_capacity(dispatcher: Dispatcher, message: Body, limited: UntrustedCalls | None) -> None:
+    capacity = capacity_of(message)
+    if limited is not None:
+        capacity = limited.capacity(capacity, worker=str(message.get("worker", limited.node)))
+    dispatcher.placement.update_capacity(capacity)
 
 
 def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
@@ -734,12 +778,15 @@ def pack_capacity(capacity: WorkerCapacity) -> Any:
 
 
 def _packed(offer: Offer) -> dict[str, Any]:
-    packed = asdict(offer)
-    del packed["features"], packed["arch"], packed["unified_mb"]
-    for gpu in packed["gpus"]:
-        del gpu["alone"], gpu["why"]
-        if gpu.pop("occupied"):  # an older leader then places only fractional jobs there
-            gpu["share_free"] = min(gpu["share_free"], (WHOLE - 1) / WHOLE)
+    packed = {name: getattr(offer, name) for name in _OFFER_FIELDS}
+    packed["gpus"] = tuple(map(_packed_gpu, offer.gpus))
+    return packed
+
+
+def _packed_gpu(gpu: GpuOffer) -> dict[str, Any]:
+    packed = {name: getattr(gpu, name) for name in _GPU_FIELDS}
+    if gpu.occupied:  # an older leader then places only fractional jobs there
+        packed["share_free"] = min(gpu.share_free, (WHOLE - 1) / WHOLE)
     return packed
 
 

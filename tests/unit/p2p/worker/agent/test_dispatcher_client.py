@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
@@ -178,6 +179,43 @@ async def test_next_job_takes_one_request_one_commit_and_no_new_connection(
     assert paths == ["claim", "room"] * 3  # each claim was waiting before the exit
     assert [type(command) for command in led.queue.commands[entries_before:]] == [c.Claim] * 3
     assert len(connections) == 2
+
+
+@pytest.mark.parametrize("leader", ["current", "older", "failing"])
+async def test_result_carries_the_capacity_or_is_followed_by_it(
+    led: Boxes, client: DispatcherClient, leader: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (first,) = await submitted(led)
+    client.update_capacity(ROOM)
+    await client.claim(WORKER, wait_seconds=0)
+    (second,) = await submitted(led)
+    client.update_capacity(NONE)
+    asking = asyncio.create_task(client.claim(WORKER, wait_seconds=HUNG))
+    while not led.a.dispatcher.rounds._parked:
+        await asyncio.sleep(0.001)
+    calls = []
+
+    async def serve_as_leader(dispatcher: Any, name: str, body: dict[str, Any], *rest: Any, **more: Any) -> Any:
+        calls.append(name)
+        if leader == "failing" and name == "finish":
+            raise Refused(503, "not now")
+        if leader == "older":
+            body.pop("capacity", None)
+        return await serve(dispatcher, name, body, *rest, **more)
+
+    monkeypatch.setattr("p2p.worker.agent.dispatcher_client.serve", serve_as_leader)
+    client.update_capacity(ROOM)
+    with pytest.raises(Refused) if leader == "failing" else nullcontext():
+        assert await client.finish((end(first),)) == [None]
+    assert [job["id"] for job in (await asking)[0]] == [second]
+    await client._capacity_task
+    assert calls == (["finish"] if leader == "current" else ["finish", "room"])
+
+
+async def test_result_of_an_untrusted_node_cannot_carry_the_capacity_of_another(led: Boxes) -> None:
+    body = {"items": [], "capacity": capacity_message(ROOM)}
+    assert await serve(led.a.dispatcher, "finish", body, lambda: False, untrusted="other") == {"answers": []}
+    assert WORKER not in led.a.dispatcher.rounds.capacities
 
 
 async def test_claim_fails_with_503_without_a_leader(led: Boxes, client: DispatcherClient) -> None:
