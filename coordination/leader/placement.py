@@ -221,7 +221,10 @@ class Placement:
         """Runs on the apply thread. With few jobs and idle workers, it reads the lanes for `note_ahead`, so that the
         next round need not wait for this thread."""
         wanted = self._leader.rounds.wanted if self._state.pending_total <= FEW else None
-        return self._look(*wanted) if wanted else None
+        if wanted is None:
+            return None
+        limit, since = wanted
+        return self._look(limit, since) if self._state.lanes.has_changed(since) else None
 
     def note_ahead(self, ahead: Seen | None) -> None:
         self._ahead = ahead
@@ -233,6 +236,8 @@ class Placement:
         still be exiting on workers, so `rounds` skips the jobs.
         """
         ahead, self._ahead = self._ahead, None
+        if not self._state.lanes.has_changed(since):
+            return ChangedLanes(since, whole=False, lanes=[])
         while True:
             if ahead is not None and ahead.limit >= limit and ahead.since <= since <= ahead.changed.upto:
                 seen, ahead = ahead, None

@@ -120,6 +120,10 @@ class PendingLanes:
 
     # -- queries from placement ----------------------------------------------------------------------------------------
 
+    def has_changed(self, since: int) -> bool:
+        """Whether `changed` may return anything. Thread-safe."""
+        return since != self._newest
+
     def changed(self, limit: int, since: int = 0) -> ChangedLanes:
         """The lanes that changed after an earlier result's `upto`, each with its first `limit` jobs, or all non-empty
         lanes if `since` is too old. Callers keep their own position, so they do not affect each other."""

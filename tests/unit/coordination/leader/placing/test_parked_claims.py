@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Future
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -69,11 +70,18 @@ async def test_capacity_freed_during_a_round_is_used_immediately(slow: SlowLeade
     future, question = await slow.next_query()
     slow.dispatcher.placement.update_capacity(WorkerCapacity(FREE, FREE, 8))
     future.set_result(question())  # based on the old capacity, so nothing fits
-    await slow.answer_next()
     assert await claiming == ["j1"]
 
 
+async def test_round_does_not_read_unchanged_lanes(slow: SlowLeader) -> None:
+    slow.query = Mock(side_effect=AssertionError("the lanes were read"))
+    slow.dispatcher.placement.update_capacity(WorkerCapacity(FREE, FREE, 8))
+    assert await slow.dispatcher.placement.claim("w1", wait_seconds=0) == ([], [])
+
+
 async def test_job_submitted_during_a_round_is_seen_immediately(slow: SlowLeader) -> None:
+    slow.submit("gone")  # only changed lanes are read
+    slow.apply(c.Cancel(T0, ("gone",), "why"))
     slow.dispatcher.placement.update_capacity(WorkerCapacity(FREE, FREE, 8))
     claiming = asyncio.create_task(claim(slow))
     future, question = await slow.next_query()

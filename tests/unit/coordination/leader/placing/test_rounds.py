@@ -157,12 +157,12 @@ async def test_failed_query_fails_all_parked_claims_but_not_later_ones(leader: W
         future.set_exception(RuntimeError("disk"))
         return future
 
+    leader.submit("job")  # only changed lanes are read
     claims = [leader.claim(box("w")), leader.claim(box("v"))]
     for claim in claims:
         with pytest.raises(RuntimeError, match="disk"):
             await claim
     leader.query = asked  # type: ignore[method-assign]
-    leader.submit("job")
     assert await leader.given(leader.claim(box("w"))) == ["job"]
 
 
