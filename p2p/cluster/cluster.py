@@ -12,6 +12,7 @@ import json
 import logging
 import secrets
 import ssl
+import threading
 import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
@@ -113,6 +114,7 @@ class Cluster:
         self.address = own_address(settings, port)
         self.driver: Driver | None = None  # set by the node before it listens
         self._loop = asyncio.get_running_loop()
+        self._loop_thread = threading.get_ident()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._started_at = time.monotonic()
         self._first_contact = 0.0  # the driver's contact before this node had heard from any leader
@@ -250,7 +252,10 @@ class Cluster:
 
     def _call_soon(self, call: Callable[..., None], *arguments: Any) -> None:
         try:
-            self._loop.call_soon_threadsafe(call, *arguments)
+            if threading.get_ident() == self._loop_thread:
+                self._loop.call_soon(call, *arguments)  # saves the system calls that wake the loop
+            else:
+                self._loop.call_soon_threadsafe(call, *arguments)
         except RuntimeError:
             pass  # the node has stopped and the loop is closed
 
