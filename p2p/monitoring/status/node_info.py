@@ -17,6 +17,7 @@ from coordination.responses import says
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.monitoring.status.gpu_table import LocalGpu, gpu_rows
+from p2p.monitoring.status.job_count import AnnouncedJobCount
 from p2p.raft.storage.room import FULL
 from p2p.startup.code_digest import code_digest
 from p2p.startup.start_line import own_start_line
@@ -62,6 +63,7 @@ class NodeInfo:
         self.leaving = False  # whether this node is leaving the cluster permanently
         self._gpu_meta: dict[str, Any] = {}
         self._gpu_meta_at = float("-inf")
+        self._job_count = AnnouncedJobCount()
 
     def worker(self) -> WorkerPullLoop | None:
         worker = self._loops.get(WorkerPullLoop.name)
@@ -143,7 +145,7 @@ class NodeInfo:
     def meta(self) -> dict[str, Any]:
         """The summary that gossip carries to every node. Capabilities are in it only as a hash."""
         resources = self.capabilities()
-        meta: dict[str, Any] = {"running_jobs": self.running_jobs(), "draining": self.draining, "entries": LEVEL}
+        meta: dict[str, Any] = {"running_jobs": self._announced_jobs(), "draining": self.draining, "entries": LEVEL}
         meta["code"] = CODE
         if self.tls is not None:
             meta["cert"] = self.tls.certificate
@@ -156,6 +158,11 @@ class NodeInfo:
             meta["caps"] = hashlib.sha256(json.dumps(resources, sort_keys=True).encode()).hexdigest()[:16]
             meta["zone"] = str(resources["labels"].get("zone", ""))[:60]
         return meta
+
+    def _announced_jobs(self) -> int:
+        worker = self.worker()
+        claimed = worker.stats["jobs_pulled"] if worker is not None else 0
+        return self._job_count.sample(self.running_jobs(), claimed, time.monotonic())
 
     def gpu_meta(self) -> dict[str, Any]:
         """The free GPU memory and utilization, rounded and rate-limited to keep gossip cheap."""
