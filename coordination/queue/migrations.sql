@@ -65,6 +65,7 @@ CREATE INDEX IF NOT EXISTS jobs_of_loops ON jobs (grp) WHERE grp >= 'loops/' AND
 CREATE INDEX IF NOT EXISTS jobs_cached ON jobs (unique_key) WHERE unique_key >= 'cache:' AND unique_key < 'cache;';
 CREATE INDEX IF NOT EXISTS arrays_cached ON arrays (unique_key) WHERE unique_key >= 'cache:' AND unique_key < 'cache;';
 CREATE INDEX IF NOT EXISTS jobs_of_services ON jobs (unique_key) WHERE unique_key >= 'service:' AND unique_key < 'service;';
+CREATE INDEX IF NOT EXISTS jobs_warned ON jobs (seq) WHERE state = 'completed' AND error IS NOT NULL;
 CREATE TABLE IF NOT EXISTS lists (list INTEGER PRIMARY KEY, digest TEXT NOT NULL UNIQUE, ids TEXT NOT NULL, jobs INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS parts (n INTEGER PRIMARY KEY, body BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS files (

@@ -81,10 +81,10 @@ SELECT seq FROM jobs INDEXED BY jobs_by_state WHERE state = ? AND seq > ? AND se
 SELECT avg(took) FROM (SELECT finished_ms - started_ms AS took FROM jobs INDEXED BY jobs_by_state
                        WHERE state = 'completed' AND seq BETWEEN ? AND ? ORDER BY seq DESC LIMIT 30)
 -- name: members_with_warnings | the first completed members of an array that have warnings
-SELECT seq, id, error FROM jobs INDEXED BY jobs_by_state
+SELECT seq, id, error FROM jobs INDEXED BY jobs_warned
 WHERE state = 'completed' AND seq > ? AND seq < ? AND error IS NOT NULL ORDER BY seq LIMIT ?
 -- name: count_members_with_warnings | how many completed members of an array have warnings
-SELECT count(*) FROM jobs INDEXED BY jobs_by_state WHERE state = 'completed' AND seq > ? AND seq < ? AND error IS NOT NULL
+SELECT count(*) FROM jobs INDEXED BY jobs_warned WHERE state = 'completed' AND seq > ? AND seq < ? AND error IS NOT NULL
 -- name: first_failed_members | the errors of the first failed members of an array
 SELECT seq, id, error FROM jobs INDEXED BY jobs_by_state WHERE state = 'failed' AND seq > ? AND seq < ? ORDER BY seq LIMIT 10
 -- name: pending_member | the member of an array that is the next to start

@@ -44,6 +44,7 @@ LAST_FILES_SECONDS = 15.0
 LOOK_SECONDS, QUICK_LOOK_SECONDS = 2.0, 0.15
 FIRST_LOOK_SECONDS = 0.01  # after the end of the output, which the result follows closely; doubled each time
 SLOW_AFTER_SECONDS = 5.0
+MOST_STARTS_PER_SECOND = 1_500
 WAIT_NOTICE_SECONDS = 4.0  # delay before showing why a job has not started
 PROGRESS_SECONDS = 10.0  # between reports of the same phase of a preparation
 AGAIN_SECONDS = 0.3
@@ -345,8 +346,16 @@ def wait(
             record = _held_record(client, job_id, contact, until)
             continue
         pause = QUICK_LOOK_SECONDS if now - began < SLOW_AFTER_SECONDS else LOOK_SECONDS / 4
+        pause = max(pause, min(_least_seconds_left(record), LOOK_SECONDS))
         time.sleep(pause if until is None else min(pause, max(until - now, 0.0)))
         record = job_record(client, job_id, contact, until)
+
+
+def _least_seconds_left(record: AnyRecord) -> float:
+    """How long a fast cluster needs to start the remaining members of an array. Its summary is costly to poll."""
+    if "counts" not in record:
+        return 0.0
+    return (record["counts"].get("pending", 0) + record.get("to_come", 0)) / MOST_STARTS_PER_SECOND
 
 
 class Source(NamedTuple):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import TypeVar
 
 from aiohttp import web
@@ -85,14 +85,22 @@ async def until(
     *,
     seconds: float,
     jobs: Collection[str] | None = None,
+    hint: Callable[[T], Awaitable[bool]] | None = None,
 ) -> T:
     """Calls `look` until `is_over` accepts the result or the time is up, and returns the last result. Raises Problem
-    (503) if this node loses the leadership, so that the request goes to the next leader."""
+    (503) if this node loses the leadership, so that the request goes to the next leader.
+
+    `hint` gets the last result, and returns whether the wait may be over. It saves calls of a slow `look`.
+    """
     if seconds <= 0:
         return await look()
     node_context = context(request)
     led = node_context.dispatcher.leads
     deadline = asyncio.get_running_loop().time() + seconds
+
+    def is_in_charge() -> bool:
+        return node_context.dispatcher.leads == led and listens(node_context, request)
+
     async with request.app[held_open].waiting(jobs) as woken:
         while True:
             woken.clear()
@@ -100,14 +108,19 @@ async def until(
             left = deadline - asyncio.get_running_loop().time()
             if is_over(found) or left <= 0 or not listens(node_context, request):
                 return found
-            try:
+            with suppress(TimeoutError):
                 async with asyncio.timeout(min(left, LOOK_SECONDS)):
-                    await woken.wait()
-                    await asyncio.sleep(GATHER_SECONDS)
-            except TimeoutError:
-                pass
+                    await _gathered(woken)
+                    while hint is not None and is_in_charge() and not await hint(found):
+                        await _gathered(woken)
             if led and not node_context.dispatcher.leads:
                 raise Problem(503, "this node does not lead any more", headers={NOT_LEADER: "1"})
+
+
+async def _gathered(woken: asyncio.Event) -> None:
+    await woken.wait()
+    await asyncio.sleep(GATHER_SECONDS)
+    woken.clear()
 
 
 def prepare(app: web.Application, node_context: Context) -> None:

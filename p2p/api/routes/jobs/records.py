@@ -345,7 +345,14 @@ async def record(request: web.Request) -> Json[Found]:
     def has_ended(found: tuple[Found, AsOf]) -> bool:
         return found[0]["state"] in FINISHED
 
-    job, as_of = await until(request, look, has_ended, seconds=seconds_of(request), jobs=[id])
+    async def may_have_ended(found: tuple[Found, AsOf]) -> bool:
+        """Every member of an array wakes the request, and the whole summary reads all of them."""
+        if "counts" not in found[0]:
+            return True
+        array = await node_context.dispatcher.ask(lambda reader: reader.array_row(id))
+        return array is None or array["state"] in FINISHED
+
+    job, as_of = await until(request, look, has_ended, seconds=seconds_of(request), jobs=[id], hint=may_have_ended)
     job["as_of"] = as_of
     return answer(request, job, as_of=as_of)
 

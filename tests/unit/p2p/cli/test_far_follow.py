@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import socket
+from types import SimpleNamespace
 
 import pytest
 
@@ -59,6 +60,14 @@ def test_busy_node_on_this_machine_is_polled():
     client = ScriptedClient(RUNNING, COMPLETED, url="http://127.0.0.1:1")
     assert follow.wait(client, "x", follow.Contact(print)) == COMPLETED
     assert client.paths == ["/jobs/x", "/jobs/x"]
+
+
+def test_array_is_polled_less_often_while_many_members_have_not_started(monkeypatch):
+    pauses = []
+    monkeypatch.setattr(follow, "time", SimpleNamespace(sleep=pauses.append, monotonic=lambda: 0.0))
+    arrays = [RUNNING | {"counts": {"pending": 10}, "to_come": to_come} for to_come in (100_000, 740, 0)]
+    follow.wait(ScriptedClient(*arrays, COMPLETED, url="http://127.0.0.1:1"), "x", follow.Contact(print))
+    assert pauses == [follow.LOOK_SECONDS, 0.5, follow.QUICK_LOOK_SECONDS]
 
 
 def test_each_outage_prints_one_line():

@@ -7,6 +7,7 @@ import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -101,6 +102,24 @@ async def test_wait_for_an_array_returns_when_all_members_finish(led: Boxes) -> 
     assert (await led.a.ask("GET", f"/jobs/{array}")).body["state"] != "completed"
     await end(led, f"{array}.2")
     assert (await waits).body["counts"]["completed"] == 2
+
+
+async def test_wait_for_an_array_does_not_summarize_it_after_each_member(
+    led: Boxes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(held_open, "LOOK_SECONDS", float(ENDLESS))
+    array = await submit(led.a, array="1-3")
+    reader, was_read = led.queue.reader, asyncio.Event()
+    array_row = reader.array_row
+    monkeypatch.setattr(reader, "array_row", lambda id: was_read.set() or array_row(id))
+    monkeypatch.setattr(reader, "array", Mock(wraps=reader.array))
+    waits = await held(led, led.a, f"/jobs/{array}?wait={ENDLESS}")
+    for index in (1, 2, 3):
+        await was_read.wait()
+        was_read.clear()
+        await end(led, f"{array}.{index}")
+    assert (await waits).body["counts"]["completed"] == 3
+    assert reader.array.call_count == 2
 
 
 async def test_ended_after_returns_jobs_as_they_finish(led: Boxes) -> None:
