@@ -390,6 +390,7 @@ class WorkerPullLoop(Loop):
                 self._outbox.add(with_cause(job, report))
                 if self._exits.expect_slow_result(report):
                     self._capacity.note_exits(self._exits)
+                    self._outbox.cohorts.remove(job.key)
                     is_capacity_due = True
                 elif job.key in self._outbox.cohorts:
                     self._capacity.defer()

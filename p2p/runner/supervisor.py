@@ -23,7 +23,7 @@ import os
 import resource
 import signal
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from p2p.runner.attempts import EXITED, MAIN_SHARE, RUNNING, STARTING, Attempt, failure_sentence, memory_sentence
@@ -43,6 +43,8 @@ from p2p.runner.protocol import Key, StartSpec
 from p2p.runner.starts import THREADS, Starts
 
 TOGETHER_SECONDS = 0.1  # exits are batched for this long while processes are being started
+GATHER_EACH_SECONDS = 0.001  # then exits are batched for this long for each process that was started with them
+GATHER_MOST_SECONDS = 0.01
 LOOK_SECONDS = 0.5  # a process that saves its work uses some CPU within that, or waits for a disk
 LEFTOVER_GRACE_SECONDS = 5.0  # for the processes that remain after the main process exits
 CLOCKS_APART_US = 2_000_000  # tolerance for the kernel log's separate clock
@@ -76,6 +78,8 @@ class ProcessSupervisor:
         self._strays: dict[int, Attempt | None] = {}  # by pid, until they are reaped; None: of no known attempt
         self._marks: dict[int, JobMark | None] = {}  # by pid, of strays whose attempt may be one that is being started
         self._reaping: asyncio.TimerHandle | None = None
+        self._gather_seconds = 0.0
+        self._gather_until = 0.0  # the event loop's time
         self.set_listening: Callable[[bool], None] = lambda listens: None  # see ``signals.listen``
         self.attempts: dict[Key, Attempt] = {}  # including finished ones
         self._find_groups, self._looked_for_groups = find_groups, False
@@ -113,7 +117,13 @@ class ProcessSupervisor:
 
     # -- starting ------------------------------------------------------------------------------------------------------
 
-    def start(self, attempts: Iterable[Attempt]) -> None:
+    def start(self, attempts: Sequence[Attempt]) -> None:
+        if not attempts:
+            return
+        self._gather_seconds = min(GATHER_EACH_SECONDS * (len(attempts) - 1), GATHER_MOST_SECONDS)
+        self._gather_until = self._loop.time() + TOGETHER_SECONDS
+        if self.groups is not None or any(attempt.memory_limit_mb for attempt in attempts):
+            self._gather_seconds = 0.0  # a memory limit must apply without delay
         self._starts.add(attempts)
 
     def _prepare(self, attempt: Attempt) -> None:
@@ -365,12 +375,23 @@ class ProcessSupervisor:
         self._reap_soon(not self._starts.under_way)
 
     def _reap_soon(self, urgent: bool) -> None:
-        """Batches reaping while other attempts are starting, which makes reporting cheaper."""
-        if urgent:
+        """Batches reaping while other attempts are starting or have just started, so that their exits share a flush."""
+        now = self._loop.time()
+        if not urgent:
+            self._reap_by(now + TOGETHER_SECONDS)
+        elif self._gather_seconds and now < self._gather_until:
+            self._reap_by(now + self._gather_seconds)
+        else:
             self.reap()
-        elif self._reaping is None:
-            self._reaping = self._loop.call_later(TOGETHER_SECONDS, self.reap)
+
+    def _reap_by(self, when: float) -> None:
+        if self._reaping is None:
             self.set_listening(False)  # otherwise each exit would wake this thread
+        elif self._reaping.when() <= when:
+            return
+        else:
+            self._reaping.cancel()
+        self._reaping = self._loop.call_at(when, self.reap)
 
     def reap(self) -> None:
         """Reaps every child that has exited."""

@@ -17,9 +17,11 @@ from p2p.runner.client import AttemptReport
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.phases import Phase
 
-WAIT_SECONDS = 0.05  # at most, at each of the two points
+# A member waits at most as long as it has taken since its claim, because the others are as slow on a busy machine.
+LEAST_WAIT_SECONDS = 0.05
+MOST_WAIT_SECONDS = 0.25
 SHORT_MS = 100  # an attempt that runs longer leaves its cohort
-MEMBER_SECONDS = 1.0  # after its claim, so that an attempt with slow transfers leaves too
+MEMBER_SECONDS = 2.0  # after its claim, so that an attempt with slow transfers leaves too
 LARGE_CLAIM = 64  # so many jobs form large batches without waiting
 
 
@@ -34,7 +36,7 @@ class _Stage(IntEnum):
 class _Member:
     job: LocalJob
     cohort: str
-    leaves_at: float
+    claimed_at: float
     waits_until: float = -math.inf
 
     @property
@@ -45,11 +47,11 @@ class _Member:
 
     def is_slow(self, now: float, unix_ms: float) -> bool:
         runs_long = self.job.is_running and unix_ms - (self.job.started_ms or 0) > SHORT_MS
-        return runs_long or now >= self.leaves_at
+        return runs_long or now - self.claimed_at >= MEMBER_SECONDS
 
 
 class Held(NamedTuple):
-    """The attempts that wait, and when the first of them stops waiting."""
+    """The attempts that wait, and when to check again."""
 
     keys: set[Key]
     until: float
@@ -69,7 +71,7 @@ class Cohorts:
             return
         for job in claimed:
             cohort = job.spec.array["id"] if job.spec.array else claimed[0].id
-            self._members[job.key] = _Member(job, cohort, now + MEMBER_SECONDS)
+            self._members[job.key] = _Member(job, cohort, now)
 
     def arrive(self, report: AttemptReport, now: float) -> None:
         """Notes that an attempt has exited, or that its files are stored."""
@@ -77,7 +79,7 @@ class Cohorts:
         if member is None:
             return
         if _completed_quickly(report):
-            member.waits_until = now + WAIT_SECONDS
+            member.waits_until = now + min(max(now - member.claimed_at, LEAST_WAIT_SECONDS), MOST_WAIT_SECONDS)
         else:
             self.remove(report.key)
 
@@ -91,7 +93,7 @@ class Cohorts:
         for member in self._members.values():
             groups.setdefault((member.cohort, member.stage), []).append(member)
         keys: set[Key] = set()
-        until = math.inf
+        until = now + LEAST_WAIT_SECONDS  # a running member may have left by then
         for (cohort, stage), members in groups.items():
             is_ahead = any((cohort, earlier) in groups for earlier in range(stage))
             deadline = min(member.waits_until for member in members)

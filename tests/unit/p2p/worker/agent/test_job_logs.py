@@ -157,6 +157,9 @@ async def test_a_full_disk_does_not_hold_back_a_result(tmp_path, caplog):
     assert (worker.events, list(worker.logs.unstored)) == ([("results", ["long"])], [("long", 1)])
     assert "not stored yet" in caplog.text
     assert "its logs lacked copies" in worker.errors[0] and "no room" in worker.errors[0]
+    restarted = Worker(tmp_path)
+    await restarted.logs.load()
+    assert list(restarted.logs.unstored) == [("long", 1)]
 
 
 @pytest.mark.parametrize("refusals", [[], ["other: no room"]], ids=["single node", "refused"])
