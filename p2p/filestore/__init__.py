@@ -1,7 +1,7 @@
 """The node's half of the file plane: it stores trees and replicates them. `p2p.transfer` defines the format.
 
 - `store` keeps this node's trees on disk, and `objects` their contents. `keeper` decides which may be deleted, and
-  verifies the others.
+  verifies the others. `additions` lets concurrent jobs share their flushes.
 - `unpack` writes a tree to a job's directory, and `shared_folder` to one that jobs read through overlays.
 - `node_files` gets trees from other nodes and sends them copies. Transfers run on their own threads, so they and the
   event loop never wait for each other. `copy_targets` chooses who gets a copy, and `peer_addresses` reaches them.

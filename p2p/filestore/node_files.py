@@ -32,6 +32,7 @@ from coordination.queue.commands import Began, SpareSnapshot
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
 from p2p.filestore import bundles, local_parts, slowness
+from p2p.filestore.additions import Additions
 from p2p.filestore.backup.archive import Archive
 from p2p.filestore.bulk_copies import BundleFetches
 from p2p.filestore.cache_limits import CacheLimits
@@ -173,6 +174,7 @@ class NodeFiles:
         self.room: JobRoom | None = None  # likewise
         self.errands: Errands | None = None
         self.archive: Archive | None = None
+        self.additions = Additions(self.store, self.run, self.spawn)
         self.old = OldTrees(self, lambda roots: self.leader.needed_files(roots))  # noqa: PLW0108 - late binding
 
     async def run(self, work: Callable[..., T], *arguments: Any) -> T:

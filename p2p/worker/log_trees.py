@@ -22,6 +22,7 @@ from typing import IO, NamedTuple
 
 import msgpack
 
+from p2p.filestore.additions import Addition
 from p2p.filestore.store import Missing, Store
 from p2p.runner.masking import Mask
 from p2p.runner.stream import KeptRange, Stream
@@ -118,20 +119,20 @@ class TreeWriter:
             self._spool.flush()
         return offset, len(data), None
 
-    def finish(self, stamp: int, make_room: Callable[[int], None]) -> str:
-        """Stores the tree and returns its root. Trees with different stamps differ, so one can be deleted while the
-        other is being recorded. Raises OSError, and Missing if the store has lost a segment since `add`."""
+    def finish(self, stamp: int, make_room: Callable[[int], None]) -> Addition:
+        """Returns the tree, which the caller must add to the store. One with new segments is already there. Trees with
+        different stamps differ, so one can be deleted while the other is being recorded. Raises OSError, and Missing if
+        the store has lost a segment since `add`."""
         pack = msgpack.packb((VERSION, stamp, self._attempts))
         digests = b"".join(digest_of(pack[at : at + CHUNK_BYTES]) for at in range(0, len(pack), CHUNK_BYTES))
         entry = Entry(PACK, _MODE, len(pack), digests)
         tree = tree_of([entry, *self._segments])
         if self._store.has(tree.root):
             self._store.touch(tree.root)
-            return tree.root
+            return Addition(tree, {})
         make_room(len(pack) + len(self._spooled) * SEGMENT_BYTES)
         if not self._spooled:
-            self._store.add_whole([(tree, {entry.object: pack})])
-            return tree.root
+            return Addition(tree, {entry.object: pack})
         arrival = self._store.receive(tree)
         for number in arrival.missing():
             part = arrival.parts[number]
@@ -140,7 +141,7 @@ class TreeWriter:
             elif self._spool is not None and part.object in self._spooled:
                 arrival.write(number, read_fully(self._spool.fileno(), part.length, self._spooled[part.object]))
         arrival.finish()
-        return tree.root
+        return Addition(tree, {})
 
 
 def _pieces(path: str, file: Written, most_bytes: int | None) -> Iterator[tuple[int, bytes]]:

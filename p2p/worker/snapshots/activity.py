@@ -149,8 +149,9 @@ class Activity:
         if self._checked is self.listing:
             return
         self._checked, self.checked_at = self.listing, self.looked
-        found = self._writers.open_files(self.places)
-        self._mapped_now = set(filter(self._may_be_written, self._writers.mapped_files(self.listing)))
+        writers = self._writers.at_present()
+        found = writers.open_files(self.places)
+        self._mapped_now = set(filter(self._may_be_written, writers.mapped_files(self.listing)))
         self.mapped |= self._mapped_now
         self.open = {path: found[path] for path in found if path in self.listing and self.listing[path].is_file}
         self.open |= dict.fromkeys(self._mapped_now, False)

@@ -417,12 +417,14 @@ class JobSnapshots:
         has_earlier = attempt.copying is not None or attempt.copies.has_any
 
         def store() -> tuple[Final, T | None]:
-            final = attempt.watcher.finish(end, ending)
+            final = attempt.watcher.finish(end, ending, may_defer=True)
             attempt.results = {final.outputs.root, final.checkpoints.root, (final.project or final.outputs).root}
             return final, None if has_earlier or final.taken is not None else then(final)
 
         try:
             final, result = await self._files.run(store)
+            if final.deferred is not None:
+                await self._files.additions.add(final.deferred)
             if result is not None:
                 return result
             on_stored(final)

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
+from p2p.filestore.additions import Addition
 from p2p.filestore.loans import LARGE_BYTES
 from p2p.transfer.tree import Entry, Tree
 from p2p.worker.snapshots.activity import Period
@@ -42,6 +43,7 @@ class Final(NamedTuple):
     written: list[bytes]  # the paths of the listing, without those that came unchanged with the working directory
     project: Tree | None = None  # in the store; only of a job with that field
     is_passed_over: bool = False
+    deferred: Addition | None = None  # the `outputs`, if they are not in the store yet; see `Watcher.finish`
 
 
 def large_objects(entries: Iterable[Entry]) -> dict[str, int]:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from coordination.job_warnings import first_of
 from coordination.queue.tables import snapshot_ranking
 from coordination.queue.tables.snapshots import COMPLETED, RUNNING, Recorded, Snapshot
+from p2p.filestore.additions import Addition
 from p2p.filestore.store import BadPart
 from p2p.runner.confinement.behalf import thread_time
 from p2p.transfer.tree import BadTree
@@ -351,9 +352,9 @@ class Watcher:
 
     # -- when it has finished ------------------------------------------------------------------------------------------
 
-    def finish(self, end: End, ending: str) -> Final:
+    def finish(self, end: End, ending: str, *, may_defer: bool = False) -> Final:
         """Reads the files of a finished attempt. `ending` is a `Snapshot.ending`. Raises Changed, BadTree, BadPart, or
-        OSError if the disk is full. May be retried."""
+        OSError if the disk is full. May be retried. With `may_defer`, the caller stores outputs that are all in memory."""
         with self._lock:
             activity, had_state = self._activity, self._trees.has_state
             ran_to_end = ending == COMPLETED and not end.was_asked  # a job that is stopped early also completes
@@ -370,7 +371,8 @@ class Watcher:
                 self._note_open(files, self._left_open(end, None if ending == COMPLETED else state.doubt))
                 is_stored = self._needs_last_snapshot(files, ending) and (ending == COMPLETED or not damage)
                 taken = self._store_last(files, state, end, ending) if is_stored else None
-                if state.drafts or not is_stored:
+                deferred = _in_memory(files) if may_defer and not is_stored else None
+                if deferred is None and (state.drafts or not is_stored):
                     self._trees.keep(files, [files.outputs, files.checkpoints] if is_stored else [files.outputs])
                 project = self._trees.store_project(files, is_synced=not end.is_unsynced)
             last = None if taken is None else taken.snapshot
@@ -384,6 +386,7 @@ class Watcher:
                 self._trees.written(files),
                 project,
                 is_passed_over=bool(damage) or (last is not None and _is_passed_over(last, had_state)),
+                deferred=deferred,
             )
 
     def _returned(self) -> Listing:
@@ -477,6 +480,13 @@ class Watcher:
         has_changed = bool(activity.rhythm.changed or activity.has_minor_changes or activity.mapped)
         has_changed = has_changed or self._received.has_consumed()
         return has_changed or (bool(files.listing) and not (self._is_as_restored and trees.resumes(files)))
+
+
+def _in_memory(files: Files) -> Addition | None:
+    """The outputs, unless they need the staging folder or the store's objects."""
+    outputs = files.outputs
+    is_in_memory = outputs.entries and outputs.object_sizes().keys() <= files.contents.keys()
+    return Addition(outputs, files.contents) if is_in_memory else None
 
 
 def _is_passed_over(last: Snapshot, had_state: bool) -> bool:

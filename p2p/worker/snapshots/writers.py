@@ -42,6 +42,11 @@ class JobWriters:
     def __init__(self, members: Callable[[], Sequence[Stat]], lock: threading.Lock | None = None) -> None:
         self._members, self._lock = members, lock or threading.Lock()
 
+    def at_present(self) -> JobWriters:
+        """The processes that exist now, for several queries. Finding them reads every process of the machine."""
+        members = self._members()
+        return JobWriters(lambda: members)
+
     def open_files(self, places: Places) -> dict[bytes, bool]:
         """The paths in these places that are open for writing, each with whether it is open for appending."""
         tops = [(os.fsencode(os.path.realpath(place.path)), place.prefix) for place in places.all]

@@ -29,6 +29,7 @@ from coordination.errors import Refused
 from coordination.queue.commands import AttemptLog
 from coordination.queue.tables.logs import EMPTY
 from p2p.cluster.transient import TRANSIENT_ERRORS
+from p2p.filestore.additions import Addition
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing
 from p2p.runner.client import AttemptReport
@@ -306,7 +307,9 @@ class JobLogs:
 
     async def _store(self, batch: list[_Found]) -> None:
         files = self._files
-        root, items = await files.run(self._write, batch)
+        addition, items = await files.run(self._write, batch)
+        await files.additions.add(addition)
+        root = addition.tree.root
         files.on_change()
         earlier = [last for one in batch if (last := self._periodic.get(one.task.source.key)) is not None]
         near = {node for last in earlier for node in last.nodes}  # these have the segments already
@@ -321,7 +324,7 @@ class JobLogs:
                     self._replaced[last.root] = last.nodes
                 last.files, last.root, last.nodes = one.files, root, nodes
 
-    def _write(self, batch: list[_Found]) -> tuple[str, list[AttemptLog]]:
+    def _write(self, batch: list[_Found]) -> tuple[Addition, list[AttemptLog]]:
         now_ns, items = time.time_ns(), []
         with TreeWriter(self._files.store, self._stream_bytes) as writer:
             for task, folder, files in batch:

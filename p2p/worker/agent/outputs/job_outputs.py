@@ -11,6 +11,7 @@ import os
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from coordination.queue.tables.files import Outputs
+from p2p.filestore.drafts import Content
 from p2p.filestore.store import Store
 from p2p.transfer.tree import BadTree, tree_of
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, may_fall_back
@@ -62,7 +63,10 @@ def _outputs_of(
     if scanned is not None:
         tree = merged(scanned.tree.entries, tree.entries, b"P2P_CHECKPOINT_DIR")
     if tree.entries:
-        store.add(tree, scanned.files if scanned is not None else {}, link=False)
+        contents: dict[str, Content] = dict(scanned.files) if scanned is not None else {}
+        if final is not None and final.deferred is not None:
+            contents.update(final.deferred.contents)
+        store.add(tree, contents, link=False)
     return summary(tree), [*warnings, *more]
 
 

@@ -34,7 +34,9 @@ def append(path: Path, size: int, rng: Random) -> None:
 def stored(store: Store, folder: Path, asked: list[int] | None = None, mask: Mask | None = None) -> StoredAttempt:
     with TreeWriter(store) as writer:
         writer.add("j", 1, str(folder), written_in(str(folder)), mask)
-        reader = TreeReader(writer.finish(0, ([] if asked is None else asked).append), store, [])
+        addition = writer.finish(0, ([] if asked is None else asked).append)
+    store.add_whole([addition])
+    reader = TreeReader(addition.tree.root, store, [])
     return StoredAttempt(reader.tree, "j", 1, reader.content)
 
 

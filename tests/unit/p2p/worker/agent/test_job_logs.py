@@ -17,6 +17,7 @@ import pytest
 from coordination.errors import Refused
 from coordination.queue.tables.logs import EMPTY
 from coordination.scheduling.fit import Offer
+from p2p.filestore.additions import Additions
 from p2p.filestore.copy_targets import Copies
 from p2p.filestore.store import Store
 from p2p.runner.client import AttemptReport
@@ -33,6 +34,7 @@ class Worker:
 
     def __init__(self, folder: Path, *, is_possible: bool = True) -> None:
         self.store, self.settings = Store(folder / "files"), SimpleNamespace(copies=2)
+        self.additions = Additions(self.store, self.run, asyncio.create_task)
         self.events: list[tuple[str, list[str]]] = []
         self.refusals: list[Refused] = []
         self.copies = Copies(["other", "w"], 2, [])

@@ -1,6 +1,7 @@
 """The files of a job that exits before its first scan."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
@@ -53,3 +54,14 @@ async def test_leftover_process_cannot_change_small_outputs_in_the_store(node):
         root = await save(node, job)
         leftover.write("more")
     assert node.store.verify(root)
+
+
+async def test_jobs_that_exit_together_share_one_call_of_the_store(node):
+    async def run_in_turn(work, *arguments):
+        return work(*arguments)
+
+    node.run = run_in_turn
+    node.store.add_whole = Mock(wraps=node.store.add_whole)
+    roots = await asyncio.gather(*(save(node, played(node, name)) for name in "abc"))
+    assert [node.store.verify(root) for root in roots] == [True] * 3
+    node.store.add_whole.assert_called_once()

@@ -81,6 +81,9 @@ class Attempt:
 
     # -- as `JobWriters` -----------------------------------------------------------------------------------------------
 
+    def at_present(self):
+        return self
+
     def open_files(self, places):
         return {b"declared/out/" + name.encode(): False for name in self.opened}
 

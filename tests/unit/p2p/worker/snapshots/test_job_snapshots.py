@@ -13,6 +13,7 @@ from coordination.leader.snapshots.recorder import SnapshotReceipt
 from coordination.queue.tables.files import Outputs, Saved
 from coordination.queue.tables.snapshots import Recorded, Snapshot
 from coordination.scheduling.fit import Offer
+from p2p.filestore.additions import Additions
 from p2p.filestore.copy_targets import Copies
 from p2p.filestore.store import Store
 from p2p.runner.client import AttemptReport
@@ -40,6 +41,7 @@ class Node:
 
     def __init__(self, folder):
         self.store, self.settings = Store(folder / "files"), SimpleNamespace(copies=2)
+        self.additions = Additions(self.store, self.run, asyncio.create_task)
         self.old = self.peers = self.leader = self
         self.away, self.takes, self.older_voters, self.refusal = set(), ["n2"], [], None
         self.copied, self.discarded, self.entries, self.checkpoints = [], set(), [], []
