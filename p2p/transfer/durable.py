@@ -37,6 +37,12 @@ def write_behind(handle: int, offset: int, length: int) -> None:
         sync(handle, start, before - start, _WAIT_BEFORE | _WRITE | _WAIT_AFTER)
 
 
+def start_writing(handle: int) -> None:
+    """Starts writeback of a whole file, without waiting for it."""
+    if (sync := _sync_file_range()) is not None:
+        sync(handle, 0, 0, _WRITE)
+
+
 @cache
 def _sync_file_range() -> Callable[[int, int, int, int], int] | None:
     """sync_file_range(2), which Python does not wrap. None if the C library lacks it."""

@@ -18,6 +18,7 @@ from pathlib import Path
 from p2p.filestore.store import Store
 from p2p.transfer import packs
 from p2p.transfer.sending.scan import Scanned, scan
+from p2p.transfer.tree import Tree
 
 
 def say(*words: object) -> None:
@@ -36,6 +37,10 @@ def arrive(store: Store, source: Scanned, rng: random.Random) -> None:
         if rng.random() < 0.02:
             return
     arrival.finish()
+
+
+def read_whole(source: Scanned) -> tuple[Tree, dict[str, bytes]]:
+    return source.tree, {id: path.read_bytes() for id, path in source.files.items()}
 
 
 def use_packs(patch: Callable[[object, str, int], None]) -> None:
@@ -67,6 +72,8 @@ def main(store_folder: str, sources_folder: str, seed: str, operations: str) -> 
         if not store.has(root):
             if rng.random() < 0.5:
                 arrive(store, source, rng)
+            elif rng.random() < 0.3:
+                store.add_whole([read_whole(source), read_whole(rng.choice(sources))])
             else:
                 store.add(source.tree, source.files, link=rng.random() < 0.5)
         if store.has(root):

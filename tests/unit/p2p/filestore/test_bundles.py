@@ -37,6 +37,7 @@ def copy(source, target, roots):
 def test_a_bundle_is_stored_without_a_flush_per_tree(source, target, monkeypatch):
     roots = [add(source, f"f{n}", str(n).encode()) for n in range(60)]
     flushes = []
+    monkeypatch.setattr("p2p.filestore.flush.unwritten_bytes", lambda: 0)
     monkeypatch.setattr(os, "fsync", flushes.append)
     assert copy(source, target, roots) == set(roots)
     assert len(flushes) == 1

@@ -139,12 +139,14 @@ def test_bytes_beyond_the_end_of_a_file_are_not_cached(tmp_path: Path):
 def test_all_file_systems_are_flushed_only_without_syncfs(tmp_path: Path, monkeypatch):
     flushed = []
     monkeypatch.setattr(os, "sync", lambda: flushed.append(True))
+    monkeypatch.setattr(flush, "unwritten_bytes", lambda: 0)
     flush.sync_all([tmp_path] * (flush.FEW + 1), tmp_path)
     assert bool(flushed) == (syscalls._libc is not LIBRARIES["working"])
 
 
 def test_failed_flush_is_reported(tmp_path: Path, monkeypatch):
     monkeypatch.setattr(syscalls, "_libc", failing_libc(errno.EIO))
+    monkeypatch.setattr(flush, "unwritten_bytes", lambda: 0)
     with pytest.raises(OSError, match=f"Input/output error: '{tmp_path}'"):
         flush.sync_all([tmp_path] * (flush.FEW + 1), tmp_path)
 

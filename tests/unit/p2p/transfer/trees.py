@@ -7,9 +7,9 @@ import tempfile
 from pathlib import Path
 
 from p2p.filestore.store import Incoming, Store
-from p2p.transfer.content import CHUNK_BYTES, hash_file
+from p2p.transfer.content import CHUNK_BYTES, digest_of, hash_file
 from p2p.transfer.sending.scan import Scanned, scan
-from p2p.transfer.tree import Entry
+from p2p.transfer.tree import Entry, Tree, tree_of
 
 LARGE = bytes(range(256)) * (CHUNK_BYTES // 128) + b"the third chunk"  # three chunks
 
@@ -43,6 +43,12 @@ def kept(store: Store, at: Path, files: dict[str, bytes]) -> str:
     scanned = written(at, files)
     store.add(scanned.tree, scanned.files, link=False)
     return scanned.tree.root
+
+
+def in_memory(*contents: bytes) -> tuple[Tree, dict[str, bytes]]:
+    """A tree with one small file for each of the contents, as `Store.add_whole` takes it."""
+    entries = [Entry(b"%d" % at, 0o100644, len(data), data and digest_of(data)) for at, data in enumerate(contents)]
+    return tree_of(entries), {digest_of(data).hex(): data for data in contents}
 
 
 def bring(arrival: Incoming, source: Scanned, numbers: list[int] | None = None) -> None:

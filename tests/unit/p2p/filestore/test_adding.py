@@ -1,0 +1,132 @@
+"""Trees whose contents are at hand are added together, durably, and independently of each other's failures."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+
+import pytest
+
+from p2p.filestore import flush
+from p2p.filestore.store import BadPart, Missing, Store
+from tests.unit.p2p.transfer.trees import in_memory
+
+
+@pytest.fixture
+def store(tmp_path):
+    return Store(tmp_path.resolve() / "store")
+
+
+def on_flush(monkeypatch, function):
+    monkeypatch.setattr(os, "fsync", lambda handle: function(Path(f"/proc/self/fd/{handle}").readlink()))
+
+
+def test_files_are_flushed_before_they_are_named_and_objects_before_their_trees(store, monkeypatch):
+    flushed_files = set()
+    flushed_names = set()
+    flushes = []
+    replace = os.replace
+
+    def note_flush(path):
+        flushes.append(path)
+        flushed_files.add(path.stat().st_ino)
+        flushed_names.update(path.glob("*"))
+        assert not any(store.has(tree.root) for tree, _ in trees)
+
+    def checked_replace(source, target):
+        assert Path(source).stat().st_ino in flushed_files
+        if Path(target).parent.name == "trees":
+            assert len(list(store.objects())) == 4
+            assert set(store.folder.glob("objects/**/*")) <= flushed_names
+        replace(source, target)
+
+    trees = [in_memory(b"shared", b"%d" % number) for number in range(3)]
+    on_flush(monkeypatch, note_flush)
+    monkeypatch.setattr(os, "replace", checked_replace)
+    store.add_whole(trees)
+    assert set(store.folder.glob("trees/*")) <= flushed_names
+    assert len(flushes) == len(set(flushes))
+    assert all(Store(store.folder).verify(tree.root) for tree, _ in trees)
+
+
+def test_object_that_another_caller_has_just_named_is_flushed_before_a_tree_relies_on_it(store, monkeypatch):
+    first = in_memory(b"shared")
+    flushes = []
+
+    def overtake(path):
+        if path.parent.name == "objects":
+            on_flush(monkeypatch, flushes.append)
+            store.add_whole([in_memory(b"shared", b"")])
+            assert {path, path.parent} <= set(flushes)
+
+    on_flush(monkeypatch, overtake)
+    store.add_whole([first])
+    assert flushes
+
+
+@pytest.mark.parametrize("error", [BadPart, Missing, OSError])
+def test_failure_of_one_tree_does_not_affect_the_others(store, monkeypatch, error):
+    def fail(path):
+        if path.is_file() and path.read_bytes() == b"bad":
+            raise OSError(errno.EIO, "Input/output error")
+
+    bad, contents = in_memory(b"shared", b"bad")
+    id = bad.entries[1].object
+    if error is BadPart:
+        contents[id] = b"BAD"
+    elif error is Missing:
+        del contents[id]
+    before, after = in_memory(b"before"), in_memory(b"shared")
+    on_flush(monkeypatch, fail)
+    with pytest.raises(error):
+        store.add_whole([before, (bad, contents), after])
+    assert store.roots() == [before[0].root, after[0].root]
+    assert all(map(store.verify, store.roots()))
+    assert not list(store.downloads.iterdir())
+
+
+@pytest.mark.parametrize("event", ["sweep", "loss"])
+def test_tree_is_whole_although_an_object_that_it_found_is_deleted_meanwhile(store, monkeypatch, event):
+    def interfere(path):
+        on_flush(monkeypatch, id)
+        store.drop(old[0].root)
+        if event == "loss":
+            store.lose(list(old[1]))
+        store.sweep()
+
+    old, new = in_memory(b"shared"), in_memory(b"shared", b"new")
+    store.add_whole([old])
+    on_flush(monkeypatch, interfere)
+    store.add_whole([new])
+    assert store.verify(new[0].root)
+
+
+def test_empty_file_in_the_place_of_an_object_is_replaced(store):
+    tree, contents = in_memory(b"content")
+    path = store.object_path(tree.entries[0].object)
+    path.parent.mkdir()
+    path.touch()
+    store.add_whole([(tree, contents)])
+    assert store.verify(tree.root)
+
+
+def test_adding_a_tree_completes_its_download(store):
+    tree, contents = in_memory(b"received", b"missing")
+    arrival = store.receive(tree)
+    arrival.write(0, b"received")
+    store.add_whole([(tree, contents)])
+    assert not arrival.missing() and not store.arrivals()
+    assert store.used_bytes == tree.size
+
+
+@pytest.mark.parametrize(("unwritten_bytes", "file_system"), [(1 << 30, 0xEF53), (0, flush._FUSE)])
+def test_files_are_flushed_one_by_one_beside_a_large_write_and_on_fuse(
+    store, monkeypatch, unwritten_bytes, file_system
+):
+    flushes = []
+    on_flush(monkeypatch, flushes.append)
+    monkeypatch.setattr(flush, "unwritten_bytes", lambda: unwritten_bytes)
+    monkeypatch.setattr(flush.syscalls, "file_system_type", lambda handle: file_system)
+    store.add_whole([in_memory(b"%d" % number) for number in range(20)])
+    assert sum(path.parent == store.downloads for path in flushes) == 40
