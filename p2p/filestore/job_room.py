@@ -64,6 +64,7 @@ class Finished(Protocol):
     """The folders of finished attempts that may be deleted (`p2p.worker.agent.disk_guard`)."""
 
     def size(self) -> int: ...
+    def estimate(self, other_bytes: int) -> int: ...
     def delete(self, size: int) -> int: ...
 
 
@@ -116,7 +117,7 @@ class JobRoom:
         in_the_way = [id for id, free in deleted.items() if free < min(least, self._pinned[id] - WRITE_BYTES)]
         self.gave_way_at = time.monotonic() if in_the_way else self.gave_way_at
         self._store.recall([*self._store.loans.changed(), *in_the_way])
-        self._delay = BUSY_SECONDS if min([self._free(), *deleted.values()]) - expected < CALM_BYTES else CALM_SECONDS
+        self._delay = BUSY_SECONDS if min([disk.free, *deleted.values()]) - expected < CALM_BYTES else CALM_SECONDS
         return self._delay
 
     def tidy(self) -> float:
@@ -161,8 +162,9 @@ class JobRoom:
 
         def steps() -> Iterable[Callable[[], bool]]:
             yield from lenders
-            for held in sorted(self._store.held(), key=lambda held: held.used_at):
-                if held.size >= LARGE_BYTES and self.has_own_files(held.root):
+            large = [held for held in self._store.held() if held.size >= LARGE_BYTES]
+            for held in sorted(large, key=lambda held: held.used_at):
+                if self.has_own_files(held.root):
                     yield partial(self.give_up, held.root)
 
         with self._lock:
@@ -189,9 +191,11 @@ class JobRoom:
         """The room that this node could make for a job's files. It counts all trees and caches, although some are
         needed, so it errs towards trying the node. That includes an earlier snapshot of the job, whose unchanged files
         take no further space."""
-        folders = 0 if self.finished is None else self.finished.size()
-        own = self._store.used_bytes + cache_bytes + folders
-        return min(self._keeper.free_bytes() + own, self._keeper.share_bytes())
+        share = self._keeper.share_bytes()
+        room = self._keeper.free_bytes() + self._store.used_bytes + cache_bytes
+        if room < share and self.finished is not None:
+            room += self.finished.estimate(room)
+        return min(room, share)
 
     def has_own_files(self, root: str) -> bool:
         """Whether dropping a tree may free much. A job may have mounted a tree that has a folder."""

@@ -8,6 +8,9 @@ space, because a user may have placed it here on purpose. Three rules take prece
 - Nothing is deleted while no leader responds.
 - Nothing is deleted in the first minute after a leader returns, since results may still be unreported.
 
+While space is not short, each turn asks the leader about one page of the expired trees, and about more only while that
+finds many to delete. The outputs of earlier jobs therefore do not burden an idle cluster.
+
 Old snapshots are exempt from these waits (`snapshot_space`). When files do not fit, superseded snapshots are deleted
 before anything else, and spare ones after everything else. Large trees must leave room for the next saves of the jobs
 that run here (`job_room`).
@@ -27,6 +30,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain
+from operator import attrgetter
 
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
@@ -41,12 +45,15 @@ YOUNG_SECONDS = 3600.0
 SETTLED_SECONDS = 60.0  # a leader has received all pending results after this long
 SILENCE_SECONDS = 900.0  # after this long without a query, there may have been no leader
 SWEEP_SECONDS = 3600.0
+RECHECK_SECONDS = 86_400.0  # between sweeps that read every tree
+FEW_TREES = 1_000  # a node with more does not sweep when it starts
 WEEK_SECONDS = 7 * 86_400.0
 READ_BYTES_PER_SECOND = 50e6
 HEADROOM = 0.25  # archived trees are evicted ahead of need, until this share of the space for files is free
 LOW_SPACE = 0.1  # with less than this share free, the leader is asked to delete the files of finished jobs
 REFUSED_SECONDS = 2 * 86_400.0  # room for a refused tree is requested for longer than a deletion warning takes
 ASK_AT_ONCE = 1_000
+FRUITFUL_SHARE = 0.02  # if this much of a page was deleted, the next page follows in the same turn
 COMING_SECONDS = 60.0  # space is reserved for arrivals that made progress within this time
 PACKED_SECONDS = 120.0  # a new pack stays while its tree is replicated and its first jobs start
 NO_ROOM = "there is no room for"  # in the refusals of all releases
@@ -90,6 +97,8 @@ class Keeper:
         self._evictable, self._free_caches, self._snapshots = evictable, free_caches, snapshots
         self._lock = threading.Lock()  # serializes deletion decisions
         self._swept_at = float("-inf")
+        self._rechecked_at = now()
+        self._unasked: list[Held] = []  # the rest of a pass over the expired trees, which starts at the end
         self._answers_since: float | None = None  # since when a leader has responded to every query
         self._answered_at = float("-inf")
         self._pace = Pace(READ_BYTES_PER_SECOND)
@@ -105,11 +114,14 @@ class Keeper:
     def tidy(self) -> int:
         """Deletes expired trees and returns their number. Raises one of `NO_LEADER`."""
         with self._lock:
-            if self._now() - self._swept_at >= SWEEP_SECONDS:
+            self._start()
+            if self._now() - self._rechecked_at >= RECHECK_SECONDS:
+                self._rechecked_at = self._now()
+                self._store.recheck()
                 self._sweep()
-            unneeded = self._unneeded(is_pressed=False)
-            expired = self._now() - self._settings.keep_unused_hours * 3600
-            dropped = sum(self._drop(held) for held in unneeded if held.used_at <= expired)
+            elif self._now() - self._swept_at >= SWEEP_SECONDS:
+                self._sweep()
+            dropped = self._drop_expired()
             if dropped:
                 self._sweep()
             headroom = int(HEADROOM * (self._store.used_bytes + self._room()))
@@ -117,6 +129,28 @@ class Keeper:
             dropped += self._drop_until(lambda: headroom - self._room(), self._evictable())
             over = self._store.used_bytes - self.share_bytes()
             return dropped + (self._free(lambda: self._store.used_bytes - self.share_bytes()) if over > 0 else 0)
+
+    def _start(self) -> None:
+        """Finds how much space the store uses, the first time."""
+        if self._swept_at > float("-inf"):
+            return
+        if self._store.count > FEW_TREES:
+            self._store.measure()
+            self._swept_at = self._now()
+        else:
+            self._sweep()
+
+    def _drop_expired(self) -> int:
+        if not self._unasked:
+            self._unasked = self._unused_for(max(self._settings.keep_unused_hours * 3600, YOUNG_SECONDS))
+        total = 0
+        while True:
+            page = self._unasked[-ASK_AT_ONCE:]
+            del self._unasked[-ASK_AT_ONCE:]
+            dropped = sum(map(self._drop, self._unneeded_of(page, is_pressed=False)))
+            total += dropped
+            if not self._unasked or dropped < FRUITFUL_SHARE * len(page) or self.is_stopping:
+                return total
 
     def share_bytes(self) -> int:
         """The number of bytes that the store may use."""
@@ -155,8 +189,7 @@ class Keeper:
 
     def _free_unneeded(self, wanted: int) -> str:
         """Deletes until there is room for `wanted` bytes. Returns why no more can be deleted."""
-        if self._swept_at == float("-inf"):
-            self._sweep()
+        self._start()
         self._free_superseded(wanted)
         if wanted > self._room():
             self._store.ready.discard()
@@ -212,7 +245,9 @@ class Keeper:
             needed = self._needed([one.root for one in page])
             needed -= self._surplus(needed, True) if needed else needed
             lacking -= sum(one.size for one in page if one.root not in needed)
-        return max(lacking, 0)
+            if lacking <= 0:
+                return 0
+        return lacking
 
     def _room(self, kept: int = 0, *, learned: bool = True) -> int:
         disk = disk_space.usage(self._store.folder, learned=learned)
@@ -229,7 +264,7 @@ class Keeper:
 
     def _free(self, lacking: Callable[[], int]) -> int:
         """Deletes trees in LRU order until nothing is lacking, and returns their number."""
-        dropped = self._drop_until(lacking, chain(self._unneeded(is_pressed=True), self._evictable()))
+        dropped = self._drop_until(lacking, chain(self._unneeded(), self._evictable()))
         self._free_caches(lacking)
         return dropped
 
@@ -248,18 +283,25 @@ class Keeper:
             self._sweep()  # shared objects stay, so this may not have freed enough
         return dropped
 
-    def _unneeded(self, *, is_pressed: bool) -> list[Held]:
-        """The trees that may be deleted, least recently used first."""
-        young = self._now() - YOUNG_SECONDS
-        old = [
-            held for held in self._store.held() if held.used_at <= young and not self._store.cached.has_root(held.root)
-        ]
-        old.sort(key=lambda held: held.used_at)
-        needed = set[str]()
+    def _unneeded(self) -> Iterator[Held]:
+        """The trees that may be deleted for space, least recently used first."""
+        old = self._unused_for(YOUNG_SECONDS)
         for at in range(0, max(len(old), 1), ASK_AT_ONCE):  # at least once, to check for a leader
-            some = self._ask([held.root for held in old[at : at + ASK_AT_ONCE]])
-            needed |= some - self._surplus(some, is_pressed) if some else some
-        return [held for held in old if held.root not in needed] if self._is_settled() else []
+            yield from self._unneeded_of(old[at : at + ASK_AT_ONCE], is_pressed=True)
+            if not self._is_settled():
+                return
+
+    def _unused_for(self, seconds: float) -> list[Held]:
+        """The trees outside the cache that were not used for this long, least recently used first."""
+        since = self._now() - seconds
+        old = (held for held in self._store.held() if held.used_at <= since)
+        return sorted((held for held in old if not self._store.cached.has_root(held.root)), key=attrgetter("used_at"))
+
+    def _unneeded_of(self, page: list[Held], *, is_pressed: bool) -> list[Held]:
+        needed = self._ask([held.root for held in page])
+        if needed:
+            needed = needed - self._surplus(needed, is_pressed)
+        return [held for held in page if held.root not in needed] if self._is_settled() else []
 
     def _ask(self, roots: Collection[str]) -> set[str]:
         try:

@@ -21,6 +21,8 @@ log = logging.getLogger(__name__)
 
 MEASURE_SECONDS = 10.0
 BUSY_SHARE = 0.01  # the largest share of time for measuring
+CHANGED_SHARE = 0.01  # of the node's other room; after a smaller change, the last size of the finished folders stands
+ESTIMATE_SECONDS = 300.0  # but no longer than this
 
 
 class DiskGuard(AttemptHook):
@@ -81,6 +83,28 @@ class FinishedFolders:
         self._logs = logs
         self._folders = JobFolders(allocations.folder)
         self._lock = threading.Lock()
+        self._estimate = 0
+        self._estimate_expires_at = 0.0
+        self._other_bytes = 0  # at its last large change
+        self._writers: set[str] = set()  # the folders that were in use then, and still are
+
+    def estimate(self, other_bytes: int) -> int:
+        """As `size`, which reads thousands of folders. They grow or shrink only at the expense of the node's
+        `other_bytes` of room, so they are read after those have changed, and after an attempt that may have been the
+        cause has finished. For one caller."""
+        busy = set(self._allocations.busy_folders())
+        has_changed = abs(other_bytes - self._other_bytes) >= CHANGED_SHARE * other_bytes
+        if has_changed or not self._writers <= busy:
+            self._estimate = self.size()
+            self._estimate_expires_at = 0.0  # a folder of the last second counts only the next time
+        elif time.monotonic() >= self._estimate_expires_at:
+            self._estimate = self.size()
+            self._estimate_expires_at = time.monotonic() + ESTIMATE_SECONDS
+        if has_changed:
+            self._other_bytes = other_bytes
+            self._writers = busy
+        self._writers &= busy
+        return self._estimate
 
     def size(self) -> int:
         with self._lock:

@@ -14,7 +14,7 @@ from coordination.scheduling.fit import Offer
 from p2p.filestore.job_room import JobRoom
 from p2p.filestore.keeper import Keeper
 from p2p.filestore.store import Store
-from p2p.worker.agent.disk_guard import DiskGuard
+from p2p.worker.agent.disk_guard import DiskGuard, FinishedFolders
 from p2p.worker.allocations import Allocations
 from tests.support.patience import HUNG
 
@@ -58,3 +58,22 @@ async def test_folders_are_deleted_below_the_reserve_even_if_that_is_not_enough(
     node.disk.free = 100 * MB
     node.free_folders(30 * GB)
     assert not node.folder.exists()
+
+
+def test_folders_are_measured_again_only_after_a_large_write_and_when_its_job_finishes(tmp_path):
+    busy = set()
+    finished = FinishedFolders(SimpleNamespace(folder=tmp_path, busy_folders=lambda: busy), None)
+
+    def measurements(other_bytes):
+        calls = []
+        finished.size = lambda: calls.append(True)
+        for _ in range(5):
+            finished.estimate(other_bytes)
+        return len(calls)
+
+    assert measurements(50 * GB) == 2
+    assert measurements(50 * GB - MB) == 0
+    busy.add("writer.1")
+    assert measurements(40 * GB) == 2
+    busy.clear()
+    assert measurements(40 * GB) == 2
