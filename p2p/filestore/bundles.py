@@ -19,7 +19,6 @@ import msgpack
 from coordination.http.link import Link, LinkBroken
 from p2p.filestore.store import Held, Store
 from p2p.transfer.incoming import BadPart, Missing
-from p2p.transfer.parts import Parts
 from p2p.transfer.tree import BadTree, Tree, decode
 
 log = logging.getLogger(__name__)
@@ -46,7 +45,7 @@ def pack(store: Store, roots: Iterable[str]) -> bytes:
         held = store.find(root)
         if held is not None and is_small(held):
             with suppress(Missing, OSError):
-                tree = store.tree(root)
+                tree = store.decoded(root) or store.tree(root)
                 if len(tree.raw) <= SMALL_BYTES // 2:
                     trees.append((tree.raw, _content(store, tree)))
     bundle: bytes = msgpack.packb(trees)
@@ -63,7 +62,7 @@ def pack_whole(store: Store, tree: Tree) -> bytes | None:
 
 
 def _content(store: Store, tree: Tree) -> bytes:
-    return b"".join(store.content.read((id, 0, size) for id, size in Parts(tree).sizes().items()))
+    return b"".join(store.content.read((id, 0, size) for id, size in tree.object_sizes().items()))
 
 
 def download(link: Link, roots: Collection[str]) -> bytes:
@@ -108,7 +107,7 @@ def _decode(bundle: bytes) -> list[tuple[Tree, dict[str, memoryview]]]:
 def _split(tree: Tree, content: memoryview) -> dict[str, memoryview]:
     contents = {}
     offset = 0
-    for id, size in Parts(tree).sizes().items():
+    for id, size in tree.object_sizes().items():
         contents[id] = content[offset : offset + size]
         offset += size
     return contents

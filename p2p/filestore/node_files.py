@@ -498,7 +498,7 @@ class NodeFiles:
         candidates = [node for node in risks if node != self.node]
         held = self.store.find(root)
         size_bytes = held.size if held is not None else 0
-        small = held if held is not None and _is_worth_pushing(held, is_first=bool(of) and not near) else None
+        small = held if held is not None and _is_worth_pushing(held, is_of_attempt=bool(of)) else None
         # An attempt's tree is nearly always new, and a surplus copy of a small one costs less than asking the leader.
         is_assumed_new = bool(of) and small is not None
         if wanted > len(has & risks.keys()) and candidates and not is_assumed_new:
@@ -611,9 +611,9 @@ class NodeFiles:
         raise LinkBroken("there is no route to the node")
 
 
-def _is_worth_pushing(tree: Held, *, is_first: bool) -> bool:
-    """A push sends every file, although the target may have most of a tree that is not an attempt's first."""
-    return bundles.is_small(tree) and (is_first or tree.size <= WHOLE_BYTES)
+def _is_worth_pushing(tree: Held, *, is_of_attempt: bool) -> bool:
+    """A push sends every file, although the target may have most of a folder that a user uploads again."""
+    return bundles.is_small(tree) and (is_of_attempt or tree.size <= WHOLE_BYTES)
 
 
 def _as_durable(targets: Mapping[str, CopyTarget], other: CopyTarget, holders: Collection[CopyTarget]) -> list[str]:
