@@ -172,7 +172,7 @@ class Download:
 
     def _work(self) -> None:
         """Downloads from one node until it fails, and then from the next."""
-        buffer = memoryview(bytearray(CHUNK_BYTES))
+        buffer = memoryview(bytearray(min(self._arrival.tree.size, CHUNK_BYTES)))
         while True:
             with self._changed:
                 if not self._sources or not self._missing:

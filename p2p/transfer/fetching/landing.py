@@ -24,16 +24,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from coordination.http.link import Address
+from coordination.http.link import Address, Links
 from p2p.transfer.content import CHUNK_BYTES
-from p2p.transfer.download import fetch_tree
+from p2p.transfer.download import fetch_listing
 from p2p.transfer.fetching import local_names
 from p2p.transfer.fetching.fetch_log import FetchLog, Written
 from p2p.transfer.fetching.folder_changes import Changes, local_path
 from p2p.transfer.fetching.layout import Conflict, Layout, Placed, lay_out, parents, without_rank
 from p2p.transfer.fetching.selection import Selection
 from p2p.transfer.fetching.staging import Begin, Staging, locked
-from p2p.transfer.tree import Entry, Tree
+from p2p.transfer.listing import Listing
+from p2p.transfer.tree import Entry
 
 STAGING = ".p2p-fetch"
 
@@ -75,12 +76,14 @@ def _no_progress(size: int) -> Callable[[int], None]:
 
 def land(address: Address, wanted: Wanted, begin: Begin = _no_progress) -> Landed:
     """Raises Unavailable and OSError."""
-    by_root = {root: fetch_tree(root, [address]) for root in set(wanted.roots.values())}
-    trees = {rank: by_root[root] for rank, root in wanted.roots.items()}
-    is_single_file = any(tree.is_single_file for tree in trees.values())
+    needs_all = wanted.selection.is_everything and not os.path.lexists(wanted.into)
+    roots = set(wanted.roots.values())
+    by_root = {root: fetch_listing(root, [address], Links(), with_content=needs_all) for root in roots}
+    listings = {rank: by_root[root] for rank, root in wanted.roots.items()}
+    is_single_file = any(listing.tree.is_single_file for listing in listings.values())
     if is_single_file and wanted.name and wanted.into.is_dir():
         wanted = wanted._replace(into=wanted.into / wanted.name)
-    landing = _Landing(address, wanted, trees, begin)
+    landing = _Landing(address, wanted, listings, begin)
     if not os.path.lexists(wanted.into):
         return landing.create()
     if is_single_file:
@@ -92,9 +95,9 @@ def land(address: Address, wanted: Wanted, begin: Begin = _no_progress) -> Lande
 
 
 class _Landing:
-    def __init__(self, address: Address, wanted: Wanted, trees: Mapping[int, Tree], begin: Begin) -> None:
-        self._address, self._wanted, self._trees, self._begin = address, wanted, trees, begin
-        members = {rank: [*filter(self._is_selected, tree.entries)] for rank, tree in trees.items()}
+    def __init__(self, address: Address, wanted: Wanted, listings: Mapping[int, Listing], begin: Begin) -> None:
+        self._address, self._wanted, self._listings, self._begin = address, wanted, listings, begin
+        members = {rank: [*filter(self._is_selected, listing.tree.entries)] for rank, listing in listings.items()}
         self._log = FetchLog(wanted.into, wanted.owner)
         local, self._warnings = local_names.adapt(members, self._log.written)
         self._layout: Layout = lay_out(local, rank_folders=wanted.rank_folders)
@@ -105,7 +108,7 @@ class _Landing:
         return self._wanted.selection.has(entry.path, is_folder=stat.S_ISDIR(entry.mode))
 
     def _was_looked_for(self, entry: Entry) -> bool:
-        has_ranks = self._wanted.rank_folders or len(self._trees) > 1
+        has_ranks = self._wanted.rank_folders or len(self._listings) > 1
         return self._is_selected(entry._replace(path=without_rank(entry.path)) if has_ranks else entry)
 
     def create(self) -> Landed:
@@ -171,7 +174,8 @@ class _Landing:
         needed = self._originals(paths)
         staging = Staging(scratch, (placed.entry for placed in needed), keeps_modes=self._wanted.keeps_modes)
         for rank in sorted({placed.rank for placed in needed}):
-            staging.download(self._trees[rank], self._address, local, self._begin)
+            tree, content = self._listings[rank]
+            staging.download(tree, self._address, local, self._begin, content)
         return staging
 
     def _originals(self, paths: list[bytes]) -> list[Placed]:

@@ -58,9 +58,9 @@ class Staging:
     def complete(self, arrivals: Mapping[Incoming, Collection[str]], losses: int) -> bool:
         return True
 
-    def download(self, tree: Tree, address: Address, local: Chunks, begin: Begin) -> None:
-        """`begin` is called with the number of bytes to download, and returns a callback for the progress. Raises
-        Unavailable and OSError."""
+    def download(self, tree: Tree, address: Address, local: Chunks, begin: Begin, content: bytes = b"") -> None:
+        """`begin` is called with the number of bytes to download, and returns a callback for the progress. `content`
+        has all parts of a small tree, if they came with its listing. Raises Unavailable and OSError."""
         arrival = Incoming(self, tree, self._folder, in_place=True)
         arrival.prepare()
         for number in arrival.missing() if local else ():
@@ -70,7 +70,12 @@ class Staging:
                 with suppress(OSError, BadPart), path.open("rb") as file:
                     arrival.write(number, read_fully(file.fileno(), part.length, offset))
         if missing := arrival.missing_bytes:
-            Download(arrival, done=begin(missing)).run([address])
+            done = begin(missing)
+            if content:
+                with suppress(BadPart):  # the download requests that part again, and reports the damage
+                    arrival.write_all(range(len(arrival.parts)), content)
+                done(missing - arrival.missing_bytes)
+            Download(arrival, done=done).run([address])
         self._downloaded.update(arrival.sizes)
 
     def take(self, entry: Entry) -> Path:

@@ -41,7 +41,7 @@ from p2p.filestore import bundles, handover, priorities
 from p2p.filestore.backup.archive import Archive
 from p2p.filestore.cache_entries import CacheEntry
 from p2p.filestore.job_room import NOT_KEPT
-from p2p.filestore.store import Incoming, Missing
+from p2p.filestore.store import Incoming, Missing, Store
 from p2p.system.tasks import in_thread
 from p2p.transfer.listing import WHOLE_BYTES, WHOLE_TREE, WITH_CONTENT
 from p2p.transfer.parts import Part, Parts, ranges
@@ -266,7 +266,7 @@ async def listing(request: web.Request) -> web.StreamResponse:
     check_query(request)
     files, root = context(request).files, root_of(request)
     try:
-        tree = await files.run(files.store.tree, root)
+        body, content_type = await files.run(_read_listing, files.store, root, WITH_CONTENT in request.headers)
     except Missing:
 
         async def from_archive(archive: Archive, tree: Tree) -> web.StreamResponse:
@@ -274,11 +274,17 @@ async def listing(request: web.Request) -> web.StreamResponse:
 
         return await from_elsewhere(request, root, request.rel_url.raw_path_qs, from_archive)
     headers = {} if files.store.keeps(root) else {NOT_KEPT: "1"}
-    if WITH_CONTENT in request.headers and tree.size + len(tree.raw) <= WHOLE_BYTES:
-        whole = await files.run(bundles.pack_whole, files.store, tree)
+    return web.Response(body=body, content_type=content_type, headers=headers)
+
+
+def _read_listing(store: Store, root: str, with_content: bool) -> tuple[bytes, str]:
+    """The body of the response, and its type. Raises Missing."""
+    tree = store.tree(root)
+    if with_content and tree.size + len(tree.raw) <= WHOLE_BYTES:
+        whole = bundles.pack_whole(store, tree)
         if whole is not None:
-            return web.Response(body=whole, content_type=WHOLE_TREE, headers=headers)
-    return web.Response(body=tree.raw, content_type=BYTES, headers=headers)
+            return whole, WHOLE_TREE
+    return tree.raw, BYTES
 
 
 @routes.get("/trees/{root}/parts", Policy(MEMBER, LOCAL, check=check_reads, held=True, for_workers=True))

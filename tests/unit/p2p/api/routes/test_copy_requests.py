@@ -15,6 +15,7 @@ from p2p.filestore import bundles, node_files, pushes
 from p2p.filestore.copy_targets import ESTABLISHED
 from p2p.transfer import listing, stripes
 from p2p.transfer.download import Pace
+from p2p.transfer.fetching.landing import Wanted, land
 from tests.support.patience import HUNG
 from tests.unit.p2p.api.boxes import boxes
 from tests.unit.p2p.api.routes.test_trees import folder_of
@@ -148,6 +149,16 @@ async def test_corrupt_content_of_a_small_tree_is_requested_again(pair, monkeypa
     await pair.target.ensure(root)
     assert pair.requests[-1] == "parts"
     assert pair.target.store.verify(root)
+
+
+@pytest.mark.parametrize(("is_corrupt", "requests"), [(False, ["tree"]), (True, ["tree", "parts"])])
+async def test_client_fetches_an_intact_small_tree_in_one_request(pair, tmp_path, monkeypatch, is_corrupt, requests):
+    if is_corrupt:
+        monkeypatch.setattr(bundles, "_content", lambda store, tree: b"corrupt")
+    (address,) = pair.target.addresses(["a"])
+    await asyncio.to_thread(land, address, Wanted({0: pair.new_tree(1_000)}, tmp_path / "fetched"))
+    assert pair.requests == requests
+    assert (tmp_path / "fetched/b").read_bytes() == b"1"
 
 
 async def test_both_ends_observe_the_bytes_of_a_copy(pair, monkeypatch):
