@@ -10,8 +10,9 @@ import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
+from itertools import permutations
 from pathlib import Path
 from typing import Any
 
@@ -19,8 +20,11 @@ import pytest
 import yaml
 
 from coordination.http.endpoint import Endpoint
-from coordination.http.link import Address, Link
+from coordination.http.link import Address, Link, LinkRefused, address
+from coordination.queue.tables.logs import StoredLog
 from p2p.cli.sync_models import command as sync_models
+from p2p.filestore import bundles, pushes
+from p2p.filestore.store import Store
 from p2p.transfer.fetching.landing import Wanted, land
 from p2p.transfer.sending.scan import Scanned, scan
 from p2p.transfer.sending.upload import await_copies, upload
@@ -50,6 +54,8 @@ class Sharing(ClusterProcesses):
             *(HIDDEN, "--no-voter", "--advertise", "none", "--resources", str(folder / "resources.yaml")),
             *("--peers", self.peers(), *ours.flags(HIDDEN)),
         )
+        self.tls_of_a_node = ssl.create_default_context(cafile=str(ours.ca))
+        self.tls_of_a_node.load_cert_chain(*ours.issue("sender"))
         for node in self.all:
             node.token, node.tls = TOKEN, ssl.create_default_context(cafile=str(ours.ca))
 
@@ -108,6 +114,42 @@ def test_copies_go_to_and_from_nodes_of_the_latest_release(tmp_path: Path, folde
                     upload(link, scanned)
                     keep = partial(await_copies, link, scanned.tree.root, copies=4)
                     wait_until(lambda keep=keep: set(keep()["nodes"]) == set(mixed.nodes))
+
+
+@pytest.mark.campaign("versions")
+def test_outputs_and_logs_go_to_and_from_a_node_of_the_latest_release(tmp_path: Path) -> None:
+    script = 'head -c $0 /dev/urandom | tee "$P2P_OUTPUT_DIR/data" | base64'
+    with ClusterProcesses(tmp_path, 2, flags=["--no-populate"]) as mixed:
+        mixed["n2"].prefix = node_prefix(LATEST_RELEASE, tmp_path / "release")
+        leader = mixed.start().leader()
+        for node in mixed.all:
+            wait_until(lambda node=node: len(node.request("GET", "/nodes")[1].get("nodes", ())) == 2)
+        for worker, other in permutations(mixed.all):
+            for size_bytes in (100, 2_000_000):
+                requires = {"cpus": 0, "node": worker.node_id}
+                job = leader.submit(command=["sh", "-c", script, str(size_bytes)], requires=requires)
+                (outputs,) = leader.wait_for(job, "completed")["outputs"]
+                (logs,) = leader.request("GET", f"/peer/logs/{job}/1")[1]["logs"]
+                for root in (outputs["root"], StoredLog(*logs).root):
+                    assert other.request("POST", f"/trees/{root}/verify", {}) == (200, {"sound": True})
+
+
+def test_largest_pushed_bundle_passes_through_a_tunnel(cluster: Sharing, tmp_path: Path, folder: Path) -> None:
+    store = Store(tmp_path / "store")
+    for _ in range(pushes.MOST_BYTES // bundles.SMALL_BYTES):
+        (folder / "weights").write_bytes(os.urandom(bundles.SMALL_BYTES - len("{}")))
+        scanned = scan(folder)
+        store.add(scanned.tree, scanned.files, link=False)
+    roots = [held.root for held in store.held()]
+
+    def push_through_any_anchor() -> Any:
+        for name in VOTERS:
+            anchor = address(name, cluster[name].address, token=TOKEN, tls=cluster.tls_of_a_node)
+            with closing(Link(anchor)) as link, suppress(LinkRefused):
+                return link.post(f"/peer/tunnel/{HIDDEN}/trees/bundle", bundles.pack(store, roots))
+        return None
+
+    assert wait_until(push_through_any_anchor)["has"] == roots
 
 
 @pytest.mark.parametrize("via", [HIDDEN, "n1"])

@@ -29,16 +29,15 @@ from tests.support.patience import HUNG
 ROUNDS = int(os.environ.get("P2P_CRASH_ROUNDS", "8"))
 SEED = int(os.environ.get("P2P_CRASH_SEED", "1"))
 # Each job's outputs are unique, and an incomplete copy is detectable.
-LEAVES = (
-    'cd "$P2P_OUTPUT_DIR" && head -c 300000 /dev/urandom > data && sha256sum data > sums && echo "$P2P_JOB_ID" > id'
-)
+LEAVES = 'cd "$P2P_OUTPUT_DIR" && head -c $0 /dev/urandom > data && sha256sum data > sums && echo $P2P_JOB_ID | tee id'
+SIZES = (2_000, 2_000, 300_000)  # the small outputs are pushed in bundles, and the large one is downloaded
 
 
 @pytest.mark.parametrize("rounds", [2, pytest.param(ROUNDS, marks=pytest.mark.campaign("crashes"))])
 def test_completed_jobs_and_names_keep_their_files_across_kills(tmp_path: Path, rounds: int) -> None:
     resources = tmp_path / "resources.yaml"
     resources.write_text(yaml.safe_dump({"cpus": 2, "memory_mb": 4_000, "gpus": []}))
-    dice, jobs, named = random.Random(SEED), list[str](), 1
+    dice, jobs, named = random.Random(SEED), dict[str, int](), 1
     flags = ("--no-populate", "--resources", str(resources))
     with ClusterProcesses(tmp_path, flags=flags, settings=QUICK) as cluster:
         cluster.start(voters=3)
@@ -46,7 +45,9 @@ def test_completed_jobs_and_names_keep_their_files_across_kills(tmp_path: Path, 
         assert p2pctl("files", "put", tmp_path / "first.pt", "models/first", via=cluster["n1"]).code == DONE
         for number in range(rounds):
             for node in dice.sample(cluster.all, 2):
-                jobs.append(node.submit(command=["sh", "-c", LEAVES], max_attempts=100))
+                for size in SIZES:
+                    command = ["sh", "-c", LEAVES, str(size)]
+                    jobs[node.submit(command=command, requires={"cpus": 0.25}, max_attempts=100)] = size
             weights = tmp_path / f"{number}.pt"
             weights.write_bytes(dice.randbytes(3_000_000))
             put = begin("files", "put", weights, f"models/{number}", via=dice.choice(cluster.all))
@@ -64,7 +65,7 @@ def test_completed_jobs_and_names_keep_their_files_across_kills(tmp_path: Path, 
             others = [node for node in cluster.all if node.node_id != record["worker"]]
             landed = fetched(dice.choice(others), left["root"], tmp_path / "home" / record["id"])
             assert (landed / "id").read_text().strip() == record["id"]
-            assert (landed / "data").stat().st_size == 300_000
+            assert (landed / "data").stat().st_size == jobs[record["id"]]
         status, listed = cluster.leader().request("GET", "/files")
         assert status == 200
         names = [row["name"] for row in listed["files"]]
