@@ -377,7 +377,7 @@ class WorkerPullLoop(Loop):
                 job.started_ms = report.started_ms
                 self.stats["attempts_started"] += 1
                 self._heartbeats.poke()
-                for hook in self.hooks.attempts:
+                for hook in self.hooks.overriding("watch"):
                     hook.watch(job)
             if report.state in ("exited", "forgotten"):
                 if self._quota_faults is not None and self._quota_faults.holds(job, report):

@@ -169,7 +169,7 @@ def stderr_size(directory: str) -> int:
     path = f"{directory}/stderr"
     try:
         return Stream(path).look().size if os.access(path, os.F_OK) else 0
-    except OSError:
+    except (OSError, ValueError):  # the start reports a path with a NUL byte
         return 0
 
 

@@ -20,6 +20,7 @@ from queue import SimpleQueue
 from typing import NamedTuple
 
 from p2p.runner.attempts import Attempt
+from p2p.runner.logs import stderr_size
 from p2p.runner.spawn import SpawnFailed, Start
 from p2p.system.exit_codes import NOT_RUNNABLE
 
@@ -144,6 +145,7 @@ class Starts:
         began, result = time.monotonic(), None  # type: float, int | Exception | None
         if prepared.attempt.ending is None:
             try:
+                prepared.attempt.stderr_start = stderr_size(prepared.attempt.directory)
                 result = prepared.start.begin()
             except Exception as error:  # any error fails the attempt, and the thread continues
                 result = error

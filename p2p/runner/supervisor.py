@@ -36,7 +36,7 @@ from p2p.runner.linux.groups import Group, Groups
 from p2p.runner.linux.kernel_log import WRITE_SECONDS, KernelLog
 from p2p.runner.linux.posix_spawn import Process
 from p2p.runner.linux.processes import JobMark
-from p2p.runner.logs import LogPair, cap_once, stderr_size, tail
+from p2p.runner.logs import LogPair, cap_once, tail
 from p2p.runner.masker import Masker
 from p2p.runner.masking import Mask
 from p2p.runner.protocol import Key, StartSpec
@@ -128,7 +128,7 @@ class ProcessSupervisor:
 
     def _prepare(self, attempt: Attempt) -> None:
         assert attempt.spec is not None and attempt.state == STARTING
-        attempt.group, attempt.stderr_start = self._group_for(attempt.spec), stderr_size(attempt.directory)
+        attempt.group = self._group_for(attempt.spec)
         if (attempt.secrets or attempt.spec.piped_logs) and not attempt.spec.bare:
             attempt.masker = Masker(attempt.secrets)
         if attempt.spec.confinement is not None:

@@ -21,6 +21,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import NamedTuple, Protocol
 
 from coordination.job_warnings import JobWarning
@@ -164,3 +165,12 @@ class Hooks:
     setup: Setup = field(default_factory=Setup)
     metrics: MetricReader = field(default_factory=MetricReader)
     received: Callable[[LocalJob], Received] = field(default=lambda job: Received())
+
+    def overriding(self, method: str) -> Sequence[AttemptHook]:
+        """The attempt hooks that define this method. Most do not, and it is called for every short job."""
+        return _overriding(tuple(self.attempts), method)
+
+
+@lru_cache(maxsize=2)
+def _overriding(hooks: tuple[AttemptHook, ...], method: str) -> Sequence[AttemptHook]:
+    return [hook for hook in hooks if getattr(type(hook), method) is not getattr(AttemptHook, method)]

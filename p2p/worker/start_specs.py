@@ -121,7 +121,9 @@ class StartSpecs:
     def _own_environment(self, job: LocalJob, cwd: str, shared: Mapping[str, str]) -> dict[str, str]:
         """The variables that extend or override the `shared` environment."""
         spec, folder = job.spec, job.directory
-        defaults = {name: value for hook in self.hooks.attempts for name, value in hook.variables(job).items()}
+        defaults: dict[str, str] = {}
+        for hook in self.hooks.overriding("variables"):
+            defaults |= hook.variables(job)
         defaults |= job.launch.gang_interface
         start = job.chosen_cwd() or cwd  # a build has another `cwd`
         given = {name: _with_absolute_paths(spec, value, start) for name, value in spec.env.items()}

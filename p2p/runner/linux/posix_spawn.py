@@ -11,6 +11,7 @@ import ctypes
 import os
 import threading
 from collections.abc import Iterator, Mapping, Sequence
+from functools import lru_cache
 
 from p2p.runner.environment import Added, entries, layers
 
@@ -49,7 +50,7 @@ class Process:
     `logs` itself, because every child has to copy and close whatever the runner has open. Without logs it writes to
     the two `pipes`, or else to `null`. Raises ValueError for a string that cannot be passed to a process."""
 
-    __slots__ = ("_actions", "_argv", "_directory", "_env")
+    __slots__ = ("_actions", "_argv", "_directory", "_env", "_shared")
 
     def __init__(
         self,
@@ -73,8 +74,12 @@ class Process:
         if _add_chdir is not None:
             _check(_add_chdir(actions, place))
         shared, own = layers(env)
-        variables = entries(shared) + own.text.split("\0") if type(own) is Added else entries({**shared, **own})
-        self._argv, self._env, self._directory = _c_array(argv), _c_array(variables), directory
+        if type(own) is Added:
+            self._shared = _shared_array(tuple(shared), tuple(shared.values()))  # owns the strings of that layer
+            self._env = _extended(self._shared, os.fsencode(own.text).split(b"\0"))
+        else:
+            self._env = _c_array(entries({**shared, **own}))
+        self._argv, self._directory = _c_array(argv), directory
 
     def __del__(self) -> None:
         _destroy(self._actions)
@@ -103,6 +108,19 @@ def _encoded(texts: Sequence[str]) -> list[bytes]:
 
 def _c_array(texts: Sequence[str]) -> ctypes.Array[ctypes.c_char_p]:
     return (ctypes.c_char_p * (len(texts) + 1))(*_encoded(texts))
+
+
+@lru_cache(maxsize=4)
+def _shared_array(names: tuple[str, ...], values: tuple[str, ...]) -> ctypes.Array[ctypes.c_char_p]:
+    return _c_array(entries(dict(zip(names, values, strict=True))))
+
+
+def _extended(first: ctypes.Array[ctypes.c_char_p], more: Sequence[bytes]) -> ctypes.Array[ctypes.c_char_p]:
+    """The result points to the strings of `first`, which must outlive it."""
+    pointers = bytes(first) + bytes(len(more) * ctypes.sizeof(ctypes.c_char_p))
+    array = (ctypes.c_char_p * (len(first) + len(more))).from_buffer_copy(pointers)
+    array[len(first) - 1 : -1] = list(more)
+    return array
 
 
 @contextlib.contextmanager

@@ -28,6 +28,8 @@ from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.phases import Phase
 
 BEAT_GAP_SECONDS = 0.05  # starts within this time are reported together
+GAP_EACH_SECONDS = 0.02  # or this long for each start of the last report: many short jobs then need only their results
+LONGEST_GAP_SECONDS = 0.5
 LOOK_SECONDS = 0.5  # between checks of what jobs wait for before they start
 STRICT_SHARE = 0.8  # of a lease: a strict job is stopped this long after the last renewal
 LAST_TRIES_SECONDS = 0.5  # between heartbeats from then on, until the lease lapses
@@ -96,6 +98,7 @@ class Heartbeats:
         while True:
             self._attempt_started.clear()
             full = loop.time() >= next_full
+            gap_seconds = 0.0
             try:
                 if full:
                     next_full = loop.time() + self._heartbeat_seconds
@@ -105,13 +108,14 @@ class Heartbeats:
                     started = [job for job in self._allocations.jobs.values() if job.is_running]
                     unreported = [job for job in started if not job.heartbeat.start_reported]
                     if news := unreported + self._newly_preparing():
+                        gap_seconds = min(len(news) * GAP_EACH_SECONDS, LONGEST_GAP_SECONDS)
                         await self._send_in_time(news, {}, whole=False)
             except NO_ANSWER as error:
                 self._on_error(error)
                 await self._stop_strict()
                 if self._allocations.jobs and self._is_about_to_lapse and not self.leases_lapsed:
                     next_full = min(next_full, loop.time() + LAST_TRIES_SECONDS)
-            await asyncio.sleep(BEAT_GAP_SECONDS)
+            await asyncio.sleep(max(min(gap_seconds, next_full - loop.time()), BEAT_GAP_SECONDS))
             is_preparing = any(job.phase is Phase.PREPARING for job in self._allocations.jobs.values())
             seconds = next_full - loop.time()
             await wait_for_event(self._attempt_started, min(seconds, LOOK_SECONDS) if is_preparing else seconds)
