@@ -312,20 +312,19 @@ class Store:
             sizes = tree.object_sizes()
             drafts.add(tree, {id: sizes[id] for id in self.lacking(sizes, tree.root)}, contents)
 
-    def complete(self, arrivals: Mapping[Incoming, Collection[str]], losses: int) -> bool:
-        """Publishes arrivals, each with the objects that are files in its folder. Returns as `_publish`."""
-        files = {id: f"{arrival.folder}/{id}" for arrival, objects in arrivals.items() for id in objects}
-        lists = {f"{arrival.folder}/tree": arrival.tree for arrival in arrivals}
-        for path in lists:
-            os.utime(path)
-        return self._publish(lists, files, losses, arrivals)
+    def complete(self, arrival: Incoming, objects: Collection[str], losses: int) -> bool:
+        """Publishes an arrival, with the `objects` that are files in its folder. Returns as `_publish`."""
+        list_path = f"{arrival.folder}/tree"
+        os.utime(list_path)
+        files = {id: f"{arrival.folder}/{id}" for id in objects}
+        return self._publish({list_path: arrival.tree}, files, losses, arrival)
 
     def _publish(
         self,
         lists: Mapping[str, Tree],
         files: Mapping[str, str],
         losses: int,
-        arrivals: Collection[Incoming] = (),
+        arrival: Incoming | None = None,
         *,
         keep_writable: bool = False,
     ) -> bool:
@@ -333,18 +332,18 @@ class Store:
 
         Returns False if an object was lost since `losses` was read. The caller must then check its objects again.
         """
-        packs = {pack: places for arrival in arrivals for pack, places in arrival.packs.seal().items()}
+        packs = arrival.packs.seal() if arrival is not None else {}
         sync_all([*files.values(), *packs, *lists], self.folder)
         entries = [entry for tree in lists.values() for entry in tree.entries if entry.size]
         sizes = {entry.object: entry.size for entry in entries}
         self._set_permissions(entries, files, write=0o200 if keep_writable else 0)
-        for arrival in arrivals:
+        if arrival is not None:
             arrival.release_packs()
         is_published = False
         try:
             self.content.add_packs(packs)
             self.content.add(files, sizes)
-            is_published = self._name_trees(lists, losses, arrivals)
+            is_published = self._name_trees(lists, losses, arrival)
         finally:
             if not is_published:
                 self._references.note_suspects(sizes)
@@ -358,21 +357,21 @@ class Store:
             with suppress(OSError):  # another tree stored it without that permission
                 os.chmod(self.content.name(id), 0o555 | write)  # noqa: S103
 
-    def _name_trees(self, lists: Mapping[str, Tree], losses: int, arrivals: Collection[Incoming]) -> bool:
+    def _name_trees(self, lists: Mapping[str, Tree], losses: int, arrival: Incoming | None) -> bool:
         with self._lock:
             if self.losses != losses:
                 return False
             for path, tree in lists.items():
                 self._hold(tree, path)
-            for arrival in arrivals:
+            if arrival is not None:
                 self._arrivals.pop(arrival.tree.root, None)
-            leftovers = [self._throw_away(arrival.folder) for arrival in arrivals]
+                leftover = self._throw_away(arrival.folder)
         sync_all([self._trees], self._trees)
         for tree in lists.values():
             self._unflushed.discard(tree.root)
             self._changed.add(tree.root)
-        for folder in leftovers:
-            delete(Path(folder))
+        if arrival is not None:
+            delete(Path(leftover))
         return True
 
     def _hold(self, tree: Tree, path: str) -> None:

@@ -10,7 +10,7 @@ import os
 import threading
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
@@ -38,7 +38,7 @@ class Objects(Protocol):
 
     def lacking(self, sizes: Mapping[str, int], root: str = "") -> list[str]: ...
 
-    def complete(self, arrivals: Mapping[Incoming, Collection[str]], losses: int) -> bool: ...
+    def complete(self, arrival: Incoming, objects: Collection[str], losses: int) -> bool: ...
 
 
 @dataclass(slots=True)
@@ -234,7 +234,7 @@ class Incoming:
         with self._whole:
             while not self._finished:
                 losses = self._store.losses
-                self._finished = self._store.complete({self: self._waiting_objects()}, losses)
+                self._finished = self._store.complete(self, self._waiting_objects(), losses)
 
     def finish_from_store(self) -> None:
         """As `finish`, when the store has got the missing objects in another way."""
@@ -255,20 +255,6 @@ class Incoming:
             self._set_missing(self.parts.of_objects(gone))
             raise Missing(f"{len(gone)} files of {self.tree.root[:12]} were damaged on this disk")
         return [id for id in self.sizes if id in here]
-
-
-def finish_together(store: Objects, arrivals: Iterable[Incoming]) -> None:
-    """Finishes the complete arrivals, with as many flushes as one of them needs. `Store.has` tells which succeeded."""
-    with ExitStack() as locks:
-        losses, ready = store.losses, {}
-        for arrival in sorted(set(arrivals), key=lambda one: one.tree.root):  # one order of locks, so no deadlock
-            locks.enter_context(arrival._whole)
-            if not arrival._finished:
-                with suppress(Missing):
-                    ready[arrival] = arrival._waiting_objects()
-        if ready and store.complete(ready, losses):
-            for arrival in ready:
-                arrival._finished = True
 
 
 def _unlink(path: str) -> None:

@@ -55,7 +55,7 @@ class Staging:
         """For `Incoming`, which downloads these objects."""
         return [id for id in sizes if id in self._uses and id not in self._downloaded]
 
-    def complete(self, arrivals: Mapping[Incoming, Collection[str]], losses: int) -> bool:
+    def complete(self, arrival: Incoming, objects: Collection[str], losses: int) -> bool:
         return True
 
     def download(self, tree: Tree, address: Address, local: Chunks, begin: Begin, content: bytes = b"") -> None:
