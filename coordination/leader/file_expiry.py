@@ -7,7 +7,7 @@ warning starts when jobs are close to the limit, and a second alert names those 
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from functools import partial
 
 from config.settings import QueueSettings
@@ -22,8 +22,11 @@ from coordination.wording import few
 
 REPORT_SECONDS = 660.0  # every node has measured its space twice within this time
 SHOWN = 20
+PAUSE_MS_PER_JOB = 20  # after a run that has read many jobs, so that the runs take a fixed share of the time
 ADVICE = "p2pctl job JOB shows when; p2pctl fetch JOB downloads them, and p2pctl jobs keep JOB prevents the deletion"
 NEAR_LIMIT = 0.8  # the alert names a job once this share of queue.keep_finished has finished after it
+
+_Page = tuple[list[FinishedJob], int | None]
 
 
 class FileExpiry:
@@ -33,6 +36,13 @@ class FileExpiry:
         self._dispatcher, self._policy, self._copies = dispatcher, policy, copies
         self._deleted_count, self._deleted_ids = 0, list[str]()  # since the alert was raised; only the last ids
         self._deleted_ms: int | None = None
+        self._jobs_read = 0  # by the last run
+
+    def pause_seconds(self) -> float:
+        """How long the next run can wait. A warning lasts for a day, but a node that lacks space cannot wait."""
+        if any(size > 0 for size in self._dispatcher.files.lacking_bytes.values()):
+            return 0.0
+        return min(self._jobs_read * PAUSE_MS_PER_JOB, HOUR_MS) / 1000
 
     async def run(self, alive: Collection[str]) -> str | None:
         """Deletes what is due. Returns the message of the alert if unfetched outputs are to be deleted."""
@@ -42,21 +52,20 @@ class FileExpiry:
         lacking = {node: size for node in alive if (size := leader.files.lacking_bytes.get(node, 0)) > 0}
         if len(alive) - len(lacking) >= min(self._copies, len(alive)) or leader.files.awaits_archive:
             lacking = {}  # new files still find enough nodes
-        has_limit = hours is not None or count is not None
-        jobs = await self._with_results() if lacking or has_limit else []
+        self._jobs_read = 0
         causes, now = [], leader.now_ms()
-        expiring = await self._free(jobs, lacking) if lacking else []
+        expiring = await self._free(await self._read_all(_with_results), lacking) if lacking else []
         if expiring:
             causes.append(f"space is needed on {', '.join(sorted(lacking)[:SHOWN])}")
         if hours is not None:
             before = now + WARNING_MS - int(hours * HOUR_MS)
-            if old := [job for job in jobs if not job.is_fetched and job.finished_ms < before]:
+            if old := await self._unfetched_before(before):
                 causes.append(f"queue.keep_finished_hours is {hours:g}")
                 expiring += old
-        if count is not None and (near := await self._near_count_limit(jobs, count)):
+        if count is not None and (near := await self._near_count_limit(count)):
             causes.append(f"only the newest {count:,} finished jobs are kept (queue.keep_finished)")
             expiring += near
-        warned = await leader.ask(lambda reader: reader.retention.warned())
+        warned = await self._read_all(_warned)
         if leader.led_for_seconds() < REPORT_SECONDS:  # the nodes may not have reported their space to this leader yet
             expiring += [job for job in warned if job.has_results and job.warned_ms is not None and not job.is_pinned]
         by_id = {job.id: job for job in sorted(expiring, key=lambda job: job.finished_ms)}
@@ -64,12 +73,22 @@ class FileExpiry:
         await leader.retention.mark([job.id for job in by_id.values() if job.warned_ms is None], WARN)
         return f"{_after_a_day(list(by_id), causes)}. {ADVICE}" if by_id else None
 
-    async def _near_count_limit(self, jobs: list[FinishedJob], count: int) -> list[FinishedJob]:
+    async def _near_count_limit(self, count: int) -> list[FinishedJob]:
         """The jobs with unfetched results that the count limit deletes next."""
-        if not (unfetched := [job for job in jobs if job.has_unfetched]):
-            return []
         edge = await self._dispatcher.ask(lambda reader: reader.retention.behind_newest(int(count * NEAR_LIMIT)))
-        return [job for job in unfetched if edge is not None and (job.finished_ms, job.seq) <= edge]
+        if edge is None:
+            return []
+        return [job for job in await self._unfetched_before(edge[0] + 1) if (job.finished_ms, job.seq) <= edge]
+
+    async def _unfetched_before(self, before_ms: int) -> list[FinishedJob]:
+        """The unpinned jobs with unfetched results that finished before this time."""
+        jobs: list[FinishedJob] = []
+        after = (-1, 0)
+        while page := await self._dispatcher.ask(partial(_oldest, after, before_ms)):
+            jobs += [job for job in page if job.has_unfetched and not job.is_pinned]
+            after = (page[-1].finished_ms, page[-1].seq)
+            self._jobs_read += len(page)
+        return jobs
 
     def report_deletions(self, alerts: AlertBook) -> None:
         """Raises the alert about results that the count limit has deleted, and clears it a day after the last one."""
@@ -86,12 +105,13 @@ class FileExpiry:
         elif self._deleted_ms is not None and now - self._deleted_ms >= WARNING_MS:
             alerts.clear_alert(OUTPUTS_DELETED.name, now)
 
-    async def _with_results(self) -> list[FinishedJob]:
+    async def _read_all(self, read: Callable[[int, QueueReader], _Page]) -> list[FinishedJob]:
         jobs: list[FinishedJob] = []
         after: int | None = 0
         while after is not None:
-            page, after = await self._dispatcher.ask(partial(_with_results, after))
+            page, after = await self._dispatcher.ask(partial(read, after))
             jobs += page
+        self._jobs_read += len(jobs)
         return jobs
 
     async def _free(self, jobs: list[FinishedJob], lacking: dict[str, int]) -> list[FinishedJob]:
@@ -123,8 +143,16 @@ class FileExpiry:
         return waiting
 
 
-def _with_results(after: int, reader: QueueReader) -> tuple[list[FinishedJob], int | None]:
+def _with_results(after: int, reader: QueueReader) -> _Page:
     return reader.retention.with_results(after, PAGE)
+
+
+def _warned(after: int, reader: QueueReader) -> _Page:
+    return reader.retention.warned(after, PAGE)
+
+
+def _oldest(after: tuple[int, int], before_ms: int, reader: QueueReader) -> list[FinishedJob]:
+    return reader.retention.oldest(after, before_ms, PAGE)
 
 
 def _sizes(seq: int, reader: QueueReader) -> dict[str, int]:

@@ -1,7 +1,8 @@
 """Deletes the records of finished jobs by age and by count, and records pins and fetches.
 
 Pinned jobs always stay. Jobs with results are exempt from a limit unless it is set explicitly. Many jobs may stay, so
-each limit has a cursor behind the jobs that it has spared, and those are examined again only once an hour.
+each limit has a cursor behind the jobs that it has spared, and those are examined again only once an hour, or
+less often if they are many.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ HOUR_MS = 3_600_000
 DEFAULT_AGE_MS, DEFAULT_COUNT = 14 * 24 * HOUR_MS, 200_000
 PAGE = 2_000
 MOST_SPARED = 5 * PAGE  # in one pass, which delays the rest of the queue's maintenance
+LONGEST_CYCLE_HOURS = 24
 STATES = ("completed", "failed", "cancelled")
 NEVER = 1 << 62
 MOST_PARTS = 100_000  # jobs of which only one part was fetched
@@ -37,6 +39,11 @@ class _Cursor:
     started_ms: int = 0
     after: tuple[int, int] = (-1, 0)
     spared: int = 0  # jobs before `after` that still exist
+
+    def must_restart(self, now_ms: int) -> bool:
+        """A fixed interval would restart the cursor before it has reached the end of a long history."""
+        hours = min(1 + self.spared // MOST_SPARED, LONGEST_CYCLE_HOURS)
+        return self.spared < PAGE or now_ms - self.started_ms >= hours * HOUR_MS
 
 
 class Retention:
@@ -92,7 +99,7 @@ class Retention:
         # After a pause another node may have led, so the cursors are out of date.
         is_stale, self._pruned_ms = not 0 <= now - self._pruned_ms < HOUR_MS, now
         self._by_age, self._by_count = (
-            _Cursor(now) if is_stale or cursor.spared < PAGE or now - cursor.started_ms >= HOUR_MS else cursor
+            _Cursor(now) if is_stale or cursor.must_restart(now) else cursor
             for cursor in (self._by_age, self._by_count)
         )
         deleted = await self._sweep(self._by_age, before, NEVER, has_files if hours is None else needs_warning)

@@ -100,7 +100,7 @@ class FileAlertsLoop(Loop):
         if self._expiry is None or not self._dispatcher.leads:
             return
         self._expiry.report_deletions(self._alerts)
-        if self._monotonic() - self._expired_at < EXPIRY_SECONDS:
+        if self._monotonic() - self._expired_at < max(EXPIRY_SECONDS, self._expiry.pause_seconds()):
             return
         self._expired_at = self._monotonic()
         message = await self._expiry.run(self._alive())

@@ -5,7 +5,7 @@ builds a backlog of trees to copy, fewest copies first, and records missing and 
 leader only chooses the destination (`p2p.filestore.copy_targets`), which then fetches the tree from its holders. The
 small trees of a long backlog are copied in bundles (`p2p.filestore.bulk_copies`).
 
-A survey covers all trees only when the nodes have changed (`coordination.leader.files.survey_scope`). Otherwise, a tree
+A survey covers all trees only when the nodes have changed (`coordination.leader.survey_scope`). Otherwise, a tree
 that newly lacks copies gets a second look in the next survey, because a busy node reports its trees a moment late.
 
 Snapshots are large and short-lived, so the older one of a job is not repaired. The host of a running attempt counts as
@@ -26,7 +26,7 @@ from typing import NamedTuple
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import AWAY, LOST, UNKNOWN, Absence
-from coordination.leader.files.survey_scope import SurveyScope
+from coordination.leader.survey_scope import SurveyScope
 from coordination.reads.files.live_snapshots import LiveTree
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster

@@ -55,6 +55,7 @@ _NEWEST = " UNION ALL ".join(
 _WITH_FILES = (
     "SELECT seq FROM outputs WHERE seq > ?1 UNION SELECT seq FROM snapshot_trees WHERE seq > ?1 ORDER BY seq LIMIT ?2"
 )
+_WARNED = "SELECT seq FROM kept_jobs WHERE warned_ms IS NOT NULL AND seq > ?1 ORDER BY seq LIMIT ?2"
 # A tree that also has a name or is an input would stay if the job gave it up.
 _SIZES = (
     "SELECT root, max(size) FROM (SELECT root, size FROM outputs WHERE seq = ?1 UNION ALL "  # noqa: S608 - constants
@@ -141,8 +142,10 @@ class RetentionReads:
         jobs = self._jobs(f"j.seq IN ({_WITH_FILES})", (after, limit))
         return [job for job in jobs if job.has_results and not job.is_pinned], seqs[-1] if len(seqs) == limit else None
 
-    def warned(self) -> list[FinishedJob]:
-        return self._jobs("j.seq IN (SELECT seq FROM kept_jobs WHERE warned_ms IS NOT NULL)")
+    def warned(self, after: int, limit: int) -> tuple[list[FinishedJob], int | None]:
+        """As `with_results`, for the jobs with a warning."""
+        seqs = [seq for (seq,) in self._run(_WARNED, (after, limit))]
+        return self._jobs(f"j.seq IN ({_WARNED})", (after, limit)), seqs[-1] if len(seqs) == limit else None
 
     def sizes(self, seq: int) -> dict[str, int]:
         """The trees that deleting a job's results may free, with their sizes."""

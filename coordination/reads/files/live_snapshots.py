@@ -26,6 +26,15 @@ class LiveTree(NamedTuple):
 
 
 _JOBS = "SELECT seq, attempt, state, worker FROM jobs WHERE finished_ms IS NULL AND seq IN (SELECT seq FROM snapshots)"
+# The same jobs, found from the other side. Finished jobs keep their snapshots, so either side may be far longer.
+_UNFINISHED = "state IN ('waiting', 'pending', 'claimed', 'running')"
+_JOBS_BY_STATE = (
+    f"SELECT seq, attempt, state, worker FROM jobs j INDEXED BY jobs_by_state WHERE {_UNFINISHED} "  # noqa: S608
+    "AND EXISTS (SELECT 1 FROM snapshots WHERE seq = j.seq) ORDER BY seq"
+)
+_HAS_MORE_SNAPSHOTS = (
+    f"SELECT 1 FROM snapshots LIMIT 1 OFFSET (SELECT coalesce(sum(n), 0) FROM counts WHERE {_UNFINISHED})"  # noqa: S608
+)
 _MEMBERS = "SELECT rank, worker, state FROM members WHERE seq = ? AND attempt = ?"
 # The last snapshot of an earlier attempt is a result in its own right, once the job (?2) has a newer one (?3).
 _HAS_OTHER_OWNER = (
@@ -38,7 +47,8 @@ _HAS_OTHER_OWNER = (
 
 def live_trees(run: Callable[..., Any]) -> dict[str, LiveTree]:
     """By root. `run` executes a statement."""
-    return dict(tree for job in run(_JOBS, ()).fetchall() for tree in _of_job(run, *job))
+    query = _JOBS_BY_STATE if run(_HAS_MORE_SNAPSHOTS, ()).fetchall() else _JOBS
+    return dict(tree for job in run(query, ()).fetchall() for tree in _of_job(run, *job))
 
 
 def hosts_of(run: Callable[..., Any], job: str, attempt: int) -> dict[int, str]:

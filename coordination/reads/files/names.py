@@ -23,6 +23,7 @@ from coordination.jobs.records import (
 from coordination.queue.tables import attempt_snapshots, deleted_files
 from coordination.queue.tables import logs as log_table
 from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
+from coordination.queue.tables.changed_roots import TABLES
 from coordination.queue.tables.definition import FOLDERS
 from coordination.queue.tables.files import owner_of
 from coordination.queue.tables.snapshots import SET_ASIDE, Recorded, recorded
@@ -139,29 +140,15 @@ _REFERENCES = (
     f"UNION ALL SELECT 1 FROM {EARLIER_TREES} WHERE t.root = e.value "
     f"UNION ALL SELECT 1 FROM {_SNAPSHOT_TREES} WHERE s.root = e.value"
 )
-# These two return one JSON object of copies by root, because each row would hand over the interpreter lock.
+# The next two queries return one JSON value, because each row would hand over the interpreter lock.
 _WANTED_AMONG = (
     "SELECT json_group_object(e.value, "  # noqa: S608 - constants
     "(SELECT iif(min(copies) < 0, -1, coalesce(max(copies), 0)) FROM files WHERE root = e.value)) "
     f"FROM json_each(?) e WHERE e.value <> '' AND EXISTS ({_REFERENCES})"
 )
-# Each subquery reads its index in order, and only as far as the page needs.
-_WANTED = (
-    "SELECT json_group_object(root, copies) FROM ("  # noqa: S608 - constants
-    "SELECT root, iif(min(least) < 0, -1, max(most)) AS copies FROM ("
-    "SELECT * FROM (SELECT root, min(copies) AS least, max(copies) AS most FROM files WHERE root > ?1 "
-    "GROUP BY root ORDER BY root LIMIT ?2) "
-    "UNION ALL SELECT * FROM (SELECT DISTINCT root, 0, 0 FROM outputs WHERE root > ?1 ORDER BY root LIMIT ?2) "
-    "UNION ALL SELECT * FROM (SELECT DISTINCT root, 0, 0 FROM needed_files WHERE root > ?1 ORDER BY root LIMIT ?2) "
-    "UNION ALL SELECT * FROM (SELECT DISTINCT root, 0, 0 FROM stored_logs WHERE root > ?1 ORDER BY root LIMIT ?2) "
-    "UNION ALL SELECT * FROM (SELECT DISTINCT s.root, 0, 0 FROM saved_files s JOIN jobs j ON j.seq = s.seq "
-    "WHERE s.root > ?1 AND j.finished_ms IS NULL ORDER BY s.root LIMIT ?2) "
-    f"UNION ALL SELECT * FROM (SELECT DISTINCT t.root, 0, 0 FROM {EARLIER_TREES} "
-    "WHERE t.root > ?1 ORDER BY t.root LIMIT ?2) "
-    f"UNION ALL SELECT * FROM (SELECT DISTINCT s.root, 0, 0 FROM {_SNAPSHOT_TREES} "
-    "WHERE s.root > ?1 ORDER BY s.root LIMIT ?2)"
-    ") GROUP BY root ORDER BY root LIMIT ?2)"
-)
+# Merges the indexes in order, and reads them only as far as the page needs.
+_RECORDED = " UNION ".join(f"SELECT root FROM {table} WHERE root > ?1" for table in TABLES)  # noqa: S608 - constants
+_RECORDED_PAGE = f"SELECT json_group_array(root) FROM ({_RECORDED} ORDER BY root LIMIT ?2)"  # noqa: S608
 
 
 class FileReads:
@@ -288,9 +275,19 @@ class FileReads:
     def wanted_copies(self, after: str, limit: int) -> list[tuple[str, int]]:
         """A page of (root, copies) for the needed trees, sorted by root. `copies` is -1 for every node, and 0 for the
         configured default."""
-        wanted = {root: 0 for root in self.for_later_jobs() if root > after}
-        wanted |= json.loads(self._run(_WANTED, (after, limit)).fetchall()[0][0])
-        return sorted(wanted.items())[:limit]
+        wanted: list[tuple[str, int]] = []
+        while len(wanted) < limit:
+            page, after = self.wanted_page(after, limit)
+            wanted += page
+            if not after:
+                break
+        return sorted(wanted)[:limit]
+
+    def wanted_page(self, after: str, limit: int) -> tuple[list[tuple[str, int]], str]:
+        """`wanted_among` the next `limit` recorded trees, and the `after` of the next page, or "" after the last."""
+        recorded = json.loads(self._run(_RECORDED_PAGE, (after, limit)).fetchall()[0][0])
+        roots = sorted({*recorded, *(root for root in self.for_later_jobs() if root > after)})[:limit]
+        return self.wanted_among(roots), roots[-1] if roots and len(roots) == limit else ""
 
 
 def _checkpoints(snapshots: Iterable[Recorded]) -> list[SavedBy]:

@@ -86,7 +86,7 @@ def add_disk(parts: Parts, page: Renderer) -> None:
 
 def add_files(parts: Parts, page: Renderer) -> None:
     files = parts.files
-    page.add("p2p_file_trees", len(files.store.held()))
+    page.add("p2p_file_trees", files.store.count)
     page.add("p2p_file_store_bytes", files.store.used_bytes)
     page.add("p2p_file_fetches", len(files.fetches.left))
     page.add("p2p_file_fetched_bytes_total", files.fetches.bytes_fetched)

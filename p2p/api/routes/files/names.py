@@ -234,7 +234,7 @@ async def room(request: web.Request) -> Json[NodeFilesRoom] | Relayed:
     disk = await files.run(disk_space.usage, files.store.folder)
     body: NodeFilesRoom = {
         "node": node,
-        "trees": len(files.store.held()),
+        "trees": files.store.count,
         "used_bytes": files.store.used_bytes,
         "limit_bytes": int(disk.total * files.settings.disk_share),
         "coming_bytes": sum(files.fetches.left.values()),

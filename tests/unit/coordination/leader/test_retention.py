@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from config.settings import QueueSettings
@@ -243,3 +245,38 @@ async def test_logs_of_a_short_job_that_stay_on_one_node_give_a_warning(leader):
     assert "its logs are only on n" in (await warnings())[0]["message"]
     files.report(FilesReport("other", "life", 1, (root,), whole=True))
     assert await warnings() == []
+
+
+async def test_pruning_reaches_the_end_of_a_history_that_takes_over_an_hour(leader, monkeypatch):
+    monkeypatch.setattr(retention, "PAGE", 2)
+    monkeypatch.setattr(retention, "MOST_SPARED", 2)
+    for n in range(8):
+        leader.run(f"model{n}", 5)
+    leader.run("short")
+    leader.clock.advance(21 * DAY)
+    for _ in range(5):
+        await leader.prune()
+        leader.clock.advance(retention.HOUR_MS // 2)
+    assert leader.known("short") == []
+
+
+@pytest.mark.parametrize(
+    "periodic",
+    [
+        lambda leader: leader.expire(keep_finished_hours=720),
+        lambda leader: leader.dispatcher.ask(lambda reader: reader.files.live_trees()),
+        lambda leader: leader.dispatcher.ask(lambda reader: reader.files.wanted_page("", 2)),
+    ],
+    ids=["expiry", "live snapshots", "page of trees"],
+)
+async def test_periodic_reads_do_not_grow_with_finished_jobs(leader, periodic):
+    async def steps_after(numbers):
+        for n in numbers:
+            leader.run(f"model{n}", 5, ok=n % 3 > 0, snapshot=n % 3 < 2)
+        await periodic(leader)  # prepares the statements, and lets the leader handle its events
+        step = Mock(return_value=False)
+        leader.reader._db.set_progress_handler(step, 1)
+        await periodic(leader)
+        return step.call_count
+
+    assert 0 < await steps_after(range(12)) == await steps_after(range(12, 48))

@@ -11,7 +11,7 @@ from unittest.mock import Mock, patch
 import pytest
 
 from coordination.errors import Refused
-from coordination.leader.files import survey_scope
+from coordination.leader import survey_scope
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.reports import surplus_on
 from coordination.queue import commands as c

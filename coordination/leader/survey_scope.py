@@ -35,18 +35,17 @@ class SurveyScope:
 
     async def all_pages(self) -> AsyncIterator[list[tuple[str, int]]]:
         after = ""
-        while page := await self._leader.ask(partial(_page, after, PAGE)):
+        while True:
+            page, after = await self._leader.ask(partial(_page, after, PAGE))
             yield page
-            if len(page) < PAGE:
+            if not after:
                 return
-            after = page[-1][0]
 
     async def pages_of(self, roots: Iterable[str]) -> AsyncIterator[list[tuple[str, int]]]:
         """The needed trees among `roots`, the folders of schedules and kinds, and the next trees of the cycle."""
-        audited, chosen = await self._leader.ask(
+        (audited, self._audited_up_to), chosen = await self._leader.ask(
             lambda reader: (_page(self._audited_up_to, AUDITED, reader), reader.files.for_later_jobs())
         )
-        self._audited_up_to = audited[-1][0] if audited and len(audited) == AUDITED else ""
         yield audited
         chosen.update(roots)
         chosen.difference_update(root for root, _ in audited)
@@ -55,8 +54,8 @@ class SurveyScope:
             yield await self._leader.ask(partial(_among, others[at : at + PAGE]))
 
 
-def _page(after: str, limit: int, reader: QueueReader) -> list[tuple[str, int]]:
-    return reader.files.wanted_copies(after, limit)
+def _page(after: str, limit: int, reader: QueueReader) -> tuple[list[tuple[str, int]], str]:
+    return reader.files.wanted_page(after, limit)
 
 
 def _among(roots: list[str], reader: QueueReader) -> list[tuple[str, int]]:
