@@ -22,6 +22,8 @@ class AnnouncedJobCount:
         appears idle, and the number is exact from the first sample without a new job."""
         has_new_jobs = claimed != self._claimed
         self._claimed = claimed
+        if has_new_jobs and not running:  # between two short jobs
+            return self._announced
         is_due = not has_new_jobs or not self._announced or now - self._announced_at >= BUSY_SECONDS
         if is_due and running != self._announced:
             self._announced = running

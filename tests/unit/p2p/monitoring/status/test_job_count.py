@@ -19,3 +19,7 @@ def test_start_on_an_idle_node_and_exit_are_announced_immediately() -> None:
 
 def test_number_is_exact_once_no_job_arrives() -> None:
     assert announced((1, 1), (5, 5), (5, 5)) == [1, 1, 5]
+
+
+def test_gap_between_short_jobs_is_not_announced() -> None:
+    assert announced(*((second % 2, second) for second in range(1, 10)), (0, 10), (0, 11), (0, 11)) == [1] * 11 + [0]
