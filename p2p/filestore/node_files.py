@@ -441,7 +441,7 @@ class NodeFiles:
         def store() -> tuple[bundles.Unpacked, int | None]:
             return bundles.unpack(self.store, bundle, None, self.make_room), self.measure_space()
 
-        wait_seconds = self._pace.charge(len(bundle))
+        wait_seconds = self._pace.charge(len(bundle), POLL_SECONDS)
         if wait_seconds > POLL_SECONDS:
             raise Refused(503, "this node has reached its limit files.bandwidth_mb; nothing was stored")
         if wait_seconds:

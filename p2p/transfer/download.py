@@ -7,6 +7,7 @@ Corrupt or missing parts are retried, elsewhere if possible.
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections import deque
@@ -66,14 +67,16 @@ class Pace:
         if (wait := self.charge(size)) > 0:
             (links.wait if links is not None else time.sleep)(wait)
 
-    def charge(self, size: int) -> float:
-        """Counts `size` bytes, and returns the seconds until they are allowed."""
+    def charge(self, size: int, most_seconds: float = math.inf) -> float:
+        """Returns the seconds until `size` more bytes are allowed. Counts them unless that exceeds `most_seconds`."""
         if not self._rate:
             return 0.0
         with self._lock:
             now = time.monotonic()
-            self._free_at = max(self._free_at, now) + size / self._rate
-            return self._free_at - now
+            seconds = max(self._free_at - now, 0.0) + size / self._rate
+            if seconds <= most_seconds:
+                self._free_at = now + seconds
+            return seconds
 
 
 def fetch_tree(root: str, sources: Sequence[Address], links: Links | None = None) -> Tree:

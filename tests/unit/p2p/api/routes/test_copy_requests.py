@@ -102,11 +102,12 @@ async def test_tree_that_does_not_fit_fails_alone_and_with_its_reason(pair):
     assert await pair.replicate(pair.new_tree(9_000), pair.new_tree(10)) == [(["a"], 2, ["b: no room"]), BOTH]
 
 
-async def test_bundle_beyond_the_bandwidth_limit_is_not_stored(pair):
+async def test_bundle_beyond_the_bandwidth_limit_is_not_stored_and_does_not_delay_the_download(pair):
     pair.target._pace = Pace(1 / HUNG)
     with pytest.raises(Refused, match="bandwidth_mb"):
         await pair.target.take_bundle(bundles.pack(pair.source.store, [pair.new_tree(1_000)]))
     assert not pair.target.store.held()
+    assert pair.target._pace.charge(0) == 0
 
 
 async def test_tree_that_is_corrupted_in_a_bundle_is_downloaded(pair, monkeypatch):
