@@ -6,6 +6,7 @@
 - `node_files` gets trees from other nodes and sends them copies. Transfers run on their own threads, so they and the
   event loop never wait for each other. `copy_targets` chooses who gets a copy, and `peer_addresses` reaches them.
   `slowness` compares their links, and `outgoing_copies` moves a slow copy to another node.
+  `pushes` sends small trees in shared requests.
 - `tree_cache` keeps environments and URL inputs, and shares them between nodes. `cache_limits` bounds the caches.
 - `remote_fetch` downloads inputs that are URLs. `backup` saves and restores a cluster.
 
