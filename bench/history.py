@@ -3,6 +3,7 @@
 Each size gets a new cluster with that many jobs of `bench.file_jobs`, with outputs and logs (`bench.history_fill`).
 CPU times are those of all nodes together. An event lasts until the nodes are quiet again, and its figure excludes the
 idle use in that time. The idle figure includes one turn of the file keeper, spread over its five minutes.
+It leaves out the listing of attempt folders at the same interval, which `work.keep_folders` bounds.
 
 The data is in memory by default (3 GB for 100,000 jobs), so the figures leave out the time that a disk would need.
 
@@ -49,6 +50,7 @@ LABELS = {
     "queue_mb": "state.db, MB",
     "restart_seconds": "restart of all nodes, s until ready",
     "restart_cpu_seconds": "restart of all nodes, CPU s",
+    "elections": "restart of all nodes, further elections",
     "job_cpu_ms": "a new job, CPU ms",
     "new_leader_cpu_seconds": "change of leader, CPU s",
     "repaired_trees": "lost node, trees to copy",
@@ -69,7 +71,9 @@ class Run:
         started = time.monotonic()
         self._cluster.start(voters=3)
         self.figures["restart_seconds"] = time.monotonic() - started
+        first_term = self._cluster.leader().status()["term"]
         self._settle()
+        self.figures["elections"] = self._cluster.leader().status()["term"] - first_term
         cpu_seconds, seconds = self._cpu_seconds(), time.monotonic() - started
         time.sleep(IDLE_SECONDS)
         self._idle_share = (self._cpu_seconds() - cpu_seconds) / IDLE_SECONDS

@@ -144,10 +144,19 @@ class FileCopiesLoop(Loop):
         for (root, node), task in self._under_way.items():
             if node in self._nodes.away or node not in self._nodes.counted or not self._has_source(root):
                 task.cancel()
+        if await self._awaits_reports():
+            return
         self._turns_to_skip -= 1
         if self._turns_to_skip < 0 or self._nodes != self._surveyed_nodes:
             await self._survey()
         self._start_copies()
+
+    async def _awaits_reports(self) -> bool:
+        """Whether a long first survey should wait for live nodes. It would have to be repeated after each report."""
+        if self._holders.is_surveyed or self._nodes.unheard <= self._nodes.away:
+            return False
+        _, has_more = await self._dispatcher.ask(lambda reader: reader.files.wanted_page("", TREES_PER_TURN))
+        return bool(has_more)
 
     def _look_at_nodes(self) -> Nodes:
         """Also records in `FileHolders` which nodes are dead, forgotten or safe."""

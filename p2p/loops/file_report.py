@@ -21,7 +21,8 @@ INTERVAL_SECONDS = 2.0
 PAUSE_SECONDS = 0.5  # between the reports of a busy node
 BURST = 6  # reports that a quiet node sends without a pause
 LARGE_BYTES = 4 << 20  # placement should know at once where such a tree is
-MOST_AT_ONCE = 10_000  # trees per report, which the leader applies on its event loop
+MOST_AT_ONCE = 5_000  # trees per report, which the leader applies on its event loop
+PIECE_PAUSE_SECONDS = 0.01  # the leader's report to itself would otherwise never let its heartbeats through
 
 
 class FileReportLoop(Loop):
@@ -111,4 +112,6 @@ class FileReportLoop(Loop):
             )
             if not await self._files.leader.report_files(report):
                 return False
+            if more:
+                await asyncio.sleep(PIECE_PAUSE_SECONDS)
         return True

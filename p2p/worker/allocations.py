@@ -18,7 +18,7 @@ from p2p.worker.confinement.site import ConfinementSite
 from p2p.worker.gpu.accounting import GpuGrant, ownership
 from p2p.worker.gpu.devices import Gpu, Reading, free_mb, unattributed_mb
 from p2p.worker.gpu.occupants import in_words
-from p2p.worker.job_folders import JobFolders
+from p2p.worker.job_folders import FolderSizes, JobFolders
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.occupancy import Occupancy
@@ -52,7 +52,8 @@ class Allocations:
         self.occupancy = Occupancy(self.jobs, folder, avoids=avoid_occupied)
         # finished jobs with GPUs, until they are recorded
         self.gave_back: deque[LocalJob] = deque(maxlen=MAX_GAVE_BACK)
-        self._folders = JobFolders(folder)
+        self.folder_sizes = FolderSizes(folder)
+        self._folders = JobFolders(folder, self.folder_sizes)
         self.disk_free_mb = total.disk_mb  # as last measured, since jobs write
         self.disk_full = False  # as last measured
         self.disk_room: int | None = None  # likewise; see `agent.disk_room`

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import shutil
 import stat
+import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
@@ -76,12 +77,31 @@ def release(folder: Path, *, with_only_copy: bool) -> None:
         os.utime(folder, (status.st_atime, status.st_mtime - YOUNGEST_SECONDS))
 
 
-class JobFolders:
-    """The job folders under `root`. Not thread-safe."""
+class FolderSizes:
+    """Measures each finished folder once, since it no longer grows. Thread-safe."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
-        self._sizes: dict[Ended, int] = {}  # in bytes; these folders no longer grow
+        self._lock = threading.Lock()
+        self._known: dict[Ended, int] = {}
+
+    def of(self, folder: Ended) -> int:
+        with self._lock:
+            if folder not in self._known:
+                self._known[folder] = _bytes_in(f"{self._root}/{folder.name}")
+            return self._known[folder]
+
+    def forget_all_but(self, folders: Collection[Ended]) -> None:
+        with self._lock:
+            self._known = {folder: self._known[folder] for folder in folders if folder in self._known}
+
+
+class JobFolders:
+    """The job folders under `root`. Not thread-safe."""
+
+    def __init__(self, root: Path, sizes: FolderSizes | None = None) -> None:
+        self._root = root
+        self._sizes = sizes or FolderSizes(root)
 
     def prune(self, busy: Collection[str], *, keep: int, hours: float, disk_share: float) -> int:
         """Deletes folders that are too old, too many or too large, and returns how many. Folders not named in `busy`
@@ -138,6 +158,7 @@ class JobFolders:
                     if entry.name not in busy and entry.name not in _NO_ATTEMPTS and status.st_mtime <= youngest:
                         marks = (bool(status.st_mode & bit) for bit in (stat.S_ISVTX, stat.S_ISUID, stat.S_ISGID))
                         found.append(Ended(status.st_mtime, entry.name, *marks))
+        self._sizes.forget_all_but(found)
         return sorted(found, reverse=True)
 
     def _within(self, ended: list[Ended], disk_share: float) -> Collection[Ended]:
@@ -151,11 +172,7 @@ class JobFolders:
         return _without(sizes, used - int(disk.total * disk_share))
 
     def _measure(self, ended: list[Ended]) -> dict[Ended, int]:
-        known = self._sizes
-        self._sizes = sizes = {
-            folder: known[folder] if folder in known else _bytes_in(self._root / folder.name) for folder in ended
-        }
-        return sizes
+        return {folder: self._sizes.of(folder) for folder in ended}
 
 
 def _without(sizes: dict[Ended, int], too_much: int) -> Collection[Ended]:
@@ -203,7 +220,7 @@ def _delete(folder: Path) -> None:
             delete(folder)
 
 
-def _bytes_in(folder: Path) -> int:
+def _bytes_in(folder: str) -> int:
     """The disk space that a folder takes. A log with a hole at its beginning takes less than its size."""
     return sum(status.st_blocks * 512 for status in _statuses(folder))
 

@@ -337,6 +337,17 @@ async def test_survey_examines_only_changed_trees(replicator: Replicator, count:
     assert look_at.call_count == 1
 
 
+async def test_long_first_survey_waits_for_the_reports_of_live_nodes(replicator: Replicator, monkeypatch) -> None:
+    monkeypatch.setattr("p2p.loops.file_copies.TREES_PER_TURN", 1)
+    replicator.name(A)
+    replicator.join("n1", A)
+    replicator.cluster.put("n2")
+    await replicator.turn()
+    assert not replicator.leader.dispatcher.files.is_surveyed
+    replicator.join("n2")
+    assert await replicator.turn() == [(A, "n2")]
+
+
 async def test_late_report_causes_no_repair_and_no_warning(replicator: Replicator) -> None:
     await settled(replicator)
     replicator.name(A)

@@ -13,6 +13,7 @@ from coordination.scheduling.fit import Offer
 from p2p.runner.client import AttemptReport
 from p2p.worker import job_folders
 from p2p.worker.agent.attempt_results import result_of
+from p2p.worker.agent.disk_guard import FinishedFolders
 from p2p.worker.allocations import Allocations
 from p2p.worker.job_folders import JobFolders, note_end
 
@@ -32,6 +33,14 @@ def test_prune_keeps_running_and_recent_attempts(tmp_path: Path) -> None:
     assert sorted(path.name for path in tmp_path.iterdir()) == ["old.1", "runs.1", "young.1"]
     assert place.prune(keep=0, hours=24) == 1
     assert sorted(path.name for path in tmp_path.iterdir()) == ["runs.1", "young.1"]
+
+
+def test_pruning_and_the_disk_guard_share_their_measurements(tmp_path: Path, monkeypatch) -> None:
+    place = Allocations("n", Offer(node="n", cpus=1), tmp_path, 4)
+    ended(tmp_path, "old.1", ago=1_000)
+    place.prune(keep=1, hours=24)
+    monkeypatch.setattr(job_folders, "_bytes_in", lambda folder: pytest.fail("measured twice"))
+    assert FinishedFolders(place, None).size() > 0
 
 
 def ended(root: Path, name: str, *, ago: float, kb: int = 64, failed: bool = False) -> None:
