@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from coordination.queue.tables.files import Outputs
@@ -12,6 +12,7 @@ from p2p.filestore.additions import Addition
 from p2p.filestore.loans import LARGE_BYTES
 from p2p.transfer.tree import Entry, Tree
 from p2p.worker.snapshots.activity import Period
+from p2p.worker.snapshots.places import Place
 
 
 class Taken(NamedTuple):
@@ -43,6 +44,7 @@ class Final(NamedTuple):
     written: list[bytes]  # the paths of the listing, without those that came unchanged with the working directory
     project: Tree | None = None  # in the store; only of a job with that field
     is_passed_over: bool = False
+    declared: Sequence[Place] = ()
     deferred: Addition | None = None  # the `outputs`, if they are not in the store yet; see `Watcher.finish`
 
 

@@ -354,7 +354,7 @@ class Watcher:
 
     def finish(self, end: End, ending: str, *, may_defer: bool = False) -> Final:
         """Reads the files of a finished attempt. `ending` is a `Snapshot.ending`. Raises Changed, BadTree, BadPart, or
-        OSError if the disk is full. May be retried. With `may_defer`, the caller stores outputs that are all in memory."""
+        OSError if the disk is full. May be retried. With `may_defer`, the caller stores `Final.deferred`."""
         with self._lock:
             activity, had_state = self._activity, self._trees.has_state
             ran_to_end = ending == COMPLETED and not end.was_asked  # a job that is stopped early also completes
@@ -386,6 +386,7 @@ class Watcher:
                 self._trees.written(files),
                 project,
                 is_passed_over=bool(damage) or (last is not None and _is_passed_over(last, had_state)),
+                declared=activity.places.declared,
                 deferred=deferred,
             )
 

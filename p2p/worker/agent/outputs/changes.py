@@ -54,7 +54,7 @@ class Change(NamedTuple):
 def start_folder(job: LocalJob) -> bytes:
     """The directory where the job starts, relative to the top of its working directory. Empty for the top."""
     cwd = job.spec.cwd if job.spec.working_dir else None
-    return _normal(os.fsencode(cwd or ""))
+    return _normal(os.fsencode(cwd)) if cwd else b""
 
 
 def record_start(job: LocalJob) -> None:

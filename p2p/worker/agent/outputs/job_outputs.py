@@ -77,7 +77,8 @@ def _can_read_outputs(job: LocalJob) -> bool:
 def _unwritten(job: LocalJob, final: Final | None) -> list[JobWarning]:
     """An output or a followed folder that a completed job never wrote may be misspelled. Only rank 0 is checked."""
     written = final.written if final is not None else ()
-    places = [place for place in Places(job).declared if not job.rank and not any(map(place.holds, written))]
+    declared = final.declared if final is not None else ()
+    places = [place for place in declared if not job.rank and not any(map(place.holds, written))]
     prefixes = [place.prefix for place in places if not place.is_project]
     for top in (DECLARED + b"/" + os.fsencode(path) for path in job.spec.followed if not job.rank):
         prefixes += [] if top in prefixes or any(path.startswith(top + b"/") for path in written) else [top]

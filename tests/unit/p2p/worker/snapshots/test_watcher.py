@@ -405,6 +405,7 @@ def test_a_restore_in_a_directory_of_the_host_deletes_nothing(tmp_path):
     assert (job.out / "same.pt").stat().st_ino == inode
 
 
+@pytest.mark.usefixtures("copier")
 def test_files_in_a_directory_of_the_host_stay_writable(tmp_path):
     job = Attempt(tmp_path, cwd=str(tmp_path))
     job.write("model.pt", b"weights")
@@ -412,6 +413,7 @@ def test_files_in_a_directory_of_the_host_stay_writable(tmp_path):
     assert ((status := (job.out / "model.pt").stat()).st_nlink, status.st_mode & stat.S_IWUSR) == (1, stat.S_IWUSR)
 
 
+@pytest.mark.usefixtures("copier")
 def test_a_hard_link_to_a_file_of_the_user_does_not_put_that_file_into_the_store(job, tmp_path):
     (mine := tmp_path / "mine.pt").write_bytes(b"weights")
     (job.job.outputs_folder / "model.pt").hardlink_to(mine)
