@@ -113,7 +113,7 @@ def publishes(path: str) -> Callable[[Site, str], bool]:
 
 
 def shares_a_file_with_the_store(site: Site, job: str) -> bool:
-    assert site.text(job, "model") == job
+    assert site.text(job, "model") == job.rjust(200_000)  # a smaller output is never linked
     return (site.node.data / f"jobs/{job}.1/outputs/model").stat().st_nlink > 1
 
 
@@ -140,7 +140,9 @@ ROWS = {
     "output folder that becomes a link": Row(
         'rmdir "$P2P_OUTPUT_DIR"; ln -s <private> "$P2P_OUTPUT_DIR"', {}, publishes("secret")
     ),
-    "hard link to the store": Row('printf $P2P_JOB_ID > "$P2P_OUTPUT_DIR/model"', {}, shares_a_file_with_the_store, ()),
+    "hard link to the store": Row(
+        'printf %200000s $P2P_JOB_ID > "$P2P_OUTPUT_DIR/model"', {}, shares_a_file_with_the_store, ()
+    ),
     "file input": Row(SHOW, {"inputs": {"data": "file://<private>/secret"}}),
     "loopback input": Row(SHOW, {"inputs": {"data": "<loopback>/secret"}}, message=("an address of the node itself",)),
 }
