@@ -49,22 +49,22 @@ class CapacityReporter:
         self._exits: tuple[Exit, ...] = ()
         self._life = secrets.randbits(31)
         self._serial = 0
-        self._is_deferred = False
+        self._deferred_at = math.inf  # monotonic
 
     def set_features(self, start_fields: Collection[str], more: Iterable[frozenset[str]]) -> None:
         """Advertises the features that a runner with these `StartSpec` fields supports, and `more`."""
         self._features = features.of_node(start_fields).union(*more)
 
     def defer(self) -> None:
-        """Notes a change that the leader needs only with the next results. It is reported within `EXITS_SECONDS`."""
-        self._is_deferred = True
+        """Notes a change that the leader needs only with the next results, unless those take over `SLOW_SECONDS`."""
+        self._deferred_at = min(self._deferred_at, time.monotonic())
 
     def report_deferred(self) -> None:
-        if self._is_deferred:
+        if self._deferred_at < math.inf:
             self.report()
 
     def report(self) -> None:
-        self._is_deferred = False
+        self._deferred_at = math.inf
         free, total = self._allocations.free(), self._allocations.total
         if free.features != self._features:
             free = replace(free, features=self._features)
@@ -86,7 +86,7 @@ class CapacityReporter:
 
     async def report_exits(self, exits: Exits) -> None:
         while True:
-            if self.note_exits(exits) or self._is_deferred:
+            if self.note_exits(exits) or time.monotonic() - self._deferred_at >= SLOW_SECONDS:
                 with suppress(Refused):  # there is no leader; the next claim reports the change
                     self.report()
             await asyncio.sleep(EXITS_SECONDS)
