@@ -92,8 +92,6 @@ MAX_WAITING_ENTRIES = 50_000
 MAX_WAITING_BYTES = 256 << 20
 MAX_INBOX = 20_000  # further peer messages are dropped, and Raft resends them
 MAX_UNAPPLIED_BATCHES = 4
-GATHER_SECONDS = 0.1  # see `_is_gathering`; a follower may wait as long for the heartbeat that announces a commit
-GATHER_ENTRIES = 64
 STOP_LOOK_SECONDS = 0.05
 STOP_SECONDS = 5.0  # how long `stop` waits for accepted proposals
 ASK_SECONDS = 0.2
@@ -237,7 +235,6 @@ class Driver:
         self._writing: int | None = None  # the write that holds the newest proposals
         self._committed = Index(replica.journal.applied_index)  # `upto` of the newest Apply
         self._applying = self._committed  # the last entry that the apply thread was given
-        self._gathers_until = ALREADY
         self._reading_back = False  # entries to apply are being read from the store
         self._no_room = False  # a required snapshot does not fit on the disk
         self._floor_requested = Index(0)
@@ -527,8 +524,7 @@ class Driver:
             batch = self._take_proposals()
             if batch:
                 self._propose(batch)
-        if self._applying < self._committed and not self._is_gathering():
-            self._apply_committed()
+        self._apply_committed()
         if self._floor() > self._floor_written():
             self._writer.tell_idle()  # written with the next entries, or alone when idle
         self._calm = self._replica.calm  # must be set before sending anything that gets a reply
@@ -649,16 +645,6 @@ class Driver:
 
     # -- applying --------------------------------------------------------------------------------------------
 
-    def _is_gathering(self) -> bool:
-        """Whether a follower puts off applying because further entries are about to be committed. No proposal waits for
-        it, and entries cost far less in one transaction. The first and the last entry of a series are not delayed."""
-        return (
-            self._replica.role == "follower"
-            and not self._unanswered
-            and self._committed < self._replica.journal.last_index <= self._applying + GATHER_ENTRIES
-            and self._clock() < self._gathers_until
-        )
-
     def _apply_committed(self) -> None:
         """Passes a few batches of committed entries to the apply thread, reading them from the store if needed."""
         while self._applying < self._committed and self._batches < MAX_UNAPPLIED_BATCHES and not self._reading_back:
@@ -695,7 +681,6 @@ class Driver:
         if not self._elected.done() and replica.role == "leader" and entries[0].index <= start <= entries[-1].index:
             waiting[start - entries[0].index] = (self._elected, None)
         self._applying = entries[-1].index
-        self._gathers_until = self._clock() + GATHER_SECONDS
         self._applier.apply(Batch(entries, waiting))
 
     def _answer_reads(self, applied: Index) -> None:
