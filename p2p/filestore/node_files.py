@@ -160,6 +160,7 @@ class NodeFiles:
         self._soon: set[asyncio.Task[Any]] = set()
         self._spreading: dict[tuple[str, int], asyncio.Task[list[str]]] = {}  # by root and number of copies
         self._checks: dict[str, asyncio.Task[bool]] = {}  # verifications that are running or whose result is unclaimed
+        self._slowness: dict[tuple[frozenset[str], int], dict[str, slowness.Slowness]] = {}  # by targets and size
         self._known: dict[str, _Known] = {}  # recently requested trees
         self.make_room: Callable[[int], None] = lambda size: None  # raises OSError; see `keeper`
         self.free_disk: Callable[[int], object] = lambda size: None  # deletes caches until `size` bytes are free
@@ -511,7 +512,7 @@ class NodeFiles:
             holders = [CopyTarget(risks[node], zone=zones.get(node, "")) for node in has if node in risks]
             targets = {node: CopyTarget(risks[node], self._shortage(node), zones.get(node, "")) for node in candidates}
             ranks = {node: preference(target, holders) for node, target in targets.items()}
-            slow = slowness.of_targets(self.network, candidates, size_bytes)
+            slow = self._slowness_of(candidates, size_bytes if small is None else WHOLE_BYTES)
             if small is not None:
                 candidates.sort(key=partial(self._pushes.preference, root))
             candidates.sort(key=lambda node: (ranks[node][0], node not in near, ranks[node], slow[node]))
@@ -530,6 +531,14 @@ class NodeFiles:
             if not self.store.has(root):
                 return Copies(sorted(has - {self.node}), wanted, list(dict.fromkeys(refusals)))
         return Copies(sorted(has), wanted, refusals if lacking > 0 else [])
+
+    def _slowness_of(self, targets: Collection[str], size_bytes: int) -> Mapping[str, slowness.Slowness]:
+        """The copies of one turn of the event loop share this comparison, which costs more than adding to a bundle."""
+        key = frozenset(targets), size_bytes
+        if key not in self._slowness:
+            self._slowness[key] = slowness.of_targets(self.network, targets, size_bytes)
+            asyncio.get_running_loop().call_soon(self._slowness.pop, key)
+        return self._slowness[key]
 
     async def _push(self, small: Held | None, nodes: Sequence[str]) -> dict[str, Pushed]:
         if small is None:
