@@ -16,7 +16,12 @@ from tests.support.nodes import ClusterProcesses
 
 PREFIX = (sys.executable, "-P", counted_node.__file__)  # for `NodeProcess.prefix`
 KINDS = ("requests", "thread hops", "new threads", "new connections", "fsyncs", "journal entries")
-WAITING = (("requests", "GET /jobs/ID"), ("requests", "GET /events"), ("thread hops", "QueueReader.asked.<locals>.ask"))
+WAITING = (
+    ("requests", "GET /jobs/ID"),
+    ("requests", "GET /events"),
+    ("thread hops", "QueueReader.asked.<locals>.ask"),
+    ("thread hops", "socket_owner"),
+)
 
 Work = Counter[tuple[str, str]]  # by kind and name
 

@@ -1623,9 +1623,9 @@ FAULTS: dict[str, Fault] = {
     ),
     "two jobs that save the same weights at the same time lose them": Fault(
         "65570d3",
-        "p2p/transfer/incoming.py",
-        "        except OSError:\n            if self._lacks(id):\n",
-        "        except OSError:\n            if True:\n",
+        "p2p/filestore/drafts.py",
+        "{secrets.token_hex(8)}.",
+        "draft.",
         "tests/unit/p2p/filestore/test_store.py::test_concurrent_adds_of_the_same_file_do_not_interfere",
     ),
     "a node's data directory is uploaded with the folder around it": Fault(
@@ -2322,12 +2322,33 @@ FAULTS: dict[str, Fault] = {
         "if True:",
         "tests/unit/coordination/leader/placing/test_rounds.py::test_gang_gets_a_port_that_is_free_on_its_first_member",
     ),
+    "a job that exits before its start is acknowledged stays running": Fault(
+        "c2f1681",
+        "p2p/worker/agent/job_files.py",
+        "self._begin(self._preparing,",
+        "self._begin(self._saving,",
+        "tests/unit/p2p/worker/agent/test_short_jobs.py::test_job_that_exits_before_its_start_is_acknowledged_is_saved",
+    ),
+    "a tree counts as stored before its name is on the disk": Fault(
+        "46794d3",
+        "p2p/filestore/store.py",
+        "return root in self._held and root not in self._unflushed",
+        "return root in self._held",
+        "tests/unit/p2p/filestore/test_adding.py",
+    ),
+    "a job's small outputs take several requests": Fault(
+        "a784c88",
+        "p2p/filestore/peer_addresses.py",
+        "return not is_below(self._cluster, node, PUSHED_TREES)",
+        "return False",
+        "tests/cluster/files/test_work_per_job.py",
+    ),
     # Logs, upgrades
     "the log of a job that printed nothing is an error once its node is gone": Fault(
         "56a0c44",
-        "p2p/worker/agent/attempt_results.py",
-        "logs.empty.add(looked.empty_logs)",
-        "logs.empty.add(())",
+        "p2p/worker/agent/logs/job_logs.py",
+        "self.empty.add(noted.empty)",
+        "self.empty.add(())",
         "tests/unit/p2p/worker/agent/test_job_logs.py::test_empty_logs_are_recorded_without_a_tree_unless_they_may_have_been_lost",
     ),
     "a job with a secret waits for an upgrade of nodes that are upgraded": Fault(
