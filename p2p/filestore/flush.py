@@ -8,12 +8,12 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 
 from p2p.system import syscalls
+from p2p.system.file_systems import LOCAL_DISKS, TMPFS
 from p2p.transfer.durable import start_writing
 
 FEW = 16  # up to this many files are flushed one by one; for more, flushing their whole file system may be faster
 BYTES_PER_FLUSH = 1 << 20  # a disk writes about this much in the time that flushing one file takes
-MOST_ON_FUSE = 1_000  # files that are flushed one by one there, because its server does not learn of a syncfs(2)
-_FUSE = 0x65735546
+MOST_ON_VOLUME = 1_000  # files that are flushed one by one on a network volume, whose server may miss a syncfs(2)
 _UNWRITTEN = re.compile(rb"^(?:Dirty|Writeback): *(\d+) kB", re.MULTILINE)
 
 
@@ -48,7 +48,7 @@ def _prefers_file_system(files: int, near: Path) -> bool:
         return False
     handle = os.open(near, os.O_RDONLY)
     try:
-        return files > MOST_ON_FUSE or syscalls.file_system_type(handle) != _FUSE
+        return files > MOST_ON_VOLUME or syscalls.file_system_type(handle) in (*LOCAL_DISKS, TMPFS)
     finally:
         os.close(handle)
 

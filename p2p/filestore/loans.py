@@ -22,25 +22,24 @@ import msgpack
 
 from p2p.system import disk_space, syscalls
 from p2p.system.disk import open_unnoticed, write_private
+from p2p.system.file_systems import LOCAL_DISKS, TMPFS
 from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES, count_chunks, digest_of, read_fully
 from p2p.transfer.tree import Entry
 
 LARGE_BYTES = 8 << 20  # smaller files are copied
 MOST = 256  # a process may usually have 1,024 descriptors
-# ext4, XFS, btrfs, ZFS, F2FS, bcachefs and overlayfs. On NFS and FUSE, an open file keeps its directory from being
-# deleted. On tmpfs, it would count towards the job's memory.
-_LOCAL_DISKS = (0xEF53, 0x58465342, 0x9123683E, 0x2FC12FC1, 0xF2F52010, 0xCA451A4E, 0x794C7630)
-TMPFS = 0x01021994
 _UNREACHABLE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EACCES)  # other errors of a volume may pass
 BY_PATH = -1  # in place of a loan's descriptor
 
 
 def can_lend(handle: int) -> bool:
+    """On tmpfs, an open file would count towards the job's memory."""
     return syscalls.file_system_type(handle) != TMPFS
 
 
 def can_stay_open(handle: int) -> bool:
-    return syscalls.file_system_type(handle) in _LOCAL_DISKS
+    """On NFS and FUSE, an open file keeps its directory from being deleted."""
+    return syscalls.file_system_type(handle) in LOCAL_DISKS
 
 
 @dataclass(eq=False)

@@ -9,7 +9,7 @@ import threading
 from array import array
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
@@ -23,7 +23,6 @@ BUCKETS = 1_024  # so that an insertion moves only a few kilobytes, even with mi
 class Trees(Protocol):
     """The part of `Store` that this module uses."""
 
-    def roots(self) -> list[str]: ...
     def tree(self, root: str) -> Tree: ...
     def objects(self) -> Iterator[tuple[str, int]]: ...
 
@@ -31,8 +30,10 @@ class Trees(Protocol):
 class References:
     """Any thread may note a change. The other methods block, and are for one thread at a time."""
 
-    def __init__(self, store: Trees) -> None:
+    def __init__(self, store: Trees, roots: Callable[[], list[str]]) -> None:
+        """`roots` lists all trees, including those that are not durable yet."""
         self._store = store
+        self._roots = roots
         self._counts = _Counts()
         self._counted: set[str] = set()  # roots
         self._lock = threading.Lock()  # guards the notes below
@@ -95,7 +96,7 @@ class References:
     def _count_all(self) -> None:
         self._counts = _Counts()
         self._counted = set()
-        self._add(self._store.roots())
+        self._add(self._roots())
         self.note_suspects([id for id, _ in self._store.objects() if not self._counts.get(id)])
 
     def _add(self, roots: Iterable[str]) -> None:

@@ -94,9 +94,10 @@ class Store:
         self._unflushed: set[str] = set()  # those of them whose names are not durable yet
         self._changed: set[str] = set()  # see `take_changes`
         self._decoded = DecodedTrees()
-        self._references = References(self)
+        self._references = References(self, lambda: list(self._held))
         self._adding: dict[object, Collection[str]] = {}  # the objects of the trees that each caller is adding
         self._arrivals: dict[str, Incoming] = {}
+        self._finishing: dict[str, Incoming] = {}  # former arrivals, while the names of their trees are flushed
         self._spared: set[str] | None = None  # objects of trees that have begun to arrive during a sweep
         self._busy: Counter[str] = Counter()  # roots that are being read
         self._leaving: Counter[str] = Counter()  # see `drop_if`
@@ -129,7 +130,8 @@ class Store:
         return list(self._held.values())
 
     def roots(self) -> list[str]:
-        return list(self._held)
+        """The trees that this node `has`."""
+        return list(filter(self.has, list(self._held)))
 
     @property
     def count(self) -> int:
@@ -229,7 +231,8 @@ class Store:
         return arrival
 
     def arriving(self, root: str) -> Incoming | None:
-        return self._arrivals.get(root)
+        """An arrival that succeeds is found here until the store `has` its tree."""
+        return self._arrivals.get(root) or self._finishing.get(root)
 
     def arrivals(self) -> list[Incoming]:
         return list(self._arrivals.values())
@@ -255,8 +258,7 @@ class Store:
             with self._sparing({id for tree, _ in trees for id in tree.object_sizes()}):
                 errors = self._add_together(trees, link=link, keep_writable=keep_writable)
         finally:
-            if failed := [tree.root for tree, _ in trees if tree.root not in self._held]:
-                self.loans.release(failed)
+            self._release_failed(tree.root for tree, _ in trees)
         for tree, _ in trees:
             arrival = self._arrivals.get(tree.root)
             if arrival is not None and self.has(tree.root):
@@ -264,6 +266,16 @@ class Store:
                     arrival.finish_from_store()
         if errors:
             raise errors[0]
+
+    def _release_failed(self, roots: Iterable[str]) -> None:
+        """Gives up the loans and objects of those of these trees that were not added."""
+        with self._lock:
+            if failed := [root for root in roots if root not in self._held]:
+                is_lent = any(map(self.loans.of, failed))
+                self.loans.release(failed)
+                if is_lent:
+                    self.losses += 1  # another caller may be adding the same tree, and must check its loans again
+                self._forgotten += 1
 
     @contextmanager
     def _sparing(self, ids: Collection[str]) -> Iterator[None]:
@@ -317,7 +329,10 @@ class Store:
         list_path = f"{arrival.folder}/tree"
         os.utime(list_path)
         files = {id: f"{arrival.folder}/{id}" for id in objects}
-        return self._publish({list_path: arrival.tree}, files, losses, arrival)
+        try:
+            return self._publish({list_path: arrival.tree}, files, losses, arrival)
+        finally:
+            self._finishing.pop(arrival.tree.root, None)
 
     def _publish(
         self,
@@ -364,6 +379,7 @@ class Store:
             for path, tree in lists.items():
                 self._hold(tree, path)
             if arrival is not None:
+                self._finishing[arrival.tree.root] = arrival
                 self._arrivals.pop(arrival.tree.root, None)
                 leftover = self._throw_away(arrival.folder)
         sync_all([self._trees], self._trees)
@@ -683,7 +699,7 @@ class Store:
 
     @property
     def drops(self) -> int:
-        """Increases whenever a tree is dropped."""
+        """Increases whenever a tree is dropped or given up."""
         return self._forgotten
 
     @property

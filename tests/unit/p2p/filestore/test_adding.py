@@ -9,8 +9,15 @@ from pathlib import Path
 import pytest
 
 from p2p.filestore import flush
+from p2p.filestore import store as store_module
+from p2p.filestore.loans import Loan
 from p2p.filestore.store import BadPart, Missing, Store
 from tests.unit.p2p.transfer.trees import in_memory
+
+EXT4 = 0xEF53
+FUSE = 0x65735546
+PLAN_9 = 0x01021997
+SMB = 0xFE534D42
 
 
 @pytest.fixture
@@ -120,8 +127,8 @@ def test_adding_a_tree_completes_its_download(store):
     assert store.used_bytes == tree.size
 
 
-@pytest.mark.parametrize(("unwritten_bytes", "file_system"), [(1 << 30, 0xEF53), (0, flush._FUSE)])
-def test_files_are_flushed_one_by_one_beside_a_large_write_and_on_fuse(
+@pytest.mark.parametrize(("unwritten_bytes", "file_system"), [(1 << 30, EXT4), (0, FUSE), (0, PLAN_9), (0, SMB)])
+def test_files_are_flushed_one_by_one_beside_a_large_write_and_on_network_volumes(
     store, monkeypatch, unwritten_bytes, file_system
 ):
     flushes = []
@@ -130,3 +137,64 @@ def test_files_are_flushed_one_by_one_beside_a_large_write_and_on_fuse(
     monkeypatch.setattr(flush.syscalls, "file_system_type", lambda handle: file_system)
     store.add_whole([in_memory(b"%d" % number) for number in range(20)])
     assert sum(path.parent == store.downloads for path in flushes) == 40
+
+
+def test_second_upload_finds_the_arrival_until_the_tree_is_durable(store, monkeypatch):
+    tree, _ = in_memory(b"content")
+    arrival = store.receive(tree)
+    arrival.write(0, b"content")
+    found = set()
+    on_flush(monkeypatch, lambda path: found.add(store.arriving(tree.root)))
+    arrival.finish()
+    assert found == {arrival}
+    assert store.has(tree.root) and store.arriving(tree.root) is None
+
+
+def test_tree_whose_name_could_not_be_flushed_is_not_reported_but_stays_whole(store, monkeypatch):
+    def fail(path):
+        if path.name == "trees":
+            raise OSError(errno.EIO, "Input/output error")
+
+    tree, contents = in_memory(b"content")
+    on_flush(monkeypatch, fail)
+    with pytest.raises(OSError, match="Input/output"):
+        store.add_whole([(tree, contents)])
+    assert store.roots() == []
+    on_flush(monkeypatch, id)
+    store.sweep()
+    store.add_whole([(tree, {})])
+    assert store.roots() == [tree.root] and store.verify(tree.root)
+
+
+def test_objects_of_a_failed_addition_are_garbage(store, monkeypatch):
+    def fail(path):
+        if path.parent.name == "objects":
+            raise OSError(errno.ENOSPC, "No space left on device")
+
+    store.sweep()
+    on_flush(monkeypatch, fail)
+    with pytest.raises(OSError, match="No space"):
+        store.add_whole([in_memory(b"content")])
+    assert store.used_bytes and store.has_garbage
+    assert store.sweep() == 0 and not store.has_garbage
+
+
+def test_tree_keeps_its_loan_although_another_caller_fails_to_add_it(store, tmp_path, monkeypatch):
+    def fail_to_add(path):
+        on_flush(monkeypatch, id)
+        with pytest.raises(Missing):
+            store.add_whole([(tree, {})])
+
+    tree, contents = in_memory(b"weights", b"step")
+    lent = tree.entries[0]
+    monkeypatch.setattr(store_module, "LARGE_BYTES", lent.size)
+    save = tmp_path / "weights"
+    save.write_bytes(contents.pop(lent.object))
+    status = save.stat()
+    with save.open("rb") as file:
+        store.loans.add(Loan(lent, bytes(save), status.st_ino, status.st_mtime_ns, "a.1", file.fileno()), "staging")
+    on_flush(monkeypatch, fail_to_add)
+    store.add_whole([(tree, contents)])
+    store.loans.release(["staging"])
+    assert store.verify(tree.root) and not store.keeps(tree.root)
+    store.drop(tree.root)
