@@ -40,15 +40,14 @@ from p2p.filestore.decoded_trees import DecodedTrees
 from p2p.filestore.drafts import Content, TreeDrafts
 from p2p.filestore.flush import sync_all
 from p2p.filestore.loans import LARGE_BYTES
+from p2p.filestore.object_copier import ObjectCopier
 from p2p.filestore.objects import ObjectFiles
 from p2p.filestore.ready_copies import ReadyCopies
 from p2p.filestore.references import References
 from p2p.filestore.shared_folder import SharedFolders
-from p2p.runner.confinement.behalf import by_node
-from p2p.transfer.content import CHUNK_BYTES, chunk_length, digest_of, digests_of, object_id, read_fully
-from p2p.transfer.durable import delete, write_behind
+from p2p.transfer.content import digest_of, object_id, read_fully
+from p2p.transfer.durable import delete
 from p2p.transfer.incoming import BadPart, Incoming, Missing
-from p2p.transfer.packs import Place
 from p2p.transfer.parts import Part
 from p2p.transfer.tree import ROOT, BadTree, Entry, Tree, decode
 
@@ -59,7 +58,6 @@ log = logging.getLogger(__name__)
 ABANDONED_SECONDS = 3600.0  # an arrival without progress for this long is deleted
 TOUCH_SECONDS = 10.0  # the last use of a tree is recorded on the disk with this precision
 _AT_ONCE = 200  # objects removed per lock acquisition
-_FICLONE = 0x40049409  # ioctl: share the blocks of another file, on btrfs, XFS and others
 
 
 class Held(NamedTuple):
@@ -89,7 +87,8 @@ class Store:
         self.loans = self.content.loans
         self._folders = SharedFolders(self.folders, self)
         self.cached = CacheEntries(folder / "cache")
-        self.ready = ReadyCopies(folder / "ready", self._write_object)
+        self._copier = ObjectCopier(self.content, self.lose)
+        self.ready = ReadyCopies(folder / "ready", self._copier.write)
         self._held: dict[str, Held] = {}
         self._unflushed: set[str] = set()  # those of them whose names are not durable yet
         self._changed: set[str] = set()  # see `take_changes`
@@ -102,7 +101,6 @@ class Store:
         self._busy: Counter[str] = Counter()  # roots that are being read
         self._leaving: Counter[str] = Counter()  # see `drop_if`
         self._is_measured = False
-        self._clones = True  # whether this file system can share blocks, as far as is known
         self.losses = 0  # how often damaged objects were deleted
         self.lost: set[str] = set()  # trees that were dropped as corrupt
         self._damaged: set[Incoming] = set()  # their arrivals
@@ -420,68 +418,13 @@ class Store:
         """Writes a file to the new path `target`, with the rights of the job for which the thread works (`behalf`).
         Raises Missing, and drops its trees, if the object is lost."""
         if not self.ready.give(entry, target):
-            self._write_object(entry, target)
-
-    def _open_object(self, id: str) -> tuple[int, Place | None]:
-        try:
-            return self.content.open(id)
-        except FileNotFoundError:
-            self.lose([id])
-            raise Missing(f"the content {id[:12]} is gone") from None
-
-    def _write_object(self, entry: Entry, target: Path) -> None:
-        source, place = by_node(self._open_object, entry.object) if entry.size else (-1, None)
-        try:
-            into = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-            try:
-                is_cloned = bool(entry.size) and place is None and self._clone(source, into)
-                if not _copy(source, place.offset if place else 0, into, entry, cloned=is_cloned):
-                    by_node(self.lose, [entry.object])
-                    raise Missing(f"the content {entry.object[:12]} is damaged on this disk")
-                os.fchmod(into, entry.mode & 0o777)
-            finally:
-                os.close(into)
-        finally:
-            if source >= 0:
-                os.close(source)
+            self._copier.write(entry, target)
 
     def clone_object(self, entry: Entry, target: Path) -> bool:
-        """Creates `target` as a reflink of a file's content, without reading or verifying it. Returns False, and
-        creates nothing, if that is not possible."""
-        return not self.content.is_packed(entry.object) and self._clone_file_of(entry, target)
+        return self._copier.clone(entry, target)
 
     def can_clone(self, entry: Entry, folder: Path) -> bool:
-        """Whether files in `folder` can share blocks with the store. The test uses the content of `entry`."""
-        test = folder / secrets.token_hex(8)
-        try:
-            return self._clone_file_of(entry, test)
-        finally:
-            test.unlink(missing_ok=True)
-
-    def _clone_file_of(self, entry: Entry, target: Path) -> bool:
-        if not self._clones or by_node(self.content.size, entry.object) != entry.size:
-            return False
-        source = os.fdopen(by_node(self.content.open, entry.object)[0], "rb")
-        with source, target.open("xb") as into:
-            if self._clone(source.fileno(), into.fileno()):
-                os.fchmod(into.fileno(), entry.mode & 0o777)
-                return True
-        target.unlink()
-        return False
-
-    def _clone(self, source: int, into: int) -> bool:
-        """Makes a reflink if the file system supports it."""
-        if not self._clones:
-            return False
-        import fcntl
-
-        try:
-            fcntl.ioctl(into, _FICLONE, source)
-        except OSError as error:
-            if error.errno != errno.EXDEV:
-                self._clones = False
-            return False
-        return True
+        return self._copier.can_clone(entry, folder)
 
     def shared_folder(self, tree: Tree) -> Path:
         """The tree as a folder of hard links to the objects. Jobs must see it only through an overlay. Entries that
@@ -509,7 +452,7 @@ class Store:
             if hashed is not None:
                 os.link(hashed, draft)
             else:
-                self._write_object(entry, draft)
+                self._copier.write(entry, draft)
             draft.chmod(0o555 if entry.mode & 0o111 else 0o444)
             sync_all([draft], self.folder)
             with self._sweeping:
@@ -824,16 +767,3 @@ def _read(path: str) -> bytes:
         return read_fully(handle, os.fstat(handle).st_size, 0)
     finally:
         os.close(handle)
-
-
-def _copy(source: int, start: int, into: int, entry: Entry, *, cloned: bool) -> bool:
-    """Verifies the object at `start`, and copies it unless it is `cloned`. Returns whether it is intact."""
-    for number, digest in enumerate(digests_of(entry.content)):
-        data = read_fully(source, chunk_length(entry.size, number), start + number * CHUNK_BYTES)
-        if digest_of(data) != digest:
-            return False
-        while data and not cloned:
-            data = data[os.write(into, data) :]
-        if not cloned:
-            write_behind(into, number * CHUNK_BYTES, chunk_length(entry.size, number))
-    return True

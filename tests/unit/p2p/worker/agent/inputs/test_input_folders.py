@@ -55,7 +55,7 @@ class Node:
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.files = folder, Files(folder / "a,b:c/files")
-        self.files.store._clones = False  # as on ext4, wherever the tests run
+        self.files.store._copier._clones = False  # as on ext4, wherever the tests run
         self.allocations = Allocations("n", Offer(node="n", cpus=1), folder / "a,b:c/jobs", 9)
         self.count = 0
         self.restart()
@@ -291,8 +291,8 @@ async def test_command_with_docker_gets_a_copy(node: Node) -> None:
 
 
 async def test_reflinks_are_preferred_to_an_overlay(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    node.files.store._clones = True
-    monkeypatch.setattr(node.files.store, "_clone", lambda source, into: os.sendfile(into, source, 0, 99) > 0)
+    node.files.store._copier._clones = True
+    monkeypatch.setattr(node.files.store._copier, "_clone", lambda source, into: os.sendfile(into, source, 0, 99) > 0)
     copied = count_copies(node, monkeypatch)
     job = await node.job("auto", "cat data/b.bin")
     assert (node.run(job), job.launch.mounts, warnings_of(job), copied) == ("weights", [], "", [b"empty"])

@@ -1,0 +1,106 @@
+"""Copies objects out of the store, as reflinks where the file system has them. Blocks; thread-safe.
+
+Objects are opened with the node's rights, and targets with those of the job for which the thread works (`behalf`).
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import secrets
+from collections.abc import Callable, Collection
+from pathlib import Path
+
+from p2p.filestore.objects import ObjectFiles
+from p2p.runner.confinement.behalf import by_node
+from p2p.transfer.content import CHUNK_BYTES, chunk_length, digest_of, digests_of, read_fully
+from p2p.transfer.durable import write_behind
+from p2p.transfer.incoming import Missing
+from p2p.transfer.packs import Place
+from p2p.transfer.tree import Entry
+
+_FICLONE = 0x40049409  # ioctl: share the blocks of another file, on btrfs, XFS and others
+
+
+class ObjectCopier:
+    """`lose` is called with the objects that are found to be gone or damaged."""
+
+    def __init__(self, content: ObjectFiles, lose: Callable[[Collection[str]], None]) -> None:
+        self._content = content
+        self._lose = lose
+        self._clones = True  # whether this file system can share blocks, as far as is known
+
+    def _open_object(self, id: str) -> tuple[int, Place | None]:
+        try:
+            return self._content.open(id)
+        except FileNotFoundError:
+            self._lose([id])
+            raise Missing(f"the content {id[:12]} is gone") from None
+
+    def write(self, entry: Entry, target: Path) -> None:
+        """Writes a verified file to the new path `target`. Raises Missing and OSError."""
+        source, place = by_node(self._open_object, entry.object) if entry.size else (-1, None)
+        try:
+            into = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+            try:
+                is_cloned = bool(entry.size) and place is None and self._clone(source, into)
+                if not _copy(source, place.offset if place else 0, into, entry, cloned=is_cloned):
+                    by_node(self._lose, [entry.object])
+                    raise Missing(f"the content {entry.object[:12]} is damaged on this disk")
+                os.fchmod(into, entry.mode & 0o777)
+            finally:
+                os.close(into)
+        finally:
+            if source >= 0:
+                os.close(source)
+
+    def clone(self, entry: Entry, target: Path) -> bool:
+        """Creates `target` as a reflink of a file's content, without reading or verifying it. Returns False, and
+        creates nothing, if that is not possible."""
+        return not self._content.is_packed(entry.object) and self._clone_file_of(entry, target)
+
+    def can_clone(self, entry: Entry, folder: Path) -> bool:
+        """Whether files in `folder` can share blocks with the store. The test uses the content of `entry`."""
+        test = folder / secrets.token_hex(8)
+        try:
+            return self._clone_file_of(entry, test)
+        finally:
+            test.unlink(missing_ok=True)
+
+    def _clone_file_of(self, entry: Entry, target: Path) -> bool:
+        if not self._clones or by_node(self._content.size, entry.object) != entry.size:
+            return False
+        source = os.fdopen(by_node(self._content.open, entry.object)[0], "rb")
+        with source, target.open("xb") as into:
+            if self._clone(source.fileno(), into.fileno()):
+                os.fchmod(into.fileno(), entry.mode & 0o777)
+                return True
+        target.unlink()
+        return False
+
+    def _clone(self, source: int, into: int) -> bool:
+        """Makes a reflink if the file system supports it."""
+        if not self._clones:
+            return False
+        import fcntl
+
+        try:
+            fcntl.ioctl(into, _FICLONE, source)
+        except OSError as error:
+            if error.errno != errno.EXDEV:
+                self._clones = False
+            return False
+        return True
+
+
+def _copy(source: int, start: int, into: int, entry: Entry, *, cloned: bool) -> bool:
+    """Verifies the object at `start`, and copies it unless it is `cloned`. Returns whether it is intact."""
+    for number, digest in enumerate(digests_of(entry.content)):
+        data = read_fully(source, chunk_length(entry.size, number), start + number * CHUNK_BYTES)
+        if digest_of(data) != digest:
+            return False
+        while data and not cloned:
+            data = data[os.write(into, data) :]
+        if not cloned:
+            write_behind(into, number * CHUNK_BYTES, chunk_length(entry.size, number))
+    return True
