@@ -517,7 +517,9 @@ class NodeFiles:
                 candidates.sort(key=partial(self._pushes.preference, root))
             candidates.sort(key=lambda node: (ranks[node][0], node not in near, ranks[node], slow[node]))
             pushes = await self._push(small, candidates[:lacking])
-            results = {node: pushed.failure for node, pushed in pushes.items() if pushed.is_stored or pushed.failure}
+            results = {node: "" for node, pushed in pushes.items() if pushed.is_stored}
+            if len(candidates) > lacking:  # otherwise one broken request would cost all of its trees their copies
+                results.update((node, pushed.failure) for node, pushed in pushes.items() if pushed.failure)
             spare = {node: targets[node] for node in candidates[lacking:] if node not in gang}
             giving = []
             for node, pushed in pushes.items():

@@ -30,7 +30,7 @@ REMEMBERED_COPIES = 4_096
 
 
 class Pushed(NamedTuple):
-    """The result for one tree. Unless it `is_stored` or has a `failure`, the node may still download it."""
+    """The result for one tree. Unless it `is_stored`, the node may still download it. `failure` is of the link."""
 
     is_stored: bool = False
     failure: str = ""

@@ -139,3 +139,8 @@ async def test_node_that_takes_no_bundle_downloads_its_trees_for_a_while(sender,
         assert await sender.targets([root], "n3") == ["n3"]
         sender.now += pushes.PAUSE_SECONDS / 2
     assert sender.sent == [("n3", ["a"]), ("n3", ["c"])]
+
+
+async def test_broken_bundle_for_the_last_node_does_not_leave_its_trees_with_one_copy(sender):
+    sender.errors = {node: LinkBroken("connection reset") for node in ("n2", "n3")}
+    assert await sender.targets("ab", "n2") == ["n3", "n3"]
