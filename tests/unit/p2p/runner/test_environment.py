@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import os
+from pathlib import Path
+
 import pytest
 
 from p2p.runner.client import StartSpec
-from p2p.runner.environment import Environment
+from p2p.runner.environment import Added, Environment, entries
+from p2p.runner.linux.posix_spawn import Process
 
 SHARED = {"COMMON": "of all", "MINE": "of all", "ODD": "caf\udce9"}
 
@@ -65,3 +69,17 @@ async def test_invalid_shared_variable_fails_each_attempt_that_shares_it(running
         report = await running.run(job, "/bin/true", env=Environment(shared, {}))
         assert (report.reason, report.exit_code) == ("spawn_failed", 126)
     assert (await running.run("third", "/bin/true")).exit_code == 0
+
+
+def test_prepared_processes_keep_their_variables_when_the_cache_drops_their_shared_layer(tmp_path):
+    shared_layers = [{}, SHARED, SHARED, *({"COMMON": str(number) * 100} for number in range(10))]
+    envs = [Environment(shared, Added(f"OWN={number}\0É=\udce9")) for number, shared in enumerate(shared_layers)]
+    logs = [tmp_path / str(number) for number in range(len(envs))]
+    with Path(os.devnull).open("rb") as null:
+        processes = [
+            Process(["env", "-0"], env, null.fileno(), [str(log), os.devnull], "/")
+            for env, log in zip(envs, logs, strict=True)
+        ]
+        for process in processes:
+            os.waitpid(process.begin("/usr/bin/env"), 0)
+    assert [os.fsdecode(log.read_bytes()).split("\0")[:-1] for log in logs] == [entries(env) for env in envs]
