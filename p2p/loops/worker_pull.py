@@ -534,11 +534,22 @@ class WorkerPullLoop(Loop):
         if with_input:
             await asyncio.to_thread(write_input_files, with_input)
         jobs = [job for job in jobs if job.phase in UNSENT]  # some may have been stopped or sent meanwhile
-        for job in jobs:
-            job.enter(Phase.SENT)
-        await self.runner.start([self.start_specs.of(job, self._settings) for job in jobs])
+        await self._send_to_runner(jobs)
         if confined := [job.folder for job in jobs if job.spec.confined and job.spec.folder]:
             await asyncio.to_thread(folder_paths.mark_confined, confined)
+
+    async def _send_to_runner(self, jobs: list[LocalJob]) -> None:
+        specs = []
+        for job in jobs:
+            try:
+                specs.append(self.start_specs.of(job, self._settings))
+            except Exception as error:  # the other jobs must still start
+                log.exception("job %s cannot be started", job.id)
+                why = f"because of an internal error: {type(error).__name__}: {error}"
+                self._stop_unsent(job, "spawn_failed", f"it could not be started, {why}")
+            else:
+                job.enter(Phase.SENT)
+        await self.runner.start(specs)
 
     def _without_unconfinable(self, jobs: list[LocalJob]) -> list[LocalJob]:
         """Fails the confined jobs if the node has lost that ability since it advertised it."""
