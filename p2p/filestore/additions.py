@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
 from p2p.filestore.store import BadPart, Missing, Store
+from p2p.system import disk_space
 from p2p.transfer.tree import Tree
 
 
@@ -36,7 +38,16 @@ class Additions:
         with suppress(BadPart, Missing, OSError):  # it may be about another tree
             await asyncio.shield(self._next)
         if not self._store.has(addition.tree.root):
-            await self._run(self._store.add_whole, [addition])
+            await self._run(self._add_alone, addition)
+
+    def _add_alone(self, addition: Addition) -> None:
+        """Blocks."""
+        try:
+            self._store.add_whole([addition])
+        except OSError as error:
+            if error.errno == errno.EDQUOT:
+                disk_space.check_quota()
+            raise
 
     async def _add_gathered(self) -> None:
         additions, self._gathered = self._gathered, []

@@ -484,7 +484,10 @@ class Watcher:
 
 
 def _in_memory(files: Files) -> Addition | None:
-    """The outputs, unless they need the staging folder or the store's objects."""
+    """The outputs, unless they need the staging folder or the store's objects. Those of a project cannot wait,
+    because after storing its tree, a retry would take all files for stored."""
+    if files.project is not None:
+        return None
     outputs = files.outputs
     is_in_memory = outputs.entries and outputs.object_sizes().keys() <= files.contents.keys()
     return Addition(outputs, files.contents) if is_in_memory else None

@@ -1,14 +1,21 @@
 """The files of a job that exits before its first scan."""
 
 import asyncio
+import errno
+import os
 from unittest.mock import Mock
 
 import pytest
 
 from coordination.queue.tables.files import Outputs
 from p2p.runner.client import AttemptReport
+from p2p.system import disk_space
+from p2p.system.tasks import cancel_all
+from p2p.transfer.project_manifest import ProjectManifest
+from p2p.worker.agent import job_files
 from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.hooks import Hooks
+from p2p.worker.snapshots import project_manifest
 from p2p.worker.snapshots.storing.capture import STAGING
 from tests.support.patience import HUNG
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
@@ -21,8 +28,8 @@ def node(tmp_path):
     return node
 
 
-def played(node, name):
-    job = node.add(name, output_paths=["game"])
+def played(node, name, **fields):
+    job = node.add(name, output_paths=["game"], **fields)
     job.work.mkdir()
     (job.work / "game").write_text(name)
     return job
@@ -65,3 +72,56 @@ async def test_jobs_that_exit_together_share_one_call_of_the_store(node):
     roots = await asyncio.gather(*(save(node, played(node, name)) for name in "abc"))
     assert [node.store.verify(root) for root in roots] == [True] * 3
     node.store.add_whole.assert_called_once()
+
+
+def refuse_game(node, monkeypatch, code, times):
+    """The disk has room for a project's manifest, but not yet for the outputs."""
+    add_whole = node.store.add_whole
+    errors = [OSError(code, os.strerror(code))] * times
+
+    def add_unless_full(trees, **options):
+        for tree, contents in trees:
+            if errors and any(entry.path == b"game" and entry.object in contents for entry in tree.entries):
+                raise errors.pop()
+        add_whole(trees, **options)
+
+    monkeypatch.setattr(job_files, "AGAIN_SECONDS", 0)
+    node.store.add_whole = add_unless_full
+
+
+@pytest.mark.parametrize("fields", [{}, {"project": "0" * 64}], ids=["plain", "project"])
+async def test_small_outputs_are_stored_once_the_disk_has_room(node, monkeypatch, fields):
+    refuse_game(node, monkeypatch, errno.ENOSPC, times=job_files.TRIES_WITHOUT_ROOM - 1)
+    job = played(node, "a", **fields)
+    (job.folder / project_manifest.FILE).write_bytes(ProjectManifest({}).packed())
+    await node.end(job, exit_code=0)
+    assert job.outcome.outputs, job.outcome
+    assert node.store.verify(Outputs.unpacked(job.outcome.outputs).root)
+
+
+async def test_small_outputs_that_exceed_a_quota_fail_the_attempt_and_have_the_quota_measured(node, monkeypatch):
+    monkeypatch.setattr(disk_space, "check_quota", Mock())
+    refuse_game(node, monkeypatch, errno.EDQUOT, times=100)
+    job = played(node, "a")
+    await node.end(job, exit_code=0)
+    assert "its outputs could not be stored" in job.outcome.storage_failure
+    disk_space.check_quota.assert_called()
+
+
+async def test_outputs_that_were_only_in_memory_are_read_again_after_a_restart(node, tmp_path):
+    is_read = asyncio.Event()
+
+    async def never_add(addition):
+        is_read.set()
+        await asyncio.Event().wait()
+
+    node.additions.add = never_add
+    job = played(node, "a")
+    saving = asyncio.create_task(save(node, job))
+    await asyncio.wait_for(is_read.wait(), HUNG)
+    await node.files.stop()
+    await cancel_all([saving])
+    assert (job.outcome.outputs, node.files.expected) == (None, {})
+    restarted = Node(tmp_path)
+    await restarted.end(job, exit_code=0)
+    assert restarted.store.verify(Outputs.unpacked(job.outcome.outputs).root)
