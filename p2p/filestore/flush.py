@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import platform
 import re
 from collections.abc import Collection, Sequence
 from pathlib import Path
@@ -13,7 +14,7 @@ from p2p.transfer.durable import start_writing
 
 FEW = 16  # up to this many files are flushed one by one; for more, flushing their whole file system may be faster
 BYTES_PER_FLUSH = 1 << 20  # a disk writes about this much in the time that flushing one file takes
-MOST_ON_VOLUME = 1_000  # files that are flushed one by one on a network volume, whose server may miss a syncfs(2)
+MOST_IN_DOUBT = 1_000  # files that are flushed one by one where syncfs(2) is not reliable
 _UNWRITTEN = re.compile(rb"^(?:Dirty|Writeback): *(\d+) kB", re.MULTILINE)
 
 
@@ -46,9 +47,16 @@ def _prefers_file_system(files: int, near: Path) -> bool:
     """Flushing a file system also waits for what others have written, such as gigabytes of a job's checkpoint."""
     if unwritten_bytes() > files * BYTES_PER_FLUSH:
         return False
+    return files > MOST_IN_DOUBT or _is_syncfs_reliable(near)
+
+
+def _is_syncfs_reliable(near: Path) -> bool:
+    """It reports no write errors before Linux 5.8, and the server of a network volume may miss it."""
+    if [int(number) for number in re.findall(r"\d+", platform.release())[:2]] < [5, 8]:
+        return False
     handle = os.open(near, os.O_RDONLY)
     try:
-        return files > MOST_ON_VOLUME or syscalls.file_system_type(handle) in (*LOCAL_DISKS, TMPFS)
+        return syscalls.file_system_type(handle) in (*LOCAL_DISKS, TMPFS)
     finally:
         os.close(handle)
 

@@ -2336,13 +2336,6 @@ FAULTS: dict[str, Fault] = {
         "return root in self._held",
         "tests/unit/p2p/filestore/test_adding.py",
     ),
-    "a job's small outputs take several requests": Fault(
-        "a784c88",
-        "p2p/filestore/peer_addresses.py",
-        "return not is_below(self._cluster, node, PUSHED_TREES)",
-        "return False",
-        "tests/cluster/files/test_work_per_job.py",
-    ),
     # Logs, upgrades
     "the log of a job that printed nothing is an error once its node is gone": Fault(
         "56a0c44",

@@ -139,6 +139,15 @@ def test_files_are_flushed_one_by_one_beside_a_large_write_and_on_network_volume
     assert sum(path.parent == store.downloads for path in flushes) == 40
 
 
+def test_files_are_flushed_one_by_one_on_a_kernel_whose_syncfs_hides_errors(store, monkeypatch):
+    flushes = []
+    on_flush(monkeypatch, flushes.append)
+    monkeypatch.setattr(flush, "unwritten_bytes", lambda: 0)
+    monkeypatch.setattr("platform.release", lambda: "5.4.0-216-generic")
+    store.add_whole([in_memory(b"%d" % number) for number in range(20)])
+    assert sum(path.parent == store.downloads for path in flushes) == 40
+
+
 def test_second_upload_finds_the_arrival_until_the_tree_is_durable(store, monkeypatch):
     tree, _ = in_memory(b"content")
     arrival = store.receive(tree)
