@@ -161,7 +161,7 @@ class ResultOutbox:
         unseen = []
         for job, report in with_folder:
             if job.key in metrics and job.key not in self._logs_seen:
-                is_awaited = bool(job.key in left or job.outcome.outputs or is_long(report))
+                is_awaited = job.key in left or job.outcome.outputs is not None or is_long(report)
                 unseen.append(Finished(job, report, is_awaited, metrics[job.key].names))
         noted = logs.note(unseen) if logs is not None else Noted({}, [], [])
         waiting = {*left, *(source.key for source in noted.awaited), *unread, *list(self._awaiting_logs)}

@@ -195,3 +195,12 @@ async def test_a_running_job_is_copied_again_only_if_it_has_written_more(tmp_pat
         (job.folder / "stderr").write_text("more")
         await worker.logs.flush()
     assert len(worker.events) == 2
+
+
+async def test_result_waits_for_logs_that_are_first_seen_after_its_files_gave_no_outputs(tmp_path):
+    """That happens when the search for other jobs' metrics has used up the time of its batch."""
+    worker = Worker(tmp_path)
+    async with worker.running():
+        worker.end("a").outcome.outputs = b""
+        await worker.deliver_all()
+    assert worker.events == [("logs", ["a"]), ("results", ["a"])]
