@@ -66,7 +66,7 @@ def _find(job: LocalJob) -> list[str]:
     if not job.spec.has_work_folder and job.cwd in (job.folder, job.work):
         followed = {DECLARED + b"/" + os.fsencode(path) for path in job.spec.follows}
         places.append(Place(DECLARED, job.cwd, followed, is_project=True))
-    undeclared = ((os.fsencode(job.work) + b"/" + path, stamp) for path, stamp in changed(job))
+    undeclared = ((os.fsencode(job.work) + b"/" + path, stamp) for path, stamp in changed(job, _has_metric_name))
     found = _versions(_in_places(places)) | _versions(undeclared)
     before = read_manifest(job.folder / MANIFEST) if found else None
     before = before if isinstance(before, dict) else {}
@@ -103,11 +103,11 @@ def _in_places(places: list[Place]) -> Iterator[tuple[bytes, Stamp]]:
 
 
 def _versions(found: Iterable[tuple[bytes, Stamp]]) -> dict[bytes, Version]:
-    return {
-        path: stamp.last_write
-        for path, stamp in found
-        if is_metric_file(os.fsdecode(path.rpartition(b"/")[2])) and stamp is not UNKNOWN
-    }
+    return {path: stamp.last_write for path, stamp in found if _has_metric_name(path) and stamp is not UNKNOWN}
+
+
+def _has_metric_name(path: bytes) -> bool:
+    return is_metric_file(os.fsdecode(path.rpartition(b"/")[2]))
 
 
 def last_save(listing: Listing) -> float:

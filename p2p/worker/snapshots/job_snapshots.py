@@ -202,7 +202,9 @@ class JobSnapshots:
     ) -> None:
         """Blocks."""
         job, metrics = attempt.job, self._metrics()
-        metrics.record_start(job, contents)
+        is_restored = bool(contents.entries or contents.history)
+        if is_restored:  # this reads files, so it precedes the watches on them
+            metrics.record_start(job, contents)
         job.outcome.restore_warnings += same_path.arrange(job, contents, is_alone=is_alone)
         if job.ended:  # it was cancelled meanwhile, so nothing would remove the watches on its files
             return
@@ -210,6 +212,8 @@ class JobSnapshots:
             self.resume_checks.start(job, contents, self._files.store, metrics, attempt.new_work.has_resumed)
             attempt.new_work.start_from(contents, metrics.is_metric_file)
         attempt.watcher.start_from(contents)
+        if not is_restored and attempt.watcher.starts_with_files:
+            metrics.record_start(job, contents)
         then(job)
 
     # -- while it runs -------------------------------------------------------------------------------------------------

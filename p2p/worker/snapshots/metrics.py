@@ -28,7 +28,7 @@ class SnapshotMetrics:
         return False
 
     def record_start(self, job: LocalJob, contents: Contents) -> None:
-        """Notes what was restored. Raises OSError."""
+        """Notes what was restored or uploaded. Not called for a job that starts with empty places. Raises OSError."""
 
     def for_snapshot(self, job: LocalJob, listing: Listing) -> Metrics:
         """The values that the job had reported when its files were listed."""

@@ -106,6 +106,10 @@ class Watcher:
         """Why there are files that no snapshot has, or ""."""
         return self.error or self._obstacle or self._unreadable
 
+    @property
+    def starts_with_files(self) -> bool:
+        return bool(self._activity.at_start)
+
     def start_from(self, contents: Contents) -> None:
         """The job is about to start, with these contents restored."""
         self._activity.accept_present()

@@ -13,8 +13,9 @@ import os
 import re
 import sys
 import time
-from collections.abc import Iterator, Set
+from collections.abc import Callable, Iterator, Set
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
@@ -84,12 +85,15 @@ def changes(job: LocalJob) -> Iterator[Change]:
     return (Change(path, stamp.size if stamp.is_file else 0, stamp.is_link) for path, stamp in changed(job))
 
 
-def changed(job: LocalJob) -> Iterator[tuple[bytes, Stamp]]:
+def changed(job: LocalJob, is_wanted: Callable[[bytes], bool] = lambda path: True) -> Iterator[tuple[bytes, Stamp]]:
     """The files and symbolic links that differ from the manifest, without core dumps."""
     if not job.spec.has_work_folder or job.started_ms is None:
         return
+    wanted = ((path, stamp) for path, stamp in _results(job) if is_wanted(path))
+    if (first := next(wanted, None)) is None:
+        return
     before = read_manifest(f"{job.directory}/{MANIFEST}", sys.maxsize)
-    for path, stamp in _results(job):
+    for path, stamp in chain([first], wanted):
         if not isinstance(before, dict):  # an older release started the attempt, or the job deleted the manifest
             is_changed = stamp.ctime_ns >= job.started_ms * 1_000_000
         else:

@@ -16,6 +16,8 @@ from p2p.worker.agent import job_files
 from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.hooks import Hooks
 from p2p.worker.snapshots import project_manifest
+from p2p.worker.snapshots.job_snapshots import JobSnapshots
+from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.storing.capture import STAGING
 from tests.support.patience import HUNG
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
@@ -125,3 +127,11 @@ async def test_outputs_that_were_only_in_memory_are_read_again_after_a_restart(n
     restarted = Node(tmp_path)
     await restarted.end(job, exit_code=0)
     assert restarted.store.verify(Outputs.unpacked(job.outcome.outputs).root)
+
+
+@pytest.mark.parametrize("is_uploaded", [False, True])
+async def test_places_are_searched_for_earlier_metrics_only_if_they_have_files(node, is_uploaded):
+    metrics = Mock(wraps=SnapshotMetrics())
+    job = played(node, "a") if is_uploaded else node.add("a", output_paths=["game"])
+    await JobSnapshots(node, "n1", lambda: metrics).restore(job)
+    assert metrics.record_start.call_count == is_uploaded
