@@ -37,10 +37,11 @@ class FileExpiry:
         self._deleted_count, self._deleted_ids = 0, list[str]()  # since the alert was raised; only the last ids
         self._deleted_ms: int | None = None
         self._jobs_read = 0  # by the last run
+        self._lacked_space = False  # in the last run, whose warnings the next one may have to withdraw
 
     def pause_seconds(self) -> float:
         """How long the next run can wait. A warning lasts for a day, but a node that lacks space cannot wait."""
-        if any(size > 0 for size in self._dispatcher.files.lacking_bytes.values()):
+        if self._lacked_space or any(size > 0 for size in self._dispatcher.files.lacking_bytes.values()):
             return 0.0
         return min(self._jobs_read * PAUSE_MS_PER_JOB, HOUR_MS) / 1000
 
@@ -53,6 +54,7 @@ class FileExpiry:
         if len(alive) - len(lacking) >= min(self._copies, len(alive)) or leader.files.awaits_archive:
             lacking = {}  # new files still find enough nodes
         self._jobs_read = 0
+        self._lacked_space = bool(lacking)
         causes, now = [], leader.now_ms()
         expiring = await self._free(await self._read_all(_with_results), lacking) if lacking else []
         if expiring:

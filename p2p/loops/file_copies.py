@@ -186,6 +186,7 @@ class FileCopiesLoop(Loop):
         }
         self._holders.away = frozenset(away_for)
         self._holders.safe = {node: transience(counted[node]) for node in alive - draining}
+        self._holders.has_second_copies = min(self._files.settings.copies, len(alive)) > 1
         given_up = {node for node, seconds in away_for.items() if seconds >= LOST_AFTER * patience}
         return Nodes(counted, (alive - draining) & reported, unheard, set(away_for), given_up)
 

@@ -60,6 +60,7 @@ class FileHolders:
         self.surplus: dict[str, int] = {}  # required number of copies, for trees that had more
         self.short: Set[str] = frozenset()  # trees that had too few copies
         self.is_surveyed = False
+        self.has_second_copies = False  # the settings ask for them, and enough nodes are alive
         self._on_missing = on_missing  # called when `missing` has changed
         self.archived: Set[str] = frozenset()  # see `p2p.loops.archive`
         self.awaits_archive = False  # there is an archive, and this leader has not read it yet

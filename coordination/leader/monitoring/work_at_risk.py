@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from coordination.job_warnings import DISKS_BEHIND, LINK_BEHIND, NOTICE_TOO_SHORT, JobWarning
 from coordination.jobs.records import AtRisk, JobRecord
 from coordination.leader.core import LeaderCore
+from coordination.leader.files.reports import REPORTED_MS
 from coordination.leader.leases import Lease, SaveReport
 from coordination.wording import count, size_of, span
 
@@ -23,7 +24,8 @@ async def of_job(leader: LeaderCore, record: JobRecord) -> AtRisk | None:
     if standing is None or standing.attempt != record["attempt"]:
         return None
     saved = standing.new_work
-    is_exposed = _is_exposed(leader, leases, saved.roots if saved else ())
+    is_new = saved is not None and leader.now_ms() - started_at * 1000 - saved.after_ms < REPORTED_MS
+    is_exposed = _is_exposed(leader, leases, saved.roots if saved else (), is_new=is_new)
     safe_ms = saved.after_ms if saved and not is_exposed else 0
     seconds = round(max((leader.now_ms() - safe_ms) / 1000 - started_at, 0.0), 1)
     reports = [lease.save_report for lease in leases if lease.save_report]
@@ -41,13 +43,16 @@ async def of_job(leader: LeaderCore, record: JobRecord) -> AtRisk | None:
     return {"seconds": seconds, "saves": saves, "is_protected": bool(saved) and not is_exposed, "says": says}
 
 
-def _is_exposed(leader: LeaderCore, leases: list[Lease], roots: tuple[str, ...]) -> bool:
+def _is_exposed(leader: LeaderCore, leases: list[Lease], roots: tuple[str, ...], *, is_new: bool) -> bool:
     """Whether one host has the only copy of these trees. A new leader first waits for the nodes' reports."""
     if all(node == leases[0].worker for node in leader.nodes()):
         return True
     if leader.led_for_seconds() * 1000 < leader.lease_ms and not leader.files.reported >= set(leader.nodes()):
         return False
     hosts = {lease.worker for lease in leases}
+    if is_new and leader.files.has_second_copies:
+        # A snapshot is recorded after its second copy is stored, which a busy node reports a moment later.
+        roots = tuple(root for root in roots if leader.files.ever_had(root) - hosts)
     return any(len(holders) <= 1 and holders <= hosts for holders in map(leader.files.holders, roots))
 
 

@@ -10,7 +10,8 @@ import asyncio
 import os
 import posixpath
 import re
-from collections.abc import Iterable, Sequence
+import time
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Annotated, Any, Literal
 from urllib.parse import quote, urlencode
@@ -34,6 +35,10 @@ from p2p.transfer.fetching.results import snapshot_of
 from p2p.transfer.tree import Entry, Tree
 
 routes = Routes()
+
+NEW_SECONDS = 2.0  # a busy node may not have reported a tree of this age yet (`p2p.loops.file_report`)
+LOOK_SECONDS = 0.1
+MOST_LOOKS = 8
 
 ATTEMPT = integer(
     "attempt",
@@ -120,7 +125,10 @@ async def listing(request: web.Request) -> Json[JobFiles]:
     left = job["outputs"]
     chosen = _chosen(request, job)
     snapshot: ListedSnapshot | None = chosen.get("snapshot") if chosen else None
-    nodes = await holders(node_context, [one["root"] for one in (*left, snapshot) if one])
+    stored_at = {one["root"]: job.get("finished_at") or 0.0 for one in left}
+    if snapshot:
+        stored_at.setdefault(snapshot["root"], snapshot["at"])
+    nodes = await holders(node_context, stored_at)
     entries: Sequence[Entry] = ()
     if chosen is not None:
         entries = (await _tree(node_context, chosen["root"])).entries
@@ -227,13 +235,24 @@ def _supersedes(published: dict[str, Any], snapshot: dict[str, Any]) -> bool:
     return bool(published["ok"] or snapshot["snapshot"]["final"])
 
 
-async def holders(node_context: Context, roots: Iterable[str]) -> dict[str, list[str]]:
-    """Returns the nodes that store each tree. Only the leader knows them, so the result is empty without one."""
-    wanted = list(dict.fromkeys(roots))
-    try:
-        return await node_context.files.leader.holders(wanted) if wanted else {}
-    except (Refused, OutcomeUnknown):
-        return {}
+async def holders(node_context: Context, stored_at: Mapping[str, float]) -> dict[str, list[str]]:
+    """Returns the nodes that store each tree. Only the leader knows them, so the result is empty without one.
+    `stored_at` has a time for each root. Waits briefly if a new tree lacks copies, whose reports may be late."""
+    files = node_context.files
+    nodes: dict[str, list[str]] = {}
+    if not stored_at:
+        return nodes
+    copies = min(files.settings.copies, len(files.others()) + 1)
+    awaited = [root for root, at in stored_at.items() if abs(time.time() - at) < NEW_SECONDS]
+    with suppress(Refused, OutcomeUnknown):
+        nodes |= await files.leader.holders(list(stored_at))
+        for _ in range(MOST_LOOKS):
+            awaited = [root for root in awaited if len(nodes.get(root, ())) < copies]
+            if not awaited:
+                break
+            await asyncio.sleep(LOOK_SECONDS)
+            nodes |= await files.leader.holders(awaited)
+    return nodes
 
 
 async def _tree(node_context: Context, root: str) -> Tree:

@@ -280,3 +280,13 @@ async def test_periodic_reads_do_not_grow_with_finished_jobs(leader, periodic):
         return step.call_count
 
     assert 0 < await steps_after(range(12)) == await steps_after(range(12, 48))
+
+
+async def test_warning_about_space_is_withdrawn_without_a_pause(leader):
+    leader.run("model", 5)
+    expiry = FileExpiry(leader.dispatcher, QueueSettings(), 1)
+    leader.lack(5)
+    assert await expiry.run(["n"])
+    leader.lack(0)
+    assert expiry.pause_seconds() == 0
+    assert await expiry.run(["n"]) is None

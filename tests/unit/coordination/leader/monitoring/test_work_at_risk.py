@@ -98,6 +98,18 @@ async def test_a_snapshot_on_the_host_alone_protects_nothing(leader: Leader, oth
     assert (risk["says"], risk["is_protected"]) == ("5 min of work and 2 saves: no other node has its files", False)
 
 
+@pytest.mark.parametrize("has_second_copies", [True, False])
+async def test_a_new_snapshot_protects_before_its_copy_is_reported(leader: Leader, has_second_copies: bool) -> None:
+    await leader.begin("n1")
+    leader.dispatcher.files.has_second_copies = has_second_copies
+    leader.clock.advance(5 * MINUTE)
+    leader.save(5 * MINUTE)
+    leader.holds("n9")
+    assert (await leader.shown())["at_risk"]["is_protected"] is has_second_copies
+    leader.clock.advance(MINUTE)
+    assert not (await leader.shown())["at_risk"]["is_protected"]
+
+
 async def test_a_restored_attempt_risks_only_its_own_time(leader: Leader) -> None:
     await leader.begin("n1")
     leader.clock.advance(60 * MINUTE)
