@@ -131,7 +131,7 @@ class PlacementRounds:
         self._lanes_upto = 0  # the last change of the lanes that has been read; 0 forces a full read
         self._quotas_version = self._trust_version = -1
         self.trust = NO_RULES
-        self._needs_changed = False  # all lanes must be read again
+        self._reads_all_lanes = False  # in the next round; a round that is reading overwrites `_lanes_upto`
         self.being_noted: set[tuple[str, int]] = set()  # confined attempts whose note is not committed yet
         self.endings, self.components = Endings(), ComponentLanes(component_waits)
         self.route_checks = RouteChecks(planner, mono_ms, nudge=self.nudge, reconsider=self._reconsider)
@@ -305,7 +305,7 @@ class PlacementRounds:
         for worker in before.untrusted - trust.untrusted:
             self.forget(worker)  # its credential has ended, but its last claim may still be parked
         if not trust.has_same_needs(before):
-            self._needs_changed = True
+            self._reads_all_lanes = True
             self.late_features.clear()
         self._stale.update(self.capacities if before.allowed != trust.allowed else trust.untrusted - before.untrusted)
         return before != trust
@@ -329,7 +329,7 @@ class PlacementRounds:
             self._rounds_task = asyncio.ensure_future(self._rounds())
 
     def read_lanes_again(self) -> None:
-        self._needs_changed = True
+        self._reads_all_lanes = True
         self.wake(everything=True)
 
     async def _rounds(self) -> None:
@@ -361,8 +361,8 @@ class PlacementRounds:
 
     async def _round(self) -> bool:
         """Runs one round. Returns False if another round must follow."""
-        if self._needs_changed:
-            self._needs_changed, self._lanes_upto = False, 0
+        if self._reads_all_lanes:
+            self._reads_all_lanes, self._lanes_upto = False, 0
         update = await self._lanes(self._heads + len(self.endings), self._lanes_upto)
         if self._closed:
             return True
@@ -503,7 +503,7 @@ class PlacementRounds:
             if workers & gone:
                 self.planner.settled(assignment, (), now)
                 self._stale |= workers
-                self._lanes_upto = 0
+                self._reads_all_lanes = True
             else:
                 left.append(assignment)
         for worker in sorted(gone):
@@ -544,7 +544,7 @@ class PlacementRounds:
                         planner.safety_net.record(job.id, assignment.members[0][0], now)
                 planner.settled(assignment, began, now)
                 if not began:
-                    self._lanes_upto = 0  # the job may still be pending
+                    self._reads_all_lanes = True  # the job may still be pending
         self._hold_back(jobs, self._forbidden(jobs, claimed.values()), "its worker may not run it")
         self._hold_back(jobs, self._unsupported(jobs), "its worker needs an upgrade to run it")
         if self.trust.restricts_untrusted_code:
@@ -574,7 +574,7 @@ class PlacementRounds:
         if self._level() < c.OPEN_HOSTS:  # an older voter has joined, so the queue cannot mark the lanes
             for id, job in unfit.items():
                 self.late_features.add(job, needs[id])
-            self._needs_changed = True
+            self._reads_all_lanes = True
         self._own(self._release_untrusted(tuple(unfit)))
         _drop(jobs, unfit)
 
@@ -596,7 +596,7 @@ class PlacementRounds:
                     lane = next(one.requires for one in claimed if one.id == job["id"])
                     if unlisted := missing - self.trust.of_lane(lane) - need_of(lane).features:
                         self.late_features.add(job, unlisted)
-                        self._needs_changed = True
+                        self._reads_all_lanes = True
                     found[job["id"]] = job
         return list(found.values())
 
@@ -618,7 +618,7 @@ class PlacementRounds:
             for job in its:
                 if missing := needed_by(job) - self.features_of(worker):
                     self.late_features.add(job, missing)
-                    self._lanes_upto = 0
+                    self._reads_all_lanes = True
                     found[job["id"]] = job
         return list(found.values())
 

@@ -11,10 +11,12 @@ from typing import Any
 
 import pytest
 
+from coordination.errors import Refused
 from coordination.jobs import features
 from coordination.jobs.lane import LaneKey, lane_text
 from coordination.leader.rounds import MOST_HEADS, WorkerCapacity, master_port
 from coordination.queue import commands as c
+from coordination.queue.pending_lanes import ChangedLanes
 from coordination.scheduling.fit import Offer
 from coordination.scheduling.planner import SPARED_AFTER, SPARED_MS
 from coordination.scheduling.running_usage import NEVER
@@ -110,6 +112,29 @@ async def test_jobs_being_committed_are_reserved(leader: Workers) -> None:
     assert await leader.given(leader.claim(box("v", cpus=8))) == ["b"]
     first.set_result([])  # the queue reports that the job is gone, so a new round runs
     assert await leader.given(slow) == ["a"]
+
+
+async def test_job_whose_claim_fails_while_a_round_reads_is_placed_again(
+    leader: Workers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader.submit("job")
+    leader.held_up = commit = Future()
+    failing = leader.claim(box("w"))
+    async with asyncio.timeout(HUNG):
+        while leader.held_up is not None:
+            await asyncio.sleep(0)
+    rounds = leader.dispatcher.rounds
+    read = rounds._lanes
+
+    async def read_while_the_claim_fails(limit: int, since: int) -> ChangedLanes:
+        if not commit.done():
+            commit.set_exception(Refused(429, "too many entries are waiting"))
+            await asyncio.gather(failing, return_exceptions=True)
+        return await read(limit, since)
+
+    monkeypatch.setattr(rounds, "_lanes", read_while_the_claim_fails)
+    assert await leader.given(leader.claim(replace(box("full"), cpus=0.0), wait=0)) == []
+    assert await leader.given(leader.claim(box("v"), wait=0)) == ["job"]
 
 
 async def test_worker_that_disconnects_while_parked_is_skipped(leader: Workers) -> None:
