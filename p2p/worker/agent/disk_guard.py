@@ -15,6 +15,7 @@ from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.allocations import JOB_BYTES, Allocations
 from p2p.worker.hooks import AttemptHook
 from p2p.worker.job_folders import JobFolders
+from p2p.worker.local_job import Key
 from p2p.worker.log_trees import written_in
 
 log = logging.getLogger(__name__)
@@ -86,13 +87,13 @@ class FinishedFolders:
         self._estimate = 0
         self._estimate_expires_at = 0.0
         self._other_bytes = 0  # at its last large change
-        self._writers: set[str] = set()  # the folders that were in use then, and still are
+        self._writers: set[Key] = set()  # the attempts that were unfinished then, and still are
 
     def estimate(self, other_bytes: int) -> int:
         """As `size`, which reads thousands of folders. They grow or shrink only at the expense of the node's
         `other_bytes` of room, so they are read after those have changed, and after an attempt that may have been the
         cause has finished. For one caller."""
-        busy = set(self._allocations.busy_folders())
+        busy = set(self._allocations.jobs)
         has_changed = abs(other_bytes - self._other_bytes) >= CHANGED_SHARE * other_bytes
         if has_changed or not self._writers <= busy:
             self._estimate = self.size()

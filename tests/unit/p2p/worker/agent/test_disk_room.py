@@ -62,7 +62,7 @@ async def test_folders_are_deleted_below_the_reserve_even_if_that_is_not_enough(
 
 def test_folders_are_measured_again_only_after_a_large_write_and_when_its_job_finishes(tmp_path):
     busy = set()
-    finished = FinishedFolders(SimpleNamespace(folder=tmp_path, folder_sizes=None, busy_folders=lambda: busy), None)
+    finished = FinishedFolders(SimpleNamespace(folder=tmp_path, folder_sizes=None, jobs=busy), None)
 
     def measurements(other_bytes):
         calls = []
@@ -73,7 +73,7 @@ def test_folders_are_measured_again_only_after_a_large_write_and_when_its_job_fi
 
     assert measurements(50 * GB) == 2
     assert measurements(50 * GB - MB) == 0
-    busy.add("writer.1")
+    busy.add(("writer", 1))
     assert measurements(40 * GB) == 2
     busy.clear()
     assert measurements(40 * GB) == 2
