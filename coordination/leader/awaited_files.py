@@ -266,4 +266,5 @@ def _trees(record: JobRecord) -> dict[str, str]:
         raise NoFiles(f"the outputs of {record['id']} were {deleted_files.describe(record['files_deleted'])}")
     if record["stopped_early"]:
         raise NoFiles(f"{record['id']} was stopped early, before it had saved any outputs")
-    raise NoFiles(f"{record['id']} left no outputs; it must write to $P2P_OUTPUT_DIR or declare them with --output")
+    advice = "each completed job of a source must write a file to $P2P_OUTPUT_DIR, or to a path given with --output"
+    raise NoFiles(f"{record['id']} left no outputs; {advice}")
