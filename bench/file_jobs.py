@@ -1,10 +1,11 @@
 """What does a short job with files cost three nodes?
 
 An array runs a script from an uploaded folder. Each job prints a line and writes 2 kB to a declared output. A second
-array runs ``true`` without files. The CPU time is that of the nodes and their runners, without the jobs and the client.
+array runs ``true`` without files. The array ``lone`` has files and runs one job at a time, so that they share no work.
+The CPU time is that of the nodes and their runners, without the jobs and the client.
 With commits, their builds take turns with this one.
 
-Usage: python -m bench.file_jobs [--jobs N] [--rounds N] [--only files|plain] [COMMIT ...]
+Usage: python -m bench.file_jobs [--jobs N] [--rounds N] [--only files|plain|lone] [--cordon-leader] [COMMIT ...]
 """
 
 from __future__ import annotations
@@ -26,9 +27,11 @@ from tests.support.nodes import ClusterProcesses, NodeProcess, runner_and_jobs
 from tests.support.platforms.builds import unpacked
 
 PLAY = 'echo "game $P2P_JOB_ID"\nmkdir -p games\nhead -c 2048 /dev/urandom > "games/$P2P_JOB_ID.bin"\n'
+WITH_FILES = ("--working-dir", ".", "--output", "games", "--", "sh", "play.sh")
 ARRAYS = {
-    "files": ("--working-dir", ".", "--output", "games", "--", "sh", "play.sh"),
+    "files": WITH_FILES,
     "plain": ("--no-cwd", "--", "true"),
+    "lone": WITH_FILES,
 }
 PACKAGES = ("p2p", "coordination", "config")
 JOBS = 600
@@ -42,7 +45,7 @@ class Cost(NamedTuple):
 
     jobs_per_second: float
     cpu_ms: float
-    leader_cpu_ms: float  # the part of `cpu_ms` on the leader's node, which runs a share of the jobs too
+    leader_cpu_ms: float  # the part of `cpu_ms` on the leader's node
     disk_kb: float
     inodes: float
 
@@ -71,7 +74,8 @@ def run_array(cluster: ClusterProcesses, kind: str, jobs: int) -> None:
     project.mkdir(exist_ok=True)
     (project / "play.sh").write_text(PLAY)
     client = [sys.executable, "-m", "p2p", "--url", cluster.all[0].url]
-    command = [*client, "submit", "--wait", "--cpus", "0.25", "--array", f"1-{jobs}", *ARRAYS[kind]]
+    indexes = f"1-{jobs}%1" if kind == "lone" else f"1-{jobs}"
+    command = [*client, "submit", "--wait", "--cpus", "0.25", "--array", indexes, *ARRAYS[kind]]
     environment = client_environment() | {"GIT_CEILING_DIRECTORIES": str(cluster.folder)}
     done = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False)
     if done.returncode:
@@ -118,9 +122,13 @@ def measure(cluster: ClusterProcesses, kind: str, jobs: int = JOBS) -> Cost:
     )
 
 
-def one_round(tree: Path, kinds: Sequence[str], jobs: int) -> dict[str, Cost]:
+def one_round(tree: Path, kinds: Sequence[str], jobs: int, *, cordons_leader: bool = False) -> dict[str, Cost]:
     costs = {}
     with three_nodes(tree) as cluster:
+        if cordons_leader:
+            leader = cluster.leader()
+            status, response = leader.request("POST", f"/nodes/{leader.node_id}/cordon")
+            assert status == 200, response
         for kind in kinds:
             run_array(cluster, kind, WARM_UP_JOBS)
             costs[kind] = measure(cluster, kind, jobs)
@@ -133,6 +141,7 @@ def main() -> None:
     flags.add_argument("--jobs", type=int, default=JOBS, help="jobs in each array")
     flags.add_argument("--rounds", type=int, default=1, help="turns of each build; the figures are medians")
     flags.add_argument("--only", choices=ARRAYS, help="the one array to run")
+    flags.add_argument("--cordon-leader", action="store_true", help="run no jobs on the leader, to show its own cost")
     options = flags.parse_args()
     kinds = [options.only] if options.only else ["plain", "files"]
     trees = {commit: new_folder() for commit in options.commits}
@@ -140,7 +149,11 @@ def main() -> None:
         flags.error(f"this clone does not have {', '.join(missing)}")
     trees[THIS_BUILD] = ROOT
     rounds = [
-        {build: one_round(tree, kinds, options.jobs) for build, tree in trees.items()} for _ in range(options.rounds)
+        {
+            build: one_round(tree, kinds, options.jobs, cordons_leader=options.cordon_leader)
+            for build, tree in trees.items()
+        }
+        for _ in range(options.rounds)
     ]
     rows, figures = [], {}
     for kind in kinds:

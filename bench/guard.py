@@ -7,6 +7,9 @@ release and this build then take turns at the same work, so that other load on t
 The ratio of the medians must be at least `NOISE_MARGIN`, less the measure's allowance. A measure that fails is
 repeated, up to `TRIES` times in all, because noise passes and a slow build stays slow.
 
+The array with files (`bench.file_jobs`) is compared by CPU time. Releases up to 0.4.0 were far slower at it, so this
+build must also keep its gain over that release.
+
 The cost of authentication is measured the same way: this build with tokens against itself without. It leaves
 confinement off, which `bench.confinement` measures.
 """
@@ -29,6 +32,7 @@ from typing import NamedTuple
 
 import psutil
 
+from bench import file_jobs
 from bench.harness import ROOT, BenchNode, node, team_node
 from bench.latency import submit_to_start
 from bench.throughput import noop, real
@@ -39,7 +43,9 @@ ROUNDS, TRIES = 3, 5
 BATCH = 1_000
 STARTS, START_ROUNDS = 10, 30  # short turns: the speed of a shared machine changes within a second
 REST_SECONDS = 10
-PACKAGES = ("p2p", "coordination", "config")
+ARRAY_JOBS = 300
+ARRAY_BASE = "61fb0272"  # 0.4.0
+ARRAY_GAIN = 6.0
 
 
 def noops(one: BenchNode) -> float:
@@ -93,7 +99,7 @@ class Measure(NamedTuple):
 MEASURES = {
     "the start of a single job": Measure(starts, rounds=START_ROUNDS, allowed_fraction=0.27),
     "no-op jobs": Measure(noops, ("--no-worker",)),
-    "jobs that run /bin/true": Measure(processes, allowed_fraction=0.2),
+    "jobs that run /bin/true": Measure(processes),
     "idle nodes, by CPU time": Measure(rest, allowed_fraction=0.35),
 }
 WITH_TOKENS = {
@@ -130,6 +136,16 @@ def compare(measure: Measure, tested: Starter, reference: Starter) -> tuple[floa
         return mine / its, measure.least_ratio
 
 
+def compare_arrays(tree: Path, gain: float) -> tuple[float, float]:
+    """As `compare`, for the array with files. Only one cluster runs at a time."""
+    least_ratio = NOISE_MARGIN * gain
+    for _ in range(TRIES):
+        mine, its = (file_jobs.one_round(build, ["files"], ARRAY_JOBS)["files"].cpu_ms for build in (ROOT, tree))
+        if its / mine >= least_ratio:
+            break
+    return its / mine, least_ratio
+
+
 def main() -> int:
     flags = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     flags.add_argument("commits", nargs="*", metavar="COMMIT", default=RELEASES, help="compare without allowances")
@@ -139,7 +155,7 @@ def main() -> int:
         trees = {commit: Path(folder, str(number)) for number, commit in enumerate(commits)}
         if missing := [commit for commit, tree in trees.items() if not unpacked(commit, tree)]:
             flags.error(f"this clone does not have {', '.join(missing)}")
-        for tree, package in product((ROOT, *trees.values()), PACKAGES):
+        for tree, package in product((ROOT, *trees.values()), file_jobs.PACKAGES):
             compileall.compile_dir(tree / package, quiet=2)  # a node that compiles at startup uses 15 MB more
         memory = {name: resident_mb(tree) for name, tree in {"this build": ROOT, **trees}.items()}
         builds: dict[str, Starter] = {commit: partial(node, tree=tree) for commit, tree in trees.items()}
@@ -147,6 +163,11 @@ def main() -> int:
             best = fastest(measure, builds)
             allowed = measure.allowed_fraction if commits is RELEASES else 0.0
             found[name, best] = compare(measure._replace(allowed_fraction=allowed), node, builds[best])
+        before_base = RELEASES[: RELEASES.index(ARRAY_BASE)]
+        for commit in commits:
+            if commit not in before_base:
+                gain = ARRAY_GAIN if commit == ARRAY_BASE else 1.0
+                found["an array with files, by CPU time", commit] = compare_arrays(trees[commit], gain)
     for name, measure in WITH_TOKENS.items():
         found[f"{name}, with tokens", "without"] = compare(measure, partial(team_node, confines=False), node)
     for (name, other), (times, least) in found.items():
