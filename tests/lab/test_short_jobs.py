@@ -7,13 +7,22 @@ import pytest
 from bench.file_jobs import PLAY
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import decode
-from tests.lab.lab import eventually
+from tests.lab.lab import Lab, eventually
 from tests.lab.machine import Folder
 
 pytestmark = pytest.mark.campaign("power-cuts")
 
 CUTS = int(os.environ.get("P2P_CRASH_ROUNDS", "3"))
 JOBS_BEFORE_CUT = 100
+
+
+@pytest.fixture(scope="module")
+def lab():
+    """The shared lab has a fourth host, which would hold some of the copies."""
+    with Lab(preinstalled=True) as own:
+        own.install()
+        own.up()
+        yield own
 
 
 def verified_roots(host):
@@ -38,7 +47,8 @@ def completed_roots(lab, group):
 
 @pytest.mark.parametrize("cut", range(CUTS))
 def test_completed_outputs_are_on_two_disks_after_all_hosts_lose_power(lab, cut):
-    project, group = Folder(lab.laptop, "short-jobs"), f"games-{cut}"
+    group = f"games-{cut}"
+    project = Folder(lab.laptop, group)
     project.write({"play.sh": PLAY})
     options = f"--group {group} --cpus 0.1 --array 1-5000 --working-dir . --output games"
     array = project.run(f"p2pctl submit {options} -- sh play.sh").strip()
