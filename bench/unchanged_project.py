@@ -20,8 +20,8 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
+from bench.file_jobs import PACKAGES
 from bench.files import make_small
-from bench.guard import PACKAGES
 from bench.harness import ROOT, BenchNode, client_environment, new_folder, node, report
 from tests.support.platforms.builds import LATEST_RELEASE, unpacked
 
