@@ -23,6 +23,7 @@ from statistics import median
 from typing import NamedTuple
 
 from bench.harness import ROOT, client_environment, new_folder, report
+from bench.peers import file_tasks
 from tests.support.nodes import ClusterProcesses, NodeProcess, runner_and_jobs
 from tests.support.platforms.builds import unpacked
 
@@ -86,7 +87,7 @@ def cpu_seconds(node: NodeProcess) -> float:
     """Of a node and its runner. No job may be running."""
     assert node.process is not None
     pids = [node.process.pid, *(process.pid for process in runner_and_jobs(node))]
-    return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)  # CPU-time clocks (clock_getcpuclockid(3))
+    return file_tasks.cpu_seconds(pids)
 
 
 def disk_use(nodes: Sequence[NodeProcess]) -> tuple[int, int]:
