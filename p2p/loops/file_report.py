@@ -20,7 +20,7 @@ from p2p.loops.base import Loop
 INTERVAL_SECONDS = 2.0
 PAUSE_SECONDS = 0.5  # between the reports of a busy node
 BURST = 6  # reports that a quiet node sends without a pause
-LARGE_BYTES = 4 << 20  # placement should know at once where such a tree is
+LARGE_BYTES = 4 << 20  # placement should learn immediately where such a tree is
 MOST_AT_ONCE = 5_000  # trees per report, which the leader applies on its event loop
 PIECE_PAUSE_SECONDS = 0.01  # the leader's report to itself would otherwise never let its heartbeats through
 

@@ -133,7 +133,8 @@ async def one(request: web.Request) -> Json[FileVersions]:
 
 
 async def _shown(node_context: Context, found: list[Version]) -> list[FileVersion]:
-    nodes = await holders(node_context, {one.root: one.at_ms / 1000 for one in found})
+    stored_at = {version.root: version.at_ms / 1000 for version in found}
+    nodes = await holders(node_context, stored_at)
     owners = await node_context.dispatcher.ask(lambda reader: reader.files.users_of({one.name for one in found}))
     shown = [one.as_json(owners.get(one.name), nodes.get(one.root, [])) for one in found]
     for row in shown:

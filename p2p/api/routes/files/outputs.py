@@ -125,7 +125,8 @@ async def listing(request: web.Request) -> Json[JobFiles]:
     left = job["outputs"]
     chosen = _chosen(request, job)
     snapshot: ListedSnapshot | None = chosen.get("snapshot") if chosen else None
-    stored_at = {one["root"]: job.get("finished_at") or 0.0 for one in left}
+    finished_at = job.get("finished_at") or 0.0
+    stored_at = {outputs["root"]: finished_at for outputs in left}
     if snapshot:
         stored_at.setdefault(snapshot["root"], snapshot["at"])
     nodes = await holders(node_context, stored_at)

@@ -148,7 +148,7 @@ class JobLogs:
         return noted
 
     def take(self, noted: Noted, then: Callable[[Key], None]) -> None:
-        """Starts to store the awaited logs in this iteration of the event loop, so that they travel with the outputs.
+        """Starts to store the awaited logs in this iteration of the event loop, to send them with the outputs.
         Calls `then` for each of them on success or failure. The others are stored with the next batch."""
         self.empty.add(noted.empty)
         for source in noted.later:
