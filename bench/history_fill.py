@@ -26,7 +26,7 @@ from coordination.queue.state_machine import QueueState
 from coordination.queue.tables.files import Outputs
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import Entry, Tree, tree_of
-from p2p.worker import log_trees
+from p2p.worker.agent.logs import log_trees
 from tests.support.nodes import NodeProcess
 
 ARRAY_JOBS = 1_000

@@ -24,7 +24,7 @@ from p2p.raft.storage.room import is_full
 from p2p.startup import allocator, start_folder, stored_node
 from p2p.startup.start_warnings import founding_note, new_cluster_warning, unencrypted_warning
 from p2p.system.patient_loop import PatientLoop
-from p2p.worker.resources import ResourcesError
+from p2p.worker.machine.resources import ResourcesError
 
 log = logging.getLogger("p2p")
 ROOM_SECONDS = 2.0  # between two attempts to start on a full disk

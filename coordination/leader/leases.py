@@ -67,7 +67,7 @@ class Exit(NamedTuple):
 
 
 class SaveReport(NamedTuple):
-    """A worker's report on the saves of an attempt (`p2p.worker.protection`). A time of 0 is unknown."""
+    """A worker's report on the saves of an attempt (`p2p.worker.attempt.protection`). A time of 0 is unknown."""
 
     job: str
     attempt: int

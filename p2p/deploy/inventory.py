@@ -22,7 +22,7 @@ from config.documents import Document, Unreadable
 from config.settings import MAX_PEERS, NODE_ID, NodeName, Settings, build, is_address, plain
 from config.typed import InvalidField, Place, nearest
 from p2p.system.errors import Usage
-from p2p.worker.resources import ResourcesFile
+from p2p.worker.machine.resources import ResourcesFile
 
 DEFAULT_FILE = Path("config/hosts.yaml")
 NAMED_OF_MANY = 16  # the number of hosts listed as peers in a fleet of more than MAX_PEERS

@@ -1,9 +1,9 @@
 """Trees as folders of hard links to the store's objects, used as the lower layers of overlays.
 
-An overlay (`p2p.worker.overlays`) takes its permissions from here, so entries are writable by their owner. Jobs write
-to their own layer, but a program could reach a folder by its path. So each use compares the entries' metadata with a
-record. In a large folder it checks all directories and the next `FILES_PER_USE` files. Changed entries are repaired in
-place, since other jobs may be reading there. An object whose content has changed is fetched again.
+An overlay (`p2p.worker.launch.overlays`) takes its permissions from here, so entries are writable by their owner. Jobs
+write to their own layer, but a program could reach a folder by its path. So each use compares the entries' metadata
+with a record. In a large folder it checks all directories and the next `FILES_PER_USE` files. Changed entries are
+repaired in place, since other jobs may be reading there. An object whose content has changed is fetched again.
 
 A packed object (`objects`) has no file to link to. A new folder gets a copy, which becomes the object's own file when
 its pack is loosened. A power cut may damage such copies, so the record is written only after they have been flushed.

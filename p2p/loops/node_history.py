@@ -11,9 +11,9 @@ import psutil
 
 from p2p.loops.base import Loop
 from p2p.system import disk_space
-from p2p.worker import cgroups
 from p2p.worker.gpu.devices import Reading
-from p2p.worker.usage_history import INTERVAL_SECONDS, GpuUse, Sample, UsageHistory
+from p2p.worker.machine import cgroups
+from p2p.worker.machine.usage_history import INTERVAL_SECONDS, GpuUse, Sample, UsageHistory
 
 MIB = 1 << 20
 

@@ -19,13 +19,13 @@ from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.linux import processes
 from p2p.runner.linux.processes import Stat
 from p2p.system.tasks import start_thread
+from p2p.worker.attempt.local_job import Key
 from p2p.worker.gpu.accounting import ownership, utilization
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.hangs import output
 from p2p.worker.inspection import processes as job_processes
 from p2p.worker.inspection.final_stacks import FinalStacks
 from p2p.worker.inspection.processes import LEAST_CPU_SHARE, Idle, Process, Sample
-from p2p.worker.local_job import Key
 
 T = TypeVar("T")
 

@@ -39,7 +39,7 @@ from p2p.monitoring.alerting.health_monitor import HealthMonitorLoop
 from p2p.monitoring.drift.watch import DriftWatch
 from p2p.node.parts import NodeParts
 from p2p.raft.recovery import state_path
-from p2p.worker import job_environment
+from p2p.worker.launch import job_environment
 
 
 def build(node: NodeParts) -> None:

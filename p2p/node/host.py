@@ -23,7 +23,7 @@ from p2p.raft.storage.room import is_full
 from p2p.system import disk_space
 from p2p.system.job_user import Unusable
 from p2p.system.locks import CannotLock
-from p2p.worker import job_site
+from p2p.worker.launch import job_site
 
 RETRY_SECONDS, LOG_EVERY_SECONDS = 0.2, 5.0
 T = TypeVar("T")

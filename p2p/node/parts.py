@@ -47,8 +47,8 @@ from p2p.startup.respawn import is_keeper
 from p2p.system.tls import Tls
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.gpu.record import GpuRecord
-from p2p.worker.job_site import JobSite
-from p2p.worker.usage_history import UsageHistory
+from p2p.worker.launch.job_site import JobSite
+from p2p.worker.machine.usage_history import UsageHistory
 
 log = logging.getLogger("p2p.node")
 

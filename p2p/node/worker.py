@@ -26,7 +26,6 @@ from p2p.loops.spot_notices import PROVIDERS
 from p2p.loops.tls_watch import TlsWatchLoop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.node.parts import NodeParts, log
-from p2p.worker import gang_interface, job_site, log_limits, user_processes
 from p2p.worker.agent.capacity import Site
 from p2p.worker.agent.confinement_watch import ConfinementWatch
 from p2p.worker.agent.disk_guard import DiskGuard
@@ -34,6 +33,7 @@ from p2p.worker.agent.inputs.hub_caches import HubCaches
 from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.agent.inputs.work_folder import WorkFolders
 from p2p.worker.agent.job_files import JobFiles
+from p2p.worker.agent.logs import log_limits
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.next_versions import NextVersions
 from p2p.worker.agent.outputs.session_files import places_of
@@ -41,17 +41,19 @@ from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.agent.prefetch import Prefetcher
 from p2p.worker.agent.quota_faults import QuotaFaults
 from p2p.worker.agent.route_checks import RouteChecks
-from p2p.worker.allocations import Allocations
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement import homes
 from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.probe import probe
 from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.hooks import Hooks
-from p2p.worker.local_job import LocalJob
-from p2p.worker.resources import detect
+from p2p.worker.launch import job_site, user_processes
+from p2p.worker.launch.start_specs import StartSpecs
+from p2p.worker.machine import gang_interface
+from p2p.worker.machine.allocations import Allocations
+from p2p.worker.machine.resources import detect
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from p2p.worker.snapshots.received import Received
-from p2p.worker.start_specs import StartSpecs
 
 
 async def start_gpu_sampler(node: NodeParts) -> None:

@@ -30,7 +30,7 @@ from coordination.jobs.experiments.metric_summary import Extent
 from coordination.queue.commands import SETUP_FAILED
 from coordination.reads.experiments.metrics import result_numbers
 from p2p.transfer.tree import Tree
-from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.received import Received
 

@@ -2,9 +2,9 @@
 
 They are overlays of its large inputs, and its folder at the path of an earlier attempt (docs/internals/snapshots.md).
 
-This file runs as a script in front of the command (`p2p.worker.overlays`), so it imports only the standard library. The
-command keeps the script's pid, environment and signal dispositions. The kernel removes the mounts when the job's last
-process exits, so the node has nothing to unmount, and may restart meanwhile.
+This file runs as a script in front of the command (`p2p.worker.launch.overlays`), so it imports only the standard
+library. The command keeps the script's pid, environment and signal dispositions. The kernel removes the mounts when the
+job's last process exits, so the node has nothing to unmount, and may restart meanwhile.
 
 An earlier attempt's path may be missing, belong to another user, or hold a stale folder that the node may delete at any
 time. Nothing is therefore mounted on it. An ancestor is covered with a read-only tmpfs, its entries are bound back, and

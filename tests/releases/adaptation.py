@@ -27,7 +27,11 @@ MOVED = {
     "p2p.fleet": "p2p.deploy",
     "p2p.fleet.certificates": "p2p.deploy.certificates",
 }
-MOVED_NAMES = {"FATAL_XIDS": "p2p.worker.gpu.health", "trace": "coordination.reads"}
+MOVED_NAMES = {
+    "FATAL_XIDS": "p2p.worker.gpu.health",
+    "trace": "coordination.reads",
+    "user_processes": "p2p.worker.launch",
+}
 
 
 def edited(commit: str, text: str) -> str:

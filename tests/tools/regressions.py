@@ -331,7 +331,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a member's GPU job starts before the devices exist": Fault(
         "21d5319b",
-        "p2p/worker/local_job.py",
+        "p2p/worker/attempt/local_job.py",
         "bool(is_needed or (spec.confined and self.gpus))",
         "bool(is_needed)",
         "tests/unit/p2p/worker/confinement/test_gpu_devices.py::"
@@ -720,7 +720,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a slow link is reported only after its first copy": Fault(
         "c1d318d8",
-        "p2p/worker/protection.py",
+        "p2p/worker/attempt/protection.py",
         "max(so_far, self._copy_seconds)",
         "self._copy_seconds",
         "tests/unit/coordination/leader/monitoring/test_work_at_risk.py::test_a_slow_link_is_reported_during_the_first_copy_and_until_it_recovers",
@@ -790,10 +790,10 @@ FAULTS: dict[str, Fault] = {
     ),
     "the only copy of a result is deleted for space": Fault(
         "c1d318d8",
-        "p2p/worker/job_folders.py",
+        "p2p/worker/folders/job_folders.py",
         " if not (one.has_results or one.has_only_copy)]",
         "]",
-        "tests/unit/p2p/worker/test_disposable_folders.py::test_only_copies_stay",
+        "tests/unit/p2p/worker/folders/test_disposable_folders.py::test_only_copies_stay",
     ),
     "snapshots take six checkpoints on the job's disk": Fault(
         "2d74abca",
@@ -949,7 +949,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "an absolute path in the project stays relative on the node": Fault(
         "93443277",
-        "p2p/worker/start_specs.py",
+        "p2p/worker/launch/start_specs.py",
         "start_paths.made_absolute(text, cwd)",
         "text",
         "tests/cluster/cli/test_run_opening.py::test_absolute_paths_lead_to_the_copy_even_after_a_change_of_directory",
@@ -1005,7 +1005,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "the cap on logs drops rows of a run": Fault(
         "51f60e7c",
-        "p2p/worker/log_limits.py",
+        "p2p/worker/agent/logs/log_limits.py",
         "(long_mb if long_logs else log_cap_mb)",
         "log_cap_mb",
         "tests/cluster/cli/test_run_output.py::test_output_beyond_the_cap_on_logs_equals_a_shells_even_if_it_is_read_afterwards",
@@ -1790,7 +1790,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/reports/small_files.py",
         "json.loads(raw, parse_constant=finite, parse_float=finite)",
         "json.loads(raw)",
-        "tests/unit/p2p/worker/test_allocations.py::test_a_jobs_file_is_read_as_json",
+        "tests/unit/p2p/worker/machine/test_allocations.py::test_a_jobs_file_is_read_as_json",
     ),
     "an unused runner never exits": Fault(
         "5b92c57",
@@ -2011,7 +2011,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a job finds the node's packages instead of its user's": Fault(
         "35f214b",
-        "p2p/worker/start_specs.py",
+        "p2p/worker/launch/start_specs.py",
         "job_environment.environment(os.environ, commands)",
         '{**os.environ, "PYTHONPATH": str(job_environment.ROOT)}',
         "tests/cluster/jobs/test_job_environment.py::test_job_imports_the_same_modules_as_in_the_shell",
@@ -2116,7 +2116,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a node offers GPUs outside its own CUDA_VISIBLE_DEVICES": Fault(
         "c503794a",
-        "p2p/worker/resources.py",
+        "p2p/worker/machine/resources.py",
         "os.environ if is_detected else {}",
         "{}",
         "tests/unit/p2p/worker/gpu/test_selection.py::test_node_reads_its_variable_as_cuda_does",
@@ -2216,24 +2216,24 @@ FAULTS: dict[str, Fault] = {
     ),
     "a worker with a full disk fails every job": Fault(
         "2120fd8",
-        "p2p/worker/allocations.py",
+        "p2p/worker/machine/allocations.py",
         "return 0 if self.disk_full else max(",
         "return max(",
-        "tests/unit/p2p/worker/test_allocations.py::test_worker_with_a_full_disk_takes_no_jobs_until_there_is_space",
+        "tests/unit/p2p/worker/machine/test_allocations.py::test_worker_with_a_full_disk_takes_no_jobs_until_there_is_space",
     ),
     "the folders of finished jobs fill the disk": Fault(
         "7a0a667",
-        "p2p/worker/job_folders.py",
+        "p2p/worker/folders/job_folders.py",
         "if too_much <= 0:",
         "if True:",
-        "tests/unit/p2p/worker/test_job_folders.py::test_folders_may_take_a_share_of_their_disk_and_the_oldest_go_first",
+        "tests/unit/p2p/worker/folders/test_job_folders.py::test_folders_may_take_a_share_of_their_disk_and_the_oldest_go_first",
     ),
     "a long job loses its logs minutes after it finishes": Fault(
         "7a0a667",
-        "p2p/worker/job_folders.py",
+        "p2p/worker/folders/job_folders.py",
         "os.utime(folder)",
         "folder.stat()",
-        "tests/unit/p2p/worker/test_job_folders.py::test_finish_time_and_failure_are_recorded_on_the_folder",
+        "tests/unit/p2p/worker/folders/test_job_folders.py::test_finish_time_and_failure_are_recorded_on_the_folder",
     ),
     "restored voters never elect a leader and do not report why": Fault(
         "dcc3230",
@@ -2640,10 +2640,10 @@ FAULTS: dict[str, Fault] = {
     ),
     "a node in a container takes its own jobs for foreign processes": Fault(
         "c77cb494",
-        "p2p/worker/allocations.py",
+        "p2p/worker/machine/allocations.py",
         "self.occupancy.add(job)",
         "pass",
-        "tests/unit/p2p/worker/test_occupancy.py::test_untraceable_use_belongs_to_the_job_until_it_outlasts_it",
+        "tests/unit/p2p/worker/gpu/test_occupancy.py::test_untraceable_use_belongs_to_the_job_until_it_outlasts_it",
     ),
     "run starts a local node when the cluster is unreachable": Fault(
         "2fe6a3dc",

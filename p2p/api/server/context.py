@@ -46,10 +46,10 @@ from p2p.monitoring.status.gpu_table import LocalGpu
 from p2p.monitoring.status.node_status import NodeRecord, NodeSummary, WholeStatus
 from p2p.raft.driver import View
 from p2p.system.histograms import Traffic
+from p2p.worker.folders.job_folders import Cleaned
 from p2p.worker.gpu.record import GpuRecord
 from p2p.worker.inspection.ports import Connection, Port
-from p2p.worker.job_folders import Cleaned
-from p2p.worker.usage_history import UsageHistory
+from p2p.worker.machine.usage_history import UsageHistory
 
 MIN_INDEX_SECONDS = 2.0
 PAGE_SECONDS = 0.7  # how long a status read waits for a majority to confirm the leader

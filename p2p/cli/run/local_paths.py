@@ -3,7 +3,8 @@
 An absolute path inside the project is redirected to the job's copy (`coordination.jobs.values.start_paths`). A path to
 data that is not uploaded stays as it is, because the node may have it, and a note explains how to send that data. So
 does a path that no output covers if a node has the project's folder, because its copy would not come back.
-If the path is the project itself, a node that has the folder completes the copy (`p2p.worker.ignored_copies`).
+If the path is the project itself, a node that has the folder completes the copy
+(`p2p.worker.agent.inputs.ignored_copies`).
 """
 
 from __future__ import annotations

@@ -20,8 +20,8 @@ from p2p.features.containers.node_python import HOST, NodePython
 from p2p.runner.confinement import landlock
 from p2p.runner.confinement.policy import Policy
 from p2p.system.disk import write_atomically
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement.site import SERVICES, TMP
-from p2p.worker.local_job import LocalJob
 
 LOADER, EMPTY = ".loader", ".empty"  # among the commands
 _SCRIPTS = "/.singularity.d/env"

@@ -14,8 +14,8 @@ from pathlib import Path
 from p2p.features.containers.engines import Mount
 from p2p.system.job_user import JobUser, acting
 from p2p.system.reach import Reach, outside
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.hooks import Denied
-from p2p.worker.local_job import LocalJob
 
 
 def for_job(job: LocalJob, paths: Sequence[str]) -> tuple[Mount, ...]:

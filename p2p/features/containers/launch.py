@@ -22,9 +22,9 @@ from p2p.runner.containers import hub_home, init, keeper, mount_points, record
 from p2p.runner.containers.keeper import Plan
 from p2p.startup import import_path
 from p2p.worker.agent.inputs import hub_caches
-from p2p.worker.folder_layout import CHECKPOINTS, OUTPUTS, STDIN_FILE
-from p2p.worker.image_layout import USER_BASE, program_folder
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders.folder_layout import CHECKPOINTS, OUTPUTS, STDIN_FILE
+from p2p.worker.folders.image_layout import USER_BASE, program_folder
 
 LEFTOVER_SECONDS = 5.0  # as in the runner
 # The runner enforces a job's memory limit. The engine's limit is this much higher, and catches what polling misses.

@@ -17,7 +17,7 @@ from coordination.jobs.values.images import Pin
 from p2p.features.containers.pulls import Client, Pulled, PullFailed
 from p2p.filestore.shared_work import SharedWork
 from p2p.worker.agent.job_secrets import Retrying
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
 
 PROGRESS_SECONDS = 1.0
 MOST_REMEMBERED = 256  # arrays

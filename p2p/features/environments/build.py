@@ -29,8 +29,8 @@ from p2p.transfer.durable import delete
 from p2p.transfer.sending import outside_links
 from p2p.transfer.tree import BadTree
 from p2p.worker import side_process
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.environments import bytecode, read_tracer
-from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import last_bytes, opened
 
 FOLDERS, OPENED, COMPILED = "folders", "opened", "compiled"

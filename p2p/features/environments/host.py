@@ -15,8 +15,9 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from p2p.worker import confined_launches, side_process
-from p2p.worker.local_job import Launch, LocalJob
+from p2p.worker import side_process
+from p2p.worker.attempt.local_job import Launch, LocalJob
+from p2p.worker.launch import confined_launches
 
 QUERY_SECONDS = 60.0
 _DESCRIBE = (

@@ -32,8 +32,8 @@ from p2p.system.tasks import cancel_all, wait_for_event
 from p2p.transfer.durable import delete
 from p2p.transfer.sending.scan import all_files, scan
 from p2p.transfer.tree import BadTree, Tree
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.environments import bytecode
-from p2p.worker.local_job import LocalJob
 
 log = logging.getLogger(__name__)
 

@@ -22,7 +22,7 @@ from p2p.features.environments.host import Python
 from p2p.features.environments.project import Project, Reads, digest
 from p2p.features.environments.recipes import Recipe, Tool
 from p2p.filestore.tree_cache import MAX_NOTE_BYTES, Cached
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
 
 _PINNED_PATCH = re.compile(r"^(?:requires-python\s*=.*|[a-z-]*@?)\d+\.\d+\.\d+", re.MULTILINE)
 _NEEDS_QUOTES = re.compile(r"[^\w/.+-]")

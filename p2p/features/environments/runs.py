@@ -43,9 +43,9 @@ from p2p.runner.stream import Stream, gap_notice
 from p2p.system.job_user import acting
 from p2p.system.tasks import cancel_all, spawn, wait_for_event
 from p2p.transfer.durable import delete
+from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.hooks import CannotStart
-from p2p.worker.local_job import Key, LocalJob
-from p2p.worker.start_specs import memory_limit_mb
+from p2p.worker.launch.start_specs import memory_limit_mb
 
 REMEMBERED_SECONDS = 600.0  # how long a failure is cached
 KEPT_SECONDS = 7 * 86_400.0  # for logs, and for the folders in which earlier releases kept results

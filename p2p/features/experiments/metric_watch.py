@@ -29,10 +29,10 @@ from p2p.features.experiments.metrics.patterns import Matcher
 from p2p.features.experiments.metrics.series import Point
 from p2p.runner.confinement.behalf import thread_time
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.allocations import Allocations
-from p2p.worker.folder_layout import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, STDIN_FILE
+from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.folders.folder_layout import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, STDIN_FILE
 from p2p.worker.hooks import NOTHING, AttemptHook, Collected, MetricReader
-from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.machine.allocations import Allocations
 from p2p.worker.reports import progress_log, report_file
 from p2p.worker.reports.pace import Pace
 from p2p.worker.reports.small_files import names_in

@@ -8,8 +8,8 @@ docs/guides/trackers.md.
 from __future__ import annotations
 
 from config import json_text
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.hooks import AttemptHook
-from p2p.worker.local_job import LocalJob
 
 WANDB_NAME_BYTES = 128  # the server rejects a longer run name, and the program fails
 

@@ -24,9 +24,9 @@ from p2p.runner.linux.processes import Peer, peer_of, read_stat
 from p2p.runner.protocol import RunnerError
 from p2p.startup import import_path
 from p2p.system.tasks import in_thread
-from p2p.worker import user_processes
-from p2p.worker.local_job import LocalJob
-from p2p.worker.mount_rules import MOUNTS
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.launch import user_processes
+from p2p.worker.launch.mount_rules import MOUNTS
 
 LAUNCHER = Path(__file__).with_name("entry_launcher.py")
 START_SECONDS = 60.0

@@ -17,7 +17,7 @@ from coordination.jobs.field_types import StrictModel, Text
 from coordination.pools.records import Pool
 from p2p.features.pools import node_certificate
 from p2p.features.pools.node_certificate import Leader
-from p2p.worker.resources import ResourcesFile
+from p2p.worker.machine.resources import ResourcesFile
 
 # The settings that the join command decides, each with the node option that replaces it, if there is one.
 MANAGED = {

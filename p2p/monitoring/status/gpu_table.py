@@ -8,10 +8,10 @@ from typing import Annotated, Literal
 from typing_extensions import TypedDict
 
 from coordination.responses import At, says
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.gpu.accounting import GpuGrant, ownership
 from p2p.worker.gpu.devices import MAX_HOLDERS, Gpu, GpuRecord, Reading
 from p2p.worker.gpu.occupants import Occupant
-from p2p.worker.local_job import LocalJob
 
 State = Literal["allocated", "free", "stranger", "unhealthy", "unknown"]
 SLIGHT_SHARE = 0.05  # a GPU is still free if foreign processes, such as a desktop, use at most this much of its memory

@@ -28,7 +28,7 @@ from p2p.monitoring.status.node_info import NodeInfo, Resources
 from p2p.raft.driver import Driver
 from p2p.raft.effects import Config
 from p2p.system.ids import node_of
-from p2p.worker.usage_history import UsageHistory
+from p2p.worker.machine.usage_history import UsageHistory
 
 STALE_SECONDS = 3.0  # a follower that has not heard from its leader for this long counts as leaderless
 QUEUE_PART_SECONDS = 0.7

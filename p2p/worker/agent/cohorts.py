@@ -14,8 +14,8 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from p2p.runner.client import AttemptReport
-from p2p.worker.local_job import Key, LocalJob
-from p2p.worker.phases import Phase
+from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.attempt.phases import Phase
 
 # A member waits at most as long as it has taken since its claim, because the others are as slow on a busy machine.
 LEAST_WAIT_SECONDS = 0.05

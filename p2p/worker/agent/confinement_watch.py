@@ -17,11 +17,11 @@ from typing_extensions import TypedDict
 from coordination.jobs.features import CLOSED_HOST, CONFINE, OPEN_HOST
 from coordination.responses import says
 from p2p.system.tasks import in_thread
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement import homes, paths
 from p2p.worker.confinement.site import ConfinementSite
 from p2p.worker.gpu import probe
 from p2p.worker.hooks import AttemptHook
-from p2p.worker.local_job import LocalJob
 
 log = logging.getLogger(__name__)
 

@@ -28,15 +28,15 @@ from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable
 from p2p.transfer.sending import outside_links
 from p2p.transfer.tree import BadTree
-from p2p.worker import job_folders
 from p2p.worker.agent import reach_checks
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
 from p2p.worker.agent.outputs.job_outputs import outputs_of
 from p2p.worker.agent.outputs.outside_files import OutsideFiles
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, output_flag
+from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.attempt.phases import Phase
+from p2p.worker.folders import job_folders
 from p2p.worker.hooks import CannotStart, Hooks
-from p2p.worker.local_job import Key, LocalJob
-from p2p.worker.phases import Phase
 from p2p.worker.snapshots.job_snapshots import STOPPED_FOR, JobSnapshots
 from p2p.worker.snapshots.storing.files import Changed
 from p2p.worker.snapshots.taken import Final, summary

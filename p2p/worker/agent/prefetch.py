@@ -25,17 +25,17 @@ from p2p.filestore.store import Missing
 from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.download import Unavailable
 from p2p.transfer.tree import Tree
-from p2p.worker import mount_rules, overlays
 from p2p.worker.agent import spare_models
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.inputs.copies import LARGE_BYTES, REUSED_BYTES, disk_bytes
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
-from p2p.worker.allocations import Allocations
+from p2p.worker.agent.leader_errors import NO_ANSWER
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import AttemptHook, CannotStart, Hooks
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.leader_errors import NO_ANSWER
-from p2p.worker.local_job import LocalJob
-from p2p.worker.phases import Phase
+from p2p.worker.launch import mount_rules, overlays
+from p2p.worker.machine.allocations import Allocations
 from p2p.worker.snapshots.restoring import member_trees
 
 log = logging.getLogger(__name__)

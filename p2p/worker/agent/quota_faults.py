@@ -21,7 +21,7 @@ from p2p.filestore.quota.limit import FULL_BYTES, TURN_SECONDS, Quota
 from p2p.runner.client import AttemptReport
 from p2p.runner.linux.processes import read_stat
 from p2p.system.tasks import wait_for_event
-from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.snapshots.places import Places
 
 BRIEF_MS = 1_000  # briefer attempts share one test a second, so that they are not slowed down

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import os
 
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.hooks import Denied
-from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.places import Places
 
 

@@ -18,10 +18,10 @@ from ipaddress import ip_address
 
 from coordination.leader.route_checks import MOST_ADDRESSES, Listener, Probe, ProbeResult
 from p2p.system.tasks import cancel_all, spawn
-from p2p.worker import gang_interface
 from p2p.worker.agent import gang_ports
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.leader_errors import NO_ANSWER
+from p2p.worker.agent.leader_errors import NO_ANSWER
+from p2p.worker.machine import gang_interface
 
 log = logging.getLogger(__name__)
 PROBE_SECONDS = 3.0

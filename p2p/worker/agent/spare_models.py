@@ -13,8 +13,8 @@ from p2p.filestore.remote_fetch import shown
 from p2p.filestore.tree_cache import TreeCache, Wanted
 from p2p.worker.agent.inputs import url_access, url_scope
 from p2p.worker.agent.inputs.remote import LABEL
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.hooks import Ahead
-from p2p.worker.local_job import LocalJob
 
 
 async def copy(cache: TreeCache, job: LocalJob, ahead: Ahead) -> None:

@@ -19,7 +19,7 @@ from p2p.system.job_user import JobUser
 from p2p.system.reach import Reach, is_within
 from p2p.worker.confinement import gaps, homes, host, layout, paths, variables
 from p2p.worker.confinement.host import SHARED_MEMORY, Host
-from p2p.worker.folder_layout import TEMPORARY
+from p2p.worker.folders.folder_layout import TEMPORARY
 
 HOMES = "homes"  # in the storage folder
 TMP, VAR_TMP = "/tmp", "/var/tmp"  # noqa: S108

@@ -14,8 +14,8 @@ from coordination.jobs.error_text import NO_INDEXES
 from coordination.jobs.names import model_pattern
 from coordination.scheduling.fit import is_unasked_instance
 from coordination.scheduling.gpu_uuids import is_unparsed_uuid, needs_index
+from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.gpu.devices import Gpu, Reading
-from p2p.worker.job_spec import ClaimedSpec
 
 ORDER, AS_NVML = "CUDA_DEVICE_ORDER", "PCI_BUS_ID"
 _SHIFTED = "a GPU with a lower index is lost, inaccessible or in MIG mode, so an index might select the wrong GPU"

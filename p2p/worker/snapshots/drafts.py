@@ -13,7 +13,7 @@ import time
 from collections.abc import Set
 
 from p2p.system.syscalls import birth_time_ns
-from p2p.worker.folder_scan import Stamp
+from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots import timing
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.names import parent_of

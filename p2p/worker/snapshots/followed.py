@@ -14,10 +14,10 @@ from typing import NamedTuple
 import msgpack
 
 from p2p.transfer.tree import Entry, Tree, shown, tree_of
-from p2p.worker import image_layout
-from p2p.worker.folder_layout import FOLLOW
-from p2p.worker.folder_scan import read_manifest
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders import image_layout
+from p2p.worker.folders.folder_layout import FOLLOW
+from p2p.worker.folders.folder_scan import read_manifest
 from p2p.worker.reports.small_files import write_new
 from p2p.worker.snapshots import project_manifest
 from p2p.worker.snapshots.places import DECLARED, Listing

@@ -6,7 +6,7 @@ import json
 import os
 from contextlib import suppress
 
-from p2p.worker.folder_scan import open_quietly
+from p2p.worker.folders.folder_scan import open_quietly
 
 ZIP_END_BYTES = 22 + 65_535  # the end record and the longest comment
 MOST_HEADER_BYTES = 4 << 20

@@ -11,7 +11,7 @@ import zlib
 from dataclasses import dataclass
 from typing import NamedTuple, Self
 
-from p2p.worker.folder_scan import Stamp, open_quietly
+from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import formats, names
 from p2p.worker.snapshots.places import Places
 

@@ -11,7 +11,7 @@ import os
 from collections.abc import Collection
 from time import sleep, time_ns
 
-from p2p.worker.folder_scan import UNKNOWN, Stamp
+from p2p.worker.folders.folder_scan import UNKNOWN, Stamp
 from p2p.worker.snapshots import timing
 from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.drafts import tick_ns

@@ -16,7 +16,7 @@ from typing import NamedTuple, Self
 import msgpack
 
 from p2p.transfer.tree import BadTree
-from p2p.worker import folder_paths
+from p2p.worker.folders import folder_paths
 
 PATH = b"manifest"  # in the tree of a snapshot
 VERSION = 1

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.places import Listing
 from p2p.worker.snapshots.restore import Contents
 

@@ -11,8 +11,8 @@ import os
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 
-from p2p.worker.folder_scan import Stamp
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.names import Role

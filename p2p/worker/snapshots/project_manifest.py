@@ -19,8 +19,8 @@ from p2p.transfer.fetching.layout import parents
 from p2p.transfer.project_manifest import ABOVE, USUAL_UMASK, ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import MAX_BYTES, BadTree, Tree
-from p2p.worker.folder_scan import Stamp
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.reports.small_files import opened, write_new
 from p2p.worker.snapshots.places import DECLARED, Listing, Places, keeps_project
 from p2p.worker.snapshots.volume import Given, Spellings, Volume

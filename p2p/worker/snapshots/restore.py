@@ -23,9 +23,9 @@ from p2p.transfer import project_manifest
 from p2p.transfer.content import hash_file
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Entry, Tree, check_entry
-from p2p.worker import job_moves
-from p2p.worker.folder_scan import Stamp
-from p2p.worker.image_layout import DIRECTORY
+from p2p.worker.folders import job_moves
+from p2p.worker.folders.folder_scan import Stamp
+from p2p.worker.folders.image_layout import DIRECTORY
 from p2p.worker.snapshots import manifest
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.names import parent_of

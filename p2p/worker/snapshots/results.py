@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from p2p.transfer.content import CHUNK_BYTES, chunk_length, count_chunks, digest_of, read_fully
 from p2p.transfer.tree import Entry
-from p2p.worker.folder_scan import open_quietly
+from p2p.worker.folders.folder_scan import open_quietly
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.restore import Contents

@@ -23,7 +23,7 @@ from p2p.filestore.copy_targets import Copies, transience
 from p2p.filestore.node_files import NodeFiles
 from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.storing.own_copies import OwnCopies
 from p2p.worker.snapshots.taken import Taken
 

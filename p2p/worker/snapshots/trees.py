@@ -9,7 +9,7 @@ from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from p2p.transfer.project_manifest import ABOVE
 from p2p.transfer.tree import Entry, Tree
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.doubts.evidence import Doubt
 from p2p.worker.snapshots.followed import followed_tree

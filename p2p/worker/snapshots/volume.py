@@ -20,8 +20,8 @@ import msgpack
 
 from p2p.transfer.project_manifest import USUAL_UMASK
 from p2p.transfer.tree import MAX_BYTES, Tree, shown
-from p2p.worker.folder_scan import Stamp, open_quietly, read_manifest
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders.folder_scan import Stamp, open_quietly, read_manifest
 from p2p.worker.reports.small_files import write_new
 from p2p.worker.snapshots.places import Listing, Places
 

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from p2p.system.job_user import JobUser, Unusable
-from p2p.worker import user_processes
+from p2p.worker.launch import user_processes
 from tests.support import cli
 from tests.support.cli import DONE
 from tests.support.inside import p2pctl

@@ -22,7 +22,7 @@ NAME = "example_threads"  # replaces the name in the docs, in case that becomes 
 EDITS = [  # the file, and the start of the line before which the snippet is inserted
     ("coordination/jobs/job_fields.py", "    folder: bool = job_field("),
     ("p2p/cli/submit/command.py", "    within: Annotated["),
-    ("p2p/worker/start_specs.py", "        if spec.name:"),
+    ("p2p/worker/launch/start_specs.py", "        if spec.name:"),
 ]
 REPORT = ["sh", "-c", 'echo "${OMP_NUM_THREADS:-0}" > "$P2P_JOB_DIR/result.json"']
 

@@ -11,7 +11,7 @@ from p2p.api.server.context import answer, context
 from p2p.api.server.operation import Json, Relayed, flag, operation, string
 from p2p.api.server.policy import ADMIN, LOCAL, Policy, Routes
 from p2p.api.server.relay import elsewhere, relay
-from p2p.worker.job_folders import Cleaned
+from p2p.worker.folders.job_folders import Cleaned
 
 routes = Routes()
 

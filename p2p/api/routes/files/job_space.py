@@ -36,7 +36,7 @@ from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
 from p2p.cluster.releases import voters_below
 from p2p.system import disk_space
 from p2p.system.tasks import spawn
-from p2p.worker.job_folders import delete_attempts
+from p2p.worker.folders.job_folders import delete_attempts
 
 routes = Routes()
 

@@ -24,7 +24,7 @@ from p2p.filestore.tree_reader import TreeReader
 from p2p.runner.stream import Stream
 from p2p.system.ids import NodeId
 from p2p.transfer.download import Unavailable
-from p2p.worker.log_trees import EmptyAttempt, StoredAttempt, written_in
+from p2p.worker.agent.logs.log_trees import EmptyAttempt, StoredAttempt, written_in
 
 T = TypeVar("T")
 

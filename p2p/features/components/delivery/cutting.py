@@ -16,7 +16,7 @@ from p2p.features.components.sqlite.committed import HEADER_BYTES, Committed
 from p2p.filestore.store import Store
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.content import CHUNK_BYTES, digest_of, read_fully
-from p2p.worker.folder_scan import Stamp
+from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots.storing.files import Changed
 
 SMALL_BYTES = 64 << 10  # a piece of a database, or of the end of a growing file

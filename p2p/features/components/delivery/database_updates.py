@@ -18,7 +18,7 @@ from p2p.features.components.sqlite import in_place, rows
 from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, Busy, is_database
 from p2p.filestore.store import Store
 from p2p.transfer.content import digest_of, read_fully, read_start
-from p2p.worker.folder_scan import open_quietly
+from p2p.worker.folders.folder_scan import open_quietly
 
 
 def is_in_place(local: LocalFolder, plan: Plan, name: bytes, store: Store) -> bool:

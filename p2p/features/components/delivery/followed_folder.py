@@ -34,8 +34,8 @@ from p2p.system.syscalls import sync_file_system
 from p2p.transfer.content import hash_file
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import shown
-from p2p.worker.folder_scan import Stamp, open_quietly, read_manifest
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders.folder_scan import Stamp, open_quietly, read_manifest
 from p2p.worker.reports.small_files import write_new
 from p2p.worker.snapshots.places import returned_folders
 from p2p.worker.snapshots.writers import JobWriters

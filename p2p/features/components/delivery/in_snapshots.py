@@ -28,9 +28,9 @@ from p2p.filestore.store import Store
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import BadTree, Entry, shown
-from p2p.worker import job_moves
-from p2p.worker.folder_scan import Stamp, open_quietly
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders import job_moves
+from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import instant
 from p2p.worker.snapshots.received import Received
 from p2p.worker.snapshots.storing.files import Changed, Files

@@ -19,7 +19,7 @@ import msgpack
 from coordination.leader.components.following import Origin, Serial
 from p2p.features.components.delivery.editions import Piece, Version
 from p2p.transfer.tree import MAX_BYTES, check_entry
-from p2p.worker.folder_scan import read_manifest
+from p2p.worker.folders.folder_scan import read_manifest
 from p2p.worker.reports.small_files import opened, write_new
 
 SLACK_BYTES = 1 << 20  # the file is compacted when it has doubled, and has grown by this much

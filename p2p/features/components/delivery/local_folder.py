@@ -13,10 +13,10 @@ from p2p.features.components.delivery.editions import Version
 from p2p.features.components.delivery.ledger import Row
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.tree import shown
-from p2p.worker import job_moves
-from p2p.worker.folder_layout import FOLLOW
-from p2p.worker.folder_scan import Stamp, walk
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders import job_moves
+from p2p.worker.folders.folder_layout import FOLLOW
+from p2p.worker.folders.folder_scan import Stamp, walk
 from p2p.worker.reports.small_files import opened
 
 

@@ -24,7 +24,7 @@ from p2p.filestore.store import Store
 from p2p.system.syscalls import birth_time_ns
 from p2p.transfer.content import CHUNK_BYTES, hash_file
 from p2p.transfer.tree import Entry
-from p2p.worker.folder_scan import Stamp, open_quietly
+from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import names, timing
 from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.followed import Inherited

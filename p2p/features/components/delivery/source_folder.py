@@ -20,7 +20,7 @@ from p2p.features.components.delivery.volumes import Volumes
 from p2p.filestore.store import BadPart
 from p2p.runner.confinement.behalf import thread_time
 from p2p.transfer.tree import BadTree
-from p2p.worker.folder_scan import UNKNOWN
+from p2p.worker.folders.folder_scan import UNKNOWN
 from p2p.worker.snapshots import followed, instant, names, timing
 from p2p.worker.snapshots.activity import Activity, Period
 from p2p.worker.snapshots.doubts import judge, temporary

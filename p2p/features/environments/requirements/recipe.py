@@ -14,7 +14,7 @@ from p2p.features.environments.result import WARNINGS
 from p2p.features.environments.uv_run import inside
 from p2p.startup import import_path
 from p2p.system.packages import pip_config, requirement_files
-from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.attempt.job_spec import ClaimedSpec
 
 # The program's path differs between nodes, so it cannot be in the script, which is part of the key.
 _PROGRAM = "P2P_INSTALL_REQUIREMENTS"

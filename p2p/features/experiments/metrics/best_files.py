@@ -14,8 +14,8 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from p2p.transfer.content import hash_file
-from p2p.worker.folder_scan import Stamp, open_quietly
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.places import Listing, Places
 from p2p.worker.snapshots.restore import Contents

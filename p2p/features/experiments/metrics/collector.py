@@ -28,7 +28,7 @@ from p2p.features.experiments.metrics.patterns import Matcher, Patterns
 from p2p.features.experiments.metrics.series import Point, Series
 from p2p.features.experiments.metrics.source import Source, Unreadable
 from p2p.system.job_user import acting, as_node
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.places import CHECKPOINTS, plain_path, user_path
 
 log = logging.getLogger(__name__)

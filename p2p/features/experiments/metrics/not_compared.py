@@ -10,7 +10,7 @@ from coordination.jobs.experiments import halving
 from coordination.jobs.experiments.metric_patterns import similar
 from coordination.wording import few
 from p2p.features.experiments.metrics.collector import Collector
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
 
 PATIENCE_SECONDS = 600.0
 MOST_NAMED = 20

@@ -26,7 +26,7 @@ from p2p.features.interactive.in_job import entry, terminals
 from p2p.runner.linux.processes import initial_environment
 from p2p.system.exit_codes import as_shell
 from p2p.system.tasks import cancel_all, in_thread
-from p2p.worker.folder_layout import JUPYTER
+from p2p.worker.folders.folder_layout import JUPYTER
 from p2p.worker.steps import pipes, processes
 
 HOST = "127.0.0.1"

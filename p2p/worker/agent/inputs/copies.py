@@ -42,8 +42,8 @@ from p2p.system.reach import Reach
 from p2p.transfer.content import digest_of
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Entry, Tree
-from p2p.worker import job_moves
-from p2p.worker.job_folders import INPUT_COPIES
+from p2p.worker.folders import job_moves
+from p2p.worker.folders.job_folders import INPUT_COPIES
 
 BLOCK_BYTES = 4096
 REUSED_BYTES = 16 << 20  # a smaller input is simply copied for each job

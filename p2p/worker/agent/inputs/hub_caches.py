@@ -18,12 +18,12 @@ from coordination import job_warnings
 from p2p.filestore.package_caches import Deletable
 from p2p.runner.containers import hub_home
 from p2p.transfer.content import digest_of
-from p2p.worker import job_environment
 from p2p.worker.agent.inputs import hub_view
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement import homes
-from p2p.worker.folder_layout import HUB_VIEW
+from p2p.worker.folders.folder_layout import HUB_VIEW
 from p2p.worker.hooks import AttemptHook
-from p2p.worker.local_job import LocalJob
+from p2p.worker.launch import job_environment
 
 log = logging.getLogger(__name__)
 

@@ -19,7 +19,7 @@ from p2p.filestore.remote_fetch import Revision
 from p2p.runner.containers.hub_home import link_entries
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Tree
-from p2p.worker import job_moves
+from p2p.worker.folders import job_moves
 
 Placed = tuple[Revision, Tree, Path]  # an input, and where the job has it
 

@@ -31,9 +31,9 @@ from p2p.worker.agent.inputs.hub_download import HubDownload, HubRequest
 from p2p.worker.agent.inputs.url_access import OF_NODE, PUBLIC, Access
 from p2p.worker.agent.inputs.url_download import DownloadFailed, download
 from p2p.worker.agent.inputs.url_helpers import Errands, Helpers, NotHelped
+from p2p.worker.attempt.job_spec import Input
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.hooks import CannotStart, Denied
-from p2p.worker.job_spec import Input
-from p2p.worker.local_job import LocalJob
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ from p2p.filestore.store import Store
 from p2p.transfer.download import Unavailable
 from p2p.transfer.fetching.layout import Layout, Placed, lay_out, parents
 from p2p.transfer.tree import BadTree, Tree, shown, tree_of
-from p2p.worker.job_spec import Input
+from p2p.worker.attempt.job_spec import Input
 
 AT_ONCE = 8  # downloads
 

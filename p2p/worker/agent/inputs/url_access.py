@@ -17,8 +17,8 @@ from urllib.parse import urlsplit
 from p2p.filestore.remote_fetch import is_remote, shown
 from p2p.system.reach import Reach
 from p2p.worker.agent.inputs.url_scope import SERVER_VARIABLES
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.hooks import Denied
-from p2p.worker.local_job import LocalJob
 
 _AZURE = ("AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_SAS_TOKEN")
 _S3 = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")

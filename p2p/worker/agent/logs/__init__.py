@@ -1,1 +1,1 @@
-"""Stores the logs of attempts on other nodes. Start with `job_logs`."""
+"""Stores the logs of attempts on other nodes (`job_logs`), and finds the cause of a failure in them."""

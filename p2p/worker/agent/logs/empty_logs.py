@@ -16,7 +16,7 @@ import psutil
 from coordination.errors import Refused
 from coordination.queue.commands import AttemptLog
 from p2p.runner.client import AttemptReport
-from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.attempt.local_job import Key, LocalJob
 
 log = logging.getLogger(__name__)
 

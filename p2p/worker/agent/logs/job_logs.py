@@ -1,7 +1,7 @@
 """Stores the logs and curves of this node's attempts on two nodes, and records them in the queue.
 
 Logs are stored periodically while an attempt runs. The result of a long attempt, or one with files, waits for its logs,
-and the others are batched. `p2p.worker.log_trees` has the format, and docs/internals/logs.md the design.
+and the others are batched. `p2p.worker.agent.logs.log_trees` has the format, and docs/internals/logs.md the design.
 
 A running attempt's logs are first copied after 10 to 15 s, and then every 30 s if they have grown. An attempt is long
 from 3 s on. A batch follows its results by 1 to 2 s, and those logs are lost if the machine fails in between.
@@ -34,12 +34,12 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing
 from p2p.runner.client import AttemptReport
 from p2p.system.tasks import cancel_all, spawn, wait_for_event
+from p2p.worker.agent.leader_errors import NO_ANSWER
 from p2p.worker.agent.logs.empty_logs import EmptyLogs
+from p2p.worker.agent.logs.log_trees import TreeWriter, Written, written_in
 from p2p.worker.agent.logs.pending_logs import LogSource, PendingLogs
-from p2p.worker.allocations import Allocations
-from p2p.worker.leader_errors import NO_ANSWER
-from p2p.worker.local_job import Key, LocalJob
-from p2p.worker.log_trees import TreeWriter, Written, written_in
+from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.machine.allocations import Allocations
 
 log = logging.getLogger(__name__)
 

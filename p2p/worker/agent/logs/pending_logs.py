@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2p.system.disk import write_atomically
-from p2p.worker.local_job import Key
+from p2p.worker.attempt.local_job import Key
 
 log = logging.getLogger(__name__)
 

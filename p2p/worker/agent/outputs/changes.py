@@ -22,10 +22,19 @@ from typing import NamedTuple
 import msgpack
 
 from p2p.transfer.sending.choose import NEVER_SENT
-from p2p.worker import image_layout
-from p2p.worker.folder_layout import CHECKPOINTS, EARLIER_TEMPORARY, FOLLOW, HUB_VIEW, JUPYTER, OUTPUTS, TEMPORARY, WORK
-from p2p.worker.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, UNKNOWN, Stamp, read_manifest, walk
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders import image_layout
+from p2p.worker.folders.folder_layout import (
+    CHECKPOINTS,
+    EARLIER_TEMPORARY,
+    FOLLOW,
+    HUB_VIEW,
+    JUPYTER,
+    OUTPUTS,
+    TEMPORARY,
+    WORK,
+)
+from p2p.worker.folders.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, UNKNOWN, Stamp, read_manifest, walk
 from p2p.worker.reports.small_files import opened
 from p2p.worker.snapshots.places import keeps_project
 

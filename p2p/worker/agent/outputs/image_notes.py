@@ -14,8 +14,8 @@ from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.output_paths import normalize
 from p2p.runner.containers import unkept
 from p2p.worker.agent.outputs.outside_search import is_scratch, is_temporary
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement.site import TMP
-from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import read_end
 from p2p.worker.snapshots.names import is_weights
 

@@ -15,7 +15,7 @@ from p2p.filestore.drafts import Content
 from p2p.filestore.store import Store
 from p2p.transfer.tree import BadTree, tree_of
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, may_fall_back
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.places import DECLARED, OUTPUTS, Places, user_path
 from p2p.worker.snapshots.storing.files import merged
 from p2p.worker.snapshots.taken import Final, summary

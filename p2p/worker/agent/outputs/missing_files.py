@@ -18,8 +18,8 @@ from coordination.job_warnings import BROKEN_LINK, LFS_POINTER, MOST_NAMED, NOT_
 from coordination.wording import few
 from p2p.transfer.sending import omitted
 from p2p.transfer.sending.choose import OWN
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.reports.small_files import read_end
 
 TAIL_BYTES, TAIL_LINES = 16_384, 40  # of each stream

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2p.transfer.sending.choose import MARKS, NEVER_SENT
-from p2p.worker.folder_scan import open_quietly
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders.folder_scan import open_quietly
 from p2p.worker.snapshots.names import is_weights
 
 # Each of these limits is multiplied by the effort.

@@ -25,9 +25,9 @@ from p2p.runner.linux import processes
 from p2p.system.reach import is_within
 from p2p.worker.agent.outputs.outside_search import MOST_FILES, Search, Written
 from p2p.worker.agent.outputs.undeclared import CPU_SHARE, LARGE_BYTES, UndeclaredFiles
+from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.confinement.site import TMP
 from p2p.worker.inspection.processes import members
-from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.reports.small_files import write_new
 from p2p.worker.snapshots.names import is_weights
 from p2p.worker.snapshots.writers import open_for_writing

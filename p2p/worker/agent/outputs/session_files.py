@@ -11,8 +11,8 @@ from contextlib import suppress
 
 from p2p.worker.agent.outputs.changes import start_folder
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
-from p2p.worker.folder_scan import Stamp
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots.places import DECLARED, Listing, Place, Places
 
 

@@ -14,8 +14,8 @@ from typing import NamedTuple
 from p2p.filestore.store import Store
 from p2p.transfer.project_manifest import ABOVE, PATH, ProjectManifest
 from p2p.transfer.tree import BadTree, Tree
-from p2p.worker.folder_scan import Stamp
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots import manifest, project_manifest
 from p2p.worker.snapshots.places import DECLARED, Places
 from p2p.worker.snapshots.project_manifest import in_project

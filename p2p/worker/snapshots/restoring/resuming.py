@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from coordination import job_warnings
 from coordination.jobs.ids import id_time_ms
 from p2p.transfer.content import hash_file
-from p2p.worker.image_layout import program_folder
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders.image_layout import program_folder
 from p2p.worker.reports.small_files import opened
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents

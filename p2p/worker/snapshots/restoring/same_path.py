@@ -27,10 +27,11 @@ from coordination.job_warnings import JobWarning
 from coordination.jobs.limits import INPUT_MODE
 from p2p.system.job_user import acting
 from p2p.system.reach import Reach
-from p2p.worker import folder_paths, mount_rules, overlays
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement.paths import KERNEL
-from p2p.worker.folder_paths import View
-from p2p.worker.local_job import LocalJob
+from p2p.worker.folders import folder_paths
+from p2p.worker.folders.folder_paths import View
+from p2p.worker.launch import mount_rules, overlays
 from p2p.worker.reports.small_files import read_end
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring import stored_paths

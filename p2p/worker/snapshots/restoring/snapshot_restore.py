@@ -26,8 +26,8 @@ from p2p.system.job_user import acting
 from p2p.transfer.download import Unavailable
 from p2p.transfer.project_manifest import ABOVE
 from p2p.transfer.tree import BadTree, Tree
-from p2p.worker.folder_scan import Stamp, read_manifest
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders.folder_scan import Stamp, read_manifest
 from p2p.worker.snapshots.activity import Borrowed
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Place, Places, plain_path, user_path

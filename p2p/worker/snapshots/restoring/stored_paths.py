@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2p.transfer.tree import shown
-from p2p.worker import folder_paths
-from p2p.worker.folder_layout import CHECKPOINT_FILE
-from p2p.worker.folder_scan import open_quietly
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders import folder_paths
+from p2p.worker.folders.folder_layout import CHECKPOINT_FILE
+from p2p.worker.folders.folder_scan import open_quietly
 from p2p.worker.snapshots import names, project_manifest
 from p2p.worker.snapshots.places import Places, user_path
 from p2p.worker.snapshots.restore import Contents

@@ -16,7 +16,7 @@ from pathlib import PurePosixPath as Path
 from coordination.jobs.grids import param_text
 from coordination.jobs.values import resume_arguments
 from coordination.reads.resume_warnings import MOST_CHARS
-from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.snapshots.resume_check.roles import essential
 
 # The option of each trainer, and what shows it in the command, the checkpoint's path and the names inside that.

@@ -15,8 +15,8 @@ import msgpack
 
 from p2p.filestore.store import Missing, Store
 from p2p.runner.confinement.behalf import thread_time
-from p2p.worker.folder_scan import Stamp, read_manifest
-from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.folders.folder_scan import Stamp, read_manifest
 from p2p.worker.reports.report_file import FLAGS
 from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.names import Role, role_of

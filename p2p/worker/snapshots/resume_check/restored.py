@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from p2p.worker.folder_scan import Stamp, open_quietly
+from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.growth import TAIL_BYTES
 from p2p.worker.snapshots.names import Role, role_of
 from p2p.worker.snapshots.places import Listing, Places

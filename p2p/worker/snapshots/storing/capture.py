@@ -22,8 +22,8 @@ from p2p.transfer.content import digests_of, read_chunks
 from p2p.transfer.durable import delete
 from p2p.transfer.sending.scan import THREADS, scan
 from p2p.transfer.tree import BadTree, Entry, Tree
-from p2p.worker import job_folders
-from p2p.worker.folder_scan import Stamp, open_quietly
+from p2p.worker.folders import job_folders
+from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.growth import Mark
 from p2p.worker.snapshots.places import Listing, Place, Places, user_path
 from p2p.worker.snapshots.project_manifest import describe

@@ -17,7 +17,7 @@ from p2p.transfer.content import CHUNK_BYTES, digest_of
 from p2p.transfer.project_manifest import ABOVE, OUTPUT_DIR, ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
-from p2p.worker.folder_scan import Stamp
+from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots import manifest
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.names import parent_of

@@ -11,7 +11,7 @@ from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.content import read_chunks
 from p2p.transfer.durable import write_behind
 from p2p.transfer.tree import Entry
-from p2p.worker.folder_scan import Stamp, open_quietly
+from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.places import Listing, Places
 
 

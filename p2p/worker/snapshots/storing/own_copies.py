@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from p2p.filestore.job_room import JobRoom
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.storing.capture import Capture
 from p2p.worker.snapshots.storing.saves import ALIKE
 

@@ -24,7 +24,7 @@ from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES, read_fully
 from p2p.transfer.durable import write_behind
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import Entry
-from p2p.worker.folder_scan import Stamp, open_quietly
+from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.growth import Mark
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Places, user_path

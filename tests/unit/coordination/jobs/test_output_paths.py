@@ -16,8 +16,8 @@ from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.submitting.submission import Submission
 from coordination.scheduling.fit import Offer
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
 from tests.unit.coordination.jobs.test_features import ROOT, Leader
 from tests.unit.coordination.leader.test_new_leader import leading
 

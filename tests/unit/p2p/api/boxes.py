@@ -59,8 +59,8 @@ from p2p.monitoring.drift.watch import DriftWatch
 from p2p.raft.effects import Config
 from p2p.system.ids import DiskId, NodeId, Term, voter_id
 from p2p.worker.inspection import python_stack
+from p2p.worker.machine.usage_history import UsageHistory
 from p2p.worker.reports.report_file import ReportFiles
-from p2p.worker.usage_history import UsageHistory
 from tests.support.patience import HUNG
 
 TOKEN = "token-token-token-token"

@@ -11,7 +11,7 @@ import pytest
 
 from p2p.filestore import job_storage
 from p2p.filestore.job_storage import FOLDERS, PROJECT_FILES
-from p2p.worker.job_folders import JobFolders
+from p2p.worker.folders.job_folders import JobFolders
 
 
 @pytest.fixture

@@ -27,13 +27,13 @@ from p2p.worker.agent import activity
 from p2p.worker.agent.activity import activity_of, gpu_use_of
 from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.agent.heartbeats import _warning_of
-from p2p.worker.allocations import Allocations
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.attempt.phases import Phase
 from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.devices import Fault, Gpu, Holder, ProcessInfo, Reading
 from p2p.worker.hooks import Hooks
-from p2p.worker.local_job import LocalJob
-from p2p.worker.phases import Phase
-from p2p.worker.start_specs import StartSpecs
+from p2p.worker.launch.start_specs import StartSpecs
+from p2p.worker.machine.allocations import Allocations
 from tests.support.patience import HUNG
 
 GPU = Gpu(uuid="G1", model="NVIDIA A40", memory_mb=46_000, utilization=0.0)

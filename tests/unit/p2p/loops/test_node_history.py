@@ -12,9 +12,9 @@ import pytest
 
 from p2p.loops import node_history
 from p2p.loops.node_history import NodeHistoryLoop
-from p2p.worker import cgroups
 from p2p.worker.gpu.devices import Gpu, Reading
-from p2p.worker.usage_history import INTERVAL_SECONDS, SAMPLES, GpuUse, Sample, UsageHistory
+from p2p.worker.machine import cgroups
+from p2p.worker.machine.usage_history import INTERVAL_SECONDS, SAMPLES, GpuUse, Sample, UsageHistory
 
 T0 = 1_700_000_000.0
 

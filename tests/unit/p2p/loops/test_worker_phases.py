@@ -13,9 +13,9 @@ from p2p.loops import worker_pull
 from p2p.runner.client import AttemptReport, RunnerUnavailable
 from p2p.system.tasks import cancel_all
 from p2p.worker.agent.job_files import JobFiles
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.attempt.phases import EDGES
 from p2p.worker.hooks import CannotStart, Hooks
-from p2p.worker.local_job import LocalJob
-from p2p.worker.phases import EDGES
 from tests.support.patience import HUNG
 from tests.unit.p2p.loops.test_worker_pull import FakeRunner, Worker
 

@@ -28,11 +28,11 @@ from p2p.runner.protocol import VERSION
 from p2p.system.tasks import cancel_all
 from p2p.worker.agent.activity import changed_progress
 from p2p.worker.agent.attempt_results import result_of
-from p2p.worker.allocations import Allocations
+from p2p.worker.attempt.local_job import Key
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.hooks import AttemptHook, Hooks
-from p2p.worker.local_job import Key
-from p2p.worker.start_specs import StartSpecs
+from p2p.worker.launch.start_specs import StartSpecs
+from p2p.worker.machine.allocations import Allocations
 from tests.support.patience import HUNG
 
 

@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from coordination.leader.leases import Notice
+from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import AttemptHook
-from p2p.worker.phases import Phase
 from tests.unit.p2p.loops.test_worker_pull import Worker
 
 

@@ -54,7 +54,7 @@ async def node(tmp_path, monkeypatch):
     monkeypatch.setattr(queue_maintenance, "PRUNE_SECONDS", 0.0)
     monkeypatch.setattr(worker_pull, "PRUNE_SECONDS", 0.0)
     monkeypatch.setattr(worker_pull, "PRUNE_CHECK_SECONDS", 0.1)
-    monkeypatch.setattr("p2p.worker.job_folders.YOUNGEST_SECONDS", 0.0)
+    monkeypatch.setattr("p2p.worker.folders.job_folders.YOUNGEST_SECONDS", 0.0)
     monkeypatch.setenv("P2P_CONTAINER_ENGINE", "none")
     settings = {
         "node_id": "n1",

@@ -8,7 +8,7 @@ import pytest
 
 from config.settings import WorkerSettings
 from coordination.scheduling.fit import with_defaults
-from p2p.worker.start_specs import memory_limit_mb
+from p2p.worker.launch.start_specs import memory_limit_mb
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ import pytest
 from coordination.jobs.values import resume_arguments
 from coordination.queue.commands import ResumeCheck
 from coordination.reads import resume_warnings
-from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.snapshots.restoring.resume_choice import SavedFiles, choose
 from p2p.worker.snapshots.resume_check.advice import suggest
 from tests.support import advice

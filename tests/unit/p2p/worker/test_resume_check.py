@@ -16,10 +16,10 @@ import pytest
 from p2p.features.experiments.metric_watch import MetricWatch
 from p2p.transfer.tree import Entry
 from p2p.worker.agent.resume_reports import ResumeReports
-from p2p.worker.folder_scan import open_quietly
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
-from p2p.worker.phases import Phase
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.attempt.phases import Phase
+from p2p.worker.folders.folder_scan import open_quietly
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.resume_check import checks, restored, roles
 from p2p.worker.snapshots.resume_check.checks import ResumeChecks

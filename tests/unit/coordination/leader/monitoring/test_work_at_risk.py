@@ -14,8 +14,8 @@ from coordination.leader.files.holders import FilesReport
 from coordination.queue import commands as c
 from p2p.cli import follow
 from p2p.cli.output import jobs as show_jobs
-from p2p.worker import protection
-from p2p.worker.protection import Protection
+from p2p.worker.attempt import protection
+from p2p.worker.attempt.protection import Protection
 from tests.unit.coordination.leader import test_rulings
 from tests.unit.coordination.leader.test_new_leader import leading
 

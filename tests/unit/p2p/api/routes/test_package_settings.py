@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from p2p.system.packages import fingerprints
-from p2p.worker import default_python
+from p2p.worker.machine import default_python
 from tests.support.patience import HUNG
 from tests.unit.p2p.api.boxes import boxes
 

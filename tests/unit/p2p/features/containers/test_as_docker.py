@@ -15,10 +15,10 @@ from p2p.features.containers import job_copies
 from p2p.features.containers.applied import Applied
 from p2p.runner.containers import entry_points, mount_points
 from p2p.runner.linux.processes import read_stat
-from p2p.worker import image_layout
-from p2p.worker.allocations import Allocations
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders import image_layout
+from p2p.worker.machine.allocations import Allocations
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.writers import JobWriters, _on_host
 

@@ -21,8 +21,8 @@ from p2p.features.containers import tag_checks
 from p2p.features.containers.pinning import Pinning
 from p2p.features.containers.pull_output import Output
 from p2p.features.containers.pulls import Pulled, PullFailed
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
 from tests.unit.coordination.drive import dump
 from tests.unit.coordination.leader.submitting import test_cache
 from tests.unit.coordination.leader.test_new_leader import leading

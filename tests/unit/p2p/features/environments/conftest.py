@@ -13,12 +13,12 @@ from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.features.environments.worker import JobSetup
 from p2p.filestore.tree_cache import TreeCache
 from p2p.transfer.sending.scan import scan
-from p2p.worker import job_environment
 from p2p.worker.agent.inputs.work_folder import WorkFolders
-from p2p.worker.allocations import Allocations
+from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import Hooks
-from p2p.worker.phases import Phase
-from p2p.worker.start_specs import StartSpecs
+from p2p.worker.launch import job_environment
+from p2p.worker.launch.start_specs import StartSpecs
+from p2p.worker.machine.allocations import Allocations
 from tests.unit.p2p.filestore.on_threads import CacheLeader, FilesOnThreads
 
 GPUS = (

@@ -15,9 +15,9 @@ from coordination.jobs.experiments import halving
 from p2p.features.experiments.early_stops import EarlyStops, rungs_of
 from p2p.features.experiments.metric_watch import MetricWatch
 from p2p.features.experiments.metrics.series import Point
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
-from p2p.worker.phases import Phase
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.attempt.phases import Phase
 
 NAN = math.nan
 

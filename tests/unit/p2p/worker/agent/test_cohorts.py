@@ -8,9 +8,9 @@ import pytest
 from p2p.system.tasks import cancel_all
 from p2p.worker.agent import cohorts
 from p2p.worker.agent.cohorts import LEAST_WAIT_SECONDS, MEMBER_SECONDS, MOST_WAIT_SECONDS, SHORT_MS, Cohorts
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
-from p2p.worker.phases import Phase
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.attempt.phases import Phase
 from tests.unit.p2p.loops.test_worker_pull import Worker, ended
 
 

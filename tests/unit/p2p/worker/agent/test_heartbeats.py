@@ -11,8 +11,8 @@ from coordination.job_warnings import NOT_DELIVERED
 from p2p.system.tasks import cancel_all
 from p2p.worker.agent import heartbeats as module
 from p2p.worker.agent.heartbeats import Heartbeats
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
 from tests.support.patience import HUNG
 
 

@@ -12,9 +12,9 @@ from p2p.filestore.copy_targets import Copies
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.agent.job_files import JobFiles
+from p2p.worker.attempt.phases import Phase
+from p2p.worker.folders.job_folders import JobFolders
 from p2p.worker.hooks import Hooks
-from p2p.worker.job_folders import JobFolders
-from p2p.worker.phases import Phase
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
 
 COMPLETED = AttemptReport("a", 1, "exited", reason="exit", exit_code=0, started_ms=5)

@@ -12,8 +12,8 @@ from coordination.queue import commands as c
 from coordination.reads import resume_warnings
 from p2p.cli import follow
 from p2p.worker.agent.resume_reports import ResumeReports
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob, Resumption
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob, Resumption
 from p2p.worker.snapshots.resume_check.checks import Details, ResumeChecks
 from tests.support.warning_texts import text_of
 from tests.unit.coordination.drive import dump

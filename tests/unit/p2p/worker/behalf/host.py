@@ -7,10 +7,10 @@ import sys
 from pathlib import Path
 from types import SimpleNamespace
 
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement.paths import Paths
 from p2p.worker.confinement.site import Confinement
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
 from tests.support.repository import ROOT
 
 TOKEN = b"a made-up token"

@@ -10,11 +10,11 @@ import pytest
 from coordination.jobs import error_text
 from p2p.features.containers import launch
 from p2p.features.containers.engines import GpuAccess
+from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.gpu import names
 from p2p.worker.gpu.devices import Gpu, Reading
 from p2p.worker.gpu.nvml import NvmlReader
 from p2p.worker.gpu.recordings import Recorded
-from p2p.worker.job_spec import ClaimedSpec
 from tests.support.repository import ROOT
 from tests.support.warning_texts import text_of
 

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from p2p.worker import resources
 from p2p.worker.gpu import selection
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.gpu.recordings import Recorded
+from p2p.worker.machine import resources
 from tests.support.nodes import ROOT
 from tests.support.platforms.fake_cuda import FakeCuda
 

@@ -13,6 +13,8 @@ import pytest
 
 from p2p.loops.hang_watch import HangWatchLoop
 from p2p.runner.linux.processes import Stat
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.hangs.inquiry import Inquiry, Rhythm
 from p2p.worker.hangs.output import Lines, point_of
@@ -21,8 +23,6 @@ from p2p.worker.hangs.samples import Counters, GpuSample, Sample, Thread
 from p2p.worker.hangs.verdict import Finding
 from p2p.worker.inspection.python_stack import Frame, Stack
 from p2p.worker.inspection.waits import Wait
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
 
 PID, TURN = 7, 5
 STEPS, NOTHING, SPIN = Counters(0.5, 0, 50, 900, 900), Counters(), Counters(1.0, 0, 100)

@@ -18,10 +18,10 @@ from typing import Any
 import pytest
 
 from p2p.loops.hang_watch import HangWatchLoop
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.inspection import python_stack
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
 from tests.lab import packages
 from tests.support.patience import HUNG
 from tests.support.ports import free_port

@@ -19,12 +19,12 @@ from coordination.errors import Refused
 from p2p.loops import process_watch
 from p2p.loops.process_watch import ProcessWatchLoop
 from p2p.runner.linux import processes
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import NO_MASK, Progress
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.inspection.processes import ENDED, STOPPED, WAITS, WORKS, Idle, Process, as_tree
 from p2p.worker.inspection.summary import story
 from p2p.worker.inspection.waits import CHILD, Wait, wait_of
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import NO_MASK, Progress
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
 

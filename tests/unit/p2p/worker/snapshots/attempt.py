@@ -9,8 +9,8 @@ from contextlib import contextmanager
 
 from coordination.queue.tables.snapshots import FAILED
 from p2p.filestore.store import Store
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.doubts.evidence import End
 from p2p.worker.snapshots.new_work import NewWork

@@ -13,7 +13,7 @@ from p2p.filestore.keeper import NoRoom
 from p2p.filestore.store import Store
 from p2p.system import disk_space
 from p2p.transfer.sending.scan import scan
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.restore import Restore, contents_of
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 from tests.unit.p2p.worker.snapshots.host import SAVE, Host, copy_tree, roots_of, used_bytes, weights

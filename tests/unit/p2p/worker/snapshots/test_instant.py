@@ -8,7 +8,7 @@ import os
 import pytest
 
 from p2p.transfer.content import CHUNK_BYTES
-from p2p.worker.folder_scan import Stamp
+from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.storing import staging
 from p2p.worker.snapshots.writers import shows_first_mapped_write

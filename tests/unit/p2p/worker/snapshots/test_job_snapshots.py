@@ -22,9 +22,9 @@ from p2p.worker.agent import job_files
 from p2p.worker.agent.activity import activity_of
 from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.agent.job_files import JobFiles
-from p2p.worker.allocations import Allocations
+from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import Hooks
-from p2p.worker.phases import Phase
+from p2p.worker.machine.allocations import Allocations
 from p2p.worker.snapshots import job_snapshots
 from p2p.worker.snapshots.doubts import rhythm
 from p2p.worker.snapshots.job_snapshots import JobSnapshots

@@ -8,8 +8,8 @@ import pytest
 
 from coordination.jobs.values.resume_arguments import appended
 from p2p.transfer.tree import Entry
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring import resuming
 from p2p.worker.snapshots.restoring.resume_choice import SavedFiles, choose

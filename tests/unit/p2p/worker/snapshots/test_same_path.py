@@ -20,15 +20,16 @@ from coordination.queue.tables.snapshots import Recorded
 from coordination.scheduling.fit import Offer
 from p2p.runner.linux.processes import mark_of, read_stat
 from p2p.system.job_user import JobUser
-from p2p.worker import folder_paths, job_folders, overlays
-from p2p.worker.allocations import Allocations
+from p2p.worker.folders import folder_paths, job_folders
 from p2p.worker.hooks import Hooks
+from p2p.worker.launch import overlays
+from p2p.worker.launch.start_specs import StartSpecs
+from p2p.worker.machine.allocations import Allocations
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restoring import same_path, stored_paths
 from p2p.worker.snapshots.writers import JobWriters
-from p2p.worker.start_specs import StartSpecs
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
 

@@ -15,7 +15,7 @@ import pytest
 
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
 from p2p.transfer.tree import Entry
-from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.snapshots.doubts.rhythm import Change, Rhythm
 from p2p.worker.snapshots.formats import is_whole
 from p2p.worker.snapshots.restore import ASIDE, Contents

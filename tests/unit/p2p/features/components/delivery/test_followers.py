@@ -13,7 +13,7 @@ from p2p.features.components.delivery import followers
 from p2p.filestore.keeper import NoRoom
 from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.download import Unavailable
-from p2p.worker.phases import Phase
+from p2p.worker.attempt.phases import Phase
 from tests.unit.p2p.features.components.delivery.folders import Follower
 from tests.unit.p2p.worker.snapshots.attempt import read
 

@@ -19,8 +19,8 @@ from p2p.transfer.download import Unavailable
 from p2p.worker import side_process
 from p2p.worker.agent.inputs import hub_download, hub_fetch, remote, url_helpers
 from p2p.worker.agent.inputs.remote import RemoteInputs
+from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.hooks import CannotStart
-from p2p.worker.job_spec import ClaimedSpec
 from tests.support.patience import HUNG
 from tests.support.platforms import builds
 from tests.support.servers.hub import Hub

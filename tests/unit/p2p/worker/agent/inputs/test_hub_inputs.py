@@ -19,7 +19,7 @@ from p2p.system.tasks import cancel_all
 from p2p.transfer.sending.scan import scan
 from p2p.worker.agent.inputs import hub_caches, hub_view
 from p2p.worker.agent.inputs.hub_caches import HubCaches
-from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.attempt.job_spec import ClaimedSpec
 from tests.unit.p2p.transfer.trees import written
 
 REPOSITORY, COMMIT, OLDER = "models--org--model", "c" * 40, "0" * 40

@@ -21,7 +21,7 @@ from p2p.filestore.tree_cache import TreeCache
 from p2p.transfer.download import Unavailable
 from p2p.worker.agent.inputs import remote as remote_inputs
 from p2p.worker.agent.inputs.remote import RemoteInputs
-from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.attempt.job_spec import ClaimedSpec
 from tests.support.patience import HUNG
 from tests.unit.p2p.filestore.on_threads import FilesOnThreads
 

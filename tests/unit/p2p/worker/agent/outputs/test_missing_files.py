@@ -14,8 +14,8 @@ from coordination.leader.failure_signs import signs_of
 from coordination.queue.commands import AttemptDone
 from p2p.worker.agent.outputs import missing_files
 from p2p.worker.agent.outputs.missing_files import Failure
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
 
 NOT_SENT = {
     ".gitignore:1:data/": ["data/"],

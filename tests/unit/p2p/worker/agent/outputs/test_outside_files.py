@@ -23,9 +23,9 @@ from p2p.worker.agent.activity import changed_progress
 from p2p.worker.agent.outputs import image_notes, named_paths, outside_files, outside_search
 from p2p.worker.agent.outputs.outside_files import OutsideFiles
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
-from p2p.worker.phases import Phase
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.attempt.phases import Phase
 
 NODE = UndeclaredFiles(node="n1", host="box")
 

@@ -19,9 +19,9 @@ from p2p.runner.client import ActivitySample
 from p2p.worker.agent.activity import changed_progress
 from p2p.worker.agent.outputs.changes import MANIFEST, changes
 from p2p.worker.agent.outputs.undeclared import KEEP_SCRIPT, LARGE_BYTES, UndeclaredFiles, check_unprotected
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
-from p2p.worker.phases import Phase
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.attempt.phases import Phase
 
 POLICY = UndeclaredFiles(node="n1", host="box", limit_bytes=1_000)
 

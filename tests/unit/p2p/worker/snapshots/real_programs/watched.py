@@ -15,8 +15,8 @@ from contextlib import contextmanager, suppress
 
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
 from p2p.runner.linux import process_tree, processes
-from p2p.worker.job_spec import ClaimedSpec
-from p2p.worker.local_job import LocalJob
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots import timing
 from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.doubts.evidence import End

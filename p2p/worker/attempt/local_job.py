@@ -1,0 +1,368 @@
+"""One attempt on this node, and the state that each part of the worker keeps for it."""
+
+from __future__ import annotations
+
+import math
+import os
+import threading
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Protocol, TypeVar, cast
+
+from coordination import job_warnings
+from coordination.job_warnings import JobWarning
+from coordination.leader.job_secrets import SecretValues
+from coordination.queue.tables.files import Outputs
+from coordination.scheduling.fit import with_defaults
+from p2p.access.job_credentials import Claim
+from p2p.runner.confinement import behalf
+from p2p.runner.masking import Mask
+from p2p.system.job_user import JobUser
+from p2p.system.reach import Reach
+from p2p.worker.attempt.job_spec import ClaimedSpec, Shape
+from p2p.worker.attempt.phases import EDGES, ENDING, FINISHED, STARTED, Phase
+from p2p.worker.attempt.protection import Protection
+from p2p.worker.confinement.site import Confinement
+from p2p.worker.folders import folder_paths
+from p2p.worker.folders.folder_layout import CHECKPOINTS, OUTPUTS, WORK
+from p2p.worker.gpu.accounting import CpuWork, GpuGrant
+from p2p.worker.gpu.devices import Fault
+from p2p.worker.launch import job_environment, overlays
+from p2p.worker.reports.pace import Pace
+
+T = TypeVar("T")
+Key = tuple[str, int]
+NO_MASK = Mask()
+
+
+class Container(Protocol):
+    """The pulled image of a job (`p2p.features.containers`)."""
+
+    @property
+    def shared(self) -> Sequence[str]:
+        """The host's paths that the job uses, apart from its folder."""
+
+    @property
+    def default_command(self) -> Sequence[str]:
+        """For a job without a command."""
+
+    def places_in_folder(self, job: LocalJob) -> Sequence[str]:
+        """The paths in the job's folder that are mounted, or created as mount points, with the node's rights."""
+
+    def base_environment(self, job: LocalJob, node: Mapping[str, str]) -> Mapping[str, str]:
+        """What the job gets in place of the environment that other jobs share."""
+
+    def main_process(
+        self, job: LocalJob, command: Sequence[str], env: Mapping[str, str], cwd: str, limit_mb: int
+    ) -> tuple[list[str], dict[str, str], str]:
+        """The command line and the environment that run `command` in a container, and the container's name."""
+
+
+@dataclass(slots=True)
+class Launch:
+    """What the preparation has decided about the job's process. `start_specs` applies it."""
+
+    mounts: list[overlays.Mount] = field(default_factory=list)  # of its inputs and its environment
+    view: folder_paths.View | None = None  # the earlier paths of its folder, if its restored files name any
+    variables: dict[str, str] = field(default_factory=dict)  # that activate its prepared environment
+    command: list[str] | None = None  # replaces its own, if its prepared environment needs other options
+    resume_arguments: Sequence[str] = ()  # chosen from `resume_with`, and appended to its command
+    gang_interface: dict[str, str] = field(default_factory=dict)  # see `p2p.worker.machine.gang_interface`
+    container: Container | None = None
+    image_files: Mapping[bytes, tuple[int, int]] | None = None  # see `image_layout.image_files`
+
+
+@dataclass(slots=True)
+class GpuUse:
+    given_ms: int | None = None  # None if the attempt was adopted after a restart
+    ended_ms: int | None = None
+    unattributed_mb: dict[str, int] = field(default_factory=dict)  # see `devices.unattributed_mb`; at the claim
+    fault: Fault | None = None  # of one of its GPUs; see `gpu_faults`
+    is_examined: bool = False  # its GPUs have been read since it exited
+    conflicts: dict[tuple[str, str], str] = field(default_factory=dict)  # by GPU and intruding job; see `occupancy`
+    advice: str = ""  # if it has used a GPU that it was not given
+
+    @property
+    def warnings(self) -> list[JobWarning]:
+        if not self.conflicts:
+            return []
+        conflicts = job_warnings.first_of(list(self.conflicts.values()))
+        return [job_warnings.GPU_CONFLICT(". ".join(filter(None, [conflicts, self.advice])))]
+
+
+@dataclass(slots=True)
+class Heartbeat:
+    """What heartbeats report of the attempt besides its own progress, and what they have reported (`activity`)."""
+
+    checkpoint_problem: str = ""  # why the current file is rejected
+    snapshot_problem: str = ""  # why its newest files are in no snapshot
+    snapshots_fail: bool = False  # the problem is an error, and not a long save
+    unprotected_warning: str = ""  # about large files in its working directory that no snapshot covers
+    outside_warning: str = ""  # likewise, outside its project
+    held_progress: bytes | None = None  # JSON: why its files cannot be stored yet, shown as its progress
+    has_warned: bool = False  # the leader may have a warning, which it keeps until it gets an empty one
+    start_reported: bool = False
+    shows_preparation: bool = False  # a step of its preparation was reported as its progress
+    reported_warning: str = ""  # the problems that the leader knows
+    progress_mtime_ms: int = 0
+    progress_bad_mtime_ms: int = 0  # of a file that could not be read
+    cpu_work: CpuWork | None = None  # of a job with GPUs
+    memory_excess_logged: bool = False
+
+
+@dataclass(slots=True)
+class Progress:
+    """The signs of progress that other parts of the worker have seen (`p2p.loops.hang_watch`). Times are monotonic."""
+
+    saved_at: float = -math.inf
+    measured_at: float = -math.inf  # when it last reported a metric
+    hang: str = ""  # the evidence, while it is suspected to hang
+
+
+@dataclass(slots=True)
+class Resumption:
+    """Whether the attempt continues from its restored files (`resume_check`)."""
+
+    has_read_restored: bool | None = None  # None if no checkpoint was restored, or reads cannot be seen
+    read_checkpoint_at: float = 0.0  # when the checkpoint that it has read was saved, if that is known
+    newest_checkpoint_at: float = 0.0  # likewise, of the newest one that was restored
+    has_own_checkpoint: bool = False  # a restored file that was not uploaded is declared or named as a checkpoint
+    continues_from: float = 0.0  # when the restored work was saved to which it has added (`new_work`)
+    replaced_unread: bool = False  # it has replaced restored checkpoints without having read any
+    steps_restarted: str = ""  # such as "its epoch went back from 7 to 1"
+
+
+@dataclass(slots=True)
+class Outside:
+    """What the node has seen of the attempt's writes outside its project (`outside_files`)."""
+
+    opened: dict[str, None] = field(default_factory=dict)  # paths that it had open for writing, the newest last
+    stored_paths: Sequence[str] = ()  # earlier runs' folders that its files name, and that do not lead to its own
+    is_alone: bool = True  # no other confined job of its user was seen on this node
+    search_at_age: float = 0.0  # seconds
+    has_hung: bool = False  # a search did not finish
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What the node adds to the attempt's result (`attempt_results`)."""
+
+    stop_reason: str | None = None  # a message, if this node stops the attempt itself
+    has_folder: bool = True  # False if it was given none (`spec.folder`) and its process created none
+    outputs: bytes | None = None  # set once its outputs are stored; empty if there are none
+    project: Outputs | None = None  # the tree that is published beside them (docs/internals/files.md)
+    saved: bytes | None = None  # its last $P2P_CHECKPOINT_DIR, while some voter predates snapshots
+    yields_place: bool = False  # no retry will claim its resources, so the next job may have them; see `Exits`
+    storage_failure: str = ""  # why it fails although its process succeeded
+    exceeded_quota: bool | None = None  # None unless its failure was examined; see `quota_faults`
+    met_unknown_quota: bool = False  # it failed at a quota for which its snapshots had left no room
+    known_failure: tuple[str, str] | None = None  # a last line of stderr, and the cause to report in place of it
+    restore_warnings: list[JobWarning] = field(default_factory=list)  # recorded before its process starts
+    environment_warnings: list[JobWarning] = field(default_factory=list)  # shown while it runs
+    follow_warnings: dict[str, list[JobWarning]] = field(default_factory=dict)  # likewise, by followed folder
+    last_checks: list[Callable[[], list[JobWarning]]] = field(default_factory=list)  # called after its exit; they block
+    warnings: list[JobWarning] = field(default_factory=list)  # all others; see `warn`
+    image_note: str = ""  # this and the next are for `image_notes`
+    image_hint: str = ""  # what may explain a failure
+
+    def warn(self, *warnings: JobWarning) -> None:
+        """Adds warnings. They replace those with the same codes, because a step may be repeated."""
+        codes = {warning["code"] for warning in warnings}
+        self.warnings = [*(earlier for earlier in self.warnings if earlier["code"] not in codes), *warnings]
+
+
+@dataclass(slots=True, kw_only=True)
+class LocalJob:
+    id: str
+    attempt: int
+    spec: ClaimedSpec
+    directory: str  # a string, because building a Path costs a tenth of the node's work for a short job
+    user: JobUser | None = None  # that it runs as, unless that is the node's; its files are accessed as this user
+    confinement: Confinement | None = None  # of a job that is `spec.confined`
+    reach: Reach | None = None  # of a job that is `spec.confined`; the node accesses nothing else on its behalf
+    secrets: SecretValues | None = None  # once the leader has sent them
+    mask: Mask = NO_MASK  # of its secrets, for everything that the node reads from the job
+    phase: Phase = Phase.CLAIMED  # changed only by `enter`
+    doing: str = ""  # the step of its preparation, such as "running its setup"
+    started_ms: int | None = None  # of its main process
+    pid: int | None = None
+
+    launch: Launch = field(default_factory=Launch)
+    gpu_use: GpuUse = field(default_factory=GpuUse)
+    heartbeat: Heartbeat = field(default_factory=Heartbeat)
+    progress: Progress = field(default_factory=Progress)
+    protection: Protection = field(default_factory=Protection)
+    resumption: Resumption = field(default_factory=Resumption)
+    outside: Outside = field(default_factory=Outside)
+    pace: Pace | None = None  # once its metrics have been read
+    outcome: Outcome = field(default_factory=Outcome)
+    pausing: threading.Lock = field(default_factory=threading.Lock, compare=False)  # see `JobWriters`
+    # Cached, because they are read whenever any job starts or finishes.
+    key: Key = field(init=False)
+    shape: Shape = field(init=False)
+    gpus: tuple[str, ...] = field(init=False)
+    _paths: dict[str, Path] = field(init=False, default_factory=dict, compare=False, repr=False)
+
+    def __post_init__(self) -> None:
+        self.key, self.gpus = (self.id, self.attempt), tuple(self.spec.gpus)
+        self.shape = cast("Shape", with_defaults(self.spec.requires))
+        if self.confinement is not None:  # also for the copy that a build makes, which has another directory
+            self.reach = self.confinement.reach(self.directory)
+
+    def enter(self, phase: Phase) -> None:
+        """Makes a transition. One that is not in `EDGES` is a bug."""
+        assert (self.phase, phase) in EDGES, f"attempt {self.key}: {self.phase} -> {phase} is not a transition"
+        self.phase = phase
+
+    @property
+    def is_running(self) -> bool:
+        return self.phase in STARTED
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether it has ended, or the runner was asked to stop it over the current connection."""
+        return self.phase in ENDING
+
+    @property
+    def ended(self) -> bool:
+        return self.phase in FINISHED
+
+    @property
+    def moves_files(self) -> bool:
+        """Whether its start or its result is waiting for a file transfer."""
+        return self.phase in (Phase.PREPARING, Phase.STORING)
+
+    @property
+    def folder(self) -> Path:
+        return self._path("")
+
+    def _path(self, name: str) -> Path:
+        if name not in self._paths:
+            self._paths[name] = self.folder / name if name else Path(self.directory)
+        return self._paths[name]
+
+    def make_folder(self) -> None:
+        """Blocks. Raises OSError."""
+        self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if self.user is not None:
+            self.user.make_folder(self.folder)
+        if self.confinement is not None:
+            self.confinement.make_folders()
+
+    def act(self, work: Callable[..., T], *arguments: Any, reads: Path | None = None, writes: Path | None = None) -> T:
+        """Calls `work` with the job's own rights to files (`behalf.run`). A confined job's reach is extended by a
+        folder of the node that the work `reads` or `writes`. Blocks."""
+        if (reach := self.reach) is not None and (reads or writes):
+            read, write = ([os.path.realpath(path)] if path else [] for path in (reads, writes))
+            reach = Reach((*reach.read, *read), (*reach.write, *write))
+        return behalf.run(self.user, reach, work, *arguments)
+
+    def reportable(self, text: str) -> str:
+        """The text without the job's secrets, and with escapes for the bytes of a file name that are not UTF-8."""
+        return self.mask.text(text).encode(errors="backslashreplace").decode()
+
+    def masked(self, warnings: Iterable[JobWarning]) -> list[JobWarning]:
+        """Every warning passes through this before it leaves the node."""
+        return [job_warnings.masked(warning, self.reportable) for warning in warnings]
+
+    @property
+    def is_restricted(self) -> bool:
+        """Whether it has fewer rights than the node. Then none of its files may be a hard link to the node's."""
+        return self.user is not None or self.spec.confined
+
+    @property
+    def confined_user(self) -> str:
+        """The owner of a confined job, whose caches are separate. Otherwise empty."""
+        return (self.spec.user or "?") if self.spec.confined else ""
+
+    def seen_paths(self) -> list[str]:
+        """See `folder_paths.read`."""
+        return folder_paths.read(self.folder, is_confined=self.reach is not None)
+
+    @property
+    def home(self) -> str | None:
+        """The meaning of ``~``, or None for the home of the node's user."""
+        if self.confinement is not None:
+            return self.confinement.home
+        return None if self.user is None else self.user.home
+
+    @property
+    def work(self) -> Path:
+        """The private working directory of a job with uploaded files."""
+        return self._path(WORK)
+
+    @property
+    def cwd(self) -> Path:
+        """The directory in which the job's process starts. Its `output_paths` are relative to it."""
+        chosen = self.chosen_cwd()
+        if chosen and chosen == str(self.work):
+            return self.work
+        return Path(chosen or (self.directory if self.spec.folder else self.home or job_environment.home()))
+
+    def chosen_cwd(self) -> str | None:
+        """`cwd` as text, or None if no field of the job determines it."""
+        spec = self.spec
+        cwd = job_environment.folder(spec.cwd, self.home)
+        if spec.working_dir:
+            return str(self.work / cwd if cwd else self.work)
+        if cwd is None and (spec.has_work_folder or spec.output_paths or spec.follows):
+            return str(self.work)
+        return cwd
+
+    @property
+    def claim(self) -> Claim:
+        """What its credential states."""
+        return Claim(self.id, self.attempt, self.spec.token, self.spec.user)
+
+    @property
+    def outputs_folder(self) -> Path:
+        return self._path(OUTPUTS)
+
+    @property
+    def checkpoints_folder(self) -> Path:
+        return self._path(CHECKPOINTS)
+
+    @property
+    def gpu_grant(self) -> GpuGrant:
+        shape = self.shape
+        return GpuGrant(self.key, self.gpus, shape["gpu_memory_mb"], shape["gpu_share"], self.pid, self.folder)
+
+    @property
+    def gpus_since_ms(self) -> int | None:
+        """When it got its GPUs, or None if that is unknown."""
+        return self.gpu_use.given_ms or self.started_ms
+
+    @property
+    def gang_warnings(self) -> list[JobWarning]:
+        gang = self.spec.gang
+        warnings = []
+        if gang is not None and "missing_route" in gang:
+            warnings.append(job_warnings.NO_ROUTE(gang["missing_route"]))
+        if gang is not None and "architectures" in gang:
+            names = " and ".join(gang["architectures"])
+            text = f"its nodes are {names}, so their packages may differ; to wait for equal ones, add --label arch=NAME"
+            warnings.append(job_warnings.MIXED_GANG(text))
+        return warnings
+
+    @property
+    def needs_preparation(self) -> bool:
+        """Whether it must wait for secrets, an image, files, other components or a confined job's GPU devices."""
+        spec = self.spec
+        is_needed = spec.has_work_folder or spec.may_be_restored or spec.secrets or spec.image or spec.component
+        return bool(is_needed or (spec.confined and self.gpus)) and self.phase in (Phase.CLAIMED, Phase.PREPARING)
+
+    @property
+    def is_session(self) -> bool:
+        """Whether a person works in the job's private working directory."""
+        return self.spec.interactive and self.spec.has_work_folder and self.cwd.is_relative_to(self.work)
+
+    @property
+    def rank(self) -> int:
+        """The rank among the members of a gang; 0 for any other job."""
+        return self.spec.gang["rank"] if self.spec.gang else self.spec.rank
+
+    @property
+    def nodes(self) -> int:
+        """The number of members of a gang; 1 for any other job."""
+        return len(self.spec.gang["members"] if self.spec.gang else self.spec.members) or 1

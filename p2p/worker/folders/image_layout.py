@@ -1,0 +1,81 @@
+"""Where the paths of a container are in the attempt's folder, for a job with copies of its image's directories.
+
+`job.work` stands for the container's directory `spec.image_start`. Any other directory is at its own path below
+`MIRROR`. Both the start and the list of the image's files are stored in the folder, for a node that restarts.
+"""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+
+import msgpack
+
+from coordination.jobs.values.image_paths import below
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders.folder_scan import read_manifest
+from p2p.worker.reports.small_files import read_end
+
+MIRROR, START_FILE, MANIFEST = "image", "image-start", "image.manifest"  # in the attempt's folder
+INPUTS = ".p2p-inputs"  # in the working directory: the inputs that are mounted outside it, each at its path
+USER_BASE = ".local"  # likewise: where pip installs during a setup, because the image is read-only
+MOST_PATH_BYTES = 4_096
+DIRECTORY = (-1, -1)  # in place of a directory's `Stamp.last_change`
+Manifest = Mapping[bytes, tuple[int, int]]
+
+
+def settle(spec: ClaimedSpec, start: str) -> None:
+    """Rewrites the paths of a job whose working directory stands for `start`. May be repeated."""
+    spec.image_start = start
+    if (spec.cwd or "").startswith("/"):
+        spec.cwd = None
+    here = program_folder(spec) or start
+
+    def relative(path: str, folder: str) -> str | None:
+        return below(path, folder) if start != "/" else None
+
+    spec.output_paths = [relative(path, here) or path for path in spec.output_paths]
+    spec.inputs = {
+        (relative(path, start) or INPUTS + path) if path.startswith("/") else path: one
+        for path, one in spec.inputs.items()
+    }
+
+
+def program_folder(spec: ClaimedSpec) -> str | None:
+    """The job's `cwd` as its author knows it."""
+    return posixpath.normpath(posixpath.join(spec.image_start, spec.cwd or "")) if spec.image_start else spec.cwd
+
+
+def on_host(job: LocalJob, path: str) -> Path:
+    """The place for an absolute path of the container."""
+    inside = below(path, job.spec.image_start) if job.spec.image_start not in ("", "/") else None
+    return job.work / inside if inside else job.folder / MIRROR / path.lstrip("/")
+
+
+def output_on_host(job: LocalJob, path: str) -> Path:
+    return on_host(job, path) if path.startswith("/") else job.cwd / path
+
+
+def record(job: LocalJob, manifest: Manifest) -> None:
+    """`manifest` has what the image has added to the working directory. Blocks. Raises OSError."""
+    job.launch.image_files = manifest
+    (job.folder / MANIFEST).write_bytes(msgpack.packb(manifest))
+    (job.folder / START_FILE).write_bytes(os.fsencode(job.spec.image_start))
+
+
+def recall(spec: ClaimedSpec, folder: str) -> None:
+    """Repeats `settle` for an attempt that is adopted. Blocks."""
+    if (start := read_end(Path(folder, START_FILE), MOST_PATH_BYTES)).startswith("/"):
+        settle(spec, start)
+
+
+def image_files(job: LocalJob) -> Manifest:
+    """The manifest that `record` has written. Blocks."""
+    if job.launch.image_files is None:
+        found = read_manifest(job.folder / MANIFEST, sys.maxsize)
+        job.launch.image_files = found if isinstance(found, dict) else {}
+    return job.launch.image_files

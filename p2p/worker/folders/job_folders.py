@@ -1,0 +1,236 @@
+"""Retention of the folders of finished attempts. Blocks.
+
+The folder's own metadata records the outcome, which survives restarts and costs no inode. Its mtime is the finish time,
+the sticky bit means that the attempt failed, and the set-user-ID bit that it holds results that were too large to keep.
+The set-group-ID bit means that a warning or an error refers to files that are only there.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import stat
+import threading
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated, NamedTuple, NotRequired
+
+from typing_extensions import TypedDict
+
+from coordination.responses import says
+from p2p.system import disk_space
+from p2p.transfer.durable import delete
+from p2p.worker.folders import folder_paths
+
+INPUT_COPIES = ".input-copies"  # not an attempt: see `p2p.worker.agent.inputs.copies`
+_NO_ATTEMPTS = (INPUT_COPIES, folder_paths.OF_CONFINED)
+YOUNGEST_SECONDS = 60.0  # the job of a younger folder may be about to start
+LARGE_BYTES = 1 << 20
+PROTECTED_FAILURES = 20  # newest failed attempts, whose folders are deleted last when the disk is short
+SHORT_DISK_SHARE = 0.25  # while more of the disk is free, folders with results are exempt from the disk share
+
+
+class Cleaned(TypedDict):
+    """The result of freeing disk space on a node."""
+
+    node: str
+    folders: Annotated[int, says("number of finished jobs' directories that were deleted")]
+    cache_freed_bytes: NotRequired[Annotated[int, says("size of the caches that were deleted")]]
+    cache_bytes: NotRequired[Annotated[int, says("size of the caches afterwards")]]
+    free_mb: Annotated[int, says("free disk space afterwards")]
+
+
+class Ended(NamedTuple):
+    """The folder of a finished attempt."""
+
+    at: float  # unix seconds
+    name: str
+    failed: bool
+    has_results: bool = False
+    has_only_copy: bool = False
+
+
+def note_end(folder: str | Path, *, failed: bool, has_only_copy: bool = False) -> None:
+    """Records the finish time and outcome on the folder. The times of its files may be days older."""
+    with suppress(OSError):  # there is no folder, or its disk is full
+        os.utime(folder)
+        mode = stat.S_IMODE(os.stat(folder).st_mode)  # noqa: PTH116 - once per job: a Path costs more
+        marks = (stat.S_ISVTX if failed else 0) | (stat.S_ISGID if has_only_copy else 0)
+        if (marked := mode & ~stat.S_ISGID | marks) != mode:  # a folder may inherit that bit
+            Path(folder).chmod(marked)
+
+
+def protect(folder: Path) -> None:
+    """Records that the folder holds results that were too large to keep, so that it is deleted after all others."""
+    with suppress(OSError):
+        folder.chmod(stat.S_IMODE(folder.stat().st_mode) | stat.S_ISUID)
+
+
+def release(folder: Path, *, with_only_copy: bool) -> None:
+    """Makes a folder `disposable` without the usual delay."""
+    with suppress(OSError):
+        status = folder.stat()
+        if with_only_copy:
+            folder.chmod(stat.S_IMODE(status.st_mode) & ~stat.S_ISGID)
+        os.utime(folder, (status.st_atime, status.st_mtime - YOUNGEST_SECONDS))
+
+
+class FolderSizes:
+    """Measures each finished folder once, since it no longer grows. Thread-safe."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+        self._lock = threading.Lock()
+        self._known: dict[Ended, int] = {}
+
+    def of(self, folder: Ended) -> int:
+        with self._lock:
+            if folder not in self._known:
+                self._known[folder] = _bytes_in(f"{self._root}/{folder.name}")
+            return self._known[folder]
+
+    def forget_all_but(self, folders: Collection[Ended]) -> None:
+        with self._lock:
+            self._known = {folder: self._known[folder] for folder in folders if folder in self._known}
+
+
+class JobFolders:
+    """The job folders under `root`. Not thread-safe."""
+
+    def __init__(self, root: Path, sizes: FolderSizes | None = None) -> None:
+        self._root = root
+        self._sizes = sizes or FolderSizes(root)
+
+    def prune(self, busy: Collection[str], *, keep: int, hours: float, disk_share: float) -> int:
+        """Deletes folders that are too old, too many or too large, and returns how many. Folders not named in `busy`
+        may use `disk_share` of the disk. Reads every folder, which is slow."""
+        found = self._ended(busy)
+        cutoff = time.time() - hours * 3600
+        recent = sorted((ended for ended in found if ended.at >= cutoff), key=lambda ended: not ended.has_results)
+        return self._keep_only(found, self._within(recent[:keep], disk_share))
+
+    def make_room(self, busy: Collection[str], free_bytes: int) -> int:
+        """Deletes folders not named in `busy` until `free_bytes` are free, and returns how many. Even the newest are
+        deleted, because they may be what fills the disk."""
+        disk = disk_space.usage(self._root)
+        found = self._ended(busy, youngest_seconds=0.0)
+        return self._keep_only(found, _without(self._measure(found), free_bytes - disk.free))
+
+    def disposable(self, busy: Collection[str]) -> dict[Ended, int]:
+        """The folders without an only copy, newest first, and the bytes that deleting each would free. A folder of the
+        last second may be that of a job which was claimed after `busy` was read."""
+        found = [one for one in self._ended(busy, youngest_seconds=1.0) if not (one.has_results or one.has_only_copy)]
+        sizes = self._measure(found)
+        return sizes | {one: _own_bytes(self._root / one.name) for one in found if sizes[one] >= LARGE_BYTES}
+
+    def dispose(self, sizes: dict[Ended, int], lacking: int, spared: Mapping[str, tuple[str, ...]]) -> int:
+        """Frees `lacking` bytes of these `disposable` folders, and returns how many that took. A folder that is named
+        in `spared` keeps the files whose names have one of those prefixes."""
+        kept = _without(sizes, lacking)
+        freed = set()
+        for name in (ended.name for ended in sizes if ended not in kept):
+            if not spared.get(name):
+                _delete(self._root / name)
+                freed.add(name)
+                continue
+            for path in list((self._root / name).iterdir()):
+                if not path.name.startswith(spared[name]):
+                    delete(path)
+                    freed.add(name)
+        return len(freed)
+
+    def _keep_only(self, found: list[Ended], kept: Collection[Ended]) -> int:
+        doomed = [ended.name for ended in found if ended not in kept]
+        for name in doomed:
+            _delete(self._root / name)
+        return len(doomed)
+
+    def _ended(self, busy: Collection[str], *, youngest_seconds: float = YOUNGEST_SECONDS) -> list[Ended]:
+        """The folders that are not in use, newest first."""
+        found: list[Ended] = []
+        youngest = time.time() - youngest_seconds
+        with suppress(FileNotFoundError), os.scandir(self._root) as entries:
+            for entry in entries:
+                with suppress(FileNotFoundError):  # it was deleted concurrently
+                    status = entry.stat()
+                    if entry.name not in busy and entry.name not in _NO_ATTEMPTS and status.st_mtime <= youngest:
+                        marks = (bool(status.st_mode & bit) for bit in (stat.S_ISVTX, stat.S_ISUID, stat.S_ISGID))
+                        found.append(Ended(status.st_mtime, entry.name, *marks))
+        self._sizes.forget_all_but(found)
+        return sorted(found, reverse=True)
+
+    def _within(self, ended: list[Ended], disk_share: float) -> Collection[Ended]:
+        """The folders that fit into this share of the disk, newest first."""
+        if not ended:
+            return ()
+        disk = disk_space.usage(self._root, learned=False)
+        sizes = self._measure(ended)
+        is_short = disk.free < disk.total * SHORT_DISK_SHARE
+        used = sum(size for folder, size in sizes.items() if is_short or not folder.has_results)
+        return _without(sizes, used - int(disk.total * disk_share))
+
+    def _measure(self, ended: list[Ended]) -> dict[Ended, int]:
+        return {folder: self._sizes.of(folder) for folder in ended}
+
+
+def _without(sizes: dict[Ended, int], too_much: int) -> Collection[Ended]:
+    """The folders that remain after freeing `too_much` bytes. The oldest go first, then recent failures, and folders
+    with results last."""
+    failures = [folder for folder in sizes if folder.failed and not folder.has_results][:PROTECTED_FAILURES]
+    protected = [folder for folder in sizes if folder.has_results] + failures
+    deleted_last = set(protected)
+    kept = dict(sizes)
+    for folder in (*(folder for folder in reversed(sizes) if folder not in deleted_last), *reversed(protected)):
+        if too_much <= 0:
+            break
+        too_much -= kept.pop(folder)
+    return kept
+
+
+def delete_attempts(root: Path, may_go: Callable[[str, int], bool]) -> int:
+    """Deletes the folders for which `may_go(job, attempt)` is true. Returns the bytes of files without other links."""
+    freed = 0
+    for folder in list(root.iterdir()) if root.is_dir() else ():
+        job, _, attempt = folder.name.rpartition(".")
+        if attempt.isdecimal() and may_go(job, int(attempt)):
+            freed += _own_bytes(folder)
+            _delete(folder)
+    return freed
+
+
+def _own_bytes(folder: Path) -> int:
+    return sum(min(one.st_size, one.st_blocks * 512) for one in _statuses(folder) if one.st_nlink == 1)
+
+
+def _delete(folder: Path) -> None:
+    """An attempt that `p2p.filestore.job_storage` could not move is a link to a folder of the same name."""
+    with suppress(OSError):
+        folder_paths.file_of(folder, is_confined=True).unlink()
+    with suppress(OSError):
+        if folder.is_symlink():
+            link, folder = folder, folder.readlink()
+            link.unlink()
+            if folder.name != link.name:
+                return
+        with suppress(RecursionError):
+            shutil.rmtree(folder, ignore_errors=True)
+        if folder.is_dir():  # overlayfs, and some jobs, make directories without permissions
+            delete(folder)
+
+
+def _bytes_in(folder: str) -> int:
+    """The disk space that a folder takes. A log with a hole at its beginning takes less than its size."""
+    return sum(status.st_blocks * 512 for status in _statuses(folder))
+
+
+def _statuses(folder: Path | str) -> Iterator[os.stat_result]:
+    waiting = [folder]
+    while waiting:
+        with suppress(OSError), os.scandir(waiting.pop()) as entries:  # a job may have locked it, or be deleting it
+            for entry in entries:
+                with suppress(OSError):
+                    yield entry.stat(follow_symlinks=False)
+                    if entry.is_dir(follow_symlinks=False):
+                        waiting.append(entry.path)

@@ -1,0 +1,1 @@
+"""Describes an attempt's process to the runner: its command, variables, user and mounts. Start with `start_specs`."""

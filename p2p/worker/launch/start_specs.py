@@ -1,0 +1,269 @@
+"""Describes an attempt's process to the runner: its command line, its environment and its limits."""
+
+from __future__ import annotations
+
+import json
+import logging
+import math
+import os
+import re
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+from config import secret_names, submitter
+from config.settings import WorkerSettings
+from coordination.jobs import provenance
+from coordination.jobs.values import resume_arguments, start_paths
+from coordination.jobs.values import slurm as slurm_spec
+from coordination.jobs.values.image_paths import follows_docker
+from coordination.reads import trace
+from p2p.access.job_credentials import Claim
+from p2p.runner.client import StartSpec
+from p2p.runner.confinement.policy import Policy
+from p2p.runner.environment import Environment
+from p2p.system.job_user import acting
+from p2p.worker.agent.logs import log_limits
+from p2p.worker.attempt.job_spec import ClaimedSpec, Gang, Input, Shape
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.confinement import variables
+from p2p.worker.folders.folder_layout import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, STDIN_FILE
+from p2p.worker.gpu import names as gpu_names
+from p2p.worker.hooks import Hooks
+from p2p.worker.launch import confined_launches, job_environment, overlays, user_processes
+from p2p.worker.machine.allocations import Allocations
+
+log = logging.getLogger(__name__)
+
+OPENMP = "OMP_NUM_THREADS"
+THREAD_LIMITS = (OPENMP, *(f"{library}_NUM_THREADS" for library in ("MKL", "OPENBLAS", "BLIS", "NUMEXPR", "NUMBA")))
+_SOURCE_KEYS = ("job", "best", "member", "params", "score")  # in P2P_FROM
+
+
+class StartSpecs:
+    """`url` is this node's, and `commands` is the folder of `job_environment.COMMANDS`."""
+
+    def __init__(self, allocations: Allocations, hooks: Hooks, url: str, commands: Path | None = None) -> None:
+        self._allocations, self.hooks, self._url, user = allocations, hooks, url, allocations.user
+        self.tls_ca: str | None = None  # the certificate authority that a job must trust to talk to this node
+        self.traces = False  # whether jobs get the trace context in their environment
+        self.credential: Callable[[Claim], str] | None = None  # issues P2P_TOKEN
+        self._environment = job_environment.environment(os.environ, commands)
+        if user is not None:
+            self._environment = user_processes.environment(user, commands, self._environment)
+        self._home = job_environment.home() if user is None else user.home
+        for name in ("PWD", "CUDA_VISIBLE_DEVICES"):  # each job has its own
+            self._environment.pop(name, None)
+        self._disguised = user_processes.disguised(self._environment)
+        self._inherited = variables.inherited(self._environment)
+
+    def of(self, job: LocalJob, settings: WorkerSettings) -> StartSpec:
+        spec, launch, folder = job.spec, job.launch, job.directory
+        cwd = job.chosen_cwd()
+        if cwd is None and not spec.folder:
+            cwd = job.home or self._home
+        limit_mb = memory_limit_mb(job.shape, settings, is_batch=spec.slurm is not None)
+        argv, container = launch.command or spec.command, ""
+        if not argv and launch.container is not None:
+            argv = launch.container.default_command
+        env: Mapping[str, str]
+        env = given = self.environment_of(job, cwd or folder)
+        if job.gpus:
+            job.outcome.warn(*gpu_names.warnings(spec, self._allocations.read_gpus()))
+        if launch.resume_arguments:
+            argv = resume_arguments.appended(argv, launch.resume_arguments, given)
+        argv = [_with_absolute_paths(spec, word, cwd or folder) for word in argv]
+        view = launch.view if launch.view is not None and launch.view.is_mounted else None
+        if view is not None:
+            argv, cwd = [*map(view.shown, argv)], view.shown(cwd or folder)
+        policy: Policy | None = None
+        if launch.container is not None:
+            kill_mb = limit_mb if settings.memory_policy == "kill" else 0
+            argv, env, container = launch.container.main_process(job, argv, given, cwd or folder, kill_mb)
+            cwd = "/"
+        else:
+            argv = job_environment.command_line(argv, stdin=spec.stdin is not None, home=job.home)
+            if spec.confined:
+                argv, env, cwd, policy = confined_launches.of_job(job, argv, given, cwd or folder, view)
+            elif launch.mounts or view is not None:  # as the job's user
+                argv, cwd = overlays.command_line(launch.mounts, cwd or folder, argv, view), None
+        if job.user is not None and not container and policy is None:
+            folders = (folder, f"{folder}/{OUTPUTS}", f"{folder}/{CHECKPOINTS}")
+            argv, cwd = user_processes.command_line(job.user, folders, cwd or folder, argv), "/"
+            env = Environment(self._disguised, user_processes.disguised(given.own))
+        return StartSpec(
+            job=job.id,
+            attempt=job.attempt,
+            argv=argv,
+            env=env,
+            directory=folder,
+            cwd=cwd,
+            timeout_seconds=spec.timeout_seconds,
+            grace_seconds=spec.grace_seconds,
+            log_cap_bytes=log_limits.kept_bytes(settings.log_cap_mb, long_logs=spec.long_logs),
+            memory_limit_mb=limit_mb,
+            memory_kill=settings.memory_policy == "kill",
+            memory_group=settings.memory_cgroup,
+            signal_group=spec.signal == "group",
+            folders=(OUTPUTS, CHECKPOINTS),
+            bare=not spec.folder,
+            secrets=() if job.secrets is None else tuple(job.secrets.values.values()),
+            container=container,
+            confinement=policy,
+            piped_logs=spec.piped_logs,
+        )
+
+    def environment_of(self, job: LocalJob, cwd: str) -> Environment:
+        shared: Mapping[str, str] = self._inherited if job.spec.confined else self._environment
+        if job.launch.container is not None:
+            shared = job.launch.container.base_environment(job, shared)
+        own = self._own_environment(job, cwd, shared)
+        return Environment(shared, own if job.launch.view is None else job.launch.view.variables(own, shared))
+
+    def _own_environment(self, job: LocalJob, cwd: str, shared: Mapping[str, str]) -> dict[str, str]:
+        """The variables that extend or override the `shared` environment."""
+        spec, folder = job.spec, job.directory
+        defaults: dict[str, str] = {}
+        for hook in self.hooks.overriding("variables"):
+            defaults |= hook.variables(job)
+        defaults |= job.launch.gang_interface
+        start = job.chosen_cwd() or cwd  # a build has another `cwd`
+        given = {name: _with_absolute_paths(spec, value, start) for name, value in spec.env.items()}
+        env = {
+            **{name: value for name, value in defaults.items() if name not in shared},
+            # Lightning would not start a process for each GPU if it found LOCAL_RANK.
+            **({"LOCAL_RANK": "0", "LOCAL_WORLD_SIZE": "1"} if spec.gang and len(job.gpus) <= 1 else {}),
+            **thread_limits(spec),
+            **(confined_launches.own_variables(job) if spec.confined else {}),
+            **job_environment.given_variables(given, job.home),
+            **_gang_environment(spec.gang),
+            "PWD": cwd,
+            "P2P_JOB_ID": job.id,
+            "P2P_JOB_GROUP": spec.group or "default",
+            "P2P_ATTEMPT": str(job.attempt),
+            "P2P_FENCE_TOKEN": str(spec.token),
+            "P2P_NODE_ID": self._allocations.node,
+            "P2P_CPUS": f"{job.shape['cpus']:g}",
+            "P2P_GRACE_SECONDS": f"{spec.grace_seconds:g}",
+            "P2P_JOB_DIR": folder,
+            "P2P_OUTPUT_DIR": f"{folder}/{OUTPUTS}",
+            "P2P_CHECKPOINT_DIR": f"{folder}/{CHECKPOINTS}",
+            "P2P_URL": self._url,
+        }
+        if job.secrets is not None:
+            names = ",".join(map("=".join, spec.secrets.items()))
+            env |= {**job.secrets.values, secret_names.VARIABLE: names}
+        if spec.number:
+            env["P2P_JOB_NUMBER"] = str(spec.number)
+        if spec.name:
+            env["P2P_JOB_NAME"] = spec.name
+        if spec.user:
+            env[submitter.VARIABLE] = spec.user  # the owner of jobs that this one submits
+        if job.shape["memory_mb"]:
+            env["P2P_MEMORY_MB"] = str(job.shape["memory_mb"])
+        env |= job.launch.variables
+        env |= gpu_names.variables(spec, self._allocations.read_gpus() if job.gpus else None)
+        if spec.setup:
+            env |= job_environment.venv_variables(spec.setup, job.work, {**shared, **env})
+        if spec.git:
+            env |= provenance.variables(spec.git)
+        if spec.inputs or spec.sources:
+            env["P2P_INPUT_DIR"] = str(job.work)
+        if spec.sources:
+            env |= _source_environment(spec.sources)
+        if self.credential is not None:
+            env["P2P_TOKEN"] = self.credential(job.claim._replace(is_barred=bool(spec.confined_because)))
+        if self.tls_ca is not None:
+            env["P2P_TLS_CA"] = self.tls_ca
+        if self.traces:
+            env[trace.VARIABLE] = trace.for_process(job.id, job.attempt, spec.env)
+        for name, value in (spec.array or {}).items():  # id, number, index, size
+            env[f"P2P_ARRAY_{name.upper()}"] = str(value)
+        return env
+
+
+def _with_absolute_paths(spec: ClaimedSpec, text: str, cwd: str) -> str:
+    """An image that runs as with ``docker run`` sees its files at another path, so its paths stay relative."""
+    return text if follows_docker(spec.image_mode) else start_paths.made_absolute(text, cwd)
+
+
+def memory_limit_mb(shape: Shape, settings: WorkerSettings, *, is_batch: bool = False) -> int:
+    """The memory limit of a job of this shape. 0 means no limit, as for a job that requested no memory."""
+    if settings.memory_policy == "off":
+        return 0
+    limit = math.ceil(int(shape["memory_mb"]) * settings.memory_headroom)
+    return limit + slurm_spec.RUNTIME_MB if limit and is_batch else limit
+
+
+def _gang_environment(gang: Gang | None) -> dict[str, str]:
+    """The rendezvous variables of torchrun and similar programs. There is one process per node."""
+    if gang is None:
+        return {}
+    rank = str(gang["rank"])
+    return {
+        "MASTER_ADDR": str(gang["master_addr"]),
+        "MASTER_PORT": str(gang["master_port"]),
+        "RANK": rank,
+        "NODE_RANK": rank,
+        "WORLD_SIZE": str(len(gang["members"])),
+        "P2P_GANG_NODES": ",".join(gang["members"]),
+        **({"P2P_GANG_ADDRESSES": ",".join(map(str, gang["addresses"]))} if "addresses" in gang else {}),
+        "P2P_GANG_KEY": gang.get("key", ""),  # for `p2p.features.engines.credentials`
+    }
+
+
+def has_input_files(job: LocalJob) -> bool:
+    """Whether files must be written before the job can start."""
+    return job.spec.checkpoint is not None or job.spec.stdin is not None or job.spec.slurm is not None
+
+
+def write_input_files(jobs: list[LocalJob]) -> None:
+    """Writes each job's stdin, batch script and previous checkpoint into its folder. Errors are only logged, because
+    the runner writes there next and reports the cause. Blocks."""
+    for job in jobs:
+        spec = job.spec
+        if spec.stdin is not None:
+            _write_input(job, STDIN_FILE, spec.stdin)
+        if spec.slurm is not None:
+            _write_input(job, slurm_spec.FILE, json.dumps(spec.slurm), mode=0o600)
+        if spec.checkpoint is not None:
+            _write_input(job, CHECKPOINT_FILE, json.dumps(spec.checkpoint))
+
+
+def _write_input(job: LocalJob, name: str, text: str, mode: int = 0o666) -> None:
+    try:
+        job.make_folder()
+        path, draft = job.folder / name, job.folder / f"{name}.new"
+        with acting(job.user):
+            if path.exists():
+                return  # this attempt was started before, and may have written its own file since
+            draft.touch(mode)
+            draft.write_text(text, encoding="utf-8", newline="")
+            draft.rename(path)
+    except OSError as error:
+        log.warning("cannot write the %s of %s to its folder: %s", name, job.id, error)
+
+
+def thread_limits(spec: ClaimedSpec) -> dict[str, str]:
+    """Keeps numerical libraries from starting a thread for every core of the machine, in every job. Empty unless the
+    job has asked for a number of CPUs."""
+    cpus = spec.requires.get("cpus")
+    if cpus is None or spec.slurm is not None:  # Slurm sets none of them
+        return {}
+    if OPENMP in spec.env:  # the other libraries follow it unless their own variable is set
+        return {}
+    if job_environment.ENGINE in spec.command[:1]:  # Dask, Ray and torchrun divide the CPUs themselves
+        return {}
+    return dict.fromkeys(THREAD_LIMITS, str(max(int(cpus), 1)))
+
+
+def _source_environment(sources: Mapping[str, Input]) -> dict[str, str]:
+    """``P2P_FROM``, and for shell scripts ``P2P_BEST_…`` if exactly one member was chosen as the best."""
+    described = {path: {key: one.get(key) for key in _SOURCE_KEYS if key in one} for path, one in sources.items()}
+    env = {"P2P_FROM": json.dumps(described)}
+    chosen = {one["member"]: one["params"] for one in sources.values() if "member" in one}
+    if len(chosen) == 1:
+        env["P2P_BEST_JOB"], params = chosen.popitem()
+        for name, value in params.items():
+            text = value if isinstance(value, str) else json.dumps(value)
+            env[f"P2P_BEST_PARAM_{re.sub('[^A-Z0-9]', '_', name.upper())}"] = text
+    return env
