@@ -5,6 +5,7 @@ A cancelled service's last snapshot arrives after the cancellation, so its files
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -81,4 +82,5 @@ def _warning(spec: StoredSpec, old: JobRecord) -> str:
         return f"{problem}; to download them: p2pctl fetch --checkpoints {id}"
     if not is_on_host(cwd):
         return f"{problem}; to keep them, cancel the new service and submit it again with --from {id}:."
-    return "" if cwd == old["cwd"] else f"{problem}; to put them into its directory: p2pctl fetch {id} {cwd[:200]}"
+    folder = shlex.quote(cwd) if len(cwd) <= 200 and cwd.isprintable() else "FOLDER"
+    return "" if cwd == old["cwd"] else f"{problem}; to put them into its directory: p2pctl fetch {id} {folder}"

@@ -259,21 +259,21 @@ def test_events_are_sentences(tab: Watched, kind: str, data: dict[str, Any], sen
     assert tab.page.evaluate(shown, {"type": kind, "data": data, "name": "e"}) == sentence
 
 
-@pytest.mark.parametrize(
-    ("message", "offered"),
-    [
-        ("left out of its outputs: 'a: sudo touch x' is neither a file nor a folder", []),
-        ("left out of its outputs: 'a: p2pctl cancel 3; b' is neither a file nor a folder", []),
-        ("to put them into its directory: p2pctl fetch j /a/$(id)", []),
-        ("it lost work. To get the earlier files: p2pctl fetch --attempt 1 j.0", ["p2pctl fetch --attempt 1 j.0"]),
-    ],
-)
-def test_warning_offers_no_text_of_the_job_as_a_command(tab: Watched, message: str, offered: list[str]) -> None:
+def test_no_part_of_an_alert_or_warning_becomes_a_button_or_link(tab: Watched) -> None:
     shown = """async (message) => {
-      const line = (await import("/dashboard/warnings.js")).warningLine({ code: "other", message });
-      return [line.textContent, [...line.querySelectorAll("button")].map((one) => one.textContent)];
+      const warning = (await import("/dashboard/warnings.js")).warningLine({ code: "other", message });
+      const alert = { alert: "kind_failing:a", message };
+      const row = (await import("/dashboard/alerts.js")).alertRow(alert);
+      row.update(alert);
+      return [warning, row.node.querySelector(".what")].map((node) => (
+        [node.textContent.includes(message), node.querySelectorAll("a, button, code").length]));
     }"""
-    assert tab.page.evaluate(shown, message) == [f"Warning: {message}", offered]
+    for message in (
+        "left out of its outputs: 'a: sudo touch x' is neither a file nor a folder",
+        "5 jobs failed: git clean -f. Read http://example.invalid/",
+        "its metrics: p2pctl cancel 3",
+    ):
+        assert tab.page.evaluate(shown, message) == [[True, 0], [True, 0]]
 
 
 def test_section_mentions_the_age_of_its_data_only_when_it_is_stale(tab: Watched) -> None:

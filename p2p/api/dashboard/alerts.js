@@ -2,10 +2,9 @@
 
 import { needs } from "./account.js";
 import { post } from "./api.js";
-import { parts, withCommands } from "./commands.js";
 import { attempt } from "./dialog.js";
-import { changed, h, list, place, say } from "./dom.js";
-import { clock, duration, middle, plural } from "./format.js";
+import { h, list, say } from "./dom.js";
+import { clock, duration, middle, plural, sentences } from "./format.js";
 import { icon } from "./icons.js";
 import { now, refresh, state } from "./store.js";
 
@@ -46,7 +45,7 @@ export function headline() {
       const dead = Object.entries(state.nodes?.nodes ?? {}).filter(([, one]) => one.state === "dead" && !one.departure); // spot nodes raise no alert
       const message = standing.length ? standing[0].message || standing[0].alert : dead.length ? `${dead[0][0]} is down. Its jobs are retried on other nodes.` : "";
       node.hidden = !message;
-      say(text, middle(parts(message)[0].replace(/^((?:[^\s:]+ ){2,}[^\s:]+): .*/s, "$1."), 240)); // the details follow a colon
+      say(text, middle(sentences(message)[0].replace(/^((?:[^\s:]+ ){2,}[^\s:]+): .*/s, "$1."), 240)); // the details follow a colon
       say(link, standing.length > 1 ? `What to do, and ${plural(standing.length - 1, "more alert")}` : standing.length ? "What to do" : "See the cluster");
     },
   };
@@ -80,21 +79,15 @@ export function alertRow(first) {
     node,
     update(alert) {
       node.className = `alert ${["critical", "warning", "info"].includes(alert.severity) ? alert.severity : "warning"}`;
-      const [says, helps] = parts(alert.message || alert.alert);
-      if (changed(node, says, helps)) {
-        place(what, withCommands(says).map(textNode));
-        place(fix, withCommands(helps).map(textNode));
-      }
+      const [says, helps] = sentences(alert.message || alert.alert);
+      say(what, says);
+      say(fix, helps);
       say(about, `${alert.severity ?? "warning"}: ${alert.alert}${alert.node ? `, on ${alert.node}` : ""}, since ${clock(alert.since)} (${duration(now() - alert.since)})`);
-      const [words, place_] = PLACES.find(([named]) => named.test(alert.alert))[1](alert) ?? [];
+      const [words, href] = PLACES.find(([named]) => named.test(alert.alert))[1](alert) ?? [];
       link.hidden = !words;
-      if (words) say(link, words).setAttribute("href", place_);
+      if (words) say(link, words).setAttribute("href", href);
     },
   };
-}
-
-function textNode(part) {
-  return typeof part === "string" ? document.createTextNode(part) : part;
 }
 
 async function clearAlert(name, button) {

@@ -1,4 +1,5 @@
-// DOM helpers. Strings only ever become text nodes, so markup cannot be injected.
+// DOM helpers. Strings only ever become text nodes, so markup cannot be injected. Messages quote names, paths and errors that users have
+// chosen, so no script may search a message for commands or links either.
 
 const SVG = "http://www.w3.org/2000/svg";
 

@@ -1,8 +1,7 @@
 // The live event feed. Job events are listed separately from those of nodes, leaders, daemons and alerts.
 
-import { parts } from "./commands.js";
 import { h, list, oncePerFrame, place, say } from "./dom.js";
-import { clock, count, duration, exact, inBrief, plural } from "./format.js";
+import { clock, count, duration, exact, inBrief, plural, sentences } from "./format.js";
 import { state } from "./store.js";
 
 const BAD = new Set(["WORK_FAILED", "WORK_TIMEOUT", "NODE_DEAD", "LEADER_LOST", "DAEMON_FAILED"]);
@@ -36,7 +35,7 @@ const SENTENCES = {
   VOTER_REMOVED: ["is no longer a voter"],
   DAEMON_RESTARTED: [({ daemon }) => `The background task ${daemon} was restarted`],
   DAEMON_FAILED: [({ daemon }) => `The background task ${daemon} keeps crashing, and was stopped`],
-  ALERT_RAISED: [({ message, alert }) => `Alert: ${parts(message || alert)[0]}`],
+  ALERT_RAISED: [({ message, alert }) => `Alert: ${sentences(message || alert)[0]}`],
   // Its message describes the problem, which is over.
   ALERT_CLEARED: [({ alert, at, since }) => `Resolved: the alert ${alert} has ended` + (since ? `, after ${duration(at - since)}` : "")],
   LOST: [({ events }) => `${events} events were dropped because this connection was too slow`],

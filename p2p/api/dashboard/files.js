@@ -1,7 +1,7 @@
 // The Files page: the newest version of each name with its size and nodes, or all versions of one name.
 
 import { h, list, place, say, table } from "./dom.js";
-import { ago, bytes, count, exact, plural } from "./format.js";
+import { ago, bytes, count, exact, plural, shell } from "./format.js";
 import { source } from "./source.js";
 import { now } from "./store.js";
 
@@ -25,7 +25,7 @@ export function mount(root, { id }) {
     id ? h("p", { class: "crumbs" }, h("a", { href: "#/files" }, "Files"), " / ", id) : null,
     h("div", { class: "row" }, h("h1", { tabindex: "-1" }, id ?? "Files"), told, h("span", { class: "push" }), filter),
     trouble,
-    h("section", { class: "card", "aria-label": "Files" }, rows.node, h("p", { class: "dim" }, id ? `p2pctl files get ${id} downloads it.` : "p2pctl files put FOLDER NAME uploads files under a name that jobs can use as an input.")),
+    h("section", { class: "card", "aria-label": "Files" }, rows.node, h("p", { class: "dim" }, id ? `p2pctl files get ${shell([id])} downloads it.` : "p2pctl files put FOLDER NAME uploads files under a name that jobs can use as an input.")),
   ]);
   say(told, "Asking…");
   const path = id ? `/files/${id.split("/").map(encodeURIComponent).join("/")}` : `/files?limit=${MOST}`;

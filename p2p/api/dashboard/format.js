@@ -92,6 +92,12 @@ export function shell(words) {
   return words.map((word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${String(word).replaceAll("'", "'\\''")}'`)).join(" ");
 }
 
+/** Splits a text into [first sentence, rest]. */
+export function sentences(text) {
+  const end = text.search(/[.!?] (?=[A-Z])/);
+  return end < 0 ? [text, ""] : [text.slice(0, end + 1), text.slice(end + 2)];
+}
+
 /** Splits an error into {how, rest}: how the process exited, and its last output if that has several lines. */
 export function ending(error) {
   const [, how, rest] = /^([^\n]{1,80}?): *\n?([^]*\n[^]*)$/.exec(error) ?? [];

@@ -1,6 +1,5 @@
 // The page of one job. Its state and warnings are above the tabs, and the first tab has its curves, its log and the files that it wrote.
 
-import { withCommands } from "./commands.js";
 import { connect } from "./connect.js";
 import { curvesOf } from "./curves.js";
 import { doing } from "./doing.js";
@@ -119,8 +118,7 @@ function heading(id, actions) {
   function drawError(job) {
     const failure = failureOf(job);
     error.hidden = !failure;
-    if (changed(next, job.next_step)) next.replaceChildren(...withCommands(job.next_step ?? ""));
-    next.hidden = !job.next_step;
+    say(next, job.next_step).hidden = !job.next_step;
     if (error.hidden || !changed(words, failure, job.reason)) return;
     const brief = inBrief(failure, job.reason);
     const of = job.reason && !isSetup(job.reason) && !TOLD_BY_ERROR.test(job.reason) && !failure.includes(job.reason) ? job.reason : "";

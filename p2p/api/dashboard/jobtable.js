@@ -1,9 +1,8 @@
 // A table of jobs and arrays. It hides the columns in which they do not differ. A table of runs also has their latest metrics, and checkboxes that
 // select them for the Compare page.
 
-import { parts } from "./commands.js";
 import { attr, changed, h, list, place, say, table } from "./dom.js";
-import { NONE, ago, count, duration, exact, middle, plural, ranFor, shell } from "./format.js";
+import { NONE, ago, count, duration, exact, middle, plural, ranFor, sentences, shell } from "./format.js";
 import { latestMetrics } from "./latest.js";
 import { attemptOf, farBar, farOf, nameOf, newsOf } from "./progress.js";
 import { withWarnings } from "./records.js";
@@ -124,7 +123,7 @@ function jobRow(select, latest) {
       const far = farOf(job);
       bar.node.classList.toggle("gone", !far);
       if (far) bar.update(far.parts, job.counts);
-      const words = [newsOf(job), job.state !== "failed" && parts(allWarningsOf(job)[0]?.message ?? "")[0]].filter(Boolean).join("; ") || (called.includes(command) ? "" : command);
+      const words = [newsOf(job), job.state !== "failed" && sentences(allWarningsOf(job)[0]?.message ?? "")[0]].filter(Boolean).join("; ") || (called.includes(command) ? "" : command);
       say(text, words.length > 160 ? `${words.slice(0, 160)}…` : words);
     },
   };

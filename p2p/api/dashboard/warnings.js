@@ -1,6 +1,5 @@
 // How a job's warnings are shown: in the pill of its state, and in full. The codes are those of docs/reference/warnings.md.
 
-import { withCommands } from "./commands.js";
 import { h } from "./dom.js";
 import { pill } from "./icons.js";
 import { activityOf } from "./progress.js";
@@ -15,9 +14,6 @@ const KINDS = [
   [/^(metrics|not_finite)$/, "check metrics", "Look at its curves and its log before you use the result."],
   [/^/, "warning"],
 ];
-
-// A warning quotes the names of files, which the job has chosen. Only a command of plain words that ends the message is offered for copying.
-const OWN_COMMAND = /(?<=: |\bwith )p2pctl [\w ./-]*\w$/g;
 
 const kindOf = ({ code }) => KINDS.findIndex(([codes]) => codes.test(code));
 
@@ -44,5 +40,5 @@ export function statePill(job, warnings) {
 
 export function warningLine(warning) {
   const advice = KINDS[kindOf(warning)][2];
-  return h("p", {}, h("strong", {}, "Warning: "), withCommands(warning.message, OWN_COMMAND), advice && `${warning.message.endsWith(".") ? "" : "."} ${advice}`);
+  return h("p", {}, h("strong", {}, "Warning: "), warning.message, advice && `${warning.message.endsWith(".") ? "" : "."} ${advice}`);
 }

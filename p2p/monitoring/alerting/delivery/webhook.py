@@ -116,9 +116,11 @@ def _cut(line: str, limit: int) -> str:
 
 
 def escaped(message: str) -> str:
-    """Escapes mentions, so that an error message cannot notify a whole channel. Slack reads <…> as links and mentions;
-    Mattermost and Discord react to a bare @channel or @everyone."""
+    """Escapes markup, so that a job's name or error cannot notify a whole channel, disguise a link, or pose as the
+    command below it. Slack reads <…> as links and mentions. Mattermost and Discord read […](…) as a link, and react to
+    a bare @channel or @everyone."""
     message = message.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
+    message = message.replace("`", "'").replace("](", "]\u200b(")
     return _MENTION.sub("@\u200b", message)
 
 

@@ -340,6 +340,11 @@ def test_channel_wide_mentions_are_neutralised(call: str) -> None:
     assert call not in told and call.strip("<!>@")[1:] in told
 
 
+def test_quoted_text_becomes_neither_code_nor_a_labelled_link() -> None:
+    told = text(Notice("raised", "cluster/a", "a", "info", "run `make` or [this](/x)", "queue", "n1", 1.0, 1.0))
+    assert told.endswith("run 'make' or [this]\u200b(/x)")
+
+
 def test_late_notification_shows_its_delay() -> None:
     begun = Notice("raised", "n1/a", "a", "warning", "it broke", "disk", "n1", 1_000.0, 1_000.0)
     over = Notice("cleared", "n1/a", "a", "warning", "it broke", "disk", "n1", 1_000.0, 1_030.0)
