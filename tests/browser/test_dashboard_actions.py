@@ -69,8 +69,7 @@ def test_unconfirmed_action_is_not_sent_and_rejection_shows_the_nodes_error(
     expect(page.get_by_role("dialog")).to_have_count(0)
     expect(page.get_by_role("button", name="Cancel")).to_be_focused()
     page.get_by_role("button", name="Cancel").click()
-    page.get_by_role("dialog").get_by_label("Reason").fill("")
-    expect(page.get_by_role("dialog").get_by_role("button", name="Cancel")).to_be_disabled()
+    expect(page.get_by_role("dialog").get_by_label("Reason (optional)")).to_be_empty()
     page.get_by_role("dialog").get_by_role("button", name="Back").click()
     assert state_of(node, sleeper) == "running"
 

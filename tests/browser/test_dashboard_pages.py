@@ -301,7 +301,7 @@ def test_a_running_job_shows_its_outputs_snapshot_and_warnings(
     expect(facts).to_contain_text(f"Outputsout, {IMAGE}")
     expect(facts).to_contain_text(re.compile(r"Last snapshot.+ ago, 1 file, 7 B, during attempt 1"))
     expect(page.get_by_role("region", name="Warnings")).to_contain_text("Warning: the disk is full")
-    expect(page.get_by_role("region", name="Error")).to_have_text("exit code 3")
+    expect(page.get_by_role("region", name="Earlier attempt")).to_have_text("An earlier attempt ended: exit code 3")
     turn_to(page, "All files")
     expect(files).to_contain_text(re.compile(r"snapshot of .+: 1 file, 7 B, on 1 node"))
     expect(files.get_by_role("rowheader")).to_have_text(["out/saved"])

@@ -169,3 +169,35 @@ def test_page_of_a_failed_job_leads_with_the_cause(tab: Watched, node: NodeProce
     expect(error.get_by_text("Traceback")).to_be_hidden()
     error.get_by_text("Full error").click()
     expect(error.get_by_text("Traceback")).to_be_visible()
+
+
+def test_recovered_job_shows_its_log_and_no_error_even_after_it_is_cancelled(
+    tab: Watched, node: NodeProcess, tmp_path: Path
+) -> None:
+    script = f"mkdir {tmp_path}/once && exit 3; seq 99; seq 99 >&2; exec sleep 600"
+    job = node.submit(command=["sh", "-c", script], name="recovers", retry_backoff_seconds=0)
+    try:
+        page = tab.go(f"#/jobs/{job}")
+        logs = page.locator(".log")
+        expect(logs).to_contain_text(["98\n99"] * 2)
+        expect(page.locator(".note.bad:visible")).to_have_count(0)
+        for log in logs.all():
+            assert log.evaluate("log => log.clientHeight") > 200
+            expect(log).to_be_in_viewport(ratio=0.99)
+    finally:
+        node.request("POST", f"/jobs/{job}/cancel")
+    later(tab, 60)
+    expect(page.locator(".job-head .note:visible")).to_have_text(["Cancelled by a user."])
+    expect(tab.go("#/jobs?q=recovers").locator("td.what")).to_have_text("by a user")
+
+
+def test_every_page_leads_with_the_validation_loss(tab: Watched, node: NodeProcess) -> None:
+    report = '{"step": %s, "entropy": %s, "loss": %s, "eval_loss": %s}\\n'
+    script = f"printf '{report}' 1 9 8 7 2 6 5 4 > $P2P_JOB_DIR/reports.jsonl"
+    job = node.submit(command=["sh", "-c", script], name="tuned")
+    node.wait_for(job, "completed")
+    for where in (f"#/jobs/{job}", f"#/compare?jobs={job}"):
+        expect(tab.go(where).locator("figure .title")).to_have_text(["eval_loss", "loss", "entropy"])
+    expect(tab.page.locator(".results th.n").first).to_contain_text("eval_loss")
+    expect(tab.go("#/jobs?q=tuned").locator("td.metric")).to_have_text("eval_loss 4")
+    expect(tab.go("#/").get_by_role("listitem").filter(has_text="tuned")).to_contain_text("eval_loss4")

@@ -64,7 +64,7 @@ def test_progress_of_jobs_and_arrays(says: Says) -> None:
     }
     told = says("progress.js", "farOf", *words.values())
     assert [one["words"] for one in told] == [*words]
-    assert [kind for kind, _ in told[-1]["parts"]] == ["completed", "running", "failed"]
+    assert [kind for kind, _ in told[-1]["parts"]] == ["completed", "failed"], "only finished runs fill the bar"
     assert says("progress.js", "farOf", {"progress": {"loss": 1}}) == [None]
 
 
@@ -201,7 +201,7 @@ def test_shortened_node_names_stay_distinct(says: Says) -> None:
         assert ["".join(told[name]) for name in names] == list(names)
 
 
-def test_terminal_control_sequences_are_removed_from_logs(says: Says) -> None:
+def test_terminal_control_sequences_are_removed_from_logs(tab: Watched) -> None:
     shown = {
         "plain\n": "plain\n",
         f"{ESC}[1;31mred{ESC}[0m\n": "red\n",
@@ -210,8 +210,21 @@ def test_terminal_control_sequences_are_removed_from_logs(says: Says) -> None:
         "windows\r\nlines\r\n": "windows\nlines\n",
         "one\n 1 %\r 2 %\r\ntwo\n": "one\n 2 %\ntwo\n",
         "<b>bold</b>\n": "<b>bold</b>\n",
+        f"\rtrain 1\n\reval 1{ESC}[A\n\reval 2{ESC}[A\rtrain 2": "train 2\neval 2",
+        f"a 1\nb 1\n{ESC}[2Aa 2\nb 2\n": "a 2\nb 2\n",
+        "step 10\b\b20": "step 20",
+        "\rstep 1" * 700 + "\rstep 2": "step 2",
+        "x" * 5_000 + "\n" * 30: "x" * 5_000 + "\n" * 30,
     }
-    assert says("logs.js", "plain", *shown) == [*shown.values()]
+    script = """async (logs) => {
+      const { terminal } = await import("/dashboard/terminal.js");
+      return logs.map((parts) => {
+        const written = parts.map(terminal());
+        return written.map(([final]) => final).join("") + written.at(-1)[1];
+      });
+    }"""
+    assert tab.page.evaluate(script, [[log] for log in shown]) == [*shown.values()]
+    assert tab.page.evaluate(script, [list(log) for log in shown]) == [*shown.values()], "in parts of one character"
 
 
 def test_stream_event_parsing(says: Says) -> None:
@@ -248,6 +261,7 @@ def test_stream_event_parsing(says: Says) -> None:
             {"job": "j", "error": "worker n2 stopped renewing its lease"},
             "Job j failed: its node n2 stopped responding.",
         ),
+        ("WORK_CANCELLED", {"job": "j", "reason": "operator"}, "Job j was cancelled by a user."),
         ("NODE_OF_A_LATER_RELEASE", {"node": "n2", "field": 1}, "n2 node of a later release."),
     ],
 )

@@ -106,7 +106,7 @@ export function mount(root, { query }) {
   }
 
   function drawCurves(answer) {
-    const some = telling(answer.charts);
+    const some = telling(answer);
     const listed = [...names.keys()];
     note(missing, [...answer.missing.map((one) => `${names.get(one.job)}, attempt ${one.attempt} on ${one.node}: ${one.why}`), ...(answer.warnings ?? [])]);
     const axes = new Set(["time", ...answer.charts.map((chart) => chart.over), query.get("over")].filter((name) => name && !["index", "job"].includes(name)));

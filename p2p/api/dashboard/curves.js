@@ -14,10 +14,15 @@ export function curvePaths(jobs, over) {
   return [path, `${path}&consistency=stale`];
 }
 
-/** Selects the charts whose values change, except those that serve as an x axis. */
-export function telling(charts) {
+/** Sorts charts or metrics by the `display_order` of their response. A leader of an earlier release sends none. */
+export function inOrder(named, order = []) {
+  return named.toSorted((a, b) => order.indexOf(a.name) - order.indexOf(b.name));
+}
+
+/** Selects and sorts the charts of a response whose values change, except those that serve as an x axis. */
+export function telling({ charts = [], display_order }) {
   const below = new Set(charts.map((chart) => chart.over));
-  return charts.filter((chart) => !below.has(chart.name) && chart.lines.some(({ points }) => new Set(points.map(([, y]) => y)).size > 1));
+  return inOrder(charts, display_order).filter((chart) => !below.has(chart.name) && chart.lines.some(({ points }) => new Set(points.map(([, y]) => y)).size > 1));
 }
 
 /** The query of the page's URL. */
@@ -97,8 +102,9 @@ export function curvesOf(job, signal) {
       const period = state === "running" ? Math.floor(performance.now() / REFRESH_MS) : null;
       if (!attempt || !changed(node, progress, result, state, period)) return;
       try {
-        const { charts, missing, warnings = [] } = (await answered(curvePaths([job]), signal)).body;
-        some = telling(charts);
+        const { body } = await answered(curvePaths([job]), signal);
+        const { missing, warnings = [] } = body;
+        some = telling(body);
         node.hidden = !some.length;
         const without = missing.length ? [`without ${missing.map((one) => `attempt ${one.attempt} on ${one.node}: ${one.why}`).join("; ")}`] : [];
         say(told, [...without, ...warnings.map((text) => text.replace(`${job}, `, ""))].join("; "));

@@ -1,7 +1,7 @@
 // The live event feed. Job events are listed separately from those of nodes, leaders, daemons and alerts.
 
 import { h, list, oncePerFrame, place, say } from "./dom.js";
-import { clock, count, duration, exact, inBrief, plural, sentences } from "./format.js";
+import { clock, count, duration, exact, inBrief, inWords, plural, sentences } from "./format.js";
 import { state } from "./store.js";
 
 const BAD = new Set(["WORK_FAILED", "WORK_TIMEOUT", "NODE_DEAD", "LEADER_LOST", "DAEMON_FAILED"]);
@@ -11,7 +11,7 @@ const SHOWN = { cluster: /^(?!WORK_)/, work: /^WORK_/, alerts: /^ALERT_/ };
 const SORTS = [["cluster", "Nodes, leaders, alerts"], ["work", "Jobs"]];
 const MOST_OF_EACH = 100;
 
-const inWords = (name) => name.toLowerCase().replaceAll("_", " ");
+const spaced = (name) => name.toLowerCase().replaceAll("_", " ");
 
 // What follows the job or node of each event, and optionally a second sentence.
 const SENTENCES = {
@@ -84,10 +84,10 @@ export function eventRow({ type, data, times, array, jobs }) {
   const link = (page, id, text = id) => h("a", { href: `#/${page}/${encodeURIComponent(id)}` }, text);
   const isMany = jobs.size > 1 && array; // omit the details that differ between members
   const subject = isMany ? [`${count(jobs.size)} runs of array `, link("jobs", array)] : data.job ? ["Job ", link("jobs", data.job)] : data.node && !type.startsWith("ALERT_") ? link("nodes", data.node) : null;
-  const [does, more] = SENTENCES[type] ?? [inWords(type)];
-  const why = data.error ? inBrief(String(data.error), data.cause) : data.reason?.replace(/^released: /, "").replace(/^[a-z_]+$/, inWords);
+  const [does, more] = SENTENCES[type] ?? [spaced(type)];
+  const why = data.error ? inBrief(String(data.error), data.cause) : inWords(data.reason?.replace(/^released: /, ""))?.replace(/^[a-z_]+$/, spaced);
   const text = typeof does === "function" ? does(data) : does.replace(/^was/, isMany ? "were" : "was");
-  const rest = why ? `: ${why}` : "";
+  const rest = why ? `${why.startsWith("by ") ? "" : ":"} ${why}` : "";
   const alike = times > 1 && !isMany && h("span", { class: "dim" }, ` The same happened ${plural(times - 1, "more time")}.`);
   const sentence = [subject, subject && " ", text, data.worker && !isMany && [" on ", link("nodes", data.worker)], rest, /[.!?]$/.test(text + rest) ? "" : ".", more?.(data), alike];
   return { node: h("li", { class: kind, "data-type": type }, h("time", { title: exact(data.at) }, clock(data.at)), h("p", { title: type }, sentence)) };
@@ -126,7 +126,7 @@ export function mount(root, { query }) {
   function draw() {
     const all = held ?? state.events;
     const names = [...new Set([...all.map((event) => event.type), ...(type && !SHOWN[type] ? [type] : [])])].sort();
-    options([["", "all types"], ...SORTS.map(([sort, title]) => [sort, title.toLowerCase()]), ["alerts", "alerts"], ...names.map((name) => [name, inWords(name).replace("work", "job")])]);
+    options([["", "all types"], ...SORTS.map(([sort, title]) => [sort, title.toLowerCase()]), ["alerts", "alerts"], ...names.map((name) => [name, spaced(name).replace("work", "job")])]);
     types.value = type;
     const words = box.value.toLowerCase().split(/\s+/).filter(Boolean);
     const wanted = all.filter((event) => (!type || (SHOWN[type]?.test(event.type) ?? event.type === type)) && (!words.length || matches(event, words)));

@@ -1,6 +1,8 @@
 // Formatting of numbers and times.
 
 const COUNT = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
+// "operator" is the reason of an action for which its user gave none.
+const REASONS = new Map([["cuda_oom", "out of GPU memory"], ["operator", "by a user"]]);
 
 export const NONE = "–";
 
@@ -135,7 +137,7 @@ export function causeOf(job) {
 
 /** The readable form of a machine-readable reason. */
 export function inWords(reason) {
-  return reason === "cuda_oom" ? "out of GPU memory" : reason;
+  return REASONS.get(reason) ?? reason;
 }
 
 export function plural(n, one, many = `${one}s`) {

@@ -21,7 +21,7 @@ import { lookOf, statePill, warningLine, warningsOf } from "./warnings.js";
 
 const EVERY_MS = 2_000;
 // Reasons that add nothing to the error.
-const TOLD_BY_ERROR = /^(retry: )?(exit|lease_lapsed)\b/;
+const TOLD_BY_ERROR = /^(exit|lease_lapsed)\b/;
 const TABS = { overview: "Overview", log: "Log", files: "All files", attempts: "Attempts", processes: "Processes", details: "Details" };
 
 export function mount(root, { id }) {
@@ -33,7 +33,7 @@ export function mount(root, { id }) {
   const gang = gangOf((rank) => (log.showMember(rank), bar.open("log")));
   const [components, timeline, story, details] = [componentsOf(), timelineOf(signal), historyOf(), facts()];
   // The log and the files are in two tabs each. They stay in one place, because moving an element resets its scroll position.
-  const lead = h("div", { class: "lead" }, curves.node, h("div", { class: "stack" }, log.node, left.node));
+  const lead = h("div", { class: "lead" }, curves.node, log.node, left.node);
   const later = h("p", { class: "dim" }, "Its curves, log and files appear here when it starts.");
   const groups = [
     [["overview"], components.node, array.node, later],
@@ -109,20 +109,22 @@ function heading(id, actions) {
   const words = h("pre", { tabindex: "0", role: "region", "aria-label": "Output" });
   const whole = h("details", { class: "past" }, h("summary", {}, "Full error"), words);
   const next = h("p");
-  const error = h("div", { class: "note bad", role: "region", "aria-label": "Error", hidden: true }, cause, next);
+  const error = h("div", { role: "region", hidden: true }, cause, next);
   const warnings = h("div", { class: "note warn", role: "region", "aria-label": "Warnings", tabindex: "0", hidden: true });
   const note = (text) => (say(why, text).hidden = !text);
-  bar.node.classList.add("gone");
 
-  /** Shows why the job failed, and offers the rest of its error. */
+  /** Shows why the job failed, and offers the rest of its error. In any other state, the error is that of an earlier attempt. */
   function drawError(job) {
     const failure = failureOf(job);
+    const hasFailed = job.state === "failed";
     error.hidden = !failure;
     say(next, job.next_step).hidden = !job.next_step;
-    if (error.hidden || !changed(words, failure, job.reason)) return;
+    if (error.hidden || !changed(words, failure, job.reason, hasFailed)) return;
+    error.className = hasFailed ? "failure note bad" : "failure dim";
+    error.setAttribute("aria-label", hasFailed ? "Error" : "Earlier attempt");
     const brief = inBrief(failure, job.reason);
     const of = job.reason && !isSetup(job.reason) && !TOLD_BY_ERROR.test(job.reason) && !failure.includes(job.reason) ? job.reason : "";
-    say(cause, [brief, inWords(of)].filter(Boolean).join(" · "));
+    say(cause, hasFailed ? [brief, inWords(of)].filter(Boolean).join(" · ") : `An earlier attempt ended: ${brief}`);
     say(words, failure);
     if (brief === failure) whole.remove();
     else error.append(whole);
@@ -136,18 +138,24 @@ function heading(id, actions) {
       if (changed(badge, lookOf(job))) place(badge, [statePill(job)]);
       actions.update(job);
       say(about, [`Job ${job.number}`, job.user, ...whereAndWhen(job)].filter(Boolean).join(" · "));
-      const progress = farOf(job);
-      bar.node.classList.toggle("gone", !progress);
-      if (progress) bar.update(progress.parts, job.counts);
-      say(far, progress?.words ?? (job.state === "running" ? readiness(job) : ""));
+      bar.update(job);
+      say(far, farOf(job)?.words ?? (job.state === "running" ? readiness(job) : ""));
       say(risk, job.at_risk && `At risk: ${job.at_risk.says}`);
       const stale = job.as_of?.consistency === "stale" ? `This is ${copyOf(job.as_of)}. ` : "";
-      const reason = isOver(job) && job.reason && (!failureOf(job) || job.stopped_early) ? `Reason: ${job.reason}` : waitsFor(job) && `Now: ${waitsFor(job)}`;
-      note(stale + (job.why_pending ? `Why it has not started: ${job.why_pending}` : reason));
+      note(stale + explanation(job));
       drawError(job);
       const found = warningsOf(job);
       warnings.hidden = !found.length;
       if (changed(warnings, found)) place(warnings, found.map(warningLine));
     },
   };
+}
+
+/** Why a job waits or has finished, unless its error says that. */
+function explanation(job) {
+  if (job.why_pending) return `Why it has not started: ${job.why_pending}`;
+  if (!isOver(job)) return waitsFor(job) && `Now: ${waitsFor(job)}`;
+  if (!job.reason || (job.state === "failed" && failureOf(job))) return "";
+  const reason = inWords(job.reason);
+  return job.state === "cancelled" && reason.startsWith("by ") ? `Cancelled ${reason}.` : `Reason: ${reason}`;
 }

@@ -4,7 +4,7 @@
 import { attr, changed, h, list, place, say, table } from "./dom.js";
 import { NONE, ago, count, duration, exact, middle, plural, ranFor, sentences, shell } from "./format.js";
 import { latestMetrics } from "./latest.js";
-import { attemptOf, farBar, farOf, nameOf, newsOf } from "./progress.js";
+import { attemptOf, farBar, nameOf, newsOf } from "./progress.js";
 import { withWarnings } from "./records.js";
 import { now } from "./store.js";
 import { allWarningsOf, lookOf, statePill } from "./warnings.js";
@@ -120,9 +120,7 @@ function jobRow(select, latest) {
       say(took, duration(ranFor(job, now())));
       const since = job.finished_at ?? job.started_at ?? job.created_at;
       say(when, ago(since, now())).title = exact(since);
-      const far = farOf(job);
-      bar.node.classList.toggle("gone", !far);
-      if (far) bar.update(far.parts, job.counts);
+      bar.update(job);
       const words = [newsOf(job), job.state !== "failed" && sentences(allWarningsOf(job)[0]?.message ?? "")[0]].filter(Boolean).join("; ") || (called.includes(command) ? "" : command);
       say(text, words.length > 160 ? `${words.slice(0, 160)}…` : words);
     },

@@ -1,5 +1,6 @@
 // The latest metric of each job in a list. One request to /results covers the list, and a finished job is requested only once.
 
+import { inOrder } from "./curves.js";
 import { h } from "./dom.js";
 import { figure } from "./plot.js";
 import { source } from "./source.js";
@@ -21,10 +22,11 @@ export function latestMetrics(onchange, signal) {
     return [to, `${to}&consistency=stale`];
   }
 
-  function draw({ runs, metrics, as_of }) {
+  function draw({ runs, metrics, display_order, as_of }) {
+    const ranked = inOrder(metrics, display_order);
     for (const job of asked) {
       const own = runs.filter(({ id }) => id === job.id || id.startsWith(`${job.id}.`));
-      known.set(job.id, { stamp: as_of.consistency === "stale" ? null : stampOf(job), at: performance.now(), metric: latestOf(own, metrics) });
+      known.set(job.id, { stamp: as_of.consistency === "stale" ? null : stampOf(job), at: performance.now(), metric: latestOf(own, ranked) });
     }
     onchange();
   }

@@ -3,15 +3,10 @@
 import { open } from "./api.js";
 import { h, list, say } from "./dom.js";
 import { count } from "./format.js";
+import { terminal } from "./terminal.js";
 
 const MOST_CHARS = 256 * 1024;
 const LONGEST_MS = 15_000;
-
-/** Removes terminal control sequences: colours, and overwritten lines such as progress bars. */
-export function plain(text) {
-  const bare = text.replaceAll(/\u001b(\[[0-9;?]*[ -/]*[@-~]|\][^\u0007\u001b]*(\u0007|\u001b\\)|[@-_])/g, "").replaceAll("\r\n", "\n");
-  return bare.includes("\r") ? bare.split("\n").map((line) => line.slice(line.lastIndexOf("\r", line.length - 2) + 1)).join("\n") : bare;
-}
 
 /** The card with both streams, one above the other. They are stored separately, so the order of their lines is unknown. `ranks` selects a gang
  * member, and calls `onmember(rank)`. */
@@ -80,7 +75,7 @@ async function whileVisible(signal) {
 /** One stream. While it is empty, only its heading is shown. */
 function pane(stream, path) {
   const box = h("pre", { class: "log", tabindex: "0", "aria-label": stream, role: "region", hidden: true });
-  const unended = document.createTextNode(""); // the last line, which may still be overwritten
+  const unended = document.createTextNode(""); // the last lines, which may still be overwritten
   const told = h("span", { class: "dim" });
   const follow = h("button", { type: "button", class: "push", "aria-pressed": "true", "aria-label": `Follow ${stream}`, hidden: true, onclick: () => stick(!sticking) }, "Follow");
   const node = h("div", { class: "stream" }, h("div", { class: "row" }, h("h3", {}, stream), told, follow), box);
@@ -105,13 +100,15 @@ function pane(stream, path) {
     if (on && move) box.scrollTop = box.scrollHeight;
   }
 
-  function add(text) {
-    if (!text) return;
-    box.insertBefore(document.createTextNode(text), unended);
+  function add(text, lastLines) {
+    if (text) unended.before(text);
+    // Appending keeps the user's selection.
+    if (lastLines.startsWith(unended.data)) unended.appendData(lastLines.slice(unended.length));
+    else unended.data = lastLines;
     kept += text.length;
-    while (kept > MOST_CHARS) {
+    while (kept + unended.length > MOST_CHARS) {
       const { firstChild } = box;
-      const over = kept - MOST_CHARS; // drop whole lines, because one chunk may be nearly the whole log
+      const over = kept + unended.length - MOST_CHARS; // drop whole lines, because one chunk may be nearly the whole log
       const gone = firstChild.length > over ? firstChild.data.indexOf("\n", over - 1) + 1 || over : firstChild.length;
       if (gone < firstChild.length) firstChild.deleteData(0, gone);
       else firstChild.remove();
@@ -136,7 +133,7 @@ function pane(stream, path) {
   async function run(signal) {
     let at = null; // offset of the next byte
     let tries = 0;
-    let rest = "";
+    const write = terminal();
     let midway = false; // the first line is incomplete
     let decoder = new TextDecoder();
     while (!signal.aborted) {
@@ -165,8 +162,6 @@ function pane(stream, path) {
           say(told, copy ?? `live${dropped ? ` · the newest ${count(MOST_CHARS / 1024)} kB` : ""}`);
         }
         take(decoder.decode());
-        unended.data = "";
-        add(plain(rest));
         say(told, at ? `${count(at)} bytes, ${copy ?? "complete"}${dropped ? `; the newest are shown` : ""}` : (copy ?? "empty"));
         return undefined;
       } catch (problem) {
@@ -184,23 +179,11 @@ function pane(stream, path) {
     }
     return undefined;
 
-    /** Appends complete lines, and shows the incomplete last line provisionally. */
     function take(text) {
-      if (text) box.hidden = follow.hidden = false;
-      rest += text;
-      if (midway && rest.includes("\n")) {
-        rest = rest.slice(rest.indexOf("\n") + 1);
-        midway = false;
-      }
-      const end = rest.lastIndexOf("\n") + 1;
-      if (end) add(plain(rest.slice(0, end)));
-      rest = rest.slice(end);
-      if (rest.length > 4_096) {
-        add(plain(rest)); // too long for one line
-        rest = "";
-      }
-      unended.data = midway ? "" : plain(rest);
-      if (sticking) box.scrollTop = box.scrollHeight;
+      if (!text) return;
+      box.hidden = follow.hidden = false;
+      add(...write(midway ? text.replace(/^[^\r\n]*\n(?!$)/, "") : text));
+      midway = false;
     }
   }
 

@@ -78,7 +78,7 @@ export function mount(root, { id }) {
     }
     place(badges, [h("span", { class: "pill plain" }, icon(member.role), member.role), pill(healthOf(member))]);
     const marks = [member.cordoned ? "cordoned" : null, healthOf(member) === "removed" ? "removed" : drainOf(member)].filter(Boolean);
-    say(marked, marks.length ? `${marks.join(" and ")}${member.mark_reason ? `: “${member.mark_reason}”` : ""}${member.marked_at ? `, since ${clock(member.marked_at)}` : ""}${member.drain_deadline ? `; until ${clock(member.drain_deadline)}` : ""}${Number.isFinite(member.jobs_left) && member.draining ? `; ${plural(member.jobs_left, "job")} left` : ""}.` : "");
+    say(marked, marks.length ? `${marks.join(" and ")}${member.mark_reason && member.mark_reason !== "operator" ? `: “${member.mark_reason}”` : ""}${member.marked_at ? `, since ${clock(member.marked_at)}` : ""}${member.drain_deadline ? `; until ${clock(member.drain_deadline)}` : ""}${Number.isFinite(member.jobs_left) && member.draining ? `; ${plural(member.jobs_left, "job")} left` : ""}.` : "");
     marked.hidden = !marks.length;
     buttons(member);
     const standing = (state.alerts?.alerts ?? []).filter((alert) => alert.node === id);
@@ -113,11 +113,11 @@ export function mount(root, { id }) {
   }
 
   async function mark(verb, button) {
-    const fields = [{ name: "reason", label: "Reason", value: "operator", required: true }];
+    const fields = [{ name: "reason", label: "Reason (optional)" }];
     if (verb === "drain") fields.push({ name: "minutes", label: "Deadline in minutes (empty: none)", hint: "Jobs that are still running then are stopped and requeued." });
     const told = await ask({ title: `${MARKS[verb][0]}: ${id}`, text: MARKS[verb][1], fields, confirm: MARKS[verb][0] });
     if (!told) return;
-    const body = { reason: told.reason };
+    const body = { reason: told.reason || undefined };
     if (told.minutes) body.deadline_seconds = Number(told.minutes) * 60;
     await attempt(button, () => post(`/nodes/${encodeURIComponent(id)}/${verb}`, body), `${id}: ${verb} is done.`);
     refresh("nodes");

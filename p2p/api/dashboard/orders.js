@@ -24,9 +24,9 @@ export function orders(id, ondone) {
 
   async function order(verb, button) {
     const { name, text, danger } = ORDERS[verb];
-    const told = await ask({ title: `${name} this job?`, text, danger, confirm: name, fields: [{ name: "reason", label: "Reason", value: "operator", required: true }] });
+    const told = await ask({ title: `${name} this job?`, text, danger, confirm: name, fields: [{ name: "reason", label: "Reason (optional)" }] });
     if (!told) return;
-    ondone(await attempt(button, () => post(`/jobs/${encodeURIComponent(id)}/${verb}`, { reason: told.reason }, { keyed: true }), `${name}: done.`));
+    ondone(await attempt(button, () => post(`/jobs/${encodeURIComponent(id)}/${verb}`, { reason: told.reason || undefined }, { keyed: true }), `${name}: done.`));
     refresh("queue");
   }
 

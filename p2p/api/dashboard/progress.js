@@ -1,7 +1,7 @@
 // How a job is described in lists and on its page: its name, what it is doing, and how far it is.
 
 import { changed, place, svg } from "./dom.js";
-import { NONE, causeOf, count, duration } from "./format.js";
+import { NONE, causeOf, count, duration, inWords } from "./format.js";
 
 // The steps of a job's preparation, by the words that its worker reports.
 const STEPS = [
@@ -23,7 +23,7 @@ export function waitsFor({ state, progress }) {
   return typeof words === "string" ? words : "";
 }
 
-/** The progress of a job or array as {parts: [[kind, share]], words}, or null if unknown. */
+/** The progress of a job or array as {parts: [[kind, share]], words}, or null if unknown. The parts of an array are its finished runs. */
 export function farOf(job) {
   const left = (far) => (far.seconds_left ? `${duration(far.seconds_left < 60 ? far.seconds_left : 60 * Math.round(far.seconds_left / 60))} left` : null);
   if (!job.counts) return job.how_far ? { parts: [["running", job.how_far.share]], words: [job.how_far.says, left(job.how_far)].filter(Boolean).join(", ") } : null;
@@ -31,7 +31,8 @@ export function farOf(job) {
   const all = Object.entries({ completed, running: running + claimed, cancelled, failed }).filter(([, n]) => n);
   const words = all.filter(([name]) => name !== "completed").map(([name, n]) => `${count(n)} ${name}`);
   const early = job.stopped_early_count ? ` (${count(job.stopped_early_count)} stopped early)` : "";
-  return { parts: all.map(([name, n]) => [name, n / job.count]), words: [`${count(completed)} of ${count(job.count)} done${early}`, ...words.reverse(), left(job)].filter(Boolean).join(", ") };
+  const parts = all.filter(([name]) => name !== "running").map(([name, n]) => [name, n / job.count]);
+  return { parts, words: [`${count(completed)} of ${count(job.count)} done${early}`, ...words.reverse(), left(job)].filter(Boolean).join(", ") };
 }
 
 /** A component's copies as [[state, words]]. They are cancelled whenever their job ends, so that is called stopped. */
@@ -42,24 +43,25 @@ export function copiesOf({ counts }) {
 /** One line on what a job is doing, or why it waits or has ended. Empty if there is nothing to say. */
 export function newsOf(job) {
   const failure = job.state === "failed" || job.why_pending ? causeOf(job) : "";
-  const reason = (job.state === "cancelled" || job.stopped_early || (job.state === "failed" && !failure)) && job.reason;
+  const reason = (job.state === "cancelled" || job.stopped_early || (job.state === "failed" && !failure)) && inWords(job.reason);
   const others = (job.components ?? []).slice(1).map((one) => `${one.name}: ${copiesOf(one).map(([, words]) => words).join(", ")}`);
   return [waitsFor(job), job.state === "running" && readiness(job), farOf(job)?.words, job.why_pending, job.why_pending && failure ? `before: ${failure}` : failure, reason, ...others].filter(Boolean).join("; ");
 }
 
-/** A progress bar. An array's parts also differ in height, and the text beside it has the numbers. */
+/** A job's progress bar, which is hidden while its progress is unknown. The text beside it has the numbers. */
 export function farBar() {
-  const node = svg("svg", { class: "far", viewBox: "0 0 100 10", preserveAspectRatio: "none", "aria-hidden": "true" });
-  const tops = { completed: 0, running: 4, cancelled: 7, failed: 0 };
+  const node = svg("svg", { class: "far gone", viewBox: "0 0 100 10", preserveAspectRatio: "none", "aria-hidden": "true" });
   return {
     node,
-    update(parts, isArray) {
-      if (!changed(node, parts)) return;
+    update(job) {
+      const parts = farOf(job)?.parts;
+      node.classList.toggle("gone", !parts);
+      if (!parts || !changed(node, parts)) return;
       let x = 0;
       place(node, parts.map(([kind, part]) => {
-        const width = Math.max(part * 100, 2); // keep a tiny share visible
+        const width = part && Math.max(part * 100, 2); // keep a tiny share visible
         x = Math.min(x + width, 100);
-        const y = isArray ? tops[kind] : 0;
+        const y = kind === "cancelled" ? 7 : 0;
         return svg("rect", { class: kind, x: x - width, y, width, height: 10 - y });
       }));
     },

@@ -1,5 +1,6 @@
 // The table of runs from /results, with their parameters and metrics. The node sorts and pages the runs, so any number of them can be shown.
 
+import { inOrder } from "./curves.js";
 import { h, svg } from "./dom.js";
 import { NONE, count, duration, middle, plural } from "./format.js";
 import { pill } from "./icons.js";
@@ -55,8 +56,8 @@ export function totals({ total, counts, stopped_early, gpu_hours }) {
 }
 
 /** Each column is {head, key, cell, kind}. `key` is its `sort` parameter, and `kind` is its class. */
-function columnsOf({ params, common_params, metrics, gpu_hours }, seen) {
-  const included = new Map(metrics.filter((one) => one.included).map((one) => [one.name, one]));
+function columnsOf({ params, common_params, metrics, display_order, gpu_hours }, seen) {
+  const included = new Map(inOrder(metrics, display_order).filter((one) => one.included).map((one) => [one.name, one]));
   for (const name of included.keys()) seen.add(name);
   const own = (from, name) => (Object.hasOwn(from, name) ? from[name] : undefined);
   const number = (summary, part) => (!summary ? NONE : `${summary[part] === null ? "NaN" : figure(summary[part])}${summary.incomplete ? " (incomplete)" : ""}`);

@@ -5,7 +5,7 @@ import { changed, h, place, say, svg } from "./dom.js";
 import { ago, causeOf, duration, middle, plural, ranFor, shell } from "./format.js";
 import { COUNTER, latestOf } from "./latest.js";
 import { figure, lineKind } from "./plot.js";
-import { farBar, farOf, nameOf, newsOf } from "./progress.js";
+import { farBar, nameOf, newsOf } from "./progress.js";
 import { isOver, recordOf } from "./records.js";
 import { answered } from "./source.js";
 import { now } from "./store.js";
@@ -22,10 +22,10 @@ export async function loadTraining(job, signal) {
   const runs = some ? (await answered([some], signal)).body.jobs : [job];
   const member = some && runs.length ? await recordOf(runs.at(-1).id, signal) : null;
   const ids = runs.filter((run) => run.attempt).map(({ id }) => id);
-  const { charts = [], warnings = [] } = ids.length ? (await answered(curvePaths(ids), signal)).body : {};
-  const chart = telling(charts).find(({ name }) => !COUNTER.test(name));
+  const curves = ids.length ? (await answered(curvePaths(ids), signal)).body : {};
+  const chart = telling(curves).find(({ name }) => !COUNTER.test(name));
   // A chart omits values that are not finite, so its last point may not be the latest value.
-  const results = chart && warnings.length && (await answered([`/results?${new URLSearchParams({ jobs: ids.join() })}`], signal)).body;
+  const results = chart && curves.warnings?.length && (await answered([`/results?${new URLSearchParams({ jobs: ids.join() })}`], signal)).body;
   return { record, member, chart: chart && { ...chart, latest: results ? latestOf(results.runs, [chart])?.text : null } };
 }
 
@@ -46,9 +46,7 @@ export function trainingRow() {
       say(link, middle(nameOf(job) || shell(job.command), 80)).href = `#/jobs/${encodeURIComponent(job.id)}`;
       if (changed(badge, lookOf(job, warnings))) place(badge, [statePill(job, warnings)]);
       say(about, [`Job ${job.number}`, hasUsers && job.user, ...whereAndWhen(job)].filter(Boolean).join(" · "));
-      const far = farOf(job);
-      bar.node.classList.toggle("gone", !far);
-      if (far) bar.update(far.parts, job.counts);
+      bar.update(job);
       const failure = job.counts && member?.state === "failed" && `run ${member.array.index}: ${causeOf(member)}`;
       say(words, middle([newsOf(job), failure].filter(Boolean).join("; "), 400)).classList.toggle("trouble", job.state === "failed");
       say(next, (member ?? job).next_step);
