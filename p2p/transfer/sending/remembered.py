@@ -17,7 +17,7 @@ import msgpack
 from p2p.transfer.content import digest_of
 from p2p.transfer.sending import mapped_files
 
-VERSION = 1
+VERSION = 2  # version 1 could hold outdated digests of mapped files
 TICK_NS = 2_000_000_000  # the coarsest timestamp resolution among file systems
 KEPT = 100  # folders
 # Programs do not write these through a memory map, so the usual edit costs no search of the processes.

@@ -8,6 +8,7 @@ import sys
 import time
 from pathlib import Path
 
+import msgpack
 import pytest
 
 from p2p.transfer.sending import scan as scanning
@@ -84,3 +85,11 @@ def test_corrupt_or_read_only_cache_is_tolerated(watched: Watched) -> None:
         assert watched.scan() == (first, [b"a", b"b"])
     watched.cache.chmod(0o500)
     assert watched.scan()[0] == first
+
+
+def test_cache_of_a_release_that_trusted_mapped_files_is_ignored(watched: Watched) -> None:
+    watched.scan()
+    (remembered,) = watched.cache.iterdir()
+    _, digests = msgpack.unpackb(remembered.read_bytes())
+    remembered.write_bytes(msgpack.packb((1, digests)))
+    assert watched.scan()[1] == [b"a", b"b"]
