@@ -150,18 +150,30 @@ WRITES_OUTSIDE = _kind(
 )
 NOT_DEPOSITED = _kind("not_deposited", "", "The newest files are only on an untrusted node.")
 GPU_FAILED = _kind("gpu_failed", "", "The GPU of an interactive job has failed.")
-NOT_DELIVERED = _kind("not_delivered", "followed files are missing ", "`path` is not up to date.", Trait.URGENT)
-FOLLOWED_CONFLICT = _kind("followed_conflict", "in a followed folder, ", "Files in `path` clash.", Trait.URGENT)
+NOT_DELIVERED = _kind(
+    "not_delivered", "followed files are missing ", "The followed folder `path` is not up to date.", Trait.URGENT
+)
+FOLLOWED_CONFLICT = _kind(
+    "followed_conflict",
+    "in a followed folder, ",
+    "Files in the followed folder `path` clash, or arrived early or twice.",
+    Trait.URGENT,
+)
 FOLLOWED_REPLACED = _kind(
     "followed_replaced",
     "its source replaced a file that it has open: ",
-    "A reader in `path` is outdated.",
+    "A file in `path` was replaced while the job had it open.",
     Trait.URGENT,
 )
 FOLLOWED_WENT_BACK = _kind(
-    "followed_went_back", "its source resumed from an earlier state of ", "`path` had newer files.", Trait.URGENT
+    "followed_went_back",
+    "its source resumed from an earlier state of ",
+    "The source of `path` resumed from a state older than its deliveries.",
+    Trait.URGENT,
 )
-FOLLOWED_NOT_KEPT = _kind("followed_not_kept", FILES_NOT_KEPT.prefix, "The job wrote into `path`.", _FILES)
+FOLLOWED_NOT_KEPT = _kind(
+    "followed_not_kept", FILES_NOT_KEPT.prefix, "Some files in the followed folder `path` are not kept.", _FILES
+)
 MORE_MEMBERS = _kind("more_members", "", "More ranks or runs have warnings than are listed.")
 OTHER = _kind("other", "", "An earlier release reported a text that has no code.")
 LISTED_EXIT_CODE = _kind("listed_exit_code", "", "The exit code is final, by `rule`.", Trait.ENDS_RETRIES)
