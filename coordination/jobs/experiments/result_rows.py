@@ -45,6 +45,12 @@ def unfinished(results: Mapping[str, Any]) -> int:
     return sum(results["counts"].get(state, 0) for state in UNFINISHED)
 
 
+def in_display_order(response: Mapping[str, Any], field: str) -> list[Any]:
+    """The `metrics` of ``/results`` or the `charts` of ``/curves``, for a screen. Older leaders send no order."""
+    places = {name: place for place, name in enumerate(response.get("display_order", ()))}
+    return sorted(response[field], key=lambda metric: places.get(metric["name"], 0))
+
+
 def flat(results: Mapping[str, Any]) -> tuple[list[str], Iterator[list[Any]]]:
     """The column names, and the cells of each run. A metric has the columns ``NAME_last``, ``NAME_min``, ``NAME_max``
     and ``NAME_step``. A parameter's column has its name, or ``params.NAME`` if another column has that."""

@@ -19,6 +19,8 @@ from p2p.cli.output import terminal
 from p2p.cli.output.results import winner
 from p2p.system.errors import Failed, Usage
 
+LEADING_METRICS = 2
+
 
 def parse(option: str, text: str) -> Notation:
     """Raises Usage."""
@@ -88,6 +90,19 @@ def read(
         if error.status == 404:
             raise Failed("the cluster's leader runs a release without results", "upgrade the cluster") from None
         raise
+
+
+def read_for_table(
+    client: Client, ids: Sequence[str], *, sort: str | None, desc: bool = False, limit: int | None, most: int
+) -> JsonObject:
+    """Request the results with `most` metrics. If the leader omits one that leads the table, request them by name."""
+    found = read(client, ids, sort=sort, desc=desc, limit=limit, most=most)
+    wanted = result_rows.in_display_order(found, "metrics")[:most]
+    names = [metric["name"] for metric in wanted]
+    can_be_named = all(name and name == name.strip() and "," not in name for name in names)
+    if can_be_named and not all(metric["included"] for metric in wanted[:LEADING_METRICS]):
+        return read(client, ids, sort=sort, desc=desc, limit=limit, metrics=names)
+    return found
 
 
 def with_short_ids(client: Client, found: JsonObject) -> JsonObject:

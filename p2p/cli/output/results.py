@@ -7,7 +7,7 @@ from textwrap import TextWrapper
 from typing import Any, NamedTuple
 
 from coordination.jobs.experiments.objective import Objective
-from coordination.jobs.experiments.result_rows import unfinished
+from coordination.jobs.experiments.result_rows import in_display_order, unfinished
 from coordination.wording import figure, plain, span
 from p2p.cli.output.terminal import GAP, NOTHING, Table
 from p2p.cli.output.widths import both_ends, shorten_distinctly, width
@@ -40,6 +40,7 @@ def most_metrics(room: int) -> int:
 def table(results: Json, room: int, *, all_metrics: bool) -> list[str | Table]:
     """The table, with as many columns as fit into `room` characters. `all_metrics`: no metric is hidden for space.
     If the runs are members of one array, their ids are the first to give up space, and become indexes."""
+    results = {**results, "metrics": in_display_order(results, "metrics")}
     runs, columns = results["runs"], list(_columns(results, all_metrics=all_metrics))
     ids = [run["id"] for run in runs]
     array = ids[0].partition(".")[0] if ids else ""

@@ -95,7 +95,7 @@ def _line(member: AnyRecord, first_with: dict[str, str]) -> str:
 def table(client: Client, id: str, limit: int | None = None) -> Shown:
     """The table of ``p2pctl results``. Raises CliError."""
     room = shutil.get_terminal_size((results.PIPE_COLUMNS, 0)).columns
-    found = best_run.read(client, [id], sort=None, limit=limit, most=results.most_metrics(room))
+    found = best_run.read_for_table(client, [id], sort=None, limit=limit, most=results.most_metrics(room))
     return results.table(best_run.with_short_ids(client, found), room, all_metrics=False)
 
 

@@ -11,6 +11,7 @@ from urllib.parse import urlencode
 
 import typer
 
+from coordination.jobs.experiments.result_rows import in_display_order
 from coordination.wording import count, figure, span
 from p2p.cli.call import Answer, Call, JsonObject, command, option
 from p2p.cli.ids import full_ids
@@ -92,7 +93,7 @@ def _named(charts: Sequence[JsonObject], wanted: Sequence[str]) -> list[JsonObje
 
 
 def _show(answer: JsonObject, *, all_of_them: bool) -> None:
-    charts = answer["charts"]
+    charts = answer["charts"] if all_of_them else in_display_order(answer, "charts")
     below = {chart["over"] for chart in charts}  # the metrics that serve as x axes
     moving = [
         chart

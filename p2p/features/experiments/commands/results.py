@@ -13,7 +13,7 @@ from config import json_text
 from coordination.jobs.experiments import result_rows
 from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option, warn
 from p2p.cli.complete import a_job
-from p2p.cli.fetch.best_run import parse, read, with_short_ids
+from p2p.cli.fetch.best_run import parse, read, read_for_table, with_short_ids
 from p2p.cli.ids import full_ids
 from p2p.cli.output import terminal
 from p2p.cli.output.results import PIPE_COLUMNS, most_metrics, table
@@ -62,8 +62,11 @@ def results(
     if sort is not None:
         parse("--sort", sort)
     client, room = call.client(), shutil.get_terminal_size((PIPE_COLUMNS, 0)).columns
-    most = None if as_csv or call.as_json or metric else most_metrics(room)
-    found = read(client, full_ids(client, ids), sort=sort, desc=desc, metrics=metric or (), limit=limit, most=most)
+    ids = full_ids(client, ids)
+    if as_csv or call.as_json or metric:
+        found = read(client, ids, sort=sort, desc=desc, metrics=metric or (), limit=limit)
+    else:
+        found = read_for_table(client, ids, sort=sort, desc=desc, limit=limit, most=most_metrics(room))
     if call.as_json:
         terminal.out(_json(found))
         return None

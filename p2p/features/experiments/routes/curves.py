@@ -20,6 +20,7 @@ from coordination.errors import InvalidInput, Refused
 from coordination.jobs.received import AnyRecord, as_record
 from coordination.jobs.states import JobState
 from coordination.reads.experiments.curves import Chart, Curve, Sample, has_too_many, laid_over, of_job, thinned
+from coordination.reads.experiments.metric_order import DisplayOrder, for_display, objectives_of
 from coordination.responses import AsOf, says
 from p2p.api.routes.jobs import stored_logs
 from p2p.api.routes.jobs.logs import JOB_ID, attempt_worker
@@ -83,6 +84,7 @@ class Curves(TypedDict):
 
     jobs: list[DrawnJob]
     charts: Annotated[list[DrawnNumber], says("most informative first")]
+    display_order: DisplayOrder
     missing: Annotated[list[MissingAttempt], says("attempts whose reports are unavailable")]
     warnings: Annotated[list[str], says("reported data that is not drawn, such as metrics beyond the first 100")]
     as_of: AsOf
@@ -115,9 +117,12 @@ async def curves(request: web.Request) -> Json[Curves]:
         else:
             missing.append({"job": job["id"], "attempt": attempt, "node": node, "why": one})
     charts = await asyncio.to_thread(_charts, jobs, by_job, name, over)
+    objectives = objectives_of(job.get("stop_early") for job in jobs)
+    display_order = await asyncio.to_thread(for_display, [chart["name"] for chart in charts], objectives)
     body: Curves = {
         "jobs": [{"id": job["id"], "name": job["name"], "state": JobState(job["state"])} for job in jobs],
         "charts": charts,
+        "display_order": display_order,
         "missing": missing,
         "warnings": warnings,
         "as_of": as_of,

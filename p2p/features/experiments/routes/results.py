@@ -15,6 +15,7 @@ from coordination.jobs.experiments.result_rows import MOST_IDS
 from coordination.jobs.values.indexes import MAX_MEMBERS
 from coordination.leader.files.reports import missing_of_job
 from coordination.operations import check_text
+from coordination.reads.experiments.metric_order import DisplayOrder, for_display, objectives_of
 from coordination.reads.experiments.results import ResultPage, Table
 from coordination.reads.experiments.runs import Span, Stored, runs_to_come
 from coordination.reads.files.owners import OUTPUTS
@@ -49,6 +50,7 @@ OFFSET = integer("offset", "number of runs to skip", least=0, most=MOST_RUNS, de
 class Results(ResultPage):
     """A table of runs. All fields except `runs` ignore `limit` and `offset`."""
 
+    display_order: DisplayOrder
     deleted: Annotated[int, says("number of runs whose records were deleted, and that have no row")]
     as_of: AsOf
 
@@ -95,7 +97,19 @@ async def results(request: web.Request) -> Json[Results]:
             f"the duration and GPU hours of {count(cut_short, 'run')} are too low, because the history of a job "
             "does not keep all attempts"
         )
-    return answer(request, {**body, "deleted": deleted, "as_of": as_of}, as_of=as_of)
+    display_order = await asyncio.to_thread(_display_order, body, spans, are_named=bool(METRICS.of(request)))
+    return answer(request, {**body, "display_order": display_order, "deleted": deleted, "as_of": as_of}, as_of=as_of)
+
+
+def _display_order(page: ResultPage, spans: list[Span], *, are_named: bool) -> list[str]:
+    """Metrics that the request names keep its order."""
+    names = [metric["name"] for metric in page["metrics"]]
+    if are_named:
+        return names
+    objectives = objectives_of(span.array.get("stop_early") for span in spans if span.array)
+    if page["sort"] and page["sort"]["kind"] == "metric":
+        objectives.add(page["sort"]["name"])
+    return for_display(names, objectives)
 
 
 def _read(span: Span, now_ms: int, live: dict[int, bytes], reader: QueueReader) -> Stored:

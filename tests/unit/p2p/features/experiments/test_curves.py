@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from coordination.jobs.experiments.result_rows import in_display_order
 from coordination.queue import commands as c
 from p2p.api.routes import peer
 from p2p.api.server.bodies import check_query
@@ -159,3 +160,10 @@ async def test_reports_are_read_from_a_node_that_accepts_no_query(led: Boxes, mo
     assert chart["lines"][0]["points"] == [[1, 9], [2, 8]]
     page = (await led.a.ask("GET", f"/jobs/{job}/reports?after=1000")).body
     assert [row["numbers"]["step"] for row in page["reports"]] == [2]
+
+
+async def test_display_order_leaves_the_order_of_charts_and_metrics_unchanged(led: Boxes) -> None:
+    job = await ran(led, "a", result={"eval_entropy": 1, "eval_loss": 2})
+    for path, field, first in (("curves", "charts", "loss"), ("results", "metrics", "eval_entropy")):
+        body = (await led.a.ask("GET", f"/{path}?jobs={job}")).body
+        assert (body[field][0]["name"], in_display_order(body, field)[0]["name"]) == (first, "eval_loss")
