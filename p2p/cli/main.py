@@ -14,6 +14,7 @@ import typer
 from p2p.cli import interrupts
 from p2p.cli.call import Call, print_error
 from p2p.cli.output import terminal
+from p2p.cli.output.open_line import STDERR_LINE
 from p2p.system.errors import CliError, Failed, Unknown, Usage
 
 INTERRUPTED = 130
@@ -28,6 +29,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command and return the exit code."""
     argv = list(sys.argv[1:] if arguments is None else arguments)
     terminal.open_closed()
+    STDERR_LINE.reset()
     call = Call()
     try:
         with interrupts.repeated():

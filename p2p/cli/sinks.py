@@ -84,17 +84,22 @@ class WholeLines:
 def members(stream: TextIO, ranks: Sequence[int], *, raw: bool, ignore_closed: bool = False) -> dict[int, Sink]:
     """A sink for each member of a gang; all write to this stream."""
     write, width = _writer(stream, ignore_closed=ignore_closed), len(str(max(ranks)))
-    return {rank: _filtered(stream, Lines(write, _marked(rank, width)), raw=raw) for rank in ranks}
+    return {rank: _filtered(stream, Lines(write, _marked(stream, rank, width)), raw=raw) for rank in ranks}
 
 
-def _marked(number: int, width: int) -> Callable[[bytes], bytes]:
-    return lambda line: b"%*d | " % (width, number) + line
+def _marked(stream: TextIO, number: int, width: int) -> Callable[[bytes], bytes]:
+    mark = b"%*d | " % (width, number)
+    if terminal.is_terminal(stream):  # a progress bar would overwrite the mark
+        return lambda line: mark + line.replace(b"\r", b"\r" + mark)
+    return lambda line: mark + line
 
 
 def of_array_member(index: int, width: int, *, raw: bool = False) -> dict[Source, Sink]:
     """Sinks for one member of an array, with its index before each line."""
     return {
-        Source(name): _filtered(stream, Lines(_writer(stream, ignore_closed=False), _marked(index, width)), raw=raw)
+        Source(name): _filtered(
+            stream, Lines(_writer(stream, ignore_closed=False), _marked(stream, index, width)), raw=raw
+        )
         for name, stream in _streams()
     }
 
@@ -134,12 +139,12 @@ def _writer(stream: TextIO, *, ignore_closed: bool) -> Sink:
     buffer's lock. When the reader has closed the stream it raises Closed, or with `ignore_closed` discards the rest.
     The pieces of several threads do not mix."""
     stream.flush()
-    descriptor, lock = stream.fileno(), threading.Lock()
+    write_log, lock = terminal.log_writer(stream.fileno()), threading.Lock()
 
     def write(data: bytes) -> None:
         try:
             with lock:
-                terminal.write_bytes(descriptor, data)
+                write_log(data)
         except OSError as error:
             if not is_broken_pipe(error):
                 raise

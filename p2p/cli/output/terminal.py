@@ -15,12 +15,14 @@ import shutil
 import stat
 import sys
 import threading
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, TextIO
 
 from coordination.wording import plain as plain
+from p2p.cli.output.open_line import STDERR_LINE, shares_stderr
 from p2p.cli.output.widths import beginning, shorten_distinctly
 from p2p.cli.output.widths import width as _width
 from p2p.system.portable import is_broken_pipe
@@ -107,15 +109,23 @@ def write(text: str, to: TextIO, *, end: str = "\n") -> bool:
     """Writes a line. When the reader has closed the stream (``p2pctl jobs | head``), this and all later output is
     discarded, and the call that notices it returns False."""
     encoding = to.encoding or "utf-8"
+    text = text.encode(encoding, "backslashreplace").decode(encoding)
     try:
-        # One write, or the job's output could come between a line and its end on an unbuffered stream.
-        print(text.encode(encoding, "backslashreplace").decode(encoding) + end, file=to, end="", flush=True)
+        with STDERR_LINE.interrupted() if shares_stderr(to.fileno) else nullcontext("") as start:
+            # One write, or another thread's text could come between a line and its end on an unbuffered stream.
+            print(start + text + end, file=to, end="", flush=True)
     except OSError as error:
         if not is_broken_pipe(error):
             raise
         silence(to)
         return False
     return True
+
+
+def log_writer(descriptor: int) -> Callable[[bytes], None]:
+    """`write_bytes` for a job's output, which may stop in the middle of a line. Pass ``b""`` at the end of each log."""
+    unchanged = partial(write_bytes, descriptor)
+    return partial(STDERR_LINE.write_log, unchanged) if shares_stderr(lambda: descriptor) else unchanged
 
 
 def write_bytes(descriptor: int, data: bytes) -> None:
@@ -263,6 +273,7 @@ def console(stream: TextIO) -> Any:
     """A rich console without markup, emoji or highlighting."""
     from rich.console import Console
 
+    write("", stream, end="")  # a bar would erase a job's unfinished line
     return Console(
         file=stream, markup=False, emoji=False, highlight=False, no_color=not colours(stream), soft_wrap=False
     )

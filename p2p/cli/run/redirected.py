@@ -50,6 +50,7 @@ class RedirectedOutput:
     def __init__(self, client: Client, record: AnyRecord, sources: Collection[Source], say: Say, p2pctl: str) -> None:
         self._client, self._say, self._p2pctl, self._job = client, say, p2pctl, short_id(record)
         self._lock = threading.Lock()
+        self._write_log = terminal.log_writer(sys.stdout.fileno())
         self._failure: OSError | None = None
         self._starts: dict[Source, bytes] = {}  # of the newest attempt that has written something
         self.sinks = {source: self._sink(source) for source in sources if source.stream == "stdout"}
@@ -73,7 +74,7 @@ class RedirectedOutput:
         with self._lock:
             if self._failure is None:
                 try:
-                    terminal.write_bytes(sys.stdout.fileno(), data)
+                    self._write_log(data)
                     return
                 except OSError as error:
                     self._failure = error

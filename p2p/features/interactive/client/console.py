@@ -12,7 +12,8 @@ from typing import NamedTuple
 
 from coordination.wording import plain
 from p2p.cli.client import PAUSE_SECONDS, Client, add_other_nodes
-from p2p.cli.output.terminal import write_bytes
+from p2p.cli.output.open_line import STDERR_LINE
+from p2p.cli.output.terminal import log_writer, write_bytes
 from p2p.features.interactive import protocol
 from p2p.features.interactive.client import keyboard
 from p2p.features.interactive.client.connection import Connection, connect, is_temporary
@@ -119,7 +120,7 @@ class _Console:
     def _handle(self, connection: Connection, message: Message, data: bytes) -> None:
         match message["op"]:
             case "output":
-                write_bytes(message["stream"], data)
+                log_writer(message["stream"])(data)
                 if self._offset is not None:
                     self._offset += len(data)
             case "taken":
@@ -186,7 +187,8 @@ class _Console:
 
     def _say(self, text: str) -> None:
         line = f"p2pctl: {plain(text)}"
-        write_bytes(2, (f"\r\n{line}\r\n" if self._is_raw else f"{line}\n").encode())
+        with STDERR_LINE.interrupted() as start:
+            write_bytes(2, (f"\r\n{line}\r\n" if self._is_raw else f"{start}{line}\n").encode())
 
 
 async def _messages(connection: Connection, silence: float) -> AsyncGenerator[tuple[Message, bytes], None]:
