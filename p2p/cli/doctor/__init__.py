@@ -36,11 +36,12 @@ MACHINE_SECONDS = 5.0
 
 
 def examine(call: Call, env: Mapping[str, str], *, say: Progress) -> JsonObject:
-    """``{"asked", "well", "seconds", "findings": [{check, level, node, says, fix}]}``. Raises Usage for a bad URL."""
+    """``{"asked", "well", "seconds", "findings": [{check, level, node, says, fix}], "skipped": {check: reason}}``.
+    Raises Usage for a bad URL."""
     begun = time.monotonic()
     folder = Path.cwd()
     target = _target(call, env, folder)
-    node, skipped = _first_live(target)
+    node, silent = _first_live(target)
     address, port = node.address, node.port
     local = is_this_machine(address)
     ask = partial(ask_cluster, address, target, say, scheme=node.scheme)
@@ -52,14 +53,14 @@ def examine(call: Call, env: Mapping[str, str], *, say: Progress) -> JsonObject:
     after_problems = sum(finding.level is Level.PROBLEM for finding in findings)
     findings[after_problems:after_problems] = [
         warning("url", f"no node responds at {one.url}", f"Examine it with: p2pctl cluster doctor --url {one.url}")
-        for one in skipped
+        for one in silent
     ]
     if target.context is not None and isinstance(cluster, Visit):
         says = f"{node.url} is from the context {target.context!r}"
         findings.insert(
             after_problems, warning("context", says, "for a local node, run: p2pctl cluster context use --none")
         )
-    return _result(address, findings, begun)
+    return _result(address, findings, begun) | {"skipped": skipped_checks(machine, cluster)}
 
 
 def examine_gpus(call: Call, say: Progress) -> JsonObject:
@@ -96,6 +97,24 @@ def judged(machine: MachineFacts | None, cluster: ClusterFacts | Visit | None) -
         findings.append(_timed_out("this machine" if machine is None else "the cluster"))
     order = (Level.PROBLEM, Level.WARNING, Level.OK)
     return sorted(findings, key=lambda finding: (order.index(finding.level), place(finding.check)))
+
+
+def skipped_checks(machine: MachineFacts | None, cluster: ClusterFacts | Visit | None) -> dict[str, str]:
+    """The checks for which `judged` has no finding, each with the reason."""
+    skipped = {}
+    for check, (judge, _) in {**judge_cluster.CHECKS, **judge_work.CHECKS}.items():
+        if not isinstance(cluster, ClusterFacts):
+            skipped[check] = "the cluster could not be queried"
+        elif judge(cluster) is None:
+            # These apply only to some clusters, so they may have no finding although they have their data.
+            data = {"tls": cluster.tls, "confinement": cluster.confinement, "isolation": cluster.confinement}
+            skipped[check] = "the node gave no data" if data.get(check) is None else "not relevant to this cluster"
+    for check in (*judge_machine.UNREACHABLE_CHECKS, *judge_machine.CHECKS):
+        if machine is None:
+            skipped[check] = "checking this machine timed out"
+        elif not machine.local and check in judge_machine.LOCAL_ONLY:
+            skipped[check] = "possible only on the node's own machine"
+    return skipped
 
 
 def _timed_out(what: str) -> Finding:

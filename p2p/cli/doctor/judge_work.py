@@ -295,9 +295,11 @@ def job_limits(c: ClusterFacts) -> list[Finding]:
     ]
 
 
-def unanswered(c: ClusterFacts) -> list[Finding]:
-    if not c.unanswered or not has_leader(c):
-        return []  # some endpoints need a leader
+def unanswered(c: ClusterFacts) -> list[Finding] | None:
+    if not c.unanswered:
+        return []
+    if not has_leader(c):
+        return None  # some endpoints need a leader
     says = f"it did not respond to {few(list(c.unanswered))}, so some checks were skipped"
     return [warning("answers", says, see(DAEMONS, "The node hangs"), c.asked.node)]
 

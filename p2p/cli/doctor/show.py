@@ -24,6 +24,14 @@ def _rows(result: JsonObject) -> list[tuple[Level, str, str]]:
     return found
 
 
+def _skipped(result: JsonObject) -> list[str]:
+    """One text for each reason why checks were skipped."""
+    checks: dict[str, list[str]] = {}
+    for check, reason in result.get("skipped", {}).items():
+        checks.setdefault(reason, []).append(check)
+    return [f"{', '.join(names)} ({reason})" for reason, names in checks.items()]
+
+
 def verdict(result: JsonObject) -> str:
     """The summary line: the number of problems, warnings and passed checks."""
     levels = [row["level"] for row in result["findings"]]
@@ -39,6 +47,7 @@ def lines(result: JsonObject) -> list[str]:
         shown.append(f"{WORDS[level]:{_INDENT}}{says}")
         if fix:
             shown.append(f"{'':{_INDENT}}fix: {fix}")
+    shown += [f"{'skipped':{_INDENT}}{text}" for text in _skipped(result)]
     return [*shown, verdict(result)]
 
 
@@ -55,6 +64,8 @@ def in_colour(result: JsonObject, *, in_full: bool = False) -> None:
     grid.add_column(overflow="fold")
     if well and not in_full:
         grid.add_row(Text(WORDS[Level.OK], _COLOURS[Level.OK]), Text(", ".join(well), "dim"))
+    for text in _skipped(result):
+        grid.add_row(Text("skipped", "dim"), Text(text, "dim"))
     for level, says, fix in reversed(_rows(result)):
         if level is Level.OK and not (in_full or fix):
             continue

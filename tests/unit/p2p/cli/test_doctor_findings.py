@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from config.settings import ROOT
-from p2p.cli.doctor import judge_cluster, judge_gpus, judge_machine, judge_work, judged, reading
+from p2p.cli.doctor import judge_cluster, judge_gpus, judge_machine, judge_work, judged, reading, show, skipped_checks
 from p2p.cli.doctor.facts import (
     Clock,
     ClusterFacts,
@@ -887,3 +887,13 @@ def test_paths_of_the_project_that_fixes_name_exist() -> None:
     for source in SOURCES:
         for path in re.findall(r"(?:docs|config)/[\w./-]+\.(?:md|example\.yaml)", source.read_text(encoding="utf-8")):
             assert (ROOT / Path(path)).exists(), path
+
+
+@pytest.mark.parametrize("local", [machine(), machine(local=False), None])
+@pytest.mark.parametrize("facts", [cluster(voters=None, pending=None), None])
+def test_every_check_has_a_finding_or_is_named_as_skipped(local, facts) -> None:
+    checks = {*judge_cluster.CHECKS, *judge_work.CHECKS, *judge_machine.CHECKS, *judge_machine.UNREACHABLE_CHECKS}
+    skipped = skipped_checks(local, facts)
+    assert skipped.keys() == checks - {finding.check for finding in judged(local, facts)}
+    first = show.lines({"findings": [], "skipped": skipped, "asked": "n1", "seconds": 1})[0]
+    assert first.startswith("skipped") and "voters" in first
