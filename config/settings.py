@@ -681,6 +681,10 @@ def parser() -> argparse.ArgumentParser:
     return flags
 
 
+def default_node_id() -> str:
+    return re.sub(r"[^A-Za-z0-9._-]", "-", socket.gethostname())[:63] or "node"
+
+
 def log_file(settings: Settings, flags: Sequence[str]) -> Path:
     """Returns the log path of a node started in the background: p2p.log, or p2p-<id>.log with ``--node-id``."""
     named = any(flag.partition("=")[0] == "--node-id" for flag in flags)
@@ -723,7 +727,7 @@ def _complete(values: dict[str, Any], env: Mapping[str, str], token_file: Path |
             raise SettingsError(str(error), ("auth_token_file",)) from None
     if token is not None:
         values["auth_token"] = SecretStr(token)
-    values.setdefault("node_id", re.sub(r"[^A-Za-z0-9._-]", "-", socket.gethostname())[:63] or "node")
+    values.setdefault("node_id", default_node_id())
     values.setdefault("host", "0.0.0.0" if token else "127.0.0.1")  # noqa: S104 - open only with a token
     values.setdefault("data_dir", Path("data") / str(values["node_id"]))
     if values.get("jobs_file") is None:

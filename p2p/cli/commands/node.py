@@ -16,11 +16,12 @@ from typing import Annotated
 import typer
 
 from config.access import SettingsError
-from config.settings import Settings, load, log_file, parser
+from config.settings import Settings, default_node_id, load, log_file, parser
 from coordination.http.endpoint import Endpoint
 from p2p.cli import local_node
 from p2p.cli.call import Answer, Call, argument, command, flag, option
-from p2p.startup import start_folder
+from p2p.deploy.onhost.processes import lock_holder
+from p2p.startup import start_folder, stored_node
 from p2p.startup.import_path import isolated_command
 from p2p.startup.start_line import FLEET_HINT, FROM_INVENTORY, is_fleet_node
 from p2p.system.errors import CliError, Usage
@@ -56,7 +57,7 @@ def start(call: Call, flags: Flags = None) -> Answer:
 @command(app, "stop", remote=False, context_settings=PASSED_ON)
 def stop(call: Call, flags: Flags = None) -> Answer:
     """Stop the local node gracefully, and wait for it to exit. Its jobs keep running."""
-    flags = _or_local(flags)
+    flags = flags or _implied_flags()
     settings = _settings(flags)
     pid = _pid(settings)
     try:
@@ -70,11 +71,9 @@ def stop(call: Call, flags: Flags = None) -> Answer:
             f"node {settings.node_id} belongs to another user (process {pid})", "stop it as that user or as root"
         ) from None
     if not ended:
-        raise CliError(
-            f"node {settings.node_id} (process {pid}) is still stopping", f"see {log_file(settings, flags or ())}"
-        )
+        raise CliError(f"node {settings.node_id} (process {pid}) is still stopping", f"see {log_file(settings, flags)}")
     lines = [f"node {settings.node_id} has stopped"]
-    if is_fleet_node(flags or ()):
+    if is_fleet_node(flags):
         down = f"p2pctl fleet down --keep-jobs --limit {settings.node_id}"
         lines.append(f"the fleet's supervisor will start it again; to keep it stopped, run `{down}` {FROM_INVENTORY}")
     return Answer({"pid": pid}, lines)
@@ -83,7 +82,7 @@ def stop(call: Call, flags: Flags = None) -> Answer:
 @command(app, "status", remote=False, context_settings=PASSED_ON)
 def status(call: Call, flags: Flags = None) -> Answer:
     """Show the local node's process, URL, data directory and log. Exits with 1 if it is not running or responding."""
-    flags = _or_local(flags)
+    flags = flags or _implied_flags()
     settings = _settings(flags)
     pid, health = _pid(settings), _health(settings)
     data = {
@@ -92,7 +91,7 @@ def status(call: Call, flags: Flags = None) -> Answer:
         "url": settings.url_here(settings.port),
         "answers": health is not None,
         "data_dir": str(settings.data_dir.resolve()),
-        "log": str(log_file(settings, flags or ()).resolve()),
+        "log": str(log_file(settings, flags).resolve()),
     }
     says = "answers" if health is not None else "does not answer yet"
     lines = [f"node {settings.node_id} runs (process {pid}) and {says} on {data['url']}", f"data {data['data_dir']}"]
@@ -109,8 +108,8 @@ def logs(
     follow: Annotated[bool, flag("--follow -f", "Keep printing new log lines.")] = False,
 ) -> Answer:
     """Print the log of the local node."""
-    flags = _or_local(flags)
-    path = log_file(_settings(flags), flags or ()).resolve()
+    flags = flags or _implied_flags()
+    path = log_file(_settings(flags), flags).resolve()
     if not path.exists():
         raise NotHere(
             f"there is no log {path}", "a node that was started manually logs to wherever its output was redirected"
@@ -119,13 +118,36 @@ def logs(
     return Answer({"log": str(path)}, code=subprocess.run(tail, check=False).returncode)
 
 
-def _or_local(flags: list[str] | None) -> list[str] | None:
-    """The flags of the node that ``p2pctl run`` has started, if it runs or the current folder has had no node."""
-    if flags or not local_node.folder().exists() or is_fleet_node() or _running(_settings_here(None)):
-        return flags
+def _implied_flags() -> list[str]:
+    """The flags of the node that a command without any means. That is the current folder's node, or else the one that
+    ``p2pctl run`` has started, if it runs or the current folder has had no node."""
+    if is_fleet_node():
+        return []
+    if _running_beside(_settings(None)) and not _running(_settings_here(None)):
+        return _only_node(_settings(None))
+    if not local_node.folder().exists() or _running(_settings_here(None)):
+        return []
     has_other = _settings_here(None).data_dir.exists() or _running(_settings(None))
     is_meant = _running(_settings_here(local_node.flags())) or not has_other
-    return local_node.flags() if is_meant else flags
+    return local_node.flags() if is_meant else []
+
+
+def _only_node(default: Settings) -> list[str]:
+    """The flags of the folder's only node. Empty if it has several, or if the user's settings name a node."""
+    nodes = stored_node.all_in(default.data_dir.parent)
+    if len(nodes) != 1 or default.node_id != default_node_id():
+        return []
+    (node,) = nodes
+    port = ["--port", str(node.port)] if node.port else []
+    return ["--node-id", node.node_id, *port]
+
+
+def _running_beside(settings: Settings) -> list[str]:
+    """The ids of the other nodes that run on this machine with their data in the same ``data`` folder."""
+    if settings.data_dir.parts[-2:] != ("data", settings.node_id):
+        return []
+    others = [node for node in stored_node.all_in(settings.data_dir.parent) if node.data_dir != settings.data_dir]
+    return sorted(node.node_id for node in others if lock_holder(node.data_dir / "node.lock"))
 
 
 def _settings(flags: Sequence[str] | None) -> Settings:
@@ -161,7 +183,9 @@ def _pid(settings: Settings) -> int:
     if pid := _running(settings):
         return pid
     hint = FLEET_HINT if is_fleet_node() else "start one: p2pctl node start"
-    if _health(settings) is not None:
+    if others := _running_beside(settings):
+        hint = f"specify one of the nodes that run here with --node-id: {', '.join(others)}"
+    elif _health(settings) is not None:
         hint = f"a node from another directory responds on port {settings.port}: specify it with --data-dir"
     raise NotHere(f"no node runs with its data in {settings.data_dir}", hint)
 
