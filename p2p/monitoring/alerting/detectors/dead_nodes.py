@@ -192,10 +192,9 @@ class DeadNodes:
         node, jobs = death.node, self._jobs[death]
         since = datetime.fromtimestamp(since_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M UTC")
         vote = "its vote" if node in self._cluster.voting() else ""
-        which_run = "s, which run" if jobs != 1 else ", which runs"
-        jobs_lost = f"{jobs} job{which_run} again elsewhere if it stays away" if jobs else ""
-        lost = [part for part in (vote, self._gpus_of(node), jobs_lost) if part]
-        losses = (f" The cluster lost {' and '.join(filter(None, [', '.join(lost[:-1]), lost[-1]]))}.") if lost else ""
+        lost = [part for part in (vote, self._gpus_of(node)) if part]
+        losses = f" The cluster lost {' and '.join(lost)}." if lost else ""
+        losses += f" The node was running {count(jobs, 'job')} at the time." if jobs else ""
         how = self.how_gone.get(death, Gone.UNKNOWN)
         says, fix = _IN_WORDS[how]
         line = ""

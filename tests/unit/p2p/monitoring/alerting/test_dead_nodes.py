@@ -92,7 +92,7 @@ async def test_dead_worker_alert_lists_its_gpus_and_jobs(watch: Watch) -> None:
     watch.gossip.gone_for = MISSED
     (said,) = watch.look().values()
     assert said.startswith("node w is dead: no node has heard from it since 2023-11-14 22:12 UTC. The cluster lost ")
-    assert "2 GPUs (NVIDIA H100) and 3 jobs, which run again elsewhere if it stays away." in said
+    assert "2 GPUs (NVIDIA H100). The node was running 3 jobs at the time." in said
     watch.gossip.gone_for = 3_600.0
     assert watch.look() == {"node_dead:w": said}
     watch.gossip.put("w", boot="b2", caps="x")
