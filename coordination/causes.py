@@ -13,6 +13,9 @@ from typing import Any, NamedTuple
 RETRY = "retry: "  # before the cause, if another attempt follows
 RELEASED = "released: "  # before the cause, if the attempt does not count
 BY_HAND = "retried by hand"  # the reason of a manual retry
+NO_REASON = "operator"  # the reason of a request that gave none, in a cluster without users
+NOT_RECEIVED = "its worker never received it"
+HUNG_UP = "its worker disconnected before it received the job"
 FINAL = "is not retried"  # after the cause, if not even a service is restarted
 STOPPED_EARLY = "stopped_early"  # the cause of an attempt that was stopped by `stop_early`, and completes its job
 STOPPED_EARLY_REASON = "stopped early"  # the start of that job's reason
@@ -30,6 +33,11 @@ COMPONENT_FAILED = "component_failed"  # the cause of a job whose other componen
 IDLE = "idle"  # the cause with which an unused interactive job is stopped
 # The causes of an attempt that was lost with its machine. The state machine decides by them.
 HOST_LOST = frozenset({"lease_lapsed", "lease_lost", "machine_restarted", "runner_lost", "runner_stopped"})
+# With these, the worker has reported the end of the attempt, and so would have reported its start. Or it never had it.
+_START_IS_KNOWN = frozenset({
+    "files_missing", "secret_missing", "image_missing", "setup_failed", "spawn_failed", "preempted", "drained",
+    INPUT_NOT_FOUND, PORT_TAKEN, GPU_FAILED, DISK_QUOTA, NOT_RECEIVED, HUNG_UP,
+})  # fmt: skip
 _HANG = re.compile(rf"(?:{RETRY}|{RELEASED})?{HUNG}: no progress for (\d+) s at point (\w+)")
 _LAPSE = re.compile(r"^worker (\S+) stopped renewing its lease")
 _BROKEN_DEPENDENCY = re.compile(r"dependency (\S+) (failed|cancelled)$")
@@ -133,6 +141,16 @@ def was_lost(job: Mapping[str, Any], attempt: int) -> bool:
     return False
 
 
+def ended_before_start(job: Mapping[str, Any], attempt: int) -> str | None:
+    """The key of the cause that ended this attempt before its program started. None if the program may have started,
+    as on a node that then fell silent, or on another node of a gang."""
+    rows = [row for row in job.get("history", ()) if row["attempt"] == attempt]
+    states = [row["state"] for row in rows]
+    if states[:1] != ["claimed"] or "running" in states or job.get("nodes", 1) > 1:
+        return None
+    return next((key for row in rows if (key := key_of(row["reason"])) in _START_IS_KNOWN), None)
+
+
 def not_counted(job: Mapping[str, Any], attempt: int) -> str:
     """A remark for the description of an attempt's end, or "" if the job's record shows no renewal by that attempt."""
     kept = "" if job.get("component") else "its saved work is kept, and "  # a component has other reasons too
@@ -151,10 +169,17 @@ def lapse_in_words(text: str) -> str:
     return _LAPSE.sub(r"its node \1 stopped responding", text)
 
 
+def request_in_words(reason: str | None) -> str:
+    """Describes the reason that came with a cancellation or a release. The words that a user gave stay unchanged."""
+    return reason if reason and reason != NO_REASON else "by a user"
+
+
 def in_words(reason: str) -> str:
     """Describes a reason from a job's history. The words that a user gave stay unchanged."""
+    if reason == NO_REASON:
+        return request_in_words(reason)
     if reason.startswith(RELEASED) and key_of(reason) not in CAUSES:
-        return f"it was put back in the queue: {lapse_in_words(reason.removeprefix(RELEASED))}"
+        return f"it was put back in the queue: {lapse_in_words(request_in_words(reason.removeprefix(RELEASED)))}"
     cause, colon, more = reason.removeprefix(RETRY).removeprefix(RELEASED).partition(": ")
     if cause == "setup_failed":
         colon = more = ""  # a marker for the retry rules, which is the same for every failure

@@ -11,10 +11,10 @@ from contextlib import ExitStack, suppress
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from coordination.causes import was_lost
+from coordination.causes import ended_before_start, was_lost
 from coordination.errors import CoordinationError, NodeUnreachable, Refused
 from coordination.http.connection import PAUSE_SECONDS, Connection, NotANode, concerns_another_node, is_transient
-from coordination.http.endpoint import NETWORK_ERRORS, reason
+from coordination.http.endpoint import NETWORK_ERRORS, JsonObject, reason
 
 SILENCE_SECONDS = 30.0  # after this long without a byte, reconnect to check that the node is still there
 CHUNK_BYTES = 1 << 16
@@ -55,26 +55,45 @@ class LogStream:
                 if isinstance(error, Refused) and error.status == RANGE_NOT_SATISFIABLE and self.started:
                     self._query["offset"], self._rewound, self.was_truncated = 0, True, True
                     time.sleep(PAUSE_SECONDS)
-                elif self._query.get("follow") and self.attempt and self._is_gone(error):
+                    continue
+                job = self._record_after(error)
+                if job and self._wrote_nothing(error, job):
+                    self.is_at_end = True
+                    return
+                if self._query.get("follow") and self.attempt and self._is_gone(error, job):
                     self.cut_off = True
                     name = f"{self._job}, attempt {self.attempt},"
                     self._warn(f"the rest of the log of {name} is unavailable because its node is unreachable")
                     return
-                elif is_transient(error):
-                    on_failure(error)
-                else:
+                if not is_transient(error):
                     raise
+                on_failure(error)
             except TimeoutError:
                 yield b""
             except NETWORK_ERRORS as error:
                 on_failure(NodeUnreachable(f"the connection to {self._connection.url} was lost: {reason(error)}"))
 
-    def _is_gone(self, error: CoordinationError) -> bool:
-        """Whether the attempt's node is unreachable and the job has stopped waiting for it."""
-        if concerns_another_node(error):
+    def _record_after(self, error: CoordinationError) -> JsonObject | None:
+        """The job's record, if the error is that the attempt's node is unreachable or lacks the log."""
+        is_missing = isinstance(error, Refused) and error.status == NOT_FOUND and error.field in ("attempt", "node")
+        if is_missing or concerns_another_node(error):
             with suppress(CoordinationError):
-                job = self._connection.get(f"/jobs/{quote(self._job, safe='')}")
-                return job["attempt"] > self.attempt or (job["finished_at"] is not None and was_lost(job, self.attempt))
+                return self._connection.get(f"/jobs/{quote(self._job, safe='')}")
+        return None
+
+    def _wrote_nothing(self, error: CoordinationError, job: JsonObject) -> bool:
+        """Whether the program never started. The stderr of a failed setup is worth reading all the same."""
+        attempt = self.attempt or job["attempt"]
+        if [row["state"] for row in job.get("history", ()) if row["attempt"] == attempt] == ["claimed", "cancelled"]:
+            # A cancellation can overtake the report of a start, so the node must confirm that it has no log.
+            return isinstance(error, Refused) and (error.status, error.field) == (NOT_FOUND, "attempt")
+        cause = ended_before_start(job, attempt)
+        return cause is not None and (cause, self._query["stream"]) != ("setup_failed", "stderr")
+
+    def _is_gone(self, error: CoordinationError, job: JsonObject | None) -> bool:
+        """Whether the attempt's node is unreachable and the job has stopped waiting for it."""
+        if job and concerns_another_node(error):
+            return job["attempt"] > self.attempt or (job["finished_at"] is not None and was_lost(job, self.attempt))
         return self.started and isinstance(error, Refused) and (error.status, error.field) == (NOT_FOUND, "node")
 
     def _open(self) -> tuple[ExitStack, http.client.HTTPResponse]:

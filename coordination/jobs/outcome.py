@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from coordination import job_warnings
-from coordination.causes import key_of, lapse_in_words
+from coordination.causes import key_of, lapse_in_words, request_in_words
 from coordination.job_warnings import JobWarning
 from coordination.jobs import error_text
 from coordination.jobs.advice import reworded
@@ -88,7 +88,7 @@ def why(record: AnyRecord) -> str:
     """Why a job has not completed, on one line. Of a traceback, only the exception is shown."""
     reason = record.get("reason")
     if record["state"] == "cancelled":
-        return "by hand" if reason in (None, "", "operator") else str(reason)
+        return request_in_words(reason)
     failure, code = _in_one_line(_failure(record)), record.get("exit_code")
     detail = failure + _not_retried(record) or str(reason or "no reason was given").strip()
     name = code_name(code)
@@ -212,7 +212,7 @@ def array_result(record: AnyRecord) -> str:
     text, state = counts(record), record["state"]
     if state != "completed" and text == f"{record.get('count')} {state}" and record["count"] > 1:
         text = f"all {record['count']} runs {'failed' if state == 'failed' else 'were cancelled'}"
-    return f"{text} ({record['reason']})" if has_reason else text
+    return f"{text} ({request_in_words(record['reason'])})" if has_reason else text
 
 
 def counts(record: AnyRecord) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import NamedTuple
 
+from coordination.causes import NOT_RECEIVED
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.job_warnings import JobWarning
 from coordination.jobs import error_text
@@ -111,7 +112,7 @@ class Heartbeats:
                 patience_ms = max(patience_ms, min(LONGEST_DELAY_MS, round(leader.leases.lease_ms * DELAYED_SHARE)))
             lost = leader.leases.undelivered(worker, [beat.activity.job for beat in beats], now, patience_ms)
             if lost:
-                await leader.release_in_progress(lost, "its worker never received it")
+                await leader.release_in_progress(lost, NOT_RECEIVED)
         if first or whole:
             self.end_unlisted(worker, beats)
         return stale, cancelled

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
+from coordination.causes import HUNG_UP
 from coordination.errors import Refused
 from coordination.leader import trust_rules
 from coordination.leader.attempts import grace_ms_of
@@ -16,7 +17,7 @@ from coordination.leader.next_hosts import NextHosts
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.proposals import after_events
 from coordination.leader.restores import Restores
-from coordination.leader.rounds import HUNG_UP, PlacementRounds, WorkerCapacity
+from coordination.leader.rounds import PlacementRounds, WorkerCapacity
 from coordination.queue.pending_lanes import ChangedLanes, GivenUp
 from coordination.queue.specs import parsed
 from coordination.scheduling.candidates import Candidates

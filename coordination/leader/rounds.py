@@ -22,6 +22,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple, cast
 
 from config import json_text
+from coordination.causes import HUNG_UP
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.features import FEATURES, GANG_KEY, needed_by
 from coordination.jobs.fields import ALWAYS_SENT, SENT
@@ -48,7 +49,6 @@ from coordination.scheduling.wall_time import ENDS_SLACK_MS
 
 LEAST_HEADS, MOST_HEADS = 16, 1_000  # heads read per lane at a time; at least as many as one worker could take
 NEW = -1  # the lane of a job that is still to be submitted
-HUNG_UP = "its worker disconnected before it received the job"
 
 
 class WorkerCapacity(NamedTuple):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from coordination.causes import request_in_words
 from coordination.jobs import outcome
 from coordination.jobs.received import as_record
 from coordination.jobs.records import JobNotification
@@ -44,7 +45,8 @@ def summary(one: Notification) -> str:
     if facts.get("started_ms") and facts["event"] != notify.BEGIN:
         text += f" after {span(max(one.at_ms - facts['started_ms'], 0) / 1000)}"
     if "counts" in facts:
-        text += f": {outcome.counts(as_record(facts))}" + (f" ({facts['reason']})" if facts["reason"] else "")
+        text += f": {outcome.counts(as_record(facts))}"
+        text += f" ({request_in_words(facts['reason'])})" if facts["reason"] else ""
     elif facts["state"] in ("failed", "cancelled"):
         text += f": {masked_text(outcome.why(as_record(facts)))[:MAX_REASON_CHARS]}"
     return plain("; ".join([text, *_choices(facts)]))

@@ -49,6 +49,7 @@ WAIT_NOTICE_SECONDS = 4.0  # delay before showing why a job has not started
 PROGRESS_SECONDS = 10.0  # between reports of the same phase of a preparation
 AGAIN_SECONDS = 0.3
 LAST_WORDS_SECONDS = 15.0
+OVERTIME_SECONDS = 5.0  # of silence, after which a command that is past its time limit gives up a finished job's output
 SHORT_JOB_SECONDS, MUCH_AT_RISK_SECONDS = 30.0, 900.0
 HOLD_SECONDS = 1  # a far client's request waits this long for the job's end, and shows other changes that much later
 NOT_FOUND = 404
@@ -462,19 +463,22 @@ class Output:
         # A cancelled job keeps running during its grace period, and may print nothing while it saves.
         grace = self._record.get("grace_seconds", 0) if strict and self._record["state"] == "cancelled" else 0
         # Exact output is worth waiting for a node's restart, or for the timeout of a connection to a lost node.
-        self._finish_streams(threads, LAST_WORDS_SECONDS + grace + (SILENCE_SECONDS if self._exact else 0))
+        self._finish_streams(threads, LAST_WORDS_SECONDS + grace + (SILENCE_SECONDS if self._exact else 0), until)
         if self._error is not None and (strict or not isinstance(self._error, CliError)):
             raise self._error
         if self._error is not None or any(thread.is_alive() for thread in threads):
             self._say(f"some of its output is unavailable: {self._error or 'its node does not respond'}")
         return self._record
 
-    def _finish_streams(self, threads: list[threading.Thread], seconds: float) -> None:
-        """Wait for the remaining output of a finished job. Give up after `seconds` without new output."""
+    def _finish_streams(self, threads: list[threading.Thread], seconds: float, until: float | None) -> None:
+        """Wait for the remaining output of a finished job. Give up after `seconds` without new output, or sooner after
+        `until`."""
         self._last_output = time.monotonic()
         for thread in threads:
             while thread.is_alive() and (self._writing or time.monotonic() - self._last_output < seconds):
                 thread.join(AGAIN_SECONDS)
+                if is_past(until):
+                    seconds = min(seconds, OVERTIME_SECONDS)
                 is_silent = not self._writing and time.monotonic() - self._last_output > LOOK_SECONDS
                 if is_silent and thread.is_alive() and self._contact.await_cluster():
                     self._last_output = time.monotonic() + SILENCE_SECONDS  # the stream has to notice it too
@@ -582,9 +586,15 @@ class Output:
                 self._contact.answered()  # the time that a slow reader took is not the node's
         except CoordinationError as error:
             if not (isinstance(error, Refused) and error.status == NOT_FOUND and follow and log.attempt):
-                raise cli_error(error, "/jobs") from None
+                raise self._explained(error) from None
             self._warn_once(error.detail)
         return log.attempt
+
+    def _explained(self, error: CoordinationError) -> CliError:
+        explained = cli_error(error, "/jobs")
+        if isinstance(error, Refused) and error.status == NOT_FOUND and not error.detail.startswith("there is no job"):
+            explained.hint = f"for the job's result and history, see p2pctl job {self._id}"
+        return explained
 
     def _warn_once(self, notice: str) -> None:
         with self._changed:

@@ -12,6 +12,7 @@ from typing import Annotated
 
 import typer
 
+from coordination import causes
 from coordination.http.connection import TRANSIENT
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, get_record
@@ -133,11 +134,19 @@ def logs(
             output.copy()
             if record.get("attempt") == 0:
                 note(f"{id} has no output because it has not started: {show_jobs.why(record, time.time())}")
-            elif attempt is None and record.get("attempt", 1) > 1 and terminal.is_terminal(sys.stderr):
-                say(f"this was attempt {record['attempt']}; for an earlier one, add --attempt N")
+            elif terminal.is_terminal(sys.stderr):
+                _name_attempt(record, attempt)
     except Closed:
         pass  # `p2pctl logs ID | head`
     return None
+
+
+def _name_attempt(record: AnyRecord, requested: int | None) -> None:
+    attempt = requested or record.get("attempt", 1)
+    if cause := causes.ended_before_start(record, attempt):
+        say(f"attempt {attempt} ended before its program started: {causes.in_words(cause)}")
+    if requested is None and attempt > 1:
+        say(f"this was attempt {attempt}; for an earlier one, add --attempt N")
 
 
 def _pattern(text: str | None) -> re.Pattern[bytes] | None:

@@ -157,7 +157,7 @@ def _attach(
 
     try:
         other_nodes = Background(partial(add_other_nodes, client))
-        record = follow.job_record(client, id, contact)
+        record = follow.job_record(client, id, contact, until)
         other_nodes.result()
         short = id if "." in id else array_number_of(record)
         tell = _with_number(id.partition(".")[0], array_number_of(record))

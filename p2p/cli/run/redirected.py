@@ -13,6 +13,7 @@ import threading
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 
+from coordination.causes import ended_before_start
 from coordination.errors import CoordinationError
 from coordination.http.logs import LogStream
 from coordination.jobs.received import AnyRecord
@@ -154,12 +155,13 @@ class RedirectedOutput:
             for attempt in by_attempt.keys() - {last}:
                 earlier[attempt].append(by_attempt[attempt])
         lines, first = [], min(earlier, default=last)
-        if first > 1:
+        if unread := [attempt for attempt in range(1, first) if not ended_before_start(record, attempt)]:
             lines.append(
                 f"warning: standard output starts with attempt {first}, and lacks what earlier attempts printed; "
-                f"to print one of those: {self._logs_command(record, first - 1)}"
+                f"to print one of those: {self._logs_command(record, unread[-1])}"
             )
-        if cut := sorted(attempt for attempt, found in earlier.items() if not all(map(_is_whole, found))):
+        started = [attempt for attempt in sorted(earlier) if not ended_before_start(record, attempt)]
+        if cut := [attempt for attempt in started if not all(map(_is_whole, earlier[attempt]))]:
             lines.append(f"warning: standard output may lack the end of what {_attempts(cut)} printed")
         if printed := sorted(attempt for attempt, found in earlier.items() if any(log.read_bytes for log in found)):
             lines.append(

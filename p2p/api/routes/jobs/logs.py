@@ -444,7 +444,10 @@ async def _follow(
     start_seconds = START_SECONDS if live else 0.0
     short_until = asyncio.get_running_loop().time() + SHORT_SECONDS
     while end is None or sending.at < end:
-        ended = node_context.attempt_runs(*followed) is False
+        runs = node_context.attempt_runs(*followed)
+        ended = runs is False
+        if runs:
+            start_seconds = 0.0  # it has arrived, and may end without ever getting a folder
         if ended and start_seconds > 0 and not await asyncio.to_thread(folder.is_dir):
             ended, start_seconds = False, start_seconds - FOLLOW_SECONDS
         await sending.up_to(end)

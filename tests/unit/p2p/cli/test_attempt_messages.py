@@ -141,7 +141,7 @@ def test_python_client_uses_the_same_words() -> None:
 
 def test_job_cancelled_without_a_reason_says_by_hand() -> None:
     record: Any = {"id": "a", "state": "cancelled", "reason": "operator"}
-    assert outcome.sentence(record) == "a cancelled by hand"
+    assert outcome.sentence(record) == "a cancelled by a user"
 
 
 def test_array_whose_members_all_failed_says_so() -> None:

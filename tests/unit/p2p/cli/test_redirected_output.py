@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import threading
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
@@ -119,3 +120,21 @@ def test_full_disk_is_an_error(run, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_debugger_gets_a_pointer_to_a_shell(run) -> None:
     _, _, said = run(lambda query: log(query, b""), state="failed", exit_code=1, error="exit code 1: bdb.BdbQuit")
     assert said.endswith("p2pctl jobs shell 7")
+
+
+def test_time_limit_ends_the_wait_for_the_log_on_a_dead_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(follow, "AGAIN_SECONDS", 0.001)
+    monkeypatch.setattr(follow, "OVERTIME_SECONDS", 0.0)
+    record: Any = {"id": "j", "state": "completed", "attempt": 1}
+    has_returned = threading.Event()
+
+    def respond(request: Request) -> bytes:
+        has_returned.wait(follow.LAST_WORDS_SECONDS - 1)
+        return log({"offset": "0", "attempt": "1"}, b"")
+
+    with scripted(respond) as node:
+        sinks = {follow.Source("stdout"): bytearray().extend}
+        output = follow.Output(Client([node.url]), "j", sinks, (said := []).append, follow.Part())
+        output.follow(strict=False, until=0.0, record=record)
+        has_returned.set()
+    assert said == ["some of its output is unavailable: its node does not respond"]
