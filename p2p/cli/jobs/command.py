@@ -254,7 +254,7 @@ def stack(
 
 
 def _node_trouble(client: Client, record: AnyRecord) -> str:
-    return show_jobs.node_trouble(record, row_notes.gone_nodes(client.get, [record]))
+    return row_notes.node_troubles(client.get, [record]).get(record["id"], "")
 
 
 IdsUnlessBulk = Annotated[list[str] | None, get_args(Ids)[1]]

@@ -107,12 +107,12 @@ class AsTable:
         self._has_arrays = self._has_arrays or any("counts" in job for job in jobs)
         if self._may_show_users and not self._shows_users and names_others(job.get("user") for job in jobs):
             self._shows_users, self._table = True, terminal.StreamedTable()
-        gone = Background(partial(row_notes.gone_nodes, self._client.get, jobs))
+        troubles = Background(partial(row_notes.node_troubles, self._client.get, jobs))
         if self._shown == len(jobs):
             jobs = row_notes.with_array_warnings(self._client.read, jobs)
         numbered = numbering(self._client.get, *jobs)
         return self._table.show(
-            show_jobs.table(jobs, time.time(), users=self._shows_users, gone=gone.result(), numbered=numbered)
+            show_jobs.table(jobs, time.time(), users=self._shows_users, troubles=troubles.result(), numbered=numbered)
         )
 
     def end(self, *, more: bool) -> None:

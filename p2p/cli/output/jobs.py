@@ -12,7 +12,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
-from coordination.causes import broken_dependency_in, not_counted
+from coordination.causes import RETRY, broken_dependency_in, not_counted
 from coordination.jobs import outcome, provenance
 from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.names import shortened_list
@@ -43,20 +43,20 @@ def table(
     now: float,
     *,
     users: bool = False,
-    gone: Mapping[str, str] = {},
+    troubles: Mapping[str, str] = {},
     numbered: Callable[[str], str] = str,
 ) -> Table:
-    """A row for each job or array. `users` adds the column USER, and `gone` is from `row_notes.gone_nodes`.
+    """A row for each job or array. `users` adds the column USER, and `troubles` is from `row_notes.node_troubles`.
     Scripts read the columns of a pipe by position, so there a job's number is part of DETAILS."""
     on_terminal = is_terminal(sys.stdout)
 
     def state(job: AnyRecord) -> str:
-        is_warned = node_trouble(job, gone) or (outcome.warnings(job) and job["state"] not in ("failed", "cancelled"))
+        is_warned = job["id"] in troubles or (outcome.warnings(job) and job["state"] not in ("failed", "cancelled"))
         return job["state"] + (WARNED if on_terminal and is_warned else "")
 
     def notes(job: AnyRecord) -> str:
         number = "" if short_id(job) == shown_id(job) else f"job {short_id(job)}"
-        return "; ".join(filter(None, [number, node_trouble(job, gone), numbered(details(job))]))
+        return "; ".join(filter(None, [number, troubles.get(job["id"]), numbered(details(job))]))
 
     rows = [
         [
@@ -120,16 +120,6 @@ def details(record: AnyRecord) -> str:
     else:
         own = [f"{all_.bar()} {all_.in_words()}", waits, *warnings[:1]]
     return "; ".join(filter(None, [*own, show_components.brief(record)]))
-
-
-def node_trouble(record: AnyRecord, gone: Mapping[str, str]) -> str:
-    """A warning if the job's node is dead or suspect, otherwise empty. The queue shows such a job as in progress until
-    its lease expires."""
-    if record["state"] not in ("claimed", "running") or "counts" in record:
-        return ""
-    workers = {str(one["worker"]) for one in record.get("members", ())} or {str(record.get("worker"))}
-    states = ", ".join(f"{node} {gone[node]}" for node in sorted(workers) if node in gone)
-    return states and f"{states}: unless it returns soon, the job is requeued"
 
 
 def next_step(record: AnyRecord) -> str:
@@ -205,7 +195,9 @@ def short_why(record: AnyRecord) -> str:
     state = record.get("state")
     if state in ("running", "claimed", "completed"):
         return ""
-    order = {"pending": ("why_pending", "error"), "cancelled": ("reason",)}.get(str(state), ("error", "why_pending"))
+    if state == "cancelled":
+        return last_line(outcome.why(record))
+    order = ("why_pending", "error") if state == "pending" else ("error", "why_pending")
     texts = (outcome.cause(record) if name == "error" else record.get(name) for name in order)
     text = str(next(filter(None, texts), ""))
     if record.get("service") and text == outcome.cause(record):
@@ -232,7 +224,9 @@ def job(record: AnyRecord, now: float, trouble: str = "", numbered: Callable[[st
         lines.append(_fact("why", record["reason"]))
     elif record.get("why_pending"):
         lines.append(_fact("why", record["why_pending"]))
-    if not over and outcome.cause(record):
+    if record["state"] in ("claimed", "running") and outcome.cause(record):
+        lines.append(_fact("before", _earlier_failure(record)))
+    elif not over and outcome.cause(record):
         lines.append(_fact("last error", outcome.why(record)))
     if hint := stderr_hint(record):
         lines.append(_fact("details", hint))
@@ -436,8 +430,17 @@ def why(record: AnyRecord, now: float) -> str:
     reason = _why(record, now)
     if outcome.is_over(record) or not outcome.cause(record):
         return reason
-    previous = record["attempt"] - (record["state"] in ("claimed", "running"))
-    return f"{reason}; before: {outcome.why(record)}{not_counted(record, previous)}"
+    if record["state"] in ("claimed", "running"):
+        return f"{reason}; before: {_earlier_failure(record)}"
+    return f"{reason}; before: {outcome.why(record)}{not_counted(record, record['attempt'])}"
+
+
+def _earlier_failure(record: AnyRecord) -> str:
+    """The error in the record of a job that is in progress again, with the attempt that it is about."""
+    for row in reversed(record.get("history", ())):
+        if row["state"] == "failed" or (row["reason"] or "").startswith(RETRY):
+            return f"in attempt {row['attempt']}, {outcome.why(record)}{not_counted(record, row['attempt'])}"
+    return f"in an earlier attempt, {outcome.why(record)}"
 
 
 def stderr_hint(record: AnyRecord) -> str:
@@ -467,8 +470,9 @@ def _why(record: AnyRecord, now: float) -> str:
             silent = record.get("last_sign_of_life_seconds") or 0.0
             quiet = f"; no activity for {span(silent)}" if silent > SILENT_SECONDS else ""
             quiet = f"; {_ready(record)}" if _ready(record) else quiet
+            progress = f"; {far(record)}" if far(record) else ""
             since = age(now - (record["started_at"] or now))
-            return f"{record['worker']} runs attempt {record['attempt']}, started {since}{whose}{quiet}"
+            return f"{record['worker']} runs attempt {record['attempt']}, started {since}{whose}{progress}{quiet}"
     if "counts" in record:
         waits = f"; the next run {record['why_pending']}" if record.get("why_pending") else ""
         return outcome.counts(record) + waits

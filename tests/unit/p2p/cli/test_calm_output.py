@@ -75,8 +75,8 @@ def test_lists_mark_a_job_with_a_warning(row: Any) -> None:
 
 @pytest.mark.usefixtures("on_terminal")
 def test_list_shows_that_the_node_of_a_running_job_is_dead() -> None:
-    gone = row_notes.gone_nodes(lambda path: {"nodes": {"n1": {"state": "dead", "last_seen_age": 12}}}, [JOB])
-    row = show_jobs.table([JOB], 0, gone=gone).rows[0]
+    gone = row_notes.node_troubles(lambda path: {"nodes": {"n1": {"state": "dead", "last_seen_age": 12}}}, [JOB])
+    row = show_jobs.table([JOB], 0, troubles=gone).rows[0]
     assert row[1] == "running, warning" and row[-1].startswith("n1 has been dead for 12 s")
 
 

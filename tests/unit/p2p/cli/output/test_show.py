@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from coordination import causes
 from coordination.wording import size_of
 from p2p.cli.commands import cluster_requests, files
 from p2p.cli.jobs import command as job_commands
@@ -222,3 +223,28 @@ def test_job_shows_that_an_interrupted_attempt_does_not_count() -> None:
 def test_files_missing_fails_while_the_list_is_incomplete(rows: list[dict[str, str]]) -> None:
     assert files.missing_answer({"missing": rows, "complete": False}).code == 1
     assert files.missing_answer({"missing": rows, "complete": True}).code == 0
+
+
+def test_array_names_its_runs_on_a_dead_node() -> None:
+    class Here:
+        def get(self, path: str) -> dict[str, Any]:
+            runs = [job(id=f"a.{index}", worker=node) for index, node in enumerate(["n1", "n2", "n1"])]
+            return {"nodes": {"n1": {"state": "dead"}, "n2": {"state": "alive"}}, "jobs": runs}
+
+    trouble = job_commands._node_trouble(Here(), job(id="a", counts={"running": 3}))
+    assert trouble == "n1 is dead: unless it returns soon, runs 0, 2 are requeued"
+
+
+def test_recovered_job_attributes_its_error_to_the_attempt_that_had_it() -> None:
+    reasons = {1: "retry: lease_lapsed", 2: "released: preempted"}
+    history = [{"at": NOW, "state": "pending", "attempt": n, "worker": "n2", "reason": reasons[n]} for n in reasons]
+    record = job(attempt=3, error="worker n2 stopped renewing its lease", history=history)
+    for text in (show_jobs.why(record, NOW), str(show_jobs.job(record, NOW))):
+        assert "in attempt 1, its node n2 stopped responding" in text and "last error" not in text
+
+
+@pytest.mark.parametrize(("reason", "words"), [("operator", "by a user"), ("operator error", "operator error")])
+def test_cancellation_without_a_reason_is_explained(reason: str, words: str) -> None:
+    record = job(state="cancelled", reason=reason)
+    assert show_jobs.details(record) == show_jobs.why(record, NOW) == causes.in_words(reason) == words
+    assert causes.in_words(causes.RELEASED + reason).endswith(words)
