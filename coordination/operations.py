@@ -742,16 +742,23 @@ def _has_in_progress(array: ArrayRow) -> bool:
 
 
 def _how_far(lease: Lease, progress: Any, now: int) -> HowFar | None:
-    """None unless the job reports progress. The rate is measured between the first and
+    """The job's own reports take precedence over a bar in its log. Their rate is measured between the first and
     the latest report, because the job may have resumed from a checkpoint."""
     far = how_far(progress)
     if far is None:
-        return None
+        return _how_far_by_bar(lease, now)
     first = how_far(json.loads(lease.first_progress)) if lease.first_progress else None
     if first is None:  # the first report had no measurable progress
         lease.first_progress, lease.first_progress_at, first = lease.progress, lease.progress_at, far
     left = seconds_left(Report(lease.first_progress_at, first.share), Report(lease.progress_at, far.share), now)
     return {"share": far.share, "says": far.says, "seconds_left": left}
+
+
+def _how_far_by_bar(lease: Lease, now: int) -> HowFar | None:
+    if lease.bar is None or lease.moves_files:  # after the exit, its worker no longer reads the log
+        return None
+    left = (lease.bar.seconds_left or 0) - (now - lease.bar_at) / 1000
+    return {"share": lease.bar.share, "says": lease.bar.says, "seconds_left": left if left > 0 else None}
 
 
 def _shown_schedule(row: ScheduleRecord) -> ScheduleRecord:

@@ -228,7 +228,7 @@ class DroppedSnapshot(TypedDict):
 
 
 class HowFar(TypedDict):
-    """A job's progress, derived from its own reports."""
+    """A job's progress, derived from its own reports, or else guessed from a progress bar in its log."""
 
     share: Annotated[float, says("0 to 1")]
     says: Annotated[str, says("human-readable progress, such as `step 1635 of 4000`")]
@@ -380,9 +380,7 @@ class _QueuedJob(TypedDict):
     checkpoint: Annotated[Any, says("content of the job's checkpoint.json, which the next attempt receives")]
     why_pending: NotRequired[Annotated[str, says("why a waiting or pending job has not started")]]
     progress: NotRequired[Annotated[Any, says("content of progress.json, while the job is in progress")]]
-    how_far: NotRequired[
-        Annotated[HowFar | None, says("estimate while the job is in progress; null if its reports allow none")]
-    ]
+    how_far: NotRequired[Annotated[HowFar | None, says("estimate while the job is in progress; null if there is none")]]
     last_sign_of_life_seconds: NotRequired[Annotated[float, says("time since the last activity of a job in progress")]]
     storing: NotRequired[Annotated[list[StoringMember], says("only while a job that has exited copies its files")]]
     at_risk: NotRequired[Annotated[AtRisk, says("while it runs, unless it is a service or session; omitted in lists")]]

@@ -25,6 +25,7 @@ from coordination.queue import commands as c
 from coordination.queue.tables.logs import EMPTY
 from coordination.queue.tables.resume_checks import merged
 from coordination.reads.masking import masked_text
+from coordination.reads.progress import BarProgress
 from coordination.reads.reader import QueueReader
 from coordination.reads.resume_warnings import MOST_CHARS
 
@@ -38,6 +39,7 @@ class LiveMetrics(NamedTuple):
     summary: bytes | None  # see `metric_summary.packed`
     warnings: tuple[str, ...]
     details: list[JobWarning] | None = None  # the same with their codes; older workers send none
+    bar: BarProgress | None = None
 
 
 class AttemptReports:
@@ -49,6 +51,8 @@ class AttemptReports:
             lease = self._leader.leases.by_job.get(item.job)
             if lease is not None and lease.attempt == item.attempt:
                 lease.metrics, lease.metric_warnings = item.summary, error_text.received(item.warnings, item.details)
+                lease.bar = item.bar if item.bar is not None and item.bar.is_valid else None
+                lease.bar_at = self._leader.clock.mono_ms()
 
     def live_metrics(self) -> dict[int, bytes]:
         """The `live` argument of `summaries_between`, by job number."""

@@ -21,6 +21,7 @@ from coordination.jobs.compound_fields import ComponentField
 from coordination.jobs.records import StoringMember
 from coordination.jobs.values.services import UNKNOWN, Probe, Readiness
 from coordination.queue.specs import StoredSpec
+from coordination.reads.progress import BarProgress
 from coordination.wording import span
 
 
@@ -125,6 +126,8 @@ class Lease:
     progress_at: int = 0  # when `progress` arrived
     first_progress: bytes | None = None  # the first report to this leader, for measuring the rate
     first_progress_at: int = 0
+    bar: BarProgress | None = None  # never a sign of life
+    bar_at: int = 0  # when `bar` arrived
     metrics: bytes | None = None  # its summary so far, see `attempt_reports`
     metric_warnings: Sequence[JobWarning] = ()
     warning: JobWarning | None = None  # see `heartbeats.LiveWarning`

@@ -10,6 +10,8 @@ from typing import Any, NamedTuple
 
 WAITS_FOR_UPGRADE = "waits_for_upgrade"  # replaces the progress of an attempt whose files cannot be recorded yet
 PREPARING = "preparing"  # replaces the progress of an attempt that waits for its environment, setup or inputs
+MOST_CHARS = 200
+MOST_SECONDS_LEFT = 1e18
 
 # Counter keys, each with the possible keys of its total. The first pair that a job reports is used.
 COUNTED = (
@@ -26,6 +28,19 @@ class Far(NamedTuple):
 
     share: float
     says: str
+
+
+class BarProgress(NamedTuple):
+    """What a worker has guessed from a progress bar in a job's log. It is only displayed."""
+
+    share: float
+    says: str
+    seconds_left: float | None
+
+    @property
+    def is_valid(self) -> bool:
+        has_valid_time = 0 <= (self.seconds_left or 0) <= MOST_SECONDS_LEFT
+        return 0 <= self.share <= 1 and len(self.says) <= MOST_CHARS and has_valid_time
 
 
 class Report(NamedTuple):

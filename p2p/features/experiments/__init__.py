@@ -6,6 +6,7 @@ metrics, and sends their summary to the leader. The curves stay with the attempt
     node.py                 what experiments add to a node: the routes and the hooks around an attempt
     metric_watch.py         on a worker, reads the metrics of its attempts ── metric_files.py (finds their files)
        ├── metrics/         one source for each format, such as TensorBoard or a pattern, and their merging
+       ├── log_progress/    estimates the progress from the bars in a log
        └── early_stops.py   reports rungs to the leader, and stops the attempts that lose
     trackers.py             the variables that name a run for W&B and MLflow
     routes/                 /results, /curves and /jobs/{id}/reports

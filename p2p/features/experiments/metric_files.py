@@ -16,7 +16,7 @@ from p2p.features.experiments.metrics import best_files, file_sources, history
 from p2p.features.experiments.metrics.collector import MOST_FILES
 from p2p.features.experiments.metrics.file_sources import is_metric_file
 from p2p.system.job_user import acting
-from p2p.worker.agent.outputs.changes import changed
+from p2p.worker.agent.outputs import changes
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_scan import UNKNOWN, Stamp, read_manifest
 from p2p.worker.snapshots import names
@@ -66,11 +66,29 @@ def _find(job: LocalJob) -> list[str]:
     if not job.spec.has_work_folder and job.cwd in (job.folder, job.work):
         followed = {DECLARED + b"/" + os.fsencode(path) for path in job.spec.follows}
         places.append(Place(DECLARED, job.cwd, followed, is_project=True))
-    undeclared = ((os.fsencode(job.work) + b"/" + path, stamp) for path, stamp in changed(job, _has_metric_name))
-    found = _versions(_in_places(places)) | _versions(undeclared)
+    changed = changes.changed(job, _has_metric_name)
+    undeclared = ((os.fsencode(job.work) + b"/" + path, stamp) for path, stamp in changed)
+    found = _written_since_start(job, _versions(_in_places(places)) | _versions(undeclared))
     before = read_manifest(job.folder / MANIFEST) if found else None
     before = before if isinstance(before, dict) else {}
     return _oldest_first({path: version for path, version in found.items() if version != before.get(path)})
+
+
+def _written_since_start(job: LocalJob, versions: dict[bytes, Version]) -> dict[bytes, Version]:
+    """Leaves out the files that the job got, and has only moved, linked or given other permissions. Only the files in
+    the attempt's folder are compared, because another file system may have another clock."""
+    if not versions:
+        return versions
+    try:
+        prepared_ns = (job.folder / changes.MANIFEST).lstat().st_mtime_ns
+    except OSError:  # the job got no files
+        return versions
+    folder = os.fsencode(job.folder) + b"/"
+    return {
+        path: (written_ns, size)
+        for path, (written_ns, size) in versions.items()
+        if written_ns >= prepared_ns or not path.startswith(folder)
+    }
 
 
 def _oldest_first(versions: Mapping[bytes, Version]) -> list[str]:

@@ -2,7 +2,8 @@
 
 `p2p.features.experiments.metrics` does the reading, in slices of time so that one job's large files delay no other job.
 The summaries of running attempts go to the leader's memory, and the last one is part of the attempt's result. Of a
-gang, only rank 0 is read. Each snapshot gets all values so far, which the next attempt continues.
+gang, only rank 0 is read. Each snapshot gets all values so far, which the next attempt continues. The progress in
+a running attempt's log (`log_progress`) is sent with its summary.
 """
 
 from __future__ import annotations
@@ -21,13 +22,16 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.job_warnings import messages
 from coordination.jobs.experiments import metric_summary
 from coordination.leader.attempt_reports import LiveMetrics
+from coordination.reads.progress import BarProgress
 from p2p.features.experiments import metric_files
+from p2p.features.experiments.log_progress.reader import LogProgress
 from p2p.features.experiments.metrics import history, not_compared
 from p2p.features.experiments.metrics.collector import Collector
 from p2p.features.experiments.metrics.file_sources import is_metric_file
 from p2p.features.experiments.metrics.patterns import Matcher
 from p2p.features.experiments.metrics.series import Point
 from p2p.runner.confinement.behalf import thread_time
+from p2p.system.job_user import acting
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.folders.folder_layout import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, STDIN_FILE
@@ -45,6 +49,7 @@ log = logging.getLogger(__name__)
 SLICE_SECONDS = 0.1  # of reading at a time
 BUSY_SHARE = 0.25  # of the time is spent on reading while some running attempt has unread data
 FIRST_SECONDS = 1.0  # the age of an attempt before which it is not read periodically
+FIRST_BAR_SECONDS = 5.0  # likewise, for the progress bars in its log
 SEARCH_SECONDS = 30.0  # the longest interval between searches for new files; it is shorter for a young attempt
 SEARCH_CPU_SHARE = 0.0025  # of one core for all attempts: large directories lengthen the interval
 FINAL_SECONDS = 60.0  # of reading after the exit, for which the result waits
@@ -74,6 +79,7 @@ class _Attempt:
     values: int = 0  # of all metrics
     listed: frozenset[bytes] = frozenset()  # the files with metrics in its last snapshot
     saved_counts: dict[str, int] = field(default_factory=dict)  # of metrics that had no value after the last save then
+    log_progress: LogProgress | None = None
     _collector: Collector | None = None
 
     @property
@@ -184,9 +190,11 @@ class MetricWatch(AttemptHook, MetricReader):
                 if any(count > attempt.saved_counts.get(name, count) for name, count in counts.items()):
                     attempt.saved_counts = {}
                     self.on_ahead(job)
+                bar = _read_bar(job, attempt)
             warnings, now = job.masked(warnings), time.monotonic()
-            live = LiveMetrics(job.id, job.attempt, summary, tuple(messages(warnings)), warnings or None)
-            if (summary or warnings) and (live != attempt.sent or now - attempt.sent_at >= RESEND_SECONDS):
+            live = LiveMetrics(job.id, job.attempt, summary, tuple(messages(warnings)), warnings or None, bar)
+            has_content = summary or warnings or bar or attempt.sent is not None  # an empty one withdraws a bar
+            if has_content and (live != attempt.sent or now - attempt.sent_at >= RESEND_SECONDS):
                 attempt.sent, attempt.sent_at = live, now
                 changed.append(live)
         return is_behind, changed
@@ -198,7 +206,7 @@ class MetricWatch(AttemptHook, MetricReader):
             log.debug("the metrics of running jobs will be sent again: %s", error)
 
     def for_snapshot(self, job: LocalJob, listing: Listing) -> Metrics:
-        if job.rank:
+        if not _may_be_read(job):
             return Metrics()
         if job.key in self._without_metrics:
             return Metrics(history.packed({}))
@@ -262,7 +270,7 @@ class MetricWatch(AttemptHook, MetricReader):
     def finish(self, job: LocalJob, until: float, *, completed: bool) -> Collected | None:
         """Reads the rest of an attempt's metrics until a monotonic time. Returns None if it must be called again.
         Blocks."""
-        if job.rank or job.started_ms is None:
+        if not _may_be_read(job) or job.started_ms is None:
             return NOTHING
         attempt = self._attempt(job)
         with attempt.lock:
@@ -290,6 +298,17 @@ class MetricWatch(AttemptHook, MetricReader):
         self._without_metrics.pop(key, None)
 
 
+def _read_bar(job: LocalJob, attempt: _Attempt) -> BarProgress | None:
+    """A service or a session has no end that a bar could predict. Blocks."""
+    now_ms = round(time.time() * 1000)
+    if job.spec.service or job.spec.interactive or now_ms - (job.started_ms or now_ms) < FIRST_BAR_SECONDS * 1000:
+        return None
+    attempt.log_progress = attempt.log_progress or LogProgress(job.directory)
+    with acting(job.user):
+        bar = attempt.log_progress.read(now_ms)
+    return None if bar is None else bar._replace(says=job.reportable(bar.says))
+
+
 def _has_sources(job: LocalJob, names: Collection[str], *, has_outputs: bool) -> bool:
     """Whether a collector may find values or a reason to warn. `names` are the entries of the attempt's folder."""
     if not _REPORTS.isdisjoint(names):
@@ -309,4 +328,10 @@ def _search(job: LocalJob, collector: Collector) -> None:
 
 
 def _is_read(job: LocalJob) -> bool:
-    return job.is_running and job.spec.folder and not job.rank
+    return job.is_running and job.spec.folder and _may_be_read(job)
+
+
+def _may_be_read(job: LocalJob) -> bool:
+    """Without an attempt's spec, its inputs look like its own files, and its patterns are missing. Its curves then
+    stay as they were drawn before the node restarted."""
+    return not job.rank and not job.spec.is_unknown

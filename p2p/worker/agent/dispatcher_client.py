@@ -41,6 +41,7 @@ from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.leader.untrusted.calls import NotDeposited, UntrustedCalls
 from coordination.queue.commands import AttemptDone, AttemptLog, Began, ResumeCheck, Rung, SpareSnapshot
 from coordination.reads.files.spare_snapshots import Spare
+from coordination.reads.progress import BarProgress
 from coordination.scheduling.fit import WHOLE, GpuOffer, Offer
 from p2p.cluster.leader_tracker import Deposed, Leader, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
@@ -242,7 +243,16 @@ def _encode_results(items: tuple[AttemptDone, ...]) -> Body:
 
 
 def _encode_metrics(items: Sequence[LiveMetrics]) -> Body:
-    return {"items": [item[:-1] for item in items], **_details_of(items)}
+    """The bars have a key of their own, which an older leader ignores."""
+    bars = {"bars": [item.bar for item in items]} if any(item.bar for item in items) else {}
+    return {"items": [item[:-2] for item in items], **_details_of(items), **bars}
+
+
+def _decode_metrics(body: Body) -> dict[str, Any]:
+    items = [LiveMetrics(*row) for row in body["items"]]
+    if "bars" in body:
+        items = [item._replace(bar=bar and BarProgress(*bar)) for item, bar in zip(items, body["bars"], strict=True)]
+    return {"items": items}
 
 
 def _encode_departure(node: str, remaining: Remaining | None, removal_ms: int) -> Body:
@@ -396,7 +406,7 @@ class DispatcherClient:
     send_metrics = Call(
         "metrics",
         lambda d: d.reports.note_metrics,
-        _with_details("items", _fields(_encode_metrics, items=_each(_row(LiveMetrics)))),
+        _with_details("items", _Request(_encode_metrics, _decode_metrics)),
     )
     keep_logs = SlowCall(
         "logs", lambda d: d.reports.keep_logs, _fields(worker=str, root=str, items=_each(_row(AttemptLog)))

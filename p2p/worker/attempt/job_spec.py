@@ -99,6 +99,7 @@ class ClaimedSpec(SentFields):
     own_hub_cache: bool = False  # its hf:// inputs set no HF_HUB_CACHE, because an earlier attempt missed a file there
     snapshots: Sequence[Snapshot] = ()  # in the order in which they are tried
     # Only for an adopted attempt:
+    is_unknown: bool = False  # it is superseded, so the leader has sent none of its fields
     members: Sequence[Member] = ()  # of a gang
     rank: int = 0
     snapshot: object = None  # the newest one, as in the job's record

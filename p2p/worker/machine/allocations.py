@@ -178,7 +178,7 @@ class Allocations:
         if known is not None:
             return known
         may_be_confined = self.confinement is not None and bool(self.confinement.host.abi)
-        spec = spec or ClaimedSpec({"requires": {"cpus": 0}, "confined": may_be_confined})
+        spec = spec or ClaimedSpec({"requires": {"cpus": 0}, "confined": may_be_confined, "is_unknown": True})
         if may_be_confined and folder_paths.file_of(self.attempt_folder(job_id, attempt), is_confined=True).exists():
             spec.confined = True
         for member in spec.members:

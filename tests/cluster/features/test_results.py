@@ -95,3 +95,10 @@ def test_fetch_best_warns_of_unfinished_runs_or_waits_for_them(
     monkeypatch.setattr(fetch, "LOOK_SECONDS", 0)
     said = p2pctl("fetch", "--best", "val", "--watch", sweep, late, "./best", via=node, cwd=tmp_path)
     assert (said.code, said.err) == (0, "")
+
+
+def test_table_leads_with_the_validation_loss_among_many_metrics(node: NodeProcess) -> None:
+    result = json.dumps({f"eval_{name}": 1 for name in [*"abcdefgh", "loss"]})
+    job = node.submit(command=["sh", "-c", 'echo "$0" > "$P2P_JOB_DIR/result.json"', result])
+    node.wait_for(job, "completed")
+    assert p2pctl("results", job, via=node, COLUMNS="80").out.split()[:3] == ["ID", "STATE", "eval_loss"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-_ESCAPE = re.compile(r"\x1b(?:\[[0-?]{0,40}[ -/]{0,4}[@-~]|\([A-Z])")  # colours and cursor movements
+ESCAPE = re.compile(r"\x1b(?:\[[0-?]{0,40}[ -/]{0,4}[@-~]|\([A-Z])")  # colours and cursor movements
 _CLEARED = re.compile(r"\r?(?:\x1b\[2K\r?|\x1b\[[01]?G)+")  # how rich starts a line again
 _ERASED = re.compile(r"\r +\r(?=[^\r\n]*\n)")  # tqdm erases its bar to print an ordinary line
 _LINE_END = re.compile(r"(\r\n|\n|[\r\x08]+)")  # Keras redraws its bar with backspaces
@@ -54,7 +54,7 @@ class Printed(NamedTuple):
 
 def lines_of(text: str, heading: int | None = None) -> list[Line]:
     """The lines without escape sequences. `heading` is that of the previous line."""
-    text = _ERASED.sub("\n", _ESCAPE.sub("", _CLEARED.sub("\r \r", text)))
+    text = _ERASED.sub("\n", ESCAPE.sub("", _CLEARED.sub("\r \r", text)))
     parts, lines = ["\n", *_LINE_END.split(text), "\n"], []
     for before, line, after in zip(parts[::2], parts[1::2], parts[2::2], strict=False):
         for one in _separated(line) if line.strip() else ():

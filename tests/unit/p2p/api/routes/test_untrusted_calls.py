@@ -219,3 +219,17 @@ async def test_result_with_invalid_details_is_recorded_from_its_text(rented: Ren
     assert (await rented.call("finish", {"items": [row], "details": [{"warnings": [warning]}]})).status == 200
     record = await rented.admin("GET", f"/jobs/{rented.own.job}")
     assert [(details["code"], details["message"]) for details in record["warning_details"]] == [(code, "why")]
+
+
+async def test_valid_bar_is_shown_until_the_job_reports_progress(rented: Rented) -> None:
+    job, entries = rented.own.job, len(rented.nodes.queue.commands)
+
+    async def shown_after(share: float) -> Any:
+        await rented.call("metrics", {"items": [[job, 1, None, []]], "bars": [[share, "step 1 of 2", None]]})
+        return (await rented.admin("GET", f"/jobs/{job}"))["how_far"]
+
+    assert await shown_after(7.0) is None
+    assert await shown_after(0.5) == {"share": 0.5, "says": "step 1 of 2", "seconds_left": None}
+    assert len(rented.nodes.queue.commands) == entries
+    rented.leader.leases.by_job[job].progress = b"0.1"
+    assert (await shown_after(0.5))["says"] == "10%"

@@ -457,3 +457,48 @@ def test_job_without_outputs_or_reports_is_not_searched(node, fields):
     assert not node.watch.may_have_any(job, has_outputs=False)
     node.write("reports.jsonl", "1\n")
     assert node.watch.may_have_any(job, has_outputs=False)
+
+
+# -- files of others ---------------------------------------------------------------------------------------------------
+
+
+def test_superseded_attempt_keeps_its_curves_after_a_restart(node, tmp_path):
+    job = node.start(inputs={"model": {"root": "r"}}, metrics={"own": r"own (\d)"})
+    node.write("work/model/metrics.csv", CSV.read_bytes())
+    node.print("own 1\nown 2\n")
+    assert node.values("own") == [1, 2]
+    curves, restarted = node.curves(), Node(tmp_path)
+    adopted = restarted.allocations.adopt(*job.key, None)
+    adopted.phase, adopted.started_ms = Phase.RUNNING, job.started_ms
+    assert not metric_watch._is_read(adopted)
+    adopted.phase = Phase.ENDED
+    restarted.watch.for_snapshot(adopted, {})
+    collected, _ = restarted.watch.collect([(adopted, False)], ())
+    assert (collected[job.key].summary(None), node.curves()) == (None, curves)
+
+
+@pytest.mark.parametrize(
+    "handle",
+    [
+        lambda file, job: file.chmod(0o600),
+        lambda file, job: file.parent.rename(job.work / "old"),
+        lambda file, job: shutil.copy2(file, job.outputs_folder),
+    ],
+)
+def test_uploaded_metrics_are_not_read_after_the_job_moves_them(node, handle):
+    job = node.start(uploaded=SAMPLES / "lightning_logs", working_dir="r")
+    handle(job.work / "version_0/metrics.csv", job)
+    assert node.end() == ({}, "")
+
+
+# -- progress bars -----------------------------------------------------------------------------------------------------
+
+
+def test_bar_is_sent_and_withdrawn_without_counting_as_a_metric(node):
+    job = node.start()
+    job.started_ms -= 60_000
+    node.print("\r 0%| | 0/80 [\r99%|#| 79/80 [", "stderr")
+    (live,) = node.watch._read_all([job])[1]
+    assert (live.bar.says, live.summary, job.progress.measured_at) == ("step 79 of 80", None, -math.inf)
+    node.print("\r100%|#| 80/80 [", "stderr")
+    assert [live.bar for live in node.watch._read_all([job])[1]] == [None]

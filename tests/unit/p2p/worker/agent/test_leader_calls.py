@@ -32,6 +32,7 @@ from coordination.leader.snapshots.offers import SnapshotOffer
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.queue import commands as c
 from coordination.reads.files.spare_snapshots import Spare
+from coordination.reads.progress import BarProgress
 from p2p.worker.agent import dispatcher_client
 from p2p.worker.agent.dispatcher_client import DispatcherClient, serve
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
@@ -130,6 +131,12 @@ CASES = [
         "metrics",
         {"items": [LiveMetrics("j", 1, b"{}", ["why"])]},
         request={"items": [("j", 1, b"{}", ["why"])]},
+    ),
+    Case(
+        "send_metrics",
+        "metrics",
+        {"items": [LiveMetrics("j", 1, None, [], bar=BarProgress(0.5, "step 1 of 2", 9.0))]},
+        request={"items": [("j", 1, None, [])], "bars": [(0.5, "step 1 of 2", 9.0)]},
     ),
     Case("keep_logs", "logs", {"worker": "w", "root": "r", "items": [c.AttemptLog("j", 1, 0, 9, 5, True)]}),
     Case(
