@@ -35,6 +35,7 @@ import psutil
 from bench import file_jobs
 from bench.harness import ROOT, BenchNode, node, team_node
 from bench.latency import submit_to_start
+from bench.peers.file_tasks import cpu_seconds
 from bench.throughput import noop, real
 from tests.support.platforms.builds import RELEASES, unpacked
 
@@ -67,10 +68,10 @@ def _pids(one: BenchNode) -> list[int]:
 
 def rest(one: BenchNode) -> float:
     """The number of idle nodes, with their runners, that one core could run."""
-    clocks = [~pid << 3 | 2 for pid in _pids(one)]  # CPU-time clocks (clock_getcpuclockid(3))
-    before = sum(map(time.clock_gettime, clocks))
+    pids = _pids(one)
+    before = cpu_seconds(pids)
     time.sleep(REST_SECONDS)
-    return REST_SECONDS / (sum(map(time.clock_gettime, clocks)) - before)
+    return REST_SECONDS / (cpu_seconds(pids) - before)
 
 
 def resident_mb(tree: Path) -> float:

@@ -25,6 +25,7 @@ from pathlib import Path
 
 from bench import stall_jobs, stall_requests
 from bench.harness import ROOT, BenchNode, bearer, delete_run, report, team_node
+from bench.peers.file_tasks import cpu_seconds
 from bench.stall_requests import Request
 
 TARGET_SECONDS = 0.1
@@ -59,10 +60,6 @@ def exchange(requests: Callable[[], Iterable[Request]], node: BenchNode) -> str:
     return " ".join(dict.fromkeys(statuses))
 
 
-def cpu_seconds(pid: int) -> float:
-    return time.clock_gettime(~pid << 3 | 2)  # the clock of clock_getcpuclockid(3)
-
-
 def measure(node: BenchNode, work: Callable[[BenchNode], str]) -> tuple[float, str]:
     """The stall during `work`, and its outcome."""
     health = http.client.HTTPConnection("127.0.0.1", node.port, timeout=PATIENCE_SECONDS)
@@ -72,15 +69,15 @@ def measure(node: BenchNode, work: Callable[[BenchNode], str]) -> tuple[float, s
         health.getresponse().read()
 
     with ThreadPoolExecutor(2) as threads:
-        longest, before, working = 0.0, cpu_seconds(node.pid), threads.submit(work, node)
+        longest, before, working = 0.0, cpu_seconds([node.pid]), threads.submit(work, node)
         is_last = False
         while not is_last:
             is_last, polling = working.done(), threads.submit(poll)
             while not _is_done(polling):
-                if cpu_seconds(node.pid) - before > LONGEST_SECONDS:
+                if cpu_seconds([node.pid]) - before > LONGEST_SECONDS:
                     os.kill(node.pid, signal.SIGKILL)
                     return LONGEST_SECONDS, "the node was killed"
-            now = cpu_seconds(node.pid)
+            now = cpu_seconds([node.pid])
             longest, before = max(longest, now - before), now
             time.sleep(0 if is_last else POLL_SECONDS)
     health.close()
