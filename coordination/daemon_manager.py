@@ -76,10 +76,17 @@ def backoff_seconds(quick_deaths: int) -> float:
 class Supervisor:
     """Owns one task per daemon. Use it inside a running event loop, and call `stop_all` before the loop closes."""
 
-    def __init__(self, clock: Clock, bus: EventBus, *, backoff: Callable[[int], float] = backoff_seconds) -> None:
+    def __init__(
+        self,
+        clock: Clock,
+        bus: EventBus,
+        *,
+        backoff: Callable[[int], float] = backoff_seconds,
+        on_failed: Callable[[Daemon, bool], None] = lambda daemon, failed: None,
+    ) -> None:
+        """`on_failed` is called when a daemon enters or leaves the state FAILED."""
         self._clock, self._bus, self._backoff = clock, bus, backoff
-        # called on entering or leaving FAILED
-        self.on_failed: Callable[[Daemon, bool], None] = lambda daemon, failed: None
+        self._on_failed = on_failed
         self._loop: asyncio.AbstractEventLoop | None = None
         self.daemons: dict[DaemonType, Daemon] = {}
         self._commands: set[asyncio.Task[None]] = set()
@@ -181,7 +188,7 @@ class Supervisor:
         if previous is not state:
             daemon.state, daemon.since_ms = state, self._clock.now_ms()
             if DaemonState.FAILED in (previous, state):
-                self.on_failed(daemon, state is DaemonState.FAILED)
+                self._on_failed(daemon, state is DaemonState.FAILED)
 
     def _publish(self, type: E, daemon: Daemon, **fields: Any) -> None:
         self._bus.publish([Event(type, self._clock.now_ms(), {"daemon": str(daemon.type), **fields})])

@@ -205,8 +205,8 @@ class EventLog:
     """An event listener that writes the logs in its own thread. `close` flushes pending events and stops the thread.
     `cluster` returns the cluster's id, which is needed because nodes of several clusters may share a folder."""
 
-    def __init__(self, directory: Path) -> None:
-        self.cluster: Callable[[], str] = lambda: ""
+    def __init__(self, directory: Path, cluster: Callable[[], str] = lambda: "") -> None:
+        self._cluster = cluster
         self._events = SharedLog(directory / "coordination.log", line)
         self._queue = SharedLog(directory / "work_queue.log", trouble)
         self._waiting: deque[Event] = deque()
@@ -260,7 +260,7 @@ class EventLog:
         if not batch:
             return
         try:
-            log_.write(self.cluster(), batch)
+            log_.write(self._cluster(), batch)
         except OSError as error:
             log.error("cannot write an event log: %s", error)
 

@@ -57,6 +57,8 @@ WAITING_COPIES = 27  # `NoteWaiting`
 CONTINUED_COPIES = 28  # no new entry, but a leader of a lower level rejects `continues` in a component
 STOP_SIGNALS = 28  # no new entry, but a leader of a lower level would not pass on the signal of a cancellation
 PUSHED_TREES = 29  # no new entry, but a node of a lower level lacks ``POST /trees/bundle``
+PAUSED_FILE_REPORTS = 29  # no new entry, but a leader of a lower level takes a late report of a tree for its loss
+QUOTA_FAULTS = 29  # no new entry, but a leader of a lower level applies ``--no-retry-on`` only to plain exits
 OPEN_HOSTS = 29  # `Release.untrusted_code`; a leader of a lower level would also place members' jobs on open hosts
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
 LEVEL = max(OPEN_HOSTS, *(feature.level for feature in FEATURES.values()))

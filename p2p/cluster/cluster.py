@@ -85,6 +85,7 @@ class ClusterCallbacks(NamedTuple):
     alert: Callable[[AlertName, str], None]  # raises an alert, or clears it if the message is empty
     refused: Callable[[str], None]  # the cluster rejected this node, with this message
     broken: Callable[[str], None]  # a part that the node cannot do without has stopped, for this reason
+    removed: Callable[[], None] = lambda: None  # a peer reports that this node is locked out or released
 
 
 class Cluster:
@@ -191,6 +192,8 @@ class Cluster:
         self.gossip.on_conflict = self._on_conflict
         self.gossip.on_refused = self._on_join_refused
         self.gossip.on_joined = self._on_joined
+        self.gossip.on_rotated = peers.on_rotated
+        self.gossip.on_removed = callbacks.removed
         self.gossip.on_broken = lambda error: callbacks.broken(f"gossip has stopped: {error!r}")
         self.gossip.on_turned_away = lambda turned_away: self.refused.note(
             str(turned_away.node), f"{turned_away.detail}; {turned_away.fix}"

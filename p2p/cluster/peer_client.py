@@ -64,7 +64,14 @@ class PeerRefused(Exception):
 class PeerClient:
     """The node calls `start` and `stop`."""
 
-    def __init__(self, token: str | None, tls: ssl.SSLContext | None = None, *, node: str = "") -> None:
+    def __init__(
+        self,
+        token: str | None,
+        tls: ssl.SSLContext | None = None,
+        *,
+        node: str = "",
+        on_rotated: Callable[[str], None] = lambda address: None,
+    ) -> None:
         self._tls = tls
         self.scheme = "https" if tls is not None else "http"
         # Responses are relayed unchanged to clients, which may not accept compression.
@@ -74,7 +81,7 @@ class PeerClient:
         self.lock_out = LockOut()
         self._patience = Patience()
         self.delays = Delays()
-        self.on_rotated: Callable[[str], None] = lambda address: None  # that peer rejected the token as rotated
+        self.on_rotated = on_rotated  # the peer at this address rejected the token as rotated
         self.requests = 0
         self.failures = dict.fromkeys(FAILURES, 0)
 

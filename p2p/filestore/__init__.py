@@ -8,6 +8,7 @@
   `slowness` compares their links, and `outgoing_copies` moves a slow copy to another node.
   `pushes` sends small trees in shared requests.
 - `tree_cache` keeps environments and URL inputs, and shares them between nodes. `cache_limits` bounds the caches.
+- `space` builds the parts that free disk space, and `report_schedule` paces the reports to the leader.
 - `remote_fetch` downloads inputs that are URLs. `backup` saves and restores a cluster.
 
 The leader knows which node has which tree (`coordination.leader.files.holders`). Named versions and job results are

@@ -36,14 +36,17 @@ class CacheLimits:
         settings: FileSettings,
         needed: Callable[[Collection[str]], set[str]],
         reserve_bytes: int = 0,
+        *,
+        packages: PackageCaches | None,
+        knows_jobs: Callable[[], bool],
     ) -> None:
         self._store, self._settings, self._needed, self._reserve = store, settings, needed, reserve_bytes
         self._lock = threading.Lock()
         self._sizes: dict[str, int] = {}  # by root: the bytes that no more recently used entry has
         self._package_bytes = 0
         self.limit_bytes = int(disk_space.usage(store.folder).total * settings.cache_disk_share)
-        self.packages: PackageCaches | None = None
-        self.knows_jobs: Callable[[], bool] = lambda: True  # False until a worker has restored its running jobs
+        self._packages = packages
+        self._knows_jobs = knows_jobs
 
     @property
     def used_bytes(self) -> int:
@@ -79,9 +82,9 @@ class CacheLimits:
         with self._lock:
             parts = self._measure()
             before = self.used_bytes
-            if not self.knows_jobs():
+            if not self._knows_jobs():
                 return 0
-            if self.packages is not None and self.packages.delete_script_environments(script_seconds):
+            if self._packages is not None and self._packages.delete_script_environments(script_seconds):
                 parts = self._measure()
             for _ in range(ROUNDS):
                 if not self._delete(parts, lacking(), time.time() - recent_seconds):
@@ -102,7 +105,7 @@ class CacheLimits:
         return deleted > 0
 
     def _measure(self) -> list[Deletable]:
-        packages = self.packages.measure() if self.packages is not None else []
+        packages = self._packages.measure() if self._packages is not None else []
         self._package_bytes = sum(one.size for one in packages)
         cached, since = self._store.cached, time.monotonic()
         in_use = {root for roots in cached.in_use for root in roots()}

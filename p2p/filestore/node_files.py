@@ -35,16 +35,18 @@ from p2p.filestore import bundles, local_parts, slowness
 from p2p.filestore.additions import Additions
 from p2p.filestore.backup.archive import Archive
 from p2p.filestore.bulk_copies import BundleFetches
-from p2p.filestore.cache_limits import CacheLimits
 from p2p.filestore.cache_reports import CacheReports
 from p2p.filestore.copy_targets import Copies, CopyTarget, is_as_durable, preference
 from p2p.filestore.fetches import Fetch, Fetches
-from p2p.filestore.job_room import JobRoom
+from p2p.filestore.job_use import NO_JOBS, JobUse
 from p2p.filestore.old_trees import OldTrees
 from p2p.filestore.outgoing_copies import OutgoingCopies
+from p2p.filestore.package_caches import PackageCaches
 from p2p.filestore.peer_addresses import PeerAddresses
 from p2p.filestore.priorities import Priority
 from p2p.filestore.pushes import Pushed, Pushes
+from p2p.filestore.report_schedule import ReportSchedule
+from p2p.filestore.space import FileSpace
 from p2p.filestore.store import Held, Incoming, Missing, Store
 from p2p.filestore.untrusted.depositor import Depositor
 from p2p.filestore.untrusted.deposits import Deposits
@@ -94,13 +96,6 @@ class LeaderFiles(Protocol):
     async def keep(self, worker: str, saved: tuple[Began, ...]) -> None: ...
 
 
-class Errands(Protocol):
-    """Downloads URLs for other nodes (`p2p.worker.agent.inputs.url_helpers`)."""
-
-    async def poll(self, node: str, key: str, url: str) -> dict[str, str]: ...
-    async def stop(self) -> None: ...
-
-
 @dataclass
 class _Known:
     """A cached decoded tree, since decoding is slow and clients request files in many small batches."""
@@ -126,8 +121,13 @@ class NodeFiles:
         tls: ssl.SSLContext | None,
         untrusted_nodes: Callable[[], Container[str]] = tuple,
         is_untrusted: bool = False,
+        archive: Archive | None = None,
+        jobs: JobUse = NO_JOBS,
+        packages: PackageCaches | None = None,
+        reserve_bytes: int = 0,
+        may_pause_reports: Callable[[], bool] = lambda: True,
     ) -> None:
-        """The arguments after `settings` are those of `PeerAddresses`."""
+        """Call on the event loop. For the keyword arguments, see `PeerAddresses`, `FileSpace` and `ReportSchedule`."""
         self.store, self.leader, self.settings, self.node = store, leader, settings, node
         self.network = cluster.network
         self.outgoing = OutgoingCopies(self.network, lambda root, to: self.give(root, to))  # noqa: PLW0108 - late binding
@@ -152,8 +152,8 @@ class NodeFiles:
             store,
             self._pace,
             sources=self._sources,
-            make_room=lambda size: self.make_room(size),  # noqa: PLW0108 - the loops set these two later
-            on_arrival=lambda: self.on_change(),  # noqa: PLW0108
+            make_room=self.make_room,
+            on_arrival=self.on_change,
             network=self.network,
             holders=self._known_holders,
         )
@@ -162,21 +162,16 @@ class NodeFiles:
         self._checks: dict[str, asyncio.Task[bool]] = {}  # verifications that are running or whose result is unclaimed
         self._slowness: dict[tuple[frozenset[str], int], dict[str, slowness.Slowness]] = {}  # by targets and size
         self._known: dict[str, _Known] = {}  # recently requested trees
-        self.make_room: Callable[[int], None] = lambda size: None  # raises OSError; see `keeper`
-        self.free_disk: Callable[[int], object] = lambda size: None  # deletes caches until `size` bytes are free
-        self.measure_space: Callable[[], int | None] = lambda: None  # blocks; see `keeper`
         self.lacking_bytes: int | None = None  # measured by the keeper, and not yet reported to the leader
         self._free_on: dict[str, tuple[int | None, float]] = {}  # the free space of other nodes, and when it was heard
-        self.on_change: Callable[[], None] = lambda: None  # called when the set of trees changes
-        self.report_now: Callable[[], None] = lambda: None  # for a change that must not wait for a shared report
-        self.on_cached: Callable[[], None] = lambda: None  # called when the cache has a new entry
         self.cache_reports = CacheReports(store, leader, node)
-        self.caches: CacheLimits | None = None  # set with the keeper
-        self.room: JobRoom | None = None  # likewise
-        self.errands: Errands | None = None
-        self.archive: Archive | None = None
+        self.reports = ReportSchedule(store, may_pause_reports)
+        self.space = FileSpace(self, jobs, packages, reserve_bytes)
+        self.caches = self.space.caches
+        self.room = self.space.room
+        self.archive = archive
         self.additions = Additions(self.store, self.run, self.spawn)
-        self.old = OldTrees(self, lambda roots: self.leader.needed_files(roots))  # noqa: PLW0108 - late binding
+        self.old = OldTrees(self, lambda roots: self.leader.needed_files(roots), jobs.is_in_use)  # noqa: PLW0108 - late binding
 
     async def run(self, work: Callable[..., T], *arguments: Any) -> T:
         """Runs blocking work on the file threads, so that it never delays other work such as lease renewals."""
@@ -188,8 +183,6 @@ class NodeFiles:
 
     async def stop(self) -> None:
         self._asking.end()
-        if self.errands is not None:
-            await self.errands.stop()
         await self.fetches.stop()
         await self._bundles.stop()
         await self._pushes.stop()
@@ -197,9 +190,25 @@ class NodeFiles:
         await self._threads.stop()
         await asyncio.to_thread(self._ask_threads.shutdown, cancel_futures=True)
 
+    def on_change(self) -> None:
+        """Call when the set of trees has changed."""
+        self.reports.on_change()
+
+    def report_now(self) -> None:
+        """Call after a change that must not wait for a shared report."""
+        self.reports.due.set()
+
+    def on_cached(self) -> None:
+        """Call when the cache has a new entry."""
+        self.space.on_cached()
+
+    def make_room(self, size: int) -> None:
+        """See `Keeper.make_room`. Blocks. Raises OSError."""
+        self.space.keeper.make_room(size)
+
     async def free_bytes(self) -> int | None:
         """How many more bytes of files this node can take; None if that is not known."""
-        return await self.run(self.measure_space)
+        return await self.run(self.space.keeper.free_bytes)
 
     # -- locating trees ------------------------------------------------------------------------------------------------
 
@@ -440,7 +449,7 @@ class NodeFiles:
         """Stores the trees that another node has pushed: ``{"has", "free_bytes"}``. Raises Refused (503)."""
 
         def store() -> tuple[bundles.Unpacked, int | None]:
-            return bundles.unpack(self.store, bundle, None, self.make_room), self.measure_space()
+            return bundles.unpack(self.store, bundle, None, self.make_room), self.space.keeper.free_bytes()
 
         wait_seconds = self._pace.charge(len(bundle), POLL_SECONDS)
         if wait_seconds > POLL_SECONDS:

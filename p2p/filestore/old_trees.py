@@ -27,21 +27,22 @@ class Files(Protocol):
     """The part of `NodeFiles` that this module uses."""
 
     store: Store
-    on_change: Callable[[], None]
 
+    def on_change(self) -> None: ...
     async def run(self, work: Callable[..., T], *arguments: Any) -> T: ...
     async def holders(self, root: str) -> list[str]: ...
     def addresses(self, nodes: Iterable[str]) -> list[Address]: ...
 
 
 class OldTrees:
-    def __init__(self, files: Files, needed: Callable[[Sequence[str]], Awaitable[set[str]]]) -> None:
+    def __init__(
+        self, files: Files, needed: Callable[[Sequence[str]], Awaitable[set[str]]], is_in_use: Callable[[str], bool]
+    ) -> None:
         """`needed` queries the leader for the trees that are still needed."""
         self._files, self._needed = files, needed
         self._unswept = 0  # bytes of trees that were deleted since the last sweep
         self._sweep_at = -math.inf  # monotonic
-        # Whether a job on this node is about to record a tree. Jobs that write the same files have the same trees.
-        self.is_in_use: Callable[[str], bool] = lambda root: False
+        self.is_in_use = is_in_use  # see `JobUse`
 
     async def discard(self, roots: Collection[str], nodes: Iterable[str] = ()) -> set[str]:
         """Deletes these trees on all known holders and `nodes`, and returns those that may still be needed.

@@ -39,15 +39,21 @@ class Deletable(NamedTuple):
 class PackageCaches:
     """`of_jobs` are uv caches. Each folder in `of_builds` is a cache, and builds hold a shared lock on `build_lock`."""
 
-    def __init__(self, of_jobs: Collection[Path], of_builds: Path, build_lock: Path) -> None:
+    def __init__(
+        self,
+        of_jobs: Collection[Path],
+        of_builds: Path,
+        build_lock: Path,
+        of_users: Callable[[], list[Deletable]] = list,
+    ) -> None:
         self._of_jobs, self._of_builds, self._build_lock = of_jobs, of_builds, build_lock
-        self.of_users: list[Callable[[], list[Deletable]]] = []  # in confined users' homes, and for jobs in images
+        self._of_users = of_users  # in confined users' homes, and for jobs in images
 
     def measure(self) -> list[Deletable]:
         found = [Deletable(*measure_folder(cache), partial(_empty_uv_cache, cache)) for cache in self._of_jobs]
         for cache in self._of_builds.glob("*"):
             found.append(Deletable(*measure_folder(cache), partial(self._delete_build_cache, cache)))
-        return [one for part in (found, *(measure() for measure in self.of_users)) for one in part if one.size]
+        return [cache for cache in (*found, *self._of_users()) if cache.size]
 
     def _delete_build_cache(self, cache: Path) -> bool:
         with _locked(self._build_lock) as is_idle:

@@ -37,23 +37,43 @@ class LoopRecord(TypedDict):
     stats: dict[str, int | float]
 
 
+class ErrorCount:
+    """The errors of a loop and of its parts."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self.total = 0
+        self.last: str | None = None
+        self.last_at: float | None = None  # unix seconds
+        self._logged_at = float("-inf")
+
+    def add(self, error: Exception) -> None:
+        self.total += 1
+        previous, self.last = self.last, in_words(error)
+        self.last_at = time.time()
+        now = time.monotonic()
+        if previous != self.last or now - self._logged_at >= LOG_AGAIN_SECONDS:
+            self._logged_at = now
+            log.warning("%s: %s", self._name, self.last)
+
+
 class Loop(ABC):
     """Subclasses define `name` and `turn`. `stats` are counters, which ``/status`` shows unchanged."""
 
     name: ClassVar[str]
     _instance: ClassVar[Loop | None] = None
 
-    def __init__(self, interval_seconds: float) -> None:
+    def __init__(
+        self, interval_seconds: float, *, wake: asyncio.Event | None = None, errors: ErrorCount | None = None
+    ) -> None:
+        """`wake` and `errors` are shared with parts that exist before the loop. Setting `wake` equals `poke`."""
         self.interval_seconds = interval_seconds
         self.is_running = False
         self.last_run_time: float | None = None  # unix seconds of the latest iteration
         self.runs = 0
-        self.errors = 0
-        self.last_error: str | None = None
-        self.last_error_at: float | None = None  # unix seconds
-        self._logged_at = float("-inf")
+        self._errors = errors or ErrorCount(self.name)
         self.stats: Counter[str] = Counter()
-        self._poke = asyncio.Event()
+        self._poke = wake or asyncio.Event()
         type(self)._instance = self
 
     @classmethod
@@ -104,13 +124,20 @@ class Loop(ABC):
         self.runs += 1
 
     def _failed(self, error: Exception) -> None:
-        self.errors += 1
-        previous_error, self.last_error = self.last_error, in_words(error)
-        self.last_error_at = time.time()
-        now = time.monotonic()
-        if previous_error != self.last_error or now - self._logged_at >= LOG_AGAIN_SECONDS:
-            self._logged_at = now
-            log.warning("%s: %s", self.name, self.last_error)
+        self._errors.add(error)
+
+    @property
+    def errors(self) -> int:
+        return self._errors.total
+
+    @property
+    def last_error(self) -> str | None:
+        return self._errors.last
+
+    @property
+    def last_error_at(self) -> float | None:
+        """Unix seconds."""
+        return self._errors.last_at
 
     def as_json(self) -> LoopRecord:
         return {

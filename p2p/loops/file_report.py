@@ -1,15 +1,9 @@
-"""Reports this node's trees and free space to the leader: everything to a new leader, and then only changes.
-
-A quiet node reports each change immediately. On a busy node, small new trees wait for up to `PAUSE_SECONDS` and share a
-report. A download meanwhile finds them by trying the nodes, and `p2p.loops.file_copies` looks twice before a repair.
-"""
+"""Reports this node's trees and free space to the leader: everything to a new leader, and then only changes."""
 
 from __future__ import annotations
 
 import asyncio
 import secrets
-import time
-from collections.abc import Callable
 
 from coordination.leader.files.holders import FilesReport
 from coordination.scheduling.space import shortage
@@ -18,9 +12,6 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 
 INTERVAL_SECONDS = 2.0
-PAUSE_SECONDS = 0.5  # between the reports of a busy node
-BURST = 6  # reports that a quiet node sends without a pause
-LARGE_BYTES = 4 << 20  # placement should learn immediately where such a tree is
 MOST_AT_ONCE = 5_000  # trees per report, which the leader applies on its event loop
 PIECE_PAUSE_SECONDS = 0.01  # the leader's report to itself would otherwise never let its heartbeats through
 
@@ -28,60 +19,24 @@ PIECE_PAUSE_SECONDS = 0.01  # the leader's report to itself would otherwise neve
 class FileReportLoop(Loop):
     name = "FileReportLoop"
 
-    def __init__(
-        self,
-        files: NodeFiles,
-        leadership: LeaderTracker,
-        node: str,
-        *,
-        may_pause: Callable[[], bool] = lambda: True,
-        monotonic: Callable[[], float] = time.monotonic,
-    ) -> None:
-        """`may_pause` is false while the leader may run an older release, which takes a late report for a loss."""
-        super().__init__(INTERVAL_SECONDS)
+    def __init__(self, files: NodeFiles, leadership: LeaderTracker, node: str) -> None:
+        super().__init__(INTERVAL_SECONDS, wake=files.reports.due)
         self._files, self._leadership, self._node = files, leadership, node
-        self._may_pause, self._monotonic = may_pause, monotonic
         self._life, self._number = secrets.token_hex(8), 0
-        self._changed: set[str] = set()  # roots that were added or dropped since the last report
         self._reported_to: tuple[object, ...] | None = None  # the leader that received the last report
         self._shortage = 0  # as last reported
-        self._next_at = float("-inf")  # the earliest time for a report that can wait
-        self._timer: asyncio.TimerHandle | None = None
-        files.on_change, files.report_now = self._on_change, self.poke
-
-    def _on_change(self) -> None:
-        is_urgent = self._collect_changes()
-        pause = self._next_at - self._monotonic()
-        if is_urgent or pause <= 0:
-            self.poke()
-        elif self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(pause if self._may_pause() else 0, self.poke)
-
-    def _collect_changes(self) -> bool:
-        """Returns whether one of the store's latest changes must not wait."""
-        gained, lost = self._files.store.take_changes()
-        self._changed.update(gained, lost)
-        return bool(lost) or any(held and held.size >= LARGE_BYTES for held in map(self._files.store.find, gained))
-
-    def _cancel_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
 
     async def clean_up(self) -> None:
-        self._cancel_timer()
+        self._files.reports.cancel_timer()
 
     async def turn(self) -> None:
-        self._cancel_timer()
-        self._next_at = max(self._next_at, self._monotonic() - (BURST - 1) * PAUSE_SECONDS)
-        self._next_at = min(self._next_at, self._monotonic()) + PAUSE_SECONDS
+        self._files.reports.begin_report()
         free_bytes = await self._files.free_bytes()
         leader, store = self._leadership.leader, self._files.store
         if leader.node is None:
             return
         await self._files.cache_reports.send()
-        self._collect_changes()
-        changed, self._changed = self._changed, set()
+        changed = self._files.reports.take_changed()
         whole = self._reported_to != (leader.term, leader.node)
         is_same = shortage(free_bytes) == self._shortage and self._files.lacking_bytes is None
         if not changed and not whole and is_same:

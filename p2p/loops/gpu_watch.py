@@ -43,8 +43,9 @@ class GpuWatchLoop(Loop):
         *,
         policy: Literal["warn", "kill"],
         interval_seconds: float,
+        sampled: asyncio.Event | None = None,
     ) -> None:
-        super().__init__(interval_seconds)
+        super().__init__(interval_seconds, wake=sampled)
         self._worker, self._reading, self._alerts, self._now_ms = worker, reading, alerts, now_ms
         self._policy = policy
         self._first_seen: dict[tuple[int, int], float] = {}  # leftovers by (pid, start) -> loop time

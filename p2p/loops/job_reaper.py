@@ -40,8 +40,14 @@ class JobReaperLoop(Loop):
 
     name = "JobReaperLoop"
 
-    def __init__(self, dispatcher: Dispatcher, config: JobReaperConfig | None = None) -> None:
-        self.record_stacks: Callable[[Lease], Awaitable[None]] | None = None  # makes the node record where it hangs
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        config: JobReaperConfig | None = None,
+        record_stacks: Callable[[Lease], Awaitable[None]] | None = None,
+    ) -> None:
+        """`record_stacks` makes an attempt's node record where it hangs."""
+        self._record_stacks = record_stacks
         self.config = config or JobReaperConfig()
         super().__init__(self.config.interval_seconds)
         self._dispatcher = dispatcher
@@ -89,10 +95,10 @@ class JobReaperLoop(Loop):
 
     async def _look(self, silent: list[Verdict]) -> None:
         """Requests a final inspection of these attempts from their nodes, waiting at most `LOOK_SECONDS`."""
-        if self.record_stacks is None:
+        if self._record_stacks is None:
             return
         members = [lease for verdict in silent for lease in self._dispatcher.leases.members(verdict.lease.job)]
-        looks = [asyncio.ensure_future(self.record_stacks(lease)) for lease in members[:MOST_LOOKS]]
+        looks = [asyncio.ensure_future(self._record_stacks(lease)) for lease in members[:MOST_LOOKS]]
         await asyncio.wait(looks, timeout=LOOK_SECONDS)
         await cancel_all(looks)
 

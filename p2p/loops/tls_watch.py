@@ -21,11 +21,13 @@ SOON_SECONDS = 14 * 86_400.0
 class TlsWatchLoop(Loop):
     name = "TlsWatchLoop"
 
-    def __init__(self, tls: Tls, alerts: AlertBook, now_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, tls: Tls, alerts: AlertBook, now_ms: Callable[[], int], on_reload: Callable[[], None] | None
+    ) -> None:
         super().__init__(INTERVAL_SECONDS)
         self._tls, self._alerts, self._now_ms = tls, alerts, now_ms
         self._problem = ""
-        self.on_reload: Callable[[], None] = lambda: None  # may block
+        self._on_reload = on_reload  # may block
 
     async def turn(self) -> None:
         try:
@@ -33,7 +35,8 @@ class TlsWatchLoop(Loop):
                 self._problem = ""
                 self.stats["renewed"] += 1
                 log.info("reloaded the certificate, which is valid until %s", _date(self._tls.expires_at))
-                await asyncio.to_thread(self.on_reload)
+                if self._on_reload is not None:
+                    await asyncio.to_thread(self._on_reload)
         except TlsError as error:
             self._problem = f"{error}; this node keeps using its previous certificate"
             log.error("%s", self._problem)

@@ -13,10 +13,6 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
-from pathlib import Path
-from typing import Any, TypeVar
-
-from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponential
 
 from config.settings import WorkerSettings
 from coordination.causes import GPU_FAILED
@@ -24,7 +20,7 @@ from coordination.errors import Refused
 from coordination.jobs.features import ROUTE_CHECKS, STOP_SIGNALS
 from coordination.jobs.values import stop_signals
 from coordination.leader.leases import Notice
-from p2p.loops.base import Loop
+from p2p.loops.base import ErrorCount, Loop
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerBusy, RunnerClient, RunnerUnavailable
 from p2p.runner.protocol import RunnerError
 from p2p.system.tasks import cancel_all
@@ -38,30 +34,27 @@ from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.agent.heartbeats import Heartbeats
 from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.agent.job_secrets import JobSecrets
-from p2p.worker.agent.leader_errors import NO_ANSWER
+from p2p.worker.agent.leader_errors import NO_ANSWER, LeaderRetries
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.outputs.undeclared import watch_unprotected
 from p2p.worker.agent.quota_faults import QuotaFaults
-from p2p.worker.agent.resume_reports import ResumeReports, record_restore
+from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.agent.route_checks import RouteChecks
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.phases import UNSENT, Phase
 from p2p.worker.folders import folder_paths, image_layout
-from p2p.worker.gpu.gpu_faults import GpuFaults, with_cause
+from p2p.worker.gpu.gpu_faults import with_cause
 from p2p.worker.hooks import CannotStart
 from p2p.worker.launch.start_specs import StartSpecs, has_input_files, write_input_files
 from p2p.worker.machine import gang_interface
 from p2p.worker.machine.allocations import Allocations
 from p2p.worker.snapshots.job_snapshots import TURN_SECONDS
-from p2p.worker.snapshots.resume_check.checks import ResumeChecks
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 
 SIGNAL_SECONDS = 5.0  # for the leader to name the signal of a cancellation
 SAMPLE_SECONDS = 2.0
-LONGEST_RETRY_SECONDS = 5.0
 RETRY_SECONDS = 0.5
 RUNNER_SHUTDOWN_SECONDS = 3.0
 PRUNE_SECONDS, PRUNE_CHECK_SECONDS = 300.0, 10.0
@@ -85,24 +78,28 @@ class WorkerPullLoop(Loop):
         dispatcher: DispatcherClient,
         allocations: Allocations,
         start_specs: StartSpecs,
-        runner_folder: Path,
+        runner: RunnerClient,
         settings: WorkerSettings,
         *,
         heartbeat_seconds: float,
         lease_seconds: float,
-        pause: Callable[[float], Awaitable[Any]] = asyncio.sleep,
-        files: JobFiles | None = None,
+        retries: LeaderRetries,
+        errors: ErrorCount,
+        secrets: JobSecrets,
+        files: JobFiles,
         logs: JobLogs | None = None,
         site: Site | None = None,
         quota_faults: QuotaFaults | None = None,
+        route_checks: RouteChecks | None = None,
+        poll_provider: Callable[[], Awaitable[None]] | None = None,
         is_far: Callable[[], bool] = lambda: False,
     ) -> None:
-        """`pause` sleeps for up to the given seconds, and may return early when the leader changes."""
-        super().__init__(RETRY_SECONDS)
-        self._pause = pause
+        """`runner` must call `on_report` and `on_lost`. `poll_provider` checks for a spot notice."""
+        super().__init__(RETRY_SECONDS, errors=errors)
+        self.retries = retries
         self.dispatcher, self.allocations, self._settings = dispatcher, allocations, settings
         self.start_specs, self.hooks, self._heartbeat_seconds = start_specs, start_specs.hooks, heartbeat_seconds
-        self.runner = RunnerClient(runner_folder, on_report=self._on_report, on_lost=self._on_lost)
+        self.runner = runner
         self._checkpoints = Checkpoints(lambda saved: dispatcher.keep(allocations.node, saved), time.monotonic)
         self._heartbeats = Heartbeats(
             dispatcher,
@@ -115,18 +112,13 @@ class WorkerPullLoop(Loop):
         )
         self._ports = GangPorts()
         self._capacity = CapacityReporter(dispatcher, allocations, self._ports, site)
-        self._exits = Exits(allocations, files.expected if files is not None else {}, is_far)
+        self._exits = Exits(allocations, files.expected, is_far)
         self.files, self._logs = files, logs
-        self.gpu_faults = files.snapshots.gpu_faults if files is not None else GpuFaults()
+        self.gpu_faults = files.snapshots.gpu_faults
         self._quota_faults = quota_faults
-        self._secrets = JobSecrets(allocations.node, dispatcher, self.runner, self.until_answered)
-        if files is not None:
-            files.fetch_secrets = self._secrets.fetch
-            files.record_resume = lambda job: self.until_answered(lambda: record_restore(dispatcher, job))
-            files.snapshots.runner_pid = lambda: self.runner.runner_pid
-            files.outside.attempts = self.allocations.jobs
+        self._secrets = secrets
         self._folders = asyncio.Lock()  # one thread at a time deletes job folders
-        resume_checks = files.snapshots.resume_checks if files is not None else ResumeChecks()
+        resume_checks = files.snapshots.resume_checks
         self._resumes = ResumeReports(resume_checks, allocations, dispatcher)
         self._notes = AttemptNotes(resume_checks, allocations, dispatcher)
         self._outbox = ResultOutbox(
@@ -144,9 +136,13 @@ class WorkerPullLoop(Loop):
         self._lost = asyncio.Event()
         # Whether the runner is connected and the leader knows its attempts, which are then all attempts of this node.
         self._synced = False
-        self.poll_provider: Callable[[], Awaitable[None]] | None = None  # checks for a spot notice
-        self.route_checks: RouteChecks | None = None
+        self._poll_provider = poll_provider
+        self._route_checks = route_checks
         self.confinement: ConfinementWatch | None = None
+        if allocations.confinement is not None:
+            self.confinement = ConfinementWatch(
+                allocations.confinement, lambda: runner.start_fields, self.report_features
+            )
         self._early: dict[Key, AttemptReport] | None = None  # reports that came during `_restore`
         self._stop_jobs_at: float | None = None  # monotonic; set by `leave`
         self._kill_jobs_at = math.inf  # monotonic; no grace period lasts beyond this
@@ -194,7 +190,7 @@ class WorkerPullLoop(Loop):
 
     async def _report_leaving(self, stop_at: float) -> None:
         node = self.allocations.node
-        await self.until_answered(lambda: self.dispatcher.leave(node, max(stop_at - time.monotonic(), 0.0)))
+        await self.retries.until_answered(lambda: self.dispatcher.leave(node, max(stop_at - time.monotonic(), 0.0)))
 
     async def _stop_all(self, stop_at: float) -> None:
         """Stops all jobs from `stop_at` (monotonic) on, so that they can save their work even without a leader."""
@@ -251,17 +247,17 @@ class WorkerPullLoop(Loop):
             ("beat", self._heartbeats.run),
             ("save", self._save_checkpoints),
             ("snapshot", self._take_snapshots),
-            *([("warn", lambda: watch_unprotected(files.undeclared, self.allocations))] if files is not None else []),
-            *([("outside", files.outside.watch)] if files is not None else []),
+            ("warn", lambda: watch_unprotected(files.undeclared, self.allocations)),
+            ("outside", files.outside.watch),
             ("resumes", self._resumes.run),
             ("notes", self._notes.run),
-            ("faults", lambda: self.gpu_faults.run(self._on_report)),
-            *([("quota", lambda: quota.run(self._on_report))] if quota is not None else []),
+            ("faults", lambda: self.gpu_faults.run(self.on_report)),
+            *([("quota", lambda: quota.run(self.on_report))] if quota is not None else []),
             ("report", self._report),
             ("exits", lambda: self._capacity.report_exits(self._exits)),
             *([("logs", logs.run)] if logs is not None else []),
             ("tidy", self._prune_folders),
-            *([("routes", self.route_checks.run)] if self.route_checks is not None else []),
+            *([("routes", self._route_checks.run)] if self._route_checks is not None else []),
             *((type(hook).__name__, hook.run) for hook in self.hooks.attempts),
         ]
 
@@ -318,17 +314,19 @@ class WorkerPullLoop(Loop):
         self.restored = True
         # The runner reports an exit only once, so reports that arrived before their job was adopted were buffered.
         early, self._early = self._early or {}, None
-        self._on_report(reports)
-        self._on_report(list(early.values()))
+        self.on_report(reports)
+        self.on_report(list(early.values()))
         await self._start(list(self.allocations.jobs.values()))
-        await self.until_answered(lambda: self._heartbeats.send(list(self.allocations.jobs.values()), {}, first=True))
+        await self.retries.until_answered(
+            lambda: self._heartbeats.send(list(self.allocations.jobs.values()), {}, first=True)
+        )
         if self._stop_jobs_at is not None:
             # The notice may have come before the jobs were adopted, and they need their grace periods too.
             self._stop_jobs_at = min(self._stop_jobs_at, self._kill_jobs_at - self._longest_grace_seconds())
             # To the leader, a first heartbeat means that the machine stays.
             await self._report_leaving(self._stop_jobs_at)
         self._synced = True
-        self._on_report([])  # an outdated runner may have become idle meanwhile
+        self.on_report([])  # an outdated runner may have become idle meanwhile
 
     def _forget_requests(self, job: LocalJob, *, is_known: bool) -> None:
         """A request over a lost connection may not have arrived. `is_known`: the runner has the attempt."""
@@ -338,13 +336,13 @@ class WorkerPullLoop(Loop):
             job.enter(Phase.READY)
         elif not is_known and job.is_running:  # an attempt never starts twice
             lost = AttemptReport(*job.key, "exited", started_ms=job.started_ms, reason="runner_lost", error=NO_RECORD)
-            self._on_report([lost])
+            self.on_report([lost])
 
     async def _describe(self, keys: list[Key]) -> dict[Key, ClaimedSpec]:
         """The queue's records of attempts that were claimed before this start."""
         if not keys:
             return {}
-        records = await self.until_answered(lambda: self.dispatcher.describe(keys))
+        records = await self.retries.until_answered(lambda: self.dispatcher.describe(keys))
         specs = {key: ClaimedSpec(record) for key, record in records.items()}
         for key, spec in specs.items():  # the other members of a gang may be confined
             spec.confined = spec.confined and self.allocations.node not in records[key].get("unconfined_on", ())
@@ -352,19 +350,7 @@ class WorkerPullLoop(Loop):
             await asyncio.to_thread(image_layout.recall, specs[key], self.allocations.directory_of(*key))
         return specs
 
-    async def until_answered(self, ask: Callable[[], Awaitable[T]]) -> T:
-        """Retries a call until the leader responds. Jobs keep running meanwhile."""
-        async for attempt in AsyncRetrying(
-            retry=retry_if_exception_type(NO_ANSWER),
-            wait=wait_random_exponential(multiplier=RETRY_SECONDS, max=LONGEST_RETRY_SECONDS),
-            sleep=self._pause,
-            before_sleep=lambda state: self._failed(state.outcome.exception()),  # type: ignore[union-attr, arg-type]
-        ):
-            with attempt:
-                return await ask()
-        raise AssertionError("unreachable: the retries have no limit")
-
-    def _on_report(self, reports: list[AttemptReport]) -> None:
+    def on_report(self, reports: list[AttemptReport]) -> None:
         is_capacity_due = False
         for report in reports:
             job = self.allocations.jobs.get(report.key)
@@ -404,12 +390,12 @@ class WorkerPullLoop(Loop):
         elif is_capacity_due:
             self._capacity.report()
 
-    def _on_lost(self) -> None:
+    def on_lost(self) -> None:
         self._lost.set()
 
     def _set_features(self) -> None:
         more = [hook.node_features() for hook in self.hooks.attempts]
-        if self.route_checks is not None:
+        if self._route_checks is not None:
             more.append(frozenset({ROUTE_CHECKS}))
         if self.runner.takes_signals:
             more.append(frozenset({STOP_SIGNALS}))
@@ -447,7 +433,7 @@ class WorkerPullLoop(Loop):
 
     async def kill_attempt(self, job: LocalJob, reason: str, error: str) -> None:
         """Like `end_attempt`, but without SIGTERM, and also for an attempt that is in its grace period."""
-        if self.files is not None and job.phase is Phase.RUNNING and self.runner.connected:
+        if job.phase is Phase.RUNNING and self.runner.connected:
             await self.files.snapshots.before_stop([job])
         if job.phase in UNSENT:
             self._stop_unsent(job, reason, error)
@@ -480,7 +466,7 @@ class WorkerPullLoop(Loop):
             except NO_ANSWER as error:
                 self.stats["pull_failures"] += 1
                 self._failed(error)
-                await self._pause(RETRY_SECONDS)
+                await self.retries.pause(RETRY_SECONDS)
                 continue
             claimed = [self.allocations.add(job) for job in jobs]  # from now on the heartbeats list them
             self._outbox.cohorts.add(claimed, time.monotonic())
@@ -514,12 +500,11 @@ class WorkerPullLoop(Loop):
             return
         if any(job.spec.confined for job in jobs):
             jobs = self._without_unconfinable(jobs)
-        if self.files is not None:
-            for job in jobs:
-                if job.needs_preparation:
-                    self.files.prepare(job, self._on_prepared)
-                    self._heartbeats.poke()  # so that `why` shows what it waits for
-            jobs = [job for job in jobs if not job.needs_preparation]
+        for job in jobs:
+            if job.needs_preparation:
+                self.files.prepare(job, self._on_prepared)
+                self._heartbeats.poke()  # so that `why` shows what it waits for
+        jobs = [job for job in jobs if not job.needs_preparation]
         if forbidden := {job.key: why for job in jobs if job.gpus and (why := self.gpu_faults.forbids_start(job))}:
             for key, why in forbidden.items():
                 self._end_unstarted(self.allocations.jobs[key], GPU_FAILED, why)
@@ -580,11 +565,11 @@ class WorkerPullLoop(Loop):
     def _end_unstarted(self, job: LocalJob, reason: str, error: str) -> None:
         """Finishes an attempt that never reached the runner."""
         report = AttemptReport(job=job.id, attempt=job.attempt, state="exited", reason=reason, error=error)
-        self._on_report([report])
+        self.on_report([report])
 
     def _stop_unsent(self, job: LocalJob, reason: str, error: str) -> None:
         """Keeps an attempt from starting. The runner ignores a request to stop an attempt that it does not know."""
-        if self.files is not None and job.phase is Phase.PREPARING:
+        if job.phase is Phase.PREPARING:
             self.files.cancel(job.key)
         job.gpu_use.is_examined = True  # so that it ends now, and not after its unused GPUs have been read
         self._end_unstarted(job, reason, error)
@@ -592,7 +577,7 @@ class WorkerPullLoop(Loop):
     async def stop_attempts(self, notices: list[Notice]) -> None:
         """Has the runner stop these attempts: SIGTERM, then SIGKILL after the grace period."""
         signals = await self._chosen_signals(notices)
-        if notices and self.files is not None:
+        if notices:
             jobs = filter(None, (self.allocations.jobs.get((notice.job, notice.attempt)) for notice in notices))
             await self.files.snapshots.before_stop([job for job in jobs if job.phase is Phase.RUNNING])
         for notice in notices:
@@ -634,7 +619,7 @@ class WorkerPullLoop(Loop):
             await asyncio.sleep(self._heartbeat_seconds)
 
     async def _take_snapshots(self) -> None:
-        while self.files is not None:
+        while True:
             try:
                 await self.files.snapshots.turn(list(self.allocations.jobs.values()))
             except NO_ANSWER as error:
@@ -673,16 +658,16 @@ class WorkerPullLoop(Loop):
                     await self._outbox.deliver(self.runner)
                 except NO_ANSWER as error:
                     self._failed(error)
-                    await self._pause(RETRY_SECONDS)
+                    await self.retries.pause(RETRY_SECONDS)
             await self._outbox.added.wait()
 
     async def _excuse_terminated(self) -> None:
         """Slurm, Kubernetes and init signal all processes of a machine that is reclaimed. A job that dies of that has
         not failed. This node's own SIGTERM, or its notice, may arrive a moment after the job's."""
-        may_leave = self._settings.drain_on_sigterm or self.poll_provider is not None
+        may_leave = self._settings.drain_on_sigterm or self._poll_provider is not None
         if self._stop_jobs_at is None and may_leave and self._outbox.has_terminated:
-            if self.poll_provider is not None:
-                await self.poll_provider()
+            if self._poll_provider is not None:
+                await self._poll_provider()
             await asyncio.sleep(TERMINATED_SECONDS)
         if self._stop_jobs_at is not None:
             self._outbox.excuse_terminated(TAKEN_AWAY)
@@ -692,8 +677,7 @@ class WorkerPullLoop(Loop):
         the running attempts are known."""
         if not self.restored:
             return 0
-        if self.files is not None:
-            await asyncio.to_thread(self.files.work.copies.free, free_bytes)
+        await asyncio.to_thread(self.files.work.copies.free, free_bytes)
         async with self._folders:
             deleted = await asyncio.to_thread(self.allocations.make_room, free_bytes)
         self.stats["folders_deleted"] += deleted
@@ -706,8 +690,8 @@ class WorkerPullLoop(Loop):
                 settings = self._settings
                 next_at = time.monotonic() + PRUNE_SECONDS
                 next_total = self.ended.total() + settings.keep_folders * PRUNE_EARLY_SHARE
-                if self.files is not None:  # first, so that copies of inputs do not count towards the disk share
-                    await asyncio.to_thread(self.files.work.tidy)
+                # First, so that copies of inputs do not count towards the disk share.
+                await asyncio.to_thread(self.files.work.tidy)
                 if self._logs is not None:
                     await self._logs.load()
                 async with self._folders:

@@ -41,9 +41,8 @@ class Node(NodeParts):
         await host.open_files(self)
         await host.watch_quota(self)
         await credentials.follow_rotations(self)
-        reporting.build_status(self)
+        reporting.build_status(self, reporting.start_tracing(self))
         daemons.build(self)
-        reporting.start_tracing(self)
         reporting.start_metrics(self)
         for feature in self._features:
             feature.register(self)
@@ -51,12 +50,10 @@ class Node(NodeParts):
             await worker.start_gpu_sampler(self)
         await serving.serve_http(self, listener, self._features)
         await consensus.join_cluster(self)  # a leader resigns before anything above is stopped
-        if self.settings.worker:
-            pull_loop = worker.build(self, await worker.find_site(self))
+        if self.hardware is not None:  # only a worker has it
+            pull_loop = worker.build(self, self.hardware, await worker.find_site(self))
             for feature in self._features:
                 feature.register_worker(self, pull_loop)
-        else:
-            worker.download_for_others(self)
         daemons.start(self)
         lost.watch(self)
         self.on_stop.append(self.shutdown.watch_wall_time())
@@ -81,7 +78,7 @@ class Node(NodeParts):
             await self.start()
             ready(self)
             await self.shutdown.wait()
-            await self.shutdown.drain(self.departure)
+            await self.shutdown.drain(self.departure, self.poll_provider)
             if self.lost:
                 raise ClusterLost(self.lost)
             log.info("stopping; running jobs continue under the runner")

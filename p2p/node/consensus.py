@@ -7,6 +7,7 @@ import random
 import secrets
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 
 from config.settings import Settings
 from coordination.errors import OutcomeUnknown, Refused
@@ -26,6 +27,7 @@ from p2p.cluster.cluster import Cluster, ClusterCallbacks
 from p2p.cluster.membership.member import State
 from p2p.cluster.peer_client import PeerClient
 from p2p.cluster.releases import voters_below
+from p2p.node import credentials
 from p2p.node.leadership_change import LeadershipChange
 from p2p.node.parts import NodeParts, StartError, log, version
 from p2p.raft.driver import Driver, NotLeader, Stopped, Unknown, boot_seconds, die
@@ -44,7 +46,12 @@ async def open_queue(node: NodeParts) -> None:
     settings = node.settings
     kinds = Kinds.load(settings.jobs_file)
     node.tls = await asyncio.to_thread(_read_tls, settings)
-    node.peers = PeerClient(node.token.current, node.tls.client if node.tls else None, node=settings.node_id)
+    node.peers = PeerClient(
+        node.token.current,
+        node.tls.client if node.tls else None,
+        node=settings.node_id,
+        on_rotated=partial(credentials.on_rotated, node),
+    )
     await node.peers.start()
     node.on_stop.append(node.peers.stop)
     node.journal, loaded, state = await asyncio.to_thread(
@@ -54,23 +61,25 @@ async def open_queue(node: NodeParts) -> None:
     node.queue_stats = QueueStats(lambda: state.pending_total, node.clock.now_ms)
     node.bus.subscribe(node.queue_stats.on_events, joined=True)
     node.cluster = _make_cluster(node, loaded)
-    node.event_log.cluster = lambda: node.cluster.cluster
     node.driver = node.cluster.driver = _make_driver(node, loaded, state)
     node.on_stop.append(lambda: asyncio.to_thread(node.driver.stop))
     await _start_reader(node)
     node.dispatcher = _make_dispatcher(node, state, kinds)
-    node.access = AccessRecords(
-        settings.data_dir, node.dispatcher, node.leadership, node.peers, lambda: node.cluster.cluster or ""
-    )
+    node.access = AccessRecords(settings.data_dir, node.dispatcher, node.leadership, node.peers, node.cluster_id)
     node.access.subscribe(
         lambda: node.dispatcher.placement.set_quotas(node.access.copy.version, node.access.all(quotas.KIND))
     )
     await asyncio.to_thread(node.access.load)
     node.secrets = Secrets(node.access, DataKeys(node.token))
     node.leadership_change = LeadershipChange(
-        node.driver, node.dispatcher, node.leadership, node.alerts, node.notifier, node.clock.now_ms
+        node.driver,
+        node.dispatcher,
+        node.leadership,
+        node.alerts,
+        node.notifier,
+        node.clock.now_ms,
+        before_leading=partial(_finish_founding, node),
     )
-    node.leadership_change.before_leading.append(lambda: _finish_founding(node))
 
 
 async def join_cluster(node: NodeParts) -> None:
@@ -121,6 +130,7 @@ def _make_cluster(node: NodeParts, loaded: Loaded) -> Cluster:
             capabilities=node.info.capabilities,
             alert=lambda name, message: node.alerts.update(name, message, node.clock.now_ms()),
             refused=on_rejected,
+            removed=partial(credentials.on_removed, node),
             broken=die,  # the supervisor restarts the node, and its jobs continue under the runner
         ),
         tls=node.tls.client if node.tls else None,

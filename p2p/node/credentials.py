@@ -6,11 +6,12 @@ import asyncio
 
 from p2p.access import cluster_token, sealed_tokens, untrusted
 from p2p.cluster import lock_out
+from p2p.loops.token_watch import TokenWatchLoop
 from p2p.node.parts import NodeParts, log
 
 
 def enforce_lock_out(node: NodeParts) -> None:
-    """Keeps removed nodes out, and announces this node's certificate, so that it can be locked out in turn."""
+    """Keeps removed nodes out."""
 
     def apply() -> None:
         node.cluster.set_removed(node.access.all(lock_out.KIND))
@@ -20,11 +21,19 @@ def enforce_lock_out(node: NodeParts) -> None:
 
     node.access.subscribe(apply)
     apply()
-    if not node.settings.untrusted:
-        node.info.tls = node.tls
-    elif node.settings.pool is not None:
-        node.cluster.gossip.on_removed = node.shutdown.on_released
     node.cluster.refresh()
+
+
+def on_rotated(node: NodeParts, address: str) -> None:
+    """The peer at this address has rejected the token as rotated."""
+    if isinstance(watch := node.loops.get(TokenWatchLoop.name), TokenWatchLoop):
+        watch.on_rotated(address)
+
+
+def on_removed(node: NodeParts) -> None:
+    """A peer has reported that this node is locked out or released."""
+    if node.settings.untrusted and node.settings.pool is not None:
+        node.shutdown.on_released()
 
 
 async def follow_rotations(node: NodeParts) -> None:

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from coordination.alert_catalogue import DAEMON_FAILED, GPU_ERROR, VOTES_LOST
-from coordination.daemon_manager import Daemon
 from coordination.daemon_types import DaemonType
 from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.file_expiry import FileExpiry
 from coordination.operations import Operations
-from coordination.queue.commands import OPEN_HOSTS
 from coordination.unified_queue_populator import Populator
 from p2p.access.removal import Removals
 from p2p.access.rotation import Rotation
-from p2p.cluster.releases import voters_below
 from p2p.filestore.backup.archive import Archive
 from p2p.loops.access import AccessSyncLoop, LockOutLoop
 from p2p.loops.archive import ArchiveLoop, LeaderCheck
@@ -22,7 +21,6 @@ from p2p.loops.file_alerts import FileAlertsLoop
 from p2p.loops.file_copies import FileCopiesLoop
 from p2p.loops.file_keeper import FileKeeperLoop
 from p2p.loops.file_report import FileReportLoop
-from p2p.loops.job_reaper import JobReaperConfig, JobReaperLoop
 from p2p.loops.node_history import NodeHistoryLoop
 from p2p.loops.queue_maintenance import QueueMaintenanceLoop
 from p2p.loops.queue_populator import QueuePopulatorLoop
@@ -39,7 +37,7 @@ from p2p.monitoring.alerting.health_monitor import HealthMonitorLoop
 from p2p.monitoring.drift.watch import DriftWatch
 from p2p.node.parts import NodeParts
 from p2p.raft.recovery import state_path
-from p2p.worker.launch import job_environment
+from p2p.worker.launch import job_environment, job_site
 
 
 def build(node: NodeParts) -> None:
@@ -65,24 +63,17 @@ def build(node: NodeParts) -> None:
             settings.spot_notices, node.shutdown.on_provider_notice, node.alerts, node.clock.now_ms
         )
         node.add_daemon(DaemonType.SPOT_NOTICES, notices)
-        node.shutdown.poll_provider = notices.poll
+        node.poll_provider = notices.poll
     if node.files.archive is not None and not settings.untrusted:
         _add_archive(node, node.files.archive)
     if node.token.current is not None and not settings.untrusted:
         _add_token_watch(node)
     if node.tls is not None:
-        node.add_daemon(DaemonType.TLS_WATCH, TlsWatchLoop(node.tls, node.alerts, node.clock.now_ms))
+        copy_ca = partial(job_site.copy_ca, settings, node.job_site) if settings.worker else None
+        node.add_daemon(DaemonType.TLS_WATCH, TlsWatchLoop(node.tls, node.alerts, node.clock.now_ms, copy_ca))
 
 
 def start(node: NodeParts) -> None:
-    def on_failed(daemon: Daemon, failed: bool) -> None:
-        why = f"daemon {daemon.type} died {daemon.quick_deaths} times in a row and will not be restarted"
-        message = (
-            f"{why}: {daemon.last_error}; fix that, then run on this node: p2pctl nodes daemons start {daemon.type}"
-        )
-        node.alerts.update(DAEMON_FAILED.about(daemon.type), message if failed else "", node.clock.now_ms())
-
-    node.supervisor.on_failed = on_failed
     node.supervisor.start_all()
     # These alerts date from before the restart. Their conditions are checked again, but GPUs only on a worker.
     for entry in (DAEMON_FAILED, VOTES_LOST, *(() if node.settings.worker else (GPU_ERROR,))):
@@ -114,10 +105,7 @@ def _add_queue_loops(node: NodeParts) -> None:
         gpu_idle_seconds=settings.reaper.gpu_idle_seconds,
         join_at=node.cluster.address,
     )
-    node.status.queue_status = node.operations.queue_status
-    reaper = JobReaperConfig(**settings.reaper.model_dump(exclude={"gpu_idle_seconds"}))
     node.add_daemon(DaemonType.QUEUE_POPULATOR, QueuePopulatorLoop(populator, settings.populator.interval_seconds))
-    node.add_daemon(DaemonType.JOB_REAPER, JobReaperLoop(dispatcher, reaper))
     node.add_daemon(DaemonType.QUEUE_MAINTENANCE, QueueMaintenanceLoop(dispatcher, settings.queue))
     node.add_daemon(DaemonType.SCHEDULER, SchedulerLoop(scheduler))
 
@@ -161,16 +149,14 @@ def _add_alert_watch(node: NodeParts, repair: RepairLines) -> None:
 def _add_token_watch(node: NodeParts) -> None:
     rotation = Rotation(node.token, node.access, node.cluster, node.secrets)
     watch = TokenWatchLoop(node.token, node.access, node.cluster, rotation, node.alerts, lambda: node.dispatcher.leads)
-    node.peers.on_rotated = node.cluster.gossip.on_rotated = watch.on_rotated
     node.add_daemon(DaemonType.TOKEN_WATCH, watch)
 
 
 def _add_file_loops(node: NodeParts) -> None:
     settings, name, files, dispatcher = node.settings, node.settings.node_id, node.files, node.dispatcher
     expiry = FileExpiry(dispatcher, settings.queue, settings.files.copies)
-    reports = FileReportLoop(files, node.leadership, name, may_pause=lambda: not voters_below(node.cluster, OPEN_HOSTS))
-    node.add_daemon(DaemonType.FILE_REPORT, reports)
-    node.add_daemon(DaemonType.FILE_KEEPER, FileKeeperLoop(files, reserve_bytes=settings.queue.min_free_disk_mb << 20))
+    node.add_daemon(DaemonType.FILE_REPORT, FileReportLoop(files, node.leadership, name))
+    node.add_daemon(DaemonType.FILE_KEEPER, FileKeeperLoop(files))
     node.add_daemon(DaemonType.FILE_COPIES, FileCopiesLoop(files, dispatcher, node.cluster, name))
     node.add_daemon(DaemonType.FILE_ALERTS, FileAlertsLoop(files, dispatcher, node.alerts, node=name, expiry=expiry))
 

@@ -9,13 +9,18 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
+from coordination.queue.commands import PAUSED_FILE_REPORTS
 from p2p.access import untrusted
+from p2p.cluster.releases import voters_below
 from p2p.filestore import job_storage
 from p2p.filestore.backup.archive import Archive
 from p2p.filestore.backup.bucket import open_bucket
+from p2p.filestore.job_use import NO_JOBS
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.quota.limit import TURN_SECONDS, Quota
 from p2p.filestore.store import Store
+from p2p.filestore.tree_cache import TreeCache
+from p2p.node.job_use import WorkerUse
 from p2p.node.parts import NodeParts, StartError, log
 from p2p.node.shutdown import ShutdownRequested
 from p2p.raft.storage import lock
@@ -23,6 +28,7 @@ from p2p.raft.storage.room import is_full
 from p2p.system import disk_space
 from p2p.system.job_user import Unusable
 from p2p.system.locks import CannotLock
+from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.launch import job_site
 
 RETRY_SECONDS, LOG_EVERY_SECONDS = 0.2, 5.0
@@ -61,6 +67,8 @@ async def open_files(node: NodeParts) -> None:
         if is_full(error):
             raise
         raise StartError(f"cannot set up the job folders of {settings.data_dir}: {error}") from None
+    jobs = WorkerUse(node.info.worker, node.job_site)
+    archive_url = settings.archive.url
     node.files = NodeFiles(
         await asyncio.to_thread(Store, settings.data_dir / "files"),
         node.cluster,
@@ -72,10 +80,17 @@ async def open_files(node: NodeParts) -> None:
         tls=node.tls.client if node.tls else None,
         untrusted_nodes=lambda: node.access.all(untrusted.KIND),
         is_untrusted=settings.untrusted,
+        archive=None if archive_url is None else Archive(open_bucket(archive_url, must_exist=True)),
+        jobs=jobs if settings.worker else NO_JOBS,
+        packages=jobs.package_caches(settings.data_dir) if settings.worker else None,
+        reserve_bytes=settings.queue.min_free_disk_mb << 20,
+        may_pause_reports=lambda: not voters_below(node.cluster, PAUSED_FILE_REPORTS),
     )
     node.on_stop.append(node.files.stop)
-    if settings.archive.url is not None:
-        node.files.archive = Archive(open_bucket(settings.archive.url, must_exist=True))
+    node.tree_cache = TreeCache(node.files)
+    # Also on a node that runs no jobs, which may be the only one with internet access.
+    node.remote_inputs = RemoteInputs(node.files, node.tree_cache)
+    node.on_stop.append(node.remote_inputs.errands.stop)
 
 
 async def watch_quota(node: NodeParts) -> None:
@@ -85,7 +100,9 @@ async def watch_quota(node: NodeParts) -> None:
     if node.job_site.commands is not None:
         folders.append(node.job_site.commands.parent)
     declared_bytes = None if settings.files.capacity_mb is None else settings.files.capacity_mb << 20
-    quota = await asyncio.to_thread(Quota, store.folder, folders, declared_bytes, store.loans.unlinked_bytes)
+    quota = await asyncio.to_thread(
+        Quota, store.folder, folders, declared_bytes, store.loans.unlinked_bytes, has_jobs=node.info.has_attempts
+    )
     node.quota = quota
     disk_space.limits.append(quota)
     node.on_stop.append(lambda: asyncio.to_thread(quota.close))

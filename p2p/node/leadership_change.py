@@ -35,11 +35,13 @@ class LeadershipChange:
         alerts: AlertBook,
         alert_sender: AlertNotifier,
         now_ms: Callable[[], int],
+        *,
+        before_leading: Callable[[], Awaitable[None]],
     ) -> None:
         self._driver, self._dispatcher, self._leadership = driver, dispatcher, leadership
         self._alerts, self._alert_sender, self._now_ms = alerts, alert_sender, now_ms
         self._has_led = asyncio.Event()
-        self.before_leading: list[Callable[[], Awaitable[None]]] = []  # no request is served until these are done
+        self._before_leading = before_leading  # no request is served until it is done
         self.on_leading: Callable[[], None] = lambda: None
 
     async def on_gained(self) -> None:
@@ -57,8 +59,7 @@ class LeadershipChange:
             return
         finally:
             caught_up.cancel()
-        for step in self.before_leading:
-            await step()
+        await self._before_leading()
         self._alerts.on_leadership_gained(self._now_ms())
         await self._dispatcher.begin_term()
         self._clear_old_cordon_alerts()

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from importlib import metadata
 from typing import Any
 
 from config.settings import Settings
+from coordination.alert_catalogue import DAEMON_FAILED
 from coordination.alerts import AlertBook
 from coordination.clock import SystemClock
-from coordination.daemon_manager import Supervisor
+from coordination.daemon_manager import Daemon, Supervisor
 from coordination.daemon_types import DaemonType
 from coordination.event_log import EventLog
 from coordination.events import EventBus
@@ -31,13 +33,14 @@ from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.quota.limit import Quota
+from p2p.filestore.tree_cache import TreeCache
 from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.base import Loop
 from p2p.loops.departure import DepartureLoop
 from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
 from p2p.monitoring.drift.watch import DriftWatch
 from p2p.monitoring.prometheus.parts import Parts
-from p2p.monitoring.status.node_info import NodeInfo
+from p2p.monitoring.status.node_info import Hardware, NodeInfo
 from p2p.monitoring.status.node_status import NodeStatus
 from p2p.node.leadership_change import LeadershipChange
 from p2p.node.shutdown import Shutdown
@@ -46,6 +49,7 @@ from p2p.raft.storage.disk import DiskLog
 from p2p.startup.respawn import is_keeper
 from p2p.system.tls import Tls
 from p2p.worker.agent.dispatcher_client import DispatcherClient
+from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.gpu.record import GpuRecord
 from p2p.worker.launch.job_site import JobSite
 from p2p.worker.machine.usage_history import UsageHistory
@@ -71,7 +75,7 @@ class NodeParts:
     notifier: AlertNotifier
     status: NodeStatus
     metrics: Parts
-    tls: Tls | None  # consensus
+    tls: Tls | None = None  # consensus
     peers: PeerClient
     journal: DiskLog
     queue_stats: QueueStats
@@ -84,13 +88,17 @@ class NodeParts:
     secrets: Secrets
     leadership_change: LeadershipChange
     files: NodeFiles  # host
-    quota: Quota  # host
+    tree_cache: TreeCache
+    remote_inputs: RemoteInputs
+    quota: Quota
     job_site: JobSite
     job_credentials: JobCredentials | None = None  # worker; only with a token
+    hardware: Hardware | None = None
     operations: Operations  # daemons
     drift: DriftWatch
     departure: DepartureLoop
     audit: AuditLogLoop
+    poll_provider: Callable[[], Awaitable[None]] | None = None  # checks for a spot notice
 
     def __init__(self, settings: Settings) -> None:
         self.settings, self.port = settings, settings.port
@@ -106,8 +114,11 @@ class NodeParts:
         self.leader_events = LeaderEvents(settings.node_id, self.alerts)
         self.loops: dict[str, Loop] = {}
         self._loop_of: dict[DaemonType, Loop] = {}
-        self.supervisor = Supervisor(self.clock, self.bus)
-        self.info = NodeInfo(self.alerts, self.loops)
+        self.supervisor = Supervisor(self.clock, self.bus, on_failed=self._on_daemon_failed)
+        self.info = NodeInfo(
+            self.alerts, self.loops, lambda: self.hardware, lambda: None if settings.untrusted else self.tls
+        )
+        self.gpus_sampled = asyncio.Event()
         self.history = UsageHistory()
         self.gpu_record = GpuRecord(settings.data_dir / "gpus.db")
 
@@ -115,6 +126,10 @@ class NodeParts:
     def url(self) -> str:
         """The URL that jobs and users on this machine connect to."""
         return self.settings.url_here(self.port)
+
+    def cluster_id(self) -> str:
+        """Empty until the node knows its cluster. Thread-safe."""
+        return (self.cluster.cluster or "") if hasattr(self, "cluster") else ""
 
     def add_daemon(self, type: DaemonType, loop: Loop) -> None:
         """Keeps the loops in the order of `DaemonType`, whichever step or feature adds them."""
@@ -125,7 +140,7 @@ class NodeParts:
         self.loops.clear()  # other parts hold this dictionary
         self.loops.update((self._loop_of[one].name, self._loop_of[one]) for one in in_order)
 
-    def leader_client(self) -> DispatcherClient:
+    def leader_client(self, notice_seconds: float = 0.0) -> DispatcherClient:
         """Returns a client for the leader's dispatcher, whether that is local or remote."""
         return DispatcherClient(
             self.settings.node_id,
@@ -133,4 +148,12 @@ class NodeParts:
             self.leadership,
             self.peers,
             lambda root, attempt: self.files.deposit(root, attempt),  # noqa: PLW0108 - it is created later
+            notice_seconds,
         )
+
+    def _on_daemon_failed(self, daemon: Daemon, failed: bool) -> None:
+        why = f"daemon {daemon.type} died {daemon.quick_deaths} times in a row and will not be restarted"
+        message = (
+            f"{why}: {daemon.last_error}; fix that, then run on this node: p2pctl nodes daemons start {daemon.type}"
+        )
+        self.alerts.update(DAEMON_FAILED.about(daemon.type), message if failed else "", self.clock.now_ms())

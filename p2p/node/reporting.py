@@ -18,7 +18,7 @@ from p2p.node.parts import NodeParts, StartError, log, version
 
 async def start_events_and_alerts(node: NodeParts) -> None:
     settings = node.settings
-    node.event_log = EventLog(settings.log_dir)
+    node.event_log = EventLog(settings.log_dir, node.cluster_id)
     node.on_stop.append(node.event_log.close)
     node.bus.subscribe(node.event_log.on_events, joined=True)
     node.notifier = AlertNotifier(
@@ -44,7 +44,7 @@ async def _stop_alerts(node: NodeParts) -> None:
         await watch.save()
 
 
-def build_status(node: NodeParts) -> None:
+def build_status(node: NodeParts, traces: dict[str, int] | None) -> None:
     node.status = NodeStatus(
         node.settings,
         version(),
@@ -57,16 +57,19 @@ def build_status(node: NodeParts) -> None:
         alerts=node.alerts,
         history=node.history,
         loops=node.loops,
+        queue_status=lambda: node.operations.queue_status(),  # noqa: PLW0108 - it is created later
+        traces=traces,
         stopping=lambda: node.shutdown.requested,
         is_untrusted=lambda name: untrusted.is_untrusted(node.access, name),
     )
 
 
-def start_tracing(node: NodeParts) -> None:
-    """Starts the export of traces if it is configured. Raises StartError if the required package is missing."""
+def start_tracing(node: NodeParts) -> dict[str, int] | None:
+    """Starts the export of traces if it is configured, and returns their counts by outcome. Raises StartError if the
+    required package is missing."""
     tracing = node.settings.tracing
     if tracing.otlp_endpoint is None:
-        return
+        return None
     try:
         from p2p.monitoring.tracing import Tracer
     except ImportError:
@@ -74,7 +77,7 @@ def start_tracing(node: NodeParts) -> None:
         if tracing.otlp_endpoint == os.environ.get("OTEL_EXPORTER_OTLP_ENDPOINT"):
             # Machines often set this standard variable for every program.
             log.warning("OTEL_EXPORTER_OTLP_ENDPOINT is set, and no traces are written: %s", install)
-            return
+            return None
         raise StartError(
             f"tracing.otlp_endpoint: traces need a package that is not installed: {install}, or leave it out"
         ) from None
@@ -86,7 +89,7 @@ def start_tracing(node: NodeParts) -> None:
     node.on_stop.append(lambda: asyncio.to_thread(tracer.stop))
     node.bus.subscribe(tracer.on_events, joined=True)
     tracer.start()
-    node.status.traces = tracer.ends
+    return tracer.ends
 
 
 def start_metrics(node: NodeParts) -> None:

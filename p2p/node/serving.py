@@ -8,13 +8,14 @@ import socket
 from collections.abc import Sequence
 
 from coordination import live
+from coordination.daemon_types import DaemonType
 from coordination.errors import Refused
 from p2p.api import app as api
 from p2p.api.routes.jobs import stacks
 from p2p.api.server.context import Context
 from p2p.api.server.listener import listen
 from p2p.loops.archive import ArchiveLoop
-from p2p.loops.job_reaper import JobReaperLoop
+from p2p.loops.job_reaper import JobReaperConfig, JobReaperLoop
 from p2p.loops.process_watch import JobView, ProcessWatchLoop
 from p2p.monitoring.prometheus.exposition import Exposition
 from p2p.node import worker
@@ -43,6 +44,7 @@ async def serve_http(node: NodeParts, listener: socket.socket, features: Sequenc
     await worker.start_job_credentials(node)
     metrics = Exposition(node.metrics, *(feature.metrics for feature in features))
     node.on_stop += [metrics.stop, lambda: asyncio.to_thread(node.gpu_record.close)]
+    archive = node.loops.get(ArchiveLoop.name)
     context = Context(
         settings=node.settings,
         operations=node.operations,
@@ -52,6 +54,8 @@ async def serve_http(node: NodeParts, listener: socket.socket, features: Sequenc
         peers=node.peers,
         cluster=node.cluster,
         files=node.files,
+        errands=node.remote_inputs.errands,
+        archive_status=archive.status if isinstance(archive, ArchiveLoop) else None,
         token=node.token,
         access=node.access,
         audit=node.audit,
@@ -80,17 +84,22 @@ async def serve_http(node: NodeParts, listener: socket.socket, features: Sequenc
         shut_down=node.shutdown.request,
         seconds_in_socket=node.metrics.lag.seconds_in_socket,
     )
-    if isinstance(archive := node.loops.get(ArchiveLoop.name), ArchiveLoop):
-        context.archive_status = archive.status
-    reaper = node.loops[JobReaperLoop.name]
-    assert isinstance(reaper, JobReaperLoop)
-    reaper.record_stacks = lambda lease: stacks.take_last(context, lease.job, lease.attempt, lease.worker)
+    _add_reaper(node, context)
     app = api.build(context, [table for feature in features for table in feature.routes])
     for feature in features:
         feature.serve(node, context, app)
     node.on_stop.append(
         await listen(app, listener, tls=node.tls.server if node.tls and node.settings.tls_cert else None)
     )
+
+
+def _add_reaper(node: NodeParts, context: Context) -> None:
+    """The reaper has the stacks of a hung attempt recorded through the API."""
+    config = JobReaperConfig(**node.settings.reaper.model_dump(exclude={"gpu_idle_seconds"}))
+    reaper = JobReaperLoop(
+        node.dispatcher, config, lambda lease: stacks.take_last(context, lease.job, lease.attempt, lease.worker)
+    )
+    node.add_daemon(DaemonType.JOB_REAPER, reaper)
 
 
 async def _read_index(node: NodeParts) -> int:
@@ -104,7 +113,6 @@ async def _read_index(node: NodeParts) -> int:
 async def _clean(node: NodeParts, *, all_caches: bool) -> Cleaned:
     """Deletes caches and then the directories of finished jobs, for ``/clean``."""
     loop, folder, caches = node.info.worker(), node.settings.data_dir, node.files.caches
-    assert caches is not None
     disk = await asyncio.to_thread(disk_space.usage, folder)
     wanted = max(disk.total // 10, 2 * node.settings.queue.min_free_disk_mb << 20)
     freed = await node.files.run(caches.clean, math.inf if all_caches else wanted)

@@ -32,7 +32,6 @@ class ShutdownRequested(Exception):
 class Shutdown:
     def __init__(self, settings: WorkerSettings, *, in_pool: bool = False, has_keeper: bool = False) -> None:
         self._settings, self._in_pool, self._has_keeper = settings, in_pool, has_keeper
-        self.poll_provider: Callable[[], Awaitable[None]] | None = None  # may call `on_provider_notice`
         self.leaves_at: float | None = None  # monotonic; when the notice for `work.ends_at` is due
         if settings.ends_at is not None:
             self.leaves_at = time.monotonic() + settings.ends_at - time.time() - settings.notice_seconds
@@ -132,10 +131,11 @@ class Shutdown:
         """Returns whether a request to stop arrives within this time."""
         return await wait_for_event(self._requested, seconds)
 
-    async def drain(self, departure: DepartureLoop) -> None:
-        """After a spot notice, waits until the node is safe to stop or the notice expires."""
-        if self.poll_provider is not None and self._sigterm_at is not None and not self._is_forced:
-            await self.poll_provider()
+    async def drain(self, departure: DepartureLoop, poll_provider: Callable[[], Awaitable[None]] | None = None) -> None:
+        """After a spot notice, waits until the node is safe to stop or the notice expires. `poll_provider` may call
+        `on_provider_notice`."""
+        if poll_provider is not None and self._sigterm_at is not None and not self._is_forced:
+            await poll_provider()
         if self._deadline is None or self._is_released:
             return
         notice = self._deadline - time.monotonic()

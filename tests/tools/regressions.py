@@ -1473,7 +1473,7 @@ FAULTS: dict[str, Fault] = {
     "SIGTERM before the next poll misses the spot notice": Fault(
         "aac9de5a",
         "p2p/node/shutdown.py",
-        "await self.poll_provider()",
+        "await poll_provider()",
         "pass",
         "tests/unit/p2p/node/test_shutdown.py::test_only_sigint_stops_a_reclaimed_machine_early",
     ),

@@ -46,6 +46,7 @@ from p2p.monitoring.status.gpu_table import LocalGpu
 from p2p.monitoring.status.node_status import NodeRecord, NodeSummary, WholeStatus
 from p2p.raft.driver import View
 from p2p.system.histograms import Traffic
+from p2p.worker.agent.inputs.url_helpers import Errands
 from p2p.worker.folders.job_folders import Cleaned
 from p2p.worker.gpu.record import GpuRecord
 from p2p.worker.inspection.ports import Connection, Port
@@ -86,6 +87,7 @@ class Context:
     peers: PeerClient
     cluster: Cluster
     files: NodeFiles
+    errands: Errands  # downloads of URLs for other nodes
     token: ClusterToken
     access: AccessRecords
     audit: AuditLogLoop

@@ -24,7 +24,7 @@ def _serve(node: NodeParts, context: Context, app: web.Application) -> None:
 
 def _register_worker(node: NodeParts, worker: WorkerPullLoop) -> None:
     watch = node.loops[ProcessWatchLoop.name]
-    assert isinstance(watch, ProcessWatchLoop) and worker.files is not None
+    assert isinstance(watch, ProcessWatchLoop)
     worker.hooks.attempts.append(gate := StartGate(worker, watch.pids, partial(routes.open_stream, node)))
     followers = Followers(node.files, worker.dispatcher, worker.files.snapshots)
     publishers = Publishers(node.files, worker.dispatcher, worker.files.snapshots)

@@ -30,7 +30,7 @@ def _runtime(node: NodeParts) -> Runtime | None:
 def _register_worker(node: NodeParts, worker: WorkerPullLoop) -> None:
     storage = (node.job_site.commands or worker.allocations.folder).parent
     choice, runner_folder = node.settings.work.container_engine, (node.settings.data_dir / "runner").resolve()
-    pinning = Pinning(node.settings.node_id, worker.dispatcher.pin_image, worker.until_answered)
+    pinning = Pinning(node.settings.node_id, worker.dispatcher.pin_image, worker.retries.until_answered)
     images = Images(choice, storage, runner_folder, node.job_site.user, worker.report_features, pinning)
     worker.hooks.attempts.append(images)
     worker.hooks.attempts.append(ImageDirectories(storage, node.job_site.user))

@@ -10,7 +10,6 @@ from p2p.node.parts import NodeParts
 
 
 def _register_worker(node: NodeParts, worker: WorkerPullLoop) -> None:
-    assert worker.files is not None
     folder = (node.settings.data_dir / SETUP).resolve()
     worker.hooks.setup = JobSetup(
         node.files,

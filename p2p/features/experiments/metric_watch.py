@@ -91,17 +91,27 @@ class _Attempt:
 class MetricWatch(AttemptHook, MetricReader):
     """The methods that block may be called from any thread."""
 
-    def __init__(self, allocations: Allocations, dispatcher: DispatcherClient, interval_seconds: float) -> None:
+    def __init__(
+        self,
+        allocations: Allocations,
+        dispatcher: DispatcherClient,
+        interval_seconds: float,
+        *,
+        voters_are_upgraded: Callable[[], bool] = lambda: True,
+        on_ahead: Callable[[LocalJob], None] = lambda job: None,
+        check_resume: Callable[[LocalJob], None] = lambda job: None,
+    ) -> None:
+        """For the last two, see `JobSnapshots.note_new_metrics` and `ResumeChecks.update`."""
         self._allocations, self._dispatcher, self._interval_seconds = allocations, dispatcher, interval_seconds
         self._attempts: dict[Key, _Attempt] = {}
         self._without_metrics: dict[Key, Collected] = {}  # finished attempts that need no collector
         self._matcher = Matcher()
-        self.voters_are_upgraded: Callable[[], bool] = lambda: True
-        self.on_ahead: Callable[[LocalJob], None] = lambda job: None  # see `JobSnapshots.note_new_metrics`
-        self.check_resume: Callable[[LocalJob], None] = lambda job: None  # see `ResumeChecks.update`
+        self._voters_are_upgraded = voters_are_upgraded
+        self._on_ahead = on_ahead
+        self._check_resume = check_resume
 
     def is_stored(self) -> bool:
-        return self.voters_are_upgraded()
+        return self._voters_are_upgraded()
 
     def is_metric_file(self, name: str) -> bool:
         return is_metric_file(name)
@@ -146,7 +156,7 @@ class MetricWatch(AttemptHook, MetricReader):
             attempt.search_at = time.monotonic() + (
                 affordable / 20 if is_urgent else max(min(age / 4, SEARCH_SECONDS), affordable)
             )
-        self.check_resume(job)
+        self._check_resume(job)
         return attempt.collector.read(until)
 
     # -- running attempts ----------------------------------------------------------------------------------------------
@@ -189,7 +199,7 @@ class MetricWatch(AttemptHook, MetricReader):
                     attempt.values, job.progress.measured_at = values, time.monotonic()
                 if any(count > attempt.saved_counts.get(name, count) for name, count in counts.items()):
                     attempt.saved_counts = {}
-                    self.on_ahead(job)
+                    self._on_ahead(job)
                 bar = _read_bar(job, attempt)
             warnings, now = job.masked(warnings), time.monotonic()
             live = LiveMetrics(job.id, job.attempt, summary, tuple(messages(warnings)), warnings or None, bar)

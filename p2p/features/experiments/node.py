@@ -22,11 +22,15 @@ def _serve(node: NodeParts, context: Context, app: web.Application) -> None:
 
 
 def _register_worker(node: NodeParts, worker: WorkerPullLoop) -> None:
-    assert worker.files is not None
     snapshots, interval_seconds = worker.files.snapshots, node.settings.queue.heartbeat_seconds
-    metrics = MetricWatch(worker.allocations, worker.dispatcher, interval_seconds)
-    metrics.voters_are_upgraded = lambda: not voters_below(node.cluster, METRICS)
-    metrics.on_ahead, metrics.check_resume = snapshots.note_new_metrics, snapshots.resume_checks.update
+    metrics = MetricWatch(
+        worker.allocations,
+        worker.dispatcher,
+        interval_seconds,
+        voters_are_upgraded=lambda: not voters_below(node.cluster, METRICS),
+        on_ahead=snapshots.note_new_metrics,
+        check_resume=snapshots.resume_checks.update,
+    )
     early_stops = EarlyStops(metrics, worker.dispatcher, worker.stop_attempts, snapshots.is_saving)
     worker.hooks.metrics = metrics
     worker.hooks.attempts += [Trackers(), metrics, early_stops]

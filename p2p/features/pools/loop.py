@@ -39,10 +39,9 @@ class PoolsLoop(Loop):
     def __init__(
         self, store: PoolStore, calls: ProviderCalls, dispatcher: Dispatcher, cluster: Cluster, alerts: AlertBook
     ) -> None:
-        super().__init__(INTERVAL_SECONDS)
+        super().__init__(INTERVAL_SECONDS, wake=calls.responded)
         self.store, self._calls = store, calls
         self._dispatcher, self._cluster, self._alerts = dispatcher, cluster, alerts
-        calls.on_response = self.poke
         dispatcher.hooks.node_supplies.append(self)
         self._begin_term()
 

@@ -37,7 +37,7 @@ class ProviderCalls:
         self._listing: dict[str, asyncio.Task[None]] = {}
         self._active_ms: dict[str, int] = {}
         self._listed_ms: dict[str, int] = {}
-        self.on_response: Callable[[], None] = lambda: None
+        self.responded = asyncio.Event()
         self.calling: set[str] = set()
         self.listings: dict[str, Listing] = {}
         self.list_errors: dict[str, str] = {}
@@ -85,7 +85,7 @@ class ProviderCalls:
         def on_done(_: object) -> None:
             self.calling.discard(machine.name)
             self.note_activity(machine.pool)
-            self.on_response()
+            self.responded.set()
 
         self.calling.add(machine.name)
         spawn(self._tasks, call).add_done_callback(on_done)

@@ -36,7 +36,7 @@ BALLAST_BYTES = 4 << 20
 
 class Quota:
     """The volume is that of `scratch`, which takes the test files. The `folders` on it count as used, and so do the
-    `unlinked_bytes` of deleted files that the node keeps open. The worker sets `has_jobs`."""
+    `unlinked_bytes` of deleted files that the node keeps open."""
 
     def __init__(
         self,
@@ -45,10 +45,12 @@ class Quota:
         declared_bytes: int | None = None,
         unlinked_bytes: Callable[[int], int] = lambda device: 0,
         now: Callable[[], float] = time.monotonic,
+        *,
+        has_jobs: Callable[[], bool],
     ) -> None:
         self.device = scratch.stat().st_dev
         self.is_suspected = False
-        self.has_jobs: Callable[[], bool] = lambda: False
+        self._has_jobs = has_jobs
         self.refused_at = -math.inf  # when a test last got EDQUOT
         self.learned_at = -math.inf  # when a test last found a quota that was not known
         self.learned_bytes: int | None = None
@@ -164,7 +166,7 @@ class Quota:
         """The test fills the volume for a moment, so it runs beside jobs only if the volume counts as full anyway."""
 
         def must_stop() -> bool:
-            return self._is_closed or (free >= FULL_BYTES and self.has_jobs())
+            return self._is_closed or (free >= FULL_BYTES and self._has_jobs())
 
         if free >= SCARCE_BYTES or must_stop():
             return

@@ -150,7 +150,7 @@ class AlertWatchLoop(Loop):
         try:
             await asyncio.to_thread(lambda: write_atomically(self._file, json.dumps(rows).encode()))
         except OSError as error:
-            self.last_error = f"{self._file}: {error.strerror}"
+            self._errors.last = f"{self._file}: {error.strerror}"
             return  # a full disk has its own alert, and the next iteration retries
         self._saved = state
 

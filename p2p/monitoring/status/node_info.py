@@ -6,8 +6,8 @@ import hashlib
 import json
 import os
 import time
-from collections.abc import Mapping
-from typing import Annotated, Any, NotRequired
+from collections.abc import Callable, Mapping
+from typing import Annotated, Any, NamedTuple, NotRequired
 
 from typing_extensions import TypedDict
 
@@ -52,14 +52,25 @@ class Resources(TypedDict):
     runner_differences: NotRequired[Annotated[list[str], says("limits, umask or groups left from an earlier start")]]
 
 
-class NodeInfo:
-    """`resources` and `gpus` are set once they are known; a node that runs no jobs has neither."""
+class Hardware(NamedTuple):
+    resources: machine.Resources
+    gpus: GpuSampler
 
-    def __init__(self, alerts: AlertBook, loops: Mapping[str, Loop]) -> None:
+
+class NodeInfo:
+    """`hardware` returns None until it is detected, and on a node that runs no jobs. `tls` returns the certificate to
+    announce."""
+
+    def __init__(
+        self,
+        alerts: AlertBook,
+        loops: Mapping[str, Loop],
+        hardware: Callable[[], Hardware | None],
+        tls: Callable[[], Tls | None],
+    ) -> None:
         self._alerts, self._loops, self._start_line = alerts, loops, own_start_line()
-        self.resources: machine.Resources | None = None
-        self.gpus: GpuSampler | None = None
-        self.tls: Tls | None = None
+        self._hardware = hardware
+        self._tls = tls
         self.leaving = False  # whether this node is leaving the cluster permanently
         self._gpu_meta: dict[str, Any] = {}
         self._gpu_meta_at = float("-inf")
@@ -80,6 +91,11 @@ class NodeInfo:
         worker = self.worker()
         return FULL if worker is not None and worker.allocations.disk_full else ""
 
+    def has_attempts(self) -> bool:
+        """Includes finished attempts whose results are not delivered yet."""
+        worker = self.worker()
+        return worker is not None and bool(worker.allocations.jobs)
+
     def running_jobs(self) -> int:
         worker = self.worker()
         return worker.running_jobs() if worker is not None else 0
@@ -87,7 +103,8 @@ class NodeInfo:
     # -- resources -----------------------------------------------------------------------------------------------------
 
     def gpu_reading(self) -> Reading:
-        return self.gpus.reading if self.gpus is not None else Reading()
+        hardware = self._hardware()
+        return hardware.gpus.reading if hardware is not None else Reading()
 
     def gpu_free(self, reading: Reading) -> dict[str, int]:
         """The MB that a job could get on each healthy GPU, by UUID."""
@@ -99,16 +116,16 @@ class NodeInfo:
 
     def capabilities(self) -> Resources | None:
         """Facts that seldom change. Volatile figures are omitted, because each change is sent to every node."""
-        if self.resources is None:
+        if (hardware := self._hardware()) is None:
             return None
         gpus, worker = self.gpu_reading(), self.worker()
         described: Resources = {
-            "cpus": self.resources.cpus,
-            "memory_mb": self.resources.memory_mb,
-            "disk_mb": self.resources.disk_mb,
+            "cpus": hardware.resources.cpus,
+            "memory_mb": hardware.resources.memory_mb,
+            "disk_mb": hardware.resources.disk_mb,
             "gpus": gpus.described(),
-            "labels": self.resources.labels,
-            "arch": self.resources.arch,
+            "labels": hardware.resources.labels,
+            "arch": hardware.resources.arch,
             "gpu_error": gpus.error,
             "gpus_left_out": gpus.left_out,
             "gpu_driver": gpus.driver,
@@ -147,8 +164,8 @@ class NodeInfo:
         resources = self.capabilities()
         meta: dict[str, Any] = {"running_jobs": self._announced_jobs(), "draining": self.draining, "entries": LEVEL}
         meta["code"] = CODE
-        if self.tls is not None:
-            meta["cert"] = self.tls.certificate
+        if (tls := self._tls()) is not None:
+            meta["cert"] = tls.certificate
         if self.leaving:
             meta["leaving"] = True
         meta |= self.gpu_meta()

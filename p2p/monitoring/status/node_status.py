@@ -145,8 +145,6 @@ def alerts_of(meta: Mapping[str, Any]) -> int:
 
 @dataclass(eq=False, repr=False)
 class NodeStatus:
-    """`queue_status`, which reads this node's copy of the queue, is set after construction."""
-
     settings: Settings
     version: str
     node_info: NodeInfo
@@ -159,12 +157,12 @@ class NodeStatus:
     alerts: AlertBook
     history: UsageHistory
     loops: Mapping[str, Loop]
+    queue_status: Callable[[], Awaitable[QueueFigures]]  # reads this node's copy of the queue
+    traces: dict[str, int] | None  # the number of traces by outcome; None if tracing is off
     stopping: Callable[[], bool]
     is_untrusted: Callable[[str], bool] = lambda node: False
 
     def __post_init__(self) -> None:
-        self.traces: dict[str, int] | None = None  # the number of traces by outcome; None if tracing is off
-        self.queue_status: Callable[[], Awaitable[QueueFigures]]
         self._host = _host_facts()
         self._started_at = time.monotonic()
 

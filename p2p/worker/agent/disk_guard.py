@@ -47,7 +47,7 @@ class DiskGuard(AttemptHook):
                 await self._logs.load()
                 self._room.finished = self._finished  # only now is it known which folders are in use
                 began = time.monotonic()
-                cache_bytes = files.caches.used_bytes if files.caches is not None else 0
+                cache_bytes = files.caches.used_bytes
                 self._allocations.disk_room = await files.run(self._room.attainable_bytes, cache_bytes)
                 seconds = time.monotonic() - began
                 if self._allocations.disk_full:

@@ -530,6 +530,7 @@ class DispatcherClient:
         leadership: LeaderTracker,
         peers: PeerClient,
         deposit: Callable[[str, AttemptId], Awaitable[None]] | None = None,
+        notice_seconds: float = 0.0,
     ) -> None:
         """`deposit` puts a tree of an untrusted node on a trusted one, and raises Refused if none takes it."""
         self._deposit = deposit
@@ -541,7 +542,7 @@ class DispatcherClient:
         self._mark = ""
         self.has_hints = asyncio.Event()  # set by the response to a claim; see `hints`
         self.summoned = asyncio.Event()  # set when the leader wants this node to measure routes
-        self.notice_seconds = 0.0  # for heartbeats: how long before its end the machine gets a notice, if it gets one
+        self.notice_seconds = notice_seconds  # how long before its end the machine gets a notice, if it gets one
 
     @property
     def mark(self) -> str:

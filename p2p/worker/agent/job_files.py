@@ -66,17 +66,22 @@ class JobFiles:
         work: WorkFolders,
         snapshots: JobSnapshots,
         hooks: Hooks,
-        undeclared: UndeclaredFiles | None = None,
+        *,
+        undeclared: UndeclaredFiles,
+        outside: OutsideFiles,
+        fetch_secrets: Callable[[LocalJob], Awaitable[None]],
+        record_resume: Callable[[LocalJob], Awaitable[None]],
     ) -> None:
-        self.undeclared = undeclared or UndeclaredFiles()
+        """For the last two, see `JobSecrets.fetch` and `record_restore`."""
+        self.undeclared = undeclared
         self._files, self.snapshots, self.work, self._hooks = files, snapshots, work, hooks
-        self.outside = OutsideFiles(self.undeclared, lambda: snapshots.runner_pid())  # noqa: PLW0108 - it is set later
+        self.outside = outside
         self._preparing: dict[Key, asyncio.Task[None]] = {}
         self._saving: dict[Key, asyncio.Task[None]] = {}
         self._failed_at_quota: dict[str, _AtQuota] = {}  # by job, until its next attempt here
         self.expected: dict[Key, bytes] = {}  # packed outputs, which clients may download while they are copied
-        self.fetch_secrets: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `JobSecrets.fetch`
-        self.record_resume: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `record_restore`
+        self._fetch_secrets = fetch_secrets
+        self._record_resume = record_resume
 
     # -- before a job starts -----------------------------------------------------------------------------------------
 
@@ -101,7 +106,7 @@ class JobFiles:
         problem = None
         try:
             if job.spec.secrets:  # first, because the job's image and setup need them
-                await self.fetch_secrets(job)
+                await self._fetch_secrets(job)
             for hook in self._hooks.attempts:
                 await hook.prepare(job)
             if job.spec.has_work_folder or job.spec.may_be_restored:
@@ -121,7 +126,7 @@ class JobFiles:
 
     async def _make_folder(self, job: LocalJob) -> None:
         earlier = self._failed_at_quota.pop(job.id, None)
-        if earlier is not None and self._files.room is not None:
+        if earlier is not None:
             job.protection.follows_quota_fault = True
             await self._files.run(partial(job_folders.release, with_only_copy=earlier.is_unstored), earlier.folder)
             await self._files.run(self._files.room.make, 0, ())
@@ -134,7 +139,7 @@ class JobFiles:
             await self._files.run(reach_checks.check_outputs, job)
         await self.snapshots.restore(job, then=self._complete_folder)
         if job.spec.resume_with or job.outcome.restore_warnings:
-            await self.record_resume(job)
+            await self._record_resume(job)
 
     def _complete_folder(self, job: LocalJob) -> None:
         """Blocks."""

@@ -76,7 +76,7 @@ class Prefetch:
         if not set((await self.files.leader.holders([root])).get(root, ())).difference(self.hint.suspected):
             raise Unavailable(f"no node that responds has the files {root[:12]}")
         size, caches = (await self.files.listed_anywhere(root)).size, self.files.caches
-        if self.is_spare and caches is not None and caches.used_bytes + size > caches.limit_bytes:
+        if self.is_spare and caches.used_bytes + size > caches.limit_bytes:
             raise NoRoom(f"{size_text(size)} would displace other caches")
         await self._promise(size)
         self.roots.add(root)

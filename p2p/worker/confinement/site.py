@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 import stat
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote
@@ -44,7 +44,6 @@ class ConfinementSite:
         self.host = Host(problem="it has no token") if settings.auth_token is None else host.examine(user)
         self._is_root, self._temporary_prefix = user is None and not os.getuid(), homes.temporary_prefix()
         self._account = layout.account(os.getuid() if user is None else user.uid)
-        self.is_runner_current: Callable[[], bool] = lambda: True
         if user is not None:
             self.homes.mkdir(exist_ok=True)
             self.homes.chmod(0o711)

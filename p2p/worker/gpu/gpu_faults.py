@@ -26,8 +26,8 @@ CRASHES = ("exit", "spawn_failed")  # the reasons that a GPU's fault explains. O
 class GpuFaults:
     """Used only on the event loop. Without a `sampler` it finds no faults."""
 
-    def __init__(self) -> None:
-        self.sampler: GpuSampler | None = None
+    def __init__(self, sampler: GpuSampler | None) -> None:
+        self.sampler = sampler
         self._held: dict[Key, tuple[LocalJob, AttemptReport]] = {}
         self._added = asyncio.Event()
 

@@ -74,11 +74,12 @@ class GpuSampler:
         *,
         identify: Callable[[int], ProcessInfo | None] = lambda _pid: None,
         probe: Callable[[], str | None] | None = None,
+        on_sample: Callable[[], None] = lambda: None,
         interval_seconds: float = 5.0,
         deadline_seconds: float = 10.0,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`read` and `identify` are called on the sampling thread. For `probe`, see `p2p.worker.gpu.probe`."""
+        """`read`, `identify` and `on_sample` run on the sampling thread. For `probe`, see `p2p.worker.gpu.probe`."""
         self._read, self._identify, self._probe, self._clock = read, identify, probe, clock
         self._interval, self._deadline = interval_seconds, deadline_seconds
         self._newest = Reading(sampled=False)
@@ -87,7 +88,7 @@ class GpuSampler:
         self._unusable: str | None = None  # the verdict of the last probe
         self._health = Health()
         self._sampler, self._prober = _Repeater("gpu-sampler", self._sample), _Repeater("gpu-probe", self._run_probe)
-        self.on_sample: Callable[[], None] = lambda: None  # called after each reading, on the sampling thread
+        self._on_sample = on_sample
 
     @property
     def late(self) -> str:
@@ -146,7 +147,7 @@ class GpuSampler:
             log.exception("reading the GPUs failed")
             newest = self._newest.all_unhealthy(f"reading the GPUs failed: {type(error).__name__}: {error}")
         self._newest, self._reading_since = newest, None
-        self.on_sample()
+        self._on_sample()
         is_in_doubt = newest.error is None and not all(fault.is_fatal for fault in newest.faults)
         return min(self._interval, DOUBT_SECONDS) if is_in_doubt else self._interval
 

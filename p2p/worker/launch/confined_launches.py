@@ -22,7 +22,15 @@ class Launch(NamedTuple):
     policy: Policy
 
 
-def of_job(job: LocalJob, command: Sequence[str], env: Mapping[str, str], cwd: str, view: View | None) -> Launch:
+def of_job(
+    job: LocalJob,
+    command: Sequence[str],
+    env: Mapping[str, str],
+    cwd: str,
+    view: View | None,
+    *,
+    is_runner_current: bool,
+) -> Launch:
     """The runner confines the process itself, unless mounts come first, which Landlock would forbid, or it is of
     another release, which would skip parts of the policy."""
     assert job.confinement is not None, "a node without it starts no confined job"
@@ -31,7 +39,7 @@ def of_job(job: LocalJob, command: Sequence[str], env: Mapping[str, str], cwd: s
     has_mounts, for_link = bool(job.launch.mounts) or view is not None, Policy(abi=policy["abi"], is_in_command=True)
     if not has_mounts:
         policy["handed_over"] = folders
-        if job.confinement.site.is_runner_current():
+        if is_runner_current:
             return Launch([*command], env, cwd, policy)
     argv = host.launch_command(policy, cwd, command, has_door=True)
     if not has_mounts:

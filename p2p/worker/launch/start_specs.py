@@ -42,11 +42,23 @@ _SOURCE_KEYS = ("job", "best", "member", "params", "score")  # in P2P_FROM
 class StartSpecs:
     """`url` is this node's, and `commands` is the folder of `job_environment.COMMANDS`."""
 
-    def __init__(self, allocations: Allocations, hooks: Hooks, url: str, commands: Path | None = None) -> None:
+    def __init__(
+        self,
+        allocations: Allocations,
+        hooks: Hooks,
+        url: str,
+        commands: Path | None = None,
+        *,
+        tls_ca: Path | None = None,
+        traces: bool = False,
+        credential: Callable[[Claim], str] | None = None,
+        is_runner_current: Callable[[], bool] = lambda: True,
+    ) -> None:
         self._allocations, self.hooks, self._url, user = allocations, hooks, url, allocations.user
-        self.tls_ca: str | None = None  # the certificate authority that a job must trust to talk to this node
-        self.traces = False  # whether jobs get the trace context in their environment
-        self.credential: Callable[[Claim], str] | None = None  # issues P2P_TOKEN
+        self._tls_ca = tls_ca  # the certificate authority that a job must trust to talk to this node
+        self._traces = traces  # whether jobs get the trace context in their environment
+        self._credential = credential  # issues P2P_TOKEN
+        self._is_runner_current = is_runner_current
         self._environment = job_environment.environment(os.environ, commands)
         if user is not None:
             self._environment = user_processes.environment(user, commands, self._environment)
@@ -83,7 +95,9 @@ class StartSpecs:
         else:
             argv = job_environment.command_line(argv, stdin=spec.stdin is not None, home=job.home)
             if spec.confined:
-                argv, env, cwd, policy = confined_launches.of_job(job, argv, given, cwd or folder, view)
+                argv, env, cwd, policy = confined_launches.of_job(
+                    job, argv, given, cwd or folder, view, is_runner_current=self._is_runner_current()
+                )
             elif launch.mounts or view is not None:  # as the job's user
                 argv, cwd = overlays.command_line(launch.mounts, cwd or folder, argv, view), None
         if job.user is not None and not container and policy is None:
@@ -170,11 +184,11 @@ class StartSpecs:
             env["P2P_INPUT_DIR"] = str(job.work)
         if spec.sources:
             env |= _source_environment(spec.sources)
-        if self.credential is not None:
-            env["P2P_TOKEN"] = self.credential(job.claim._replace(is_barred=bool(spec.confined_because)))
-        if self.tls_ca is not None:
-            env["P2P_TLS_CA"] = self.tls_ca
-        if self.traces:
+        if self._credential is not None:
+            env["P2P_TOKEN"] = self._credential(job.claim._replace(is_barred=bool(spec.confined_because)))
+        if self._tls_ca is not None:
+            env["P2P_TLS_CA"] = str(self._tls_ca)
+        if self._traces:
             env[trace.VARIABLE] = trace.for_process(job.id, job.attempt, spec.env)
         for name, value in (spec.array or {}).items():  # id, number, index, size
             env[f"P2P_ARRAY_{name.upper()}"] = str(value)

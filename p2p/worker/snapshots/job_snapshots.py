@@ -34,6 +34,7 @@ from p2p.worker.agent.leader_errors import NO_ANSWER
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.folders.folder_layout import CHECKPOINTS, OUTPUTS
 from p2p.worker.gpu.gpu_faults import GpuFaults, trusted_until
+from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.inspection import processes as job_processes
 from p2p.worker.snapshots import formats, names
 from p2p.worker.snapshots.activity import Activity
@@ -103,6 +104,9 @@ class JobSnapshots:
         metrics: Callable[[], SnapshotMetrics] = SnapshotMetrics,
         places_of: Callable[[LocalJob], Places] = Places,
         received: Callable[[LocalJob], Received] = lambda job: NOTHING,
+        *,
+        runner_pid: Callable[[], int | None] = lambda: None,
+        gpus: GpuSampler | None = None,
     ) -> None:
         """`metrics` is a function, because features are added to the node later."""
         self._received = received
@@ -111,13 +115,13 @@ class JobSnapshots:
         self._running: Collection[LocalJob] = ()
         self._tasks: set[asyncio.Task[None]] = set()
         self._leader_clock = 0.0  # seconds that the leader's clock is ahead of this node's
-        self.runner_pid: Callable[[], int | None] = lambda: None
-        self.resume_checks, self.gpu_faults = ResumeChecks(), GpuFaults()
+        self._runner_pid = runner_pid
+        self.resume_checks, self.gpu_faults = ResumeChecks(), GpuFaults(gpus)
         self._reads, self._created_at = FirstAccess(), time.monotonic()
-        files.old.is_in_use = self._is_in_use
         delete(files.store.folder / STAGING)
 
-    def _is_in_use(self, root: str) -> bool:
+    def is_in_use(self, root: str) -> bool:
+        """Whether a job is about to record this tree."""
         return any(root in one.results or root in one.copies.in_use() for one in self._attempts.values())
 
     async def _attempt(self, job: LocalJob) -> _Attempt:
@@ -158,7 +162,7 @@ class JobSnapshots:
     def processes(self, job: LocalJob) -> list[Stat]:
         if job.pid is None or job.ended:
             return []
-        return [stat for stat, _ in job_processes.members({job.pid: job.key}, self.runner_pid())]
+        return [stat for stat, _ in job_processes.members({job.pid: job.key}, self._runner_pid())]
 
     def _spawn(self, work: Coroutine[Any, Any, None], job: LocalJob) -> asyncio.Task[None]:
         def ended(task: asyncio.Task[None]) -> None:

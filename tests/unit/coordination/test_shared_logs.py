@@ -69,8 +69,7 @@ def test_node_local_events_are_written_by_each_node(tmp_path: Path) -> None:
 def test_nodes_of_two_clusters_do_not_silence_each_other(tmp_path: Path) -> None:
     for entry in range(1, 4):
         for cluster in ("a", "b"):
-            log = EventLog(tmp_path)
-            log.cluster = lambda cluster=cluster: cluster  # type: ignore[misc]
+            log = EventLog(tmp_path, lambda cluster=cluster: cluster)
             told(log, [queued(entry, cluster)])
             log.close()
     assert jobs(tmp_path) == ["a1", "b1", "a2", "b2", "a3", "b3"]

@@ -72,7 +72,10 @@ class Bench:
         self.deaths: list[int] = []
         bus = EventBus()
         bus.subscribe(lambda batch: self.told.extend(event for _, event in batch))
-        self.supervisor = Supervisor(self.clock, bus, backoff=self.backoff)
+        self.given_up: list[bool] = []
+        self.supervisor = Supervisor(
+            self.clock, bus, backoff=self.backoff, on_failed=lambda daemon, failed: self.given_up.append(failed)
+        )
         self.supervisor.add(REAPER, self.loop)
         self.daemon: Daemon = self.supervisor.get("job_reaper")
 
@@ -128,20 +131,18 @@ async def test_any_unrequested_exit_counts_as_a_death(bench: Bench, death: BaseE
 
 
 async def test_daemon_fails_after_five_quick_deaths_until_it_is_restarted(bench: Bench) -> None:
-    given_up: list[bool] = []
-    bench.supervisor.on_failed = lambda daemon, failed: given_up.append(failed)
     bench.supervisor.start_all()
     for _ in range(MAX_QUICK_DEATHS):
         await bench.loop.die(ValueError("bad"))
     await settled(bench)
-    assert given_up == [True]
+    assert bench.given_up == [True]
     assert (bench.daemon.state, bench.loop.runs) == (DaemonState.FAILED, MAX_QUICK_DEATHS)
     assert bench.deaths == [1, 2, 3, 4]
     assert bench.types() == [E.DAEMON_RESTARTED] * 4 + [E.DAEMON_FAILED]
     await bench.supervisor.restart(bench.daemon)
     await bench.loop.started.wait()
     assert (bench.daemon.state, bench.daemon.quick_deaths) == (DaemonState.RUNNING, 0)
-    assert given_up == [True, False]
+    assert bench.given_up == [True, False]
     await bench.loop.die(ValueError("bad"))
     await bench.loop.started.wait()
     assert bench.deaths[-1] == 1, "a manual restart resets the count"

@@ -133,7 +133,7 @@ async def _usage_here(node_context: Context) -> _OwnUsage:
     return {
         "used_bytes": files.store.used_bytes,
         "limit_bytes": int(disk.total * files.settings.disk_share),
-        "cache_bytes": files.caches.used_bytes if files.caches is not None else 0,
+        "cache_bytes": files.caches.used_bytes,
         "cache_limit_bytes": int(disk.total * files.settings.cache_disk_share),
         "disk_free_bytes": disk.free,
         "large_trees": {held.root: held.size for held in largest},

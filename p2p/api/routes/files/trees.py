@@ -223,15 +223,12 @@ async def download(request: web.Request) -> web.Response:
     """Makes this node download a URL for a node that cannot. The body is ``[node, key, url]`` in JSON. Responds within
     seconds, and the client polls until the response is not empty (`p2p.worker.agent.inputs.url_helpers`)."""
     check_query(request)
-    errands = context(request).files.errands
     try:
         node, key, url = map(str, json.loads(await read_raw(request)))
         urlsplit(url)
     except (ValueError, TypeError):
         raise Problem(400, "must be a JSON list of a node, a key and a URL", field="(body)") from None
-    if errands is None:
-        raise Refused(503, "this node is starting; nothing was done")
-    return answer(request, await errands.poll(node, key, url))
+    return answer(request, await context(request).errands.poll(node, key, url))
 
 
 @routes.post(

@@ -108,7 +108,8 @@ class RemoteInputs:
         self._files, self._cache = files, cache
         self._fetches, self._remotes = SharedWork[Cached](), dict[str, _Remote]()  # by key
         self._given: list[tuple[LocalJob, str, Copy]] = []  # what jobs have got, with its URL
-        self._helpers, files.errands = Helpers(files), Errands(self._for_other_node)
+        self._helpers = Helpers(files)
+        self.errands = Errands(self._for_other_node)
         cache.in_use.append(self._in_use)
 
     def _in_use(self) -> list[str]:

@@ -17,7 +17,6 @@ import os
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
-from functools import partial
 from pathlib import Path
 
 from coordination import job_warnings
@@ -72,14 +71,21 @@ def placing(job: LocalJob, prefix: str, *explained: type[Exception]) -> Iterator
 class WorkFolders:
     """Use on the event loop. The synchronous methods block, and may run on any thread."""
 
-    def __init__(self, files: NodeFiles, cache: TreeCache, allocations: Allocations, hooks: Hooks) -> None:
+    def __init__(
+        self,
+        files: NodeFiles,
+        cache: TreeCache,
+        allocations: Allocations,
+        hooks: Hooks,
+        remote: RemoteInputs,
+        hub: HubCaches,
+    ) -> None:
         self._files, self.cache, self._allocations, self._hooks = files, cache, allocations, hooks
         self.copies = InputCopies(files.store, allocations.folder, lambda: {job.folder.name for job in self._running()})
         cache.in_use.append(self._roots_in_use)
-        self._remote = RemoteInputs(files, cache)
-        self.hub: HubCaches | None = None  # set by the node
+        self._remote = remote
+        self.hub = hub
         self._large = asyncio.Semaphore(LARGE_AT_ONCE)
-        files.free_disk = partial(self.copies.free, parked_only=True)
 
     def _running(self) -> list[LocalJob]:
         return [job for job in list(self._allocations.jobs.values()) if not job.ended]
@@ -131,7 +137,7 @@ class WorkFolders:
                 self._hooks.setup.release(job)
 
     async def _show_in_hub_cache(self, job: LocalJob, roots: Mapping[str, str]) -> None:
-        if self.hub is not None and (revisions := self._remote.revisions(job)):
+        if revisions := self._remote.revisions(job):
             trees = {path: await self._files.run(self._files.listed, roots[path]) for path in revisions}
             await self._files.run(self.hub.show, job, [(revisions[at], trees[at], job.work / at) for at in trees])
 

@@ -43,12 +43,14 @@ SCRIPT, LIST = "keep-outside", "keep-outside.list"
 
 
 class OutsideFiles:
-    def __init__(self, node: UndeclaredFiles, runner_pid: Callable[[], int | None]) -> None:
+    def __init__(
+        self, node: UndeclaredFiles, runner_pid: Callable[[], int | None], attempts: Mapping[Key, LocalJob]
+    ) -> None:
         self._node, self._runner_pid = node, runner_pid
-        self.attempts: Mapping[Key, LocalJob] = {}  # on this node; set by the worker
+        self._attempts = attempts
 
     def _jobs(self) -> list[LocalJob]:
-        return list(self.attempts.values())
+        return list(self._attempts.values())
 
     async def watch(self) -> None:
         """Samples the open files of running jobs, and warns about large files and weights while a job runs."""

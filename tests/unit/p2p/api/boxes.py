@@ -14,6 +14,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple
+from unittest.mock import AsyncMock
 
 import aiohttp
 from aiohttp import web
@@ -58,6 +59,7 @@ from p2p.loops.process_watch import JobView
 from p2p.monitoring.drift.watch import DriftWatch
 from p2p.raft.effects import Config
 from p2p.system.ids import DiskId, NodeId, Term, voter_id
+from p2p.worker.agent.inputs.url_helpers import Errands
 from p2p.worker.inspection import python_stack
 from p2p.worker.machine.usage_history import UsageHistory
 from p2p.worker.reports.report_file import ReportFiles
@@ -225,6 +227,7 @@ class Box:
         secrets = Secrets(access, DataKeys(cluster_token, lambda: folder / "secrets.key"))
         self.context = Context(
             files=self.files,
+            errands=Errands(AsyncMock(side_effect=OSError("this node downloads nothing"))),
             audit=AuditLogLoop(self.dispatcher, self.leadership, self.peers),
             token=cluster_token,
             access=access,

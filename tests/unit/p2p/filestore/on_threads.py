@@ -54,7 +54,7 @@ class FilesOnThreads:
         self.cache_reports = CacheReports(self.store, self.leader, node)
         self._threads = ThreadPoolExecutor(8)
         self.settings = FileSettings()
-        self.errands: Any = None
+        self.errands: Any = None  # serves the `ask` of other nodes
         self.fetches = SimpleNamespace(left={}, end_unwanted=lambda root: None)
         self.make_room: Callable[[int], None] = lambda size: None
         self.on_change = self.on_cached = lambda: None

@@ -28,8 +28,9 @@ class Caches(KeptStore):
     def __init__(self, folder: Path) -> None:
         super().__init__(folder, room=5_000)
         settings = FileSettings(cache_disk_share=2_500 / shutil.disk_usage(folder).total)
-        self.limits, self.in_use = CacheLimits(self.store, settings, self.ask), set[str]()
-        self.limits.packages = PackageCaches([folder / "uv-cache"], folder / "caches", folder / "caches.lock")
+        self.in_use, self.knows_jobs = set[str](), True
+        packages = PackageCaches([folder / "uv-cache"], folder / "caches", folder / "caches.lock")
+        self.limits = CacheLimits(self.store, settings, self.ask, packages=packages, knows_jobs=lambda: self.knows_jobs)
         self.keeper._free_caches = self.limits.free
         self.store.cached.in_use.append(lambda: self.in_use)
 
@@ -99,7 +100,7 @@ def test_clean_keeps_trees_that_are_needed_or_are_being_returned(node):
 def test_nothing_is_evicted_without_a_leader_or_before_the_running_jobs_are_known(node):
     root, node.leads = node.use("a"), False
     node.limits.clean()
-    node.leads, node.limits.knows_jobs = True, lambda: False
+    node.leads, node.knows_jobs = True, False
     node.limits.clean()
     assert node.store.cached.has_root(root)
 

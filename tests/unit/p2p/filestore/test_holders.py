@@ -12,6 +12,8 @@ import pytest
 
 from coordination.errors import Refused
 from coordination.leader.files.holders import FileHolders, FilesReport
+from p2p.filestore import report_schedule
+from p2p.filestore.report_schedule import ReportSchedule
 from p2p.loops import file_report
 from p2p.loops.file_report import FileReportLoop
 
@@ -25,12 +27,13 @@ class Node:
 
     def __init__(self) -> None:
         self.trees: list[str] = []
-        self.holders, self.drops_reports, self.reports = FileHolders(), False, 0
-        self.leader, self.on_change = self, lambda: None
+        self.holders, self.drops_reports, self.report_count = FileHolders(), False, 0
+        self.leader = self
         self.store, self.taken, self.listings, self.size, self.now = self, set(), 0, 1, 0.0
         self.led = SimpleNamespace(leader=SimpleNamespace(node="n2", term=1))
         self.cache_reports = SimpleNamespace(send=lambda: asyncio.sleep(0))
-        self.loop = FileReportLoop(self, self.led, "n1", monotonic=lambda: self.now)  # type: ignore[arg-type]
+        self.reports = ReportSchedule(self, lambda: True, lambda: self.now)
+        self.loop = FileReportLoop(self, self.led, "n1")  # type: ignore[arg-type]
 
     def take_changes(self):
         before, self.taken = self.taken, set(self.trees)
@@ -50,7 +53,7 @@ class Node:
         return None
 
     async def report_files(self, report: FilesReport) -> bool:
-        self.reports += 1
+        self.report_count += 1
         if self.drops_reports:
             raise Refused(503, "nobody leads")
         return self.holders.report(report)
@@ -74,9 +77,9 @@ async def test_leader_learns_a_nodes_files_despite_lost_reports() -> None:
     node.holders = FileHolders()  # a new leader
     node.led.leader.term = 2
     assert await node.turn() == [C]
-    sent = node.reports
+    sent = node.report_count
     assert await node.turn() == [C]
-    assert node.reports == sent, "nothing has changed"
+    assert node.report_count == sent, "nothing has changed"
 
 
 async def test_report_in_several_parts_counts_only_when_complete(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -98,36 +101,36 @@ async def test_report_in_several_parts_counts_only_when_complete(monkeypatch: py
 async def busy_node() -> Node:
     """A node that has used up its burst of immediate reports."""
     node = Node()
-    node.loop.poke = Mock()
-    for number in range(file_report.BURST):
+    node.reports.due.set = Mock()
+    for number in range(report_schedule.BURST):
         node.trees.append(str(number))
-        node.on_change()
-        node.loop.poke.assert_called_once()
-        node.loop.poke.reset_mock()
+        node.reports.on_change()
+        node.reports.due.set.assert_called_once()
+        node.reports.due.set.reset_mock()
         await node.turn()
     return node
 
 
 async def test_small_trees_of_a_busy_node_share_a_report_that_does_not_list_the_store() -> None:
     node, poked = await busy_node(), asyncio.Event()
-    node.loop.poke = poked.set
-    node.now = file_report.PAUSE_SECONDS - 0.001
+    node.reports.due.set = poked.set
+    node.now = report_schedule.PAUSE_SECONDS - 0.001
     for root in (A, B, C):
         node.trees.append(root)
-        node.on_change()
+        node.reports.on_change()
     assert not poked.is_set()
     await poked.wait()
     assert await node.turn() == [A, B, C]
-    assert (node.reports, node.listings) == (file_report.BURST + 1, 1)
+    assert (node.report_count, node.listings) == (report_schedule.BURST + 1, 1)
 
 
 async def test_busy_node_reports_a_loss_and_a_large_tree_immediately() -> None:
     node = await busy_node()
     node.trees = []
-    node.on_change()
-    node.trees, node.size = [A], file_report.LARGE_BYTES
-    node.on_change()
-    assert node.loop.poke.call_count == 2
+    node.reports.on_change()
+    node.trees, node.size = [A], report_schedule.LARGE_BYTES
+    node.reports.on_change()
+    assert node.reports.due.set.call_count == 2
 
 
 @pytest.fixture

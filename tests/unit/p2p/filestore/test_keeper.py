@@ -16,7 +16,9 @@ import pytest
 from config.settings import FileSettings
 from coordination.errors import Refused
 from p2p.filestore import keeper
+from p2p.filestore.job_use import NO_JOBS
 from p2p.filestore.keeper import SETTLED_SECONDS, YOUNG_SECONDS, Keeper
+from p2p.filestore.space import FileSpace
 from p2p.filestore.store import Store
 from p2p.loops.file_keeper import FileKeeperLoop
 from tests.support.patience import HUNG
@@ -172,7 +174,8 @@ async def test_loop_queries_the_leader_and_refetches_corrupt_trees(tmp_path: Pat
         run=run,
         fetch_soon=fetched.append,
     )
-    loop = FileKeeperLoop(files, reserve_bytes=0)
+    files.space = FileSpace(files, NO_JOBS, None, reserve_bytes=0)
+    loop = FileKeeperLoop(files)
     node.store.lose([node.store.tree(root).entries[0].object])
     async with asyncio.timeout(HUNG):
         await loop.run_once()
@@ -186,7 +189,7 @@ async def test_loop_queries_the_leader_and_refetches_corrupt_trees(tmp_path: Pat
         await loop.run_once()
     assert loop.errors == 1
     assert loop.last_error == "Refused: nobody leads"
-    files.make_room(1_000)
+    files.space.keeper.make_room(1_000)
 
 
 def test_space_is_lacking_only_if_unneeded_trees_cannot_free_it(tmp_path: Path) -> None:

@@ -40,7 +40,14 @@ class Volume:
         self.folder = folder
         self.set_quota = set_quota
         self.skipped_seconds = 0
-        self.quota = Quota(folder, [folder], declared, now=lambda: time.monotonic() + self.skipped_seconds)
+        self.has_jobs = False
+        self.quota = Quota(
+            folder,
+            [folder],
+            declared,
+            now=lambda: time.monotonic() + self.skipped_seconds,
+            has_jobs=lambda: self.has_jobs,
+        )
 
     def fill(self):
         with pytest.raises(OSError, match="quota"):
@@ -87,7 +94,7 @@ def test_limit_is_forgotten_when_the_quota_is_raised(volume, no_inodes):
     volume.set_quota(SIZE, no_inodes=no_inodes)
     volume.fill()
     assert volume.quota.check()
-    volume.quota.has_jobs = lambda: True
+    volume.has_jobs = True
     volume.set_quota(9 * SIZE)
     assert not volume.after(limit.FIRST_RETEST_SECONDS).is_learned
 
@@ -102,7 +109,7 @@ def test_limit_stays_if_files_are_deleted_during_a_test(volume, monkeypatch):
 
 def test_limit_is_not_tested_in_the_room_of_a_running_job_but_expires(volume, monkeypatch):
     assert volume.quota.check(2 * SIZE)
-    volume.quota.has_jobs = lambda: True
+    volume.has_jobs = True
     monkeypatch.delattr(probe, "append")
     assert volume.after(limit.LAST_RETEST_SECONDS).is_learned
     assert not volume.after(limit.EXPIRY_SECONDS).is_learned

@@ -14,14 +14,12 @@ from typing import Any
 
 import pytest
 
-from config.settings import WorkerSettings
 from coordination.alerts import AlertBook
 from coordination.events import EventBus
 from coordination.leader.rounds import WorkerCapacity
 from coordination.scheduling.fit import Offer
 from p2p.loops import gpu_watch
 from p2p.loops.gpu_watch import GpuWatchLoop
-from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.protocol import ActivitySample, AttemptReport
 from p2p.worker.agent import activity
 from p2p.worker.agent.activity import activity_of, gpu_use_of
@@ -31,10 +29,9 @@ from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.devices import Fault, Gpu, Holder, ProcessInfo, Reading
-from p2p.worker.hooks import Hooks
-from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.machine.allocations import Allocations
 from tests.support.patience import HUNG
+from tests.unit.p2p.loops.test_worker_pull import pull_loop
 
 GPU = Gpu(uuid="G1", model="NVIDIA A40", memory_mb=46_000, utilization=0.0)
 
@@ -68,12 +65,7 @@ class GpuNode:
         self.alerts = AlertBook(self.bus)
         self.reading = Reading(gpus=(GPU,))
         self.place = Allocations("n1", Offer(node="n1", cpus=8), folder, 4, gpus=lambda: self.reading)
-        self.worker = WorkerPullLoop(
-            self.dispatcher,  # type: ignore[arg-type]
-            self.place, StartSpecs(self.place, Hooks(), "http://x"),
-            folder / "runner", WorkerSettings(), heartbeat_seconds=5, lease_seconds=30,
-        )  # fmt: skip
-        self.worker.runner = self.runner  # type: ignore[assignment]
+        self.worker = pull_loop(self.dispatcher, self.place, self.runner, heartbeat_seconds=5)
         self.worker._synced = True
         self.loop = GpuWatchLoop(
             self.worker, lambda: self.reading, self.alerts, lambda: 1_000, policy=policy, interval_seconds=3_600

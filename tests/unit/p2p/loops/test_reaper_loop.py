@@ -66,7 +66,7 @@ async def test_inactive_attempt_is_inspected_before_it_is_reaped(monkeypatch: py
     """It is spared if it becomes active meanwhile. An unresponsive node causes only a short delay."""
     monkeypatch.setattr(reaper_module, "LOOK_SECONDS", 0.01)
     dispatcher = FakeDispatcher()
-    loop, looked = reaper(dispatcher, stuck_job_threshold_seconds=20), []
+    looked = []
     for job in ("silent", "wakes", "unreachable"):
         dispatcher.hold(job)
     dispatcher.mono += 20_000
@@ -80,7 +80,7 @@ async def test_inactive_attempt_is_inspected_before_it_is_reaped(monkeypatch: py
         if lease.job == "unreachable":
             await asyncio.Event().wait()
 
-    loop.record_stacks = look
+    loop = JobReaperLoop(dispatcher, JobReaperConfig(stuck_job_threshold_seconds=20), look)
     await loop.run_once()
     assert looked == [("silent", []), ("unreachable", []), ("wakes", [])]
     assert dispatcher.expired == ["silent", "unreachable"]

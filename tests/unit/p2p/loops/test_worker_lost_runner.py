@@ -10,6 +10,7 @@ import pytest
 
 from p2p.loops import worker_pull
 from p2p.runner.client import RunnerUnavailable
+from p2p.worker.agent import leader_errors
 from tests.support.patience import HUNG
 from tests.unit.p2p.loops.test_worker_pull import Worker
 
@@ -20,6 +21,7 @@ async def test_runner_that_dies_during_a_request_is_replaced(
 ) -> None:
     """The pending request fails `steps` event loop iterations before the worker learns of the lost connection."""
     monkeypatch.setattr(worker_pull, "RETRY_SECONDS", 0.001)
+    monkeypatch.setattr(leader_errors, "FIRST_RETRY_SECONDS", 0.001)
     worker = Worker(tmp_path)
     worker.loop.interval_seconds = 0.001
     asked: asyncio.Future[list[Any]] = asyncio.get_running_loop().create_future()

@@ -12,12 +12,14 @@ from coordination.leader.leases import Notice
 from p2p.loops import worker_pull
 from p2p.runner.client import AttemptReport, RunnerUnavailable
 from p2p.system.tasks import cancel_all
+from p2p.worker.agent import leader_errors
 from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import EDGES
 from p2p.worker.hooks import CannotStart, Hooks
 from tests.support.patience import HUNG
 from tests.unit.p2p.loops.test_worker_pull import FakeRunner, Worker
+from tests.unit.p2p.worker.agent.parts import idle_collaborators
 
 
 async def delay(dice):
@@ -28,8 +30,8 @@ async def delay(dice):
 class Runner(FakeRunner):
     """Keeps its attempts between connections. A request may be lost together with its connection."""
 
-    def __init__(self, loop, dice):
-        super().__init__(loop)
+    def __init__(self, worker, dice):
+        super().__init__(worker)
         self.dice, self.attempts, self.ran, self.loss = dice, {}, Counter(), 0.1
 
     async def connect(self):
@@ -77,7 +79,8 @@ class Runner(FakeRunner):
 
 class Files(JobFiles):
     def __init__(self, dice):
-        super().__init__(Mock(), Mock(), Mock(turn=AsyncMock(), before_stop=lambda jobs: delay(dice)), Hooks())
+        snapshots = Mock(turn=AsyncMock(), before_stop=lambda jobs: delay(dice))
+        super().__init__(Mock(), Mock(), snapshots, Hooks(), **idle_collaborators())
         self.dice = dice
 
     async def _make_folder(self, job):
@@ -98,10 +101,11 @@ class Files(JobFiles):
 async def test_every_attempt_gets_a_result_through_legal_transitions(tmp_path, monkeypatch, seed):
     dice, worker, transitions, enter = random.Random(seed), Worker(tmp_path), set(), LocalJob.enter
     loop, dispatcher = worker.loop, worker.dispatcher
-    runner = loop.runner = Runner(loop, dice)
+    runner = loop.runner = Runner(worker, dice)
     loop.files = loop._outbox._files = Files(dice)
     loop.interval_seconds = 0
     monkeypatch.setattr(worker_pull, "RETRY_SECONDS", 0)
+    monkeypatch.setattr(leader_errors, "FIRST_RETRY_SECONDS", 0)
     monkeypatch.setattr(LocalJob, "enter", lambda job, new: transitions.add((job.phase, new)) or enter(job, new))
     task, claimed = asyncio.create_task(loop.run()), set()
     runner.attempts["adopted", 1] = AttemptReport("adopted", 1, "starting")

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -22,18 +23,25 @@ from coordination.leader.rounds import WorkerCapacity
 from coordination.queue.commands import AttemptDone, Began
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.loops import worker_pull
+from p2p.loops.base import ErrorCount
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerUnavailable, StartSpec
 from p2p.runner.protocol import VERSION
 from p2p.system.tasks import cancel_all
+from p2p.worker.agent import leader_errors
 from p2p.worker.agent.activity import changed_progress
 from p2p.worker.agent.attempt_results import result_of
+from p2p.worker.agent.job_secrets import JobSecrets
+from p2p.worker.agent.leader_errors import LeaderRetries
 from p2p.worker.attempt.local_job import Key
 from p2p.worker.gpu.devices import Reading
+from p2p.worker.gpu.gpu_faults import GpuFaults
 from p2p.worker.hooks import AttemptHook, Hooks
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.machine.allocations import Allocations
+from p2p.worker.snapshots.resume_check.checks import ResumeChecks
 from tests.support.patience import HUNG
+from tests.unit.p2p.worker.agent.parts import new_job_files
 
 
 class FakeRunner:
@@ -45,8 +53,8 @@ class FakeRunner:
     outdated = False
     differences = ()
 
-    def __init__(self, loop: WorkerPullLoop) -> None:
-        self._loop = loop
+    def __init__(self, worker: Worker) -> None:
+        self._worker = worker
         self.known: list[AttemptReport] = []
         self.started: list[Key] = []
         self.stopped: list[Key] = []
@@ -90,10 +98,10 @@ class FakeRunner:
         self.connected = False
 
     def lose(self) -> None:
-        self._loop._on_lost()
+        self._worker.loop.on_lost()
 
     def report(self, *reports: AttemptReport) -> None:
-        self._loop._on_report(list(reports))
+        self._worker.loop.on_report(list(reports))
 
 
 class FakeDispatcher:
@@ -160,23 +168,46 @@ class FakeDispatcher:
         return [beats for beats, first in self.beats if first]
 
 
+class NoSnapshots:
+    def __init__(self) -> None:
+        self.resume_checks, self.gpu_faults = ResumeChecks(), GpuFaults(None)
+
+    async def turn(self, jobs) -> None: ...
+
+    async def before_stop(self, jobs) -> None: ...
+
+    def reported(self, job) -> None: ...
+
+    def has_files(self, job) -> bool:
+        return False
+
+
+def pull_loop(dispatcher: Any, place: Allocations, runner: Any, **options: Any) -> WorkerPullLoop:
+    """A loop whose jobs have no files."""
+    errors = ErrorCount(WorkerPullLoop.name)
+    retries = LeaderRetries(asyncio.sleep, errors.add)
+    return WorkerPullLoop(
+        dispatcher,
+        place,
+        StartSpecs(place, Hooks(), "http://127.0.0.1:1"),
+        runner,
+        WorkerSettings(),
+        lease_seconds=30,
+        retries=retries,
+        errors=errors,
+        secrets=JobSecrets(place.node, dispatcher, runner, retries.until_answered),
+        files=new_job_files(Mock(), NoSnapshots(), Mock()),
+        **options,
+    )
+
+
 class Worker:
     def __init__(self, folder: Path) -> None:
         self.dispatcher = FakeDispatcher()
         self.is_far = False
         place = Allocations("n1", Offer(node="n1", cpus=64), folder, 64)
-        self.loop = WorkerPullLoop(
-            self.dispatcher,
-            place,
-            StartSpecs(place, Hooks(), "http://127.0.0.1:1"),
-            folder,
-            WorkerSettings(),
-            heartbeat_seconds=3_600,
-            lease_seconds=30,
-            is_far=lambda: self.is_far,
-        )
-        self.runner = FakeRunner(self.loop)
-        self.loop.runner = self.runner  # type: ignore[assignment]
+        self.runner = FakeRunner(self)
+        self.loop = pull_loop(self.dispatcher, place, self.runner, heartbeat_seconds=3_600, is_far=lambda: self.is_far)
 
     async def until(self, what: Any) -> None:
         async with asyncio.timeout(HUNG):
@@ -192,6 +223,7 @@ class Worker:
 @pytest.fixture
 async def worker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Worker]:
     monkeypatch.setattr(worker_pull, "RETRY_SECONDS", 0.001)
+    monkeypatch.setattr(leader_errors, "FIRST_RETRY_SECONDS", 0.001)
     made = Worker(tmp_path)
     made.loop.interval_seconds = 0.001
     task = asyncio.create_task(made.loop.run())
@@ -686,7 +718,7 @@ async def test_hook_runs_with_the_worker_and_sees_each_attempt_start(tmp_path: P
     try:
         await worker.holds("a")
         assert seen == ["run"]
-        worker.loop._on_report([AttemptReport(job="a", attempt=1, state="running", started_ms=n) for n in (1, 1)])
+        worker.loop.on_report([AttemptReport(job="a", attempt=1, state="running", started_ms=n) for n in (1, 1)])
         assert seen == ["run", "a"]
     finally:
         await cancel_all([turn])

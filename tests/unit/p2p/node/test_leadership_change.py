@@ -5,6 +5,7 @@ from __future__ import annotations
 from concurrent.futures import Future
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -29,7 +30,9 @@ class Parts:
         )
         sender: Any = SimpleNamespace(on_leadership_lost=lambda: self.steps.append("lay_down"))
         leadership: Any = SimpleNamespace(wake_waiting=lambda: self.steps.append("opened"))
-        self.change = LeadershipChange(driver, dispatcher, leadership, self.alerts, sender, lambda: 1_000)
+        self.change = LeadershipChange(
+            driver, dispatcher, leadership, self.alerts, sender, lambda: 1_000, before_leading=AsyncMock()
+        )
 
     async def _begin_term(self) -> None:
         self.steps.append("begin_term")

@@ -106,9 +106,9 @@ async def test_notice_is_given_before_the_wall_time_ends() -> None:
     assert await shutdown.comes_within(HUNG) and shutdown.has_notice
 
 
-async def continues(shutdown: Shutdown, worker: Any) -> bool:
+async def continues(shutdown: Shutdown, worker: Any, poll: Any = None) -> bool:
     """Whether a drain starts, and outlasts the signals so far."""
-    draining = asyncio.create_task(shutdown.drain(worker))
+    draining = asyncio.create_task(shutdown.drain(worker, poll))
     for _ in range(20):
         await asyncio.sleep(0)
     is_draining = worker.asked.is_set() and not draining.done()
@@ -135,17 +135,15 @@ async def test_only_sigint_stops_a_reclaimed_machine_early(worker: Any, settings
         if "notice" not in events:  # a notice is delivered only once
             notice()
 
-    shutdown.poll_provider = poll
     for event in events.split():
         {"notice": notice, "sigterm": shutdown.on_sigterm, "sigint": shutdown.on_sigint}[event]()
-    assert await continues(shutdown, worker) == drains
+    assert await continues(shutdown, worker, poll) == drains
 
 
 async def test_sigterm_is_an_ordinary_stop_if_the_provider_has_no_notice(worker: Any) -> None:
     shutdown = Shutdown(WorkerSettings())
-    shutdown.poll_provider = partial(asyncio.sleep, 0)
     shutdown.on_sigterm()
-    await shutdown.drain(worker)
+    await shutdown.drain(worker, partial(asyncio.sleep, 0))
     assert not worker.asked.is_set()
 
 

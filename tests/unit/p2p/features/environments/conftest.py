@@ -13,13 +13,13 @@ from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.features.environments.worker import JobSetup
 from p2p.filestore.tree_cache import TreeCache
 from p2p.transfer.sending.scan import scan
-from p2p.worker.agent.inputs.work_folder import WorkFolders
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import Hooks
 from p2p.worker.launch import job_environment
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.machine.allocations import Allocations
 from tests.unit.p2p.filestore.on_threads import CacheLeader, FilesOnThreads
+from tests.unit.p2p.worker.agent.parts import work_folders
 
 GPUS = (
     GpuOffer(uuid="a100", model="A100", compute_capability="8.0"),
@@ -45,7 +45,7 @@ class Node:
         hooks = Hooks()
         self.start_specs = StartSpecs(self.allocations, hooks, "http://x", self.commands)
         self.cache = TreeCache(self.files)
-        self.work = WorkFolders(self.files, self.cache, self.allocations, hooks)
+        self.work = work_folders(self.files, self.cache, self.allocations, hooks)
         self.setup = JobSetup(
             self.files, self.work, self.start_specs, self.folder / "setup", WorkerSettings(**work), lambda: GPUS
         )

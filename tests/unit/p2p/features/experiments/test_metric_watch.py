@@ -432,7 +432,7 @@ def test_invalid_patterns_are_rejected(fields, words):
 async def test_result_waits_for_its_metrics_without_delaying_other_results(node, monkeypatch, is_stored):
     monkeypatch.setattr(metric_watch, "SLICE_SECONDS", 0)
     monkeypatch.setattr(source, "BLOCK_BYTES", 100)
-    node.watch.voters_are_upgraded = lambda: is_stored
+    node.watch = MetricWatch(node.allocations, node, 1, voters_are_upgraded=lambda: is_stored)
     outbox = ResultOutbox(node, node.allocations, Counter(), Hooks(metrics=node.watch))
     for id, file, text in (
         ("long", "reports.jsonl", '{"loss": 1}\n' * 100),

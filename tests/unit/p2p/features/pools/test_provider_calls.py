@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from types import SimpleNamespace
 
 from coordination.errors import Refused
@@ -31,12 +30,11 @@ async def join_command(pool, name, token):
 
 
 async def error_of_up(script, *, age_ms=0, **fields):
-    calls, done = ProviderCalls(Secrets(), join_command, now_ms), asyncio.Event()
-    calls.on_response = done.set
+    calls = ProviderCalls(Secrets(), join_command, now_ms)
     rented = pool(provider="command", options={"up": script}, **{"secrets": {"API_KEY": "key"}, **fields})
     calls.up(rented, Machine(name="m", pool="a", requested_ms=now_ms() - age_ms), TOKEN)
     assert calls.calling == {"m"}
-    await done.wait()
+    await calls.responded.wait()
     assert not calls.calling
     return calls.ups["m"].error
 

@@ -11,11 +11,11 @@ from coordination.queue.tables.files import Outputs
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.capacity import SLOW_SECONDS, Exits
-from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import Hooks
 from p2p.worker.machine.allocations import Allocations
 from tests.unit.coordination.scheduling.virtual_cluster import box
+from tests.unit.p2p.worker.agent.parts import new_job_files
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
 
 
@@ -80,7 +80,7 @@ def test_attempts_beyond_one_full_node_keep_their_resources_until_an_earlier_one
 
 async def test_outputs_are_announced_before_any_copy_and_go_to_the_node_that_has_the_snapshot(tmp_path):
     node, saved, copies = Node(tmp_path), asyncio.Event(), []
-    job, files, replicate = node.add("a"), JobFiles(node, None, node.snapshots, Hooks()), node.replicate
+    job, files, replicate = node.add("a"), new_job_files(node, node.snapshots), node.replicate
 
     async def note_copy(root, *arguments, near=(), **more):
         copies.append((root, list(near), files.expected.get(job.key)))

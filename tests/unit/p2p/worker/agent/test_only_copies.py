@@ -11,10 +11,9 @@ from coordination import job_warnings
 from p2p.filestore.copy_targets import Copies
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.attempt_results import result_of
-from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.folders.job_folders import JobFolders
-from p2p.worker.hooks import Hooks
+from tests.unit.p2p.worker.agent.parts import new_job_files
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
 
 COMPLETED = AttemptReport("a", 1, "exited", reason="exit", exit_code=0, started_ms=5)
@@ -54,7 +53,7 @@ def test_such_a_folder_is_pruned_like_any_other(tmp_path):
 
 async def test_job_fails_if_no_node_has_its_outputs(tmp_path):
     node, saved = Node(tmp_path), asyncio.Event()
-    job, files = node.add("a"), JobFiles(node, None, node.snapshots, Hooks())
+    job, files = node.add("a"), new_job_files(node, node.snapshots)
 
     async def given_up(root, *arguments, **more):
         return Copies([], 2, ["n1 no longer has these files"])

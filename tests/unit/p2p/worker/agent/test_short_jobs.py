@@ -13,20 +13,19 @@ from p2p.system import disk_space
 from p2p.system.tasks import cancel_all
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.worker.agent import job_files
-from p2p.worker.agent.job_files import JobFiles
-from p2p.worker.hooks import Hooks
 from p2p.worker.snapshots import project_manifest
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.storing.capture import STAGING
 from tests.support.patience import HUNG
+from tests.unit.p2p.worker.agent.parts import new_job_files
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
 
 
 @pytest.fixture
 def node(tmp_path):
     node = Node(tmp_path)
-    node.files = JobFiles(node, None, node.snapshots, Hooks())
+    node.files = new_job_files(node, node.snapshots)
     return node
 
 

@@ -138,8 +138,7 @@ def test_processes_are_identified_on_the_sampler_thread(driver: Driver, sampling
 
 def test_on_sample_callback_is_called(driver: Driver, sampling: Sampling) -> None:
     told = threading.Event()
-    sampler = sampling()
-    sampler.on_sample = told.set
+    sampler = sampling(on_sample=told.set)
     sampler.start()
     assert told.wait(HUNG)
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import yaml
 
-from p2p.monitoring.status.node_info import NodeInfo
+from p2p.monitoring.status.node_info import Hardware, NodeInfo
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.machine import cgroups
 from p2p.worker.machine.cgroups import Limits
@@ -20,8 +20,7 @@ from tests.support.nodes import ROOT
 
 def announced(resources, reading: Reading) -> dict:
     """The node's capabilities, without those that describe its process."""
-    info = NodeInfo(None, {})
-    info.resources, info.gpus = resources, SimpleNamespace(reading=reading)
+    info = NodeInfo(None, {}, lambda: Hardware(resources, SimpleNamespace(reading=reading)), lambda: None)
     return {name: value for name, value in info.capabilities().items() if name not in ("pid", "start")}
 
 

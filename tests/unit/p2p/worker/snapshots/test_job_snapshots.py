@@ -21,14 +21,13 @@ from p2p.transfer.download import Unavailable
 from p2p.worker.agent import job_files
 from p2p.worker.agent.activity import activity_of
 from p2p.worker.agent.attempt_results import result_of
-from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.attempt.phases import Phase
-from p2p.worker.hooks import Hooks
 from p2p.worker.machine.allocations import Allocations
 from p2p.worker.snapshots import job_snapshots
 from p2p.worker.snapshots.doubts import rhythm
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from tests.support.warning_texts import text_of
+from tests.unit.p2p.worker.agent.parts import new_job_files
 from tests.unit.p2p.worker.snapshots.attempt import read
 
 
@@ -117,7 +116,7 @@ class Node:
         await asyncio.gather(*self.snapshots._tasks)
 
     async def end(self, job, **how):
-        files, done, job.phase = JobFiles(self, None, self.snapshots, Hooks()), asyncio.Event(), Phase.ENDED
+        files, done, job.phase = new_job_files(self, self.snapshots), asyncio.Event(), Phase.ENDED
         fields = {"job": job.id, "attempt": 1, "state": "exited", "reason": "exit", "exit_code": 1, "started_ms": 5}
         report = AttemptReport(**fields | how)
         if files.has_left(job, report):
@@ -183,7 +182,7 @@ async def test_replaced_snapshots_are_deleted(node):
 
 async def test_a_tree_that_a_job_is_about_to_record_is_in_use(node):
     await node.save(node.add("a"), name="step-1")
-    assert all(map(node.is_in_use, node.copied))
+    assert all(map(node.snapshots.is_in_use, node.copied))
 
 
 @pytest.mark.parametrize(

@@ -67,7 +67,7 @@ async def test_without_a_mount_the_files_at_the_earlier_path_are_named(hosts, mo
     UndeclaredFiles().mark_start(job)
     job.started_ms = 1
     hosts.start(job).communicate()
-    [warning] = await OutsideFiles(UndeclaredFiles(), lambda: None).warnings(job, None)
+    [warning] = await OutsideFiles(UndeclaredFiles(), lambda: None, {}).warnings(job, None)
     assert warning["fields"]["paths"] == [f"{earlier}/work/artifacts/second.pt"]
 
 

@@ -62,6 +62,7 @@ class Nodes:
     def start(self, node):
         files = FilesOnThreads(self.folder / node, self.leader, node)
         self.inputs[node] = RemoteInputs(files, TreeCache(files))
+        files.errands = self.inputs[node].errands
         return files
 
     def store(self, node):

@@ -10,6 +10,7 @@ import sys
 import threading
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,9 +21,10 @@ from coordination.jobs.limits import INPUT_MODE
 from coordination.scheduling.fit import Offer
 from p2p.features.environments.worker import JobSetup
 from p2p.filestore.tree_cache import TreeCache
+from p2p.node.job_use import WorkerUse
 from p2p.transfer.sending.scan import scan
 from p2p.worker.agent.inputs import copies, input_notes
-from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
+from p2p.worker.agent.inputs.work_folder import NotPrepared
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.folders.job_folders import INPUT_COPIES
@@ -32,6 +34,7 @@ from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.machine.allocations import Allocations
 from tests.unit.p2p.filestore.on_threads import FilesOnThreads
 from tests.unit.p2p.transfer.trees import look, written
+from tests.unit.p2p.worker.agent.parts import work_folders
 
 pytestmark = pytest.mark.system
 
@@ -64,7 +67,7 @@ class Node:
     def restart(self) -> None:
         files: Any = self.files
         self.start_specs = StartSpecs(self.allocations, hooks := Hooks(), "http://x")
-        self.work = WorkFolders(files, TreeCache(files), self.allocations, hooks)
+        self.work = work_folders(files, TreeCache(files), self.allocations, hooks)
         hooks.setup = JobSetup(files, self.work, self.start_specs, self.folder / "setup", WorkerSettings())
 
     def put(self, content: dict[str, bytes] | bytes) -> str:
@@ -389,7 +392,7 @@ async def test_parked_copy_is_deleted(node: Node, reason: str) -> None:
         os.utime(next(parked.glob("*+")), (0, 0))
         node.work.tidy()
     else:
-        node.files.free_disk(1 << 62)  # type: ignore[attr-defined]
+        WorkerUse(lambda: SimpleNamespace(files=node), None).free_copies(1 << 62)
     assert not list(parked.iterdir())
 
 

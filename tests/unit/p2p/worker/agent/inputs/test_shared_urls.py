@@ -32,6 +32,8 @@ class World:
         leader = CacheLeader()
         self.files: dict[str, Any] = {name: FilesOnThreads(folder / name, leader, name) for name in ("n1", "n2", "n3")}
         self.inputs = {name: RemoteInputs(files, TreeCache(files)) for name, files in self.files.items()}
+        for name, files in self.files.items():
+            files.errands = self.inputs[name].errands
 
     async def download(self, files: Any, url: str, mark: str, *, probe: bool, **_: Any) -> tuple[str | None, str]:
         if files.node in self.offline:

@@ -40,7 +40,7 @@ class Host:
     """Has a home, a temporary directory and a node. In texts, ``<>`` stands for the directory above them."""
 
     def __init__(self, top: Path) -> None:
-        self.top, self.outside = top, OutsideFiles(NODE, lambda: None)
+        self.top, self.outside = top, OutsideFiles(NODE, lambda: None, {})
 
     def start(self, command="python train.py", files=None, **fields) -> LocalJob:
         words = shlex.split(command.replace("<>", str(self.top)))

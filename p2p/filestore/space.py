@@ -1,0 +1,108 @@
+"""Builds the parts that free space on a node's disk. They run on threads, and query the leader through this module."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from typing import TYPE_CHECKING, TypeVar
+
+from coordination.errors import Refused, in_words
+from coordination.http.link import Address
+from p2p.cluster.transient import TRANSIENT_ERRORS
+from p2p.filestore.cache_limits import CacheLimits
+from p2p.filestore.eviction import evictable
+from p2p.filestore.job_room import JobRoom
+from p2p.filestore.job_use import JobUse
+from p2p.filestore.keeper import NO_LEADER, Keeper
+from p2p.filestore.package_caches import PackageCaches
+from p2p.filestore.snapshot_space import SnapshotSpace
+from p2p.filestore.store import Held
+
+if TYPE_CHECKING:
+    from p2p.filestore.node_files import NodeFiles
+
+T = TypeVar("T")
+ANSWER_SECONDS = 20.0
+
+
+class FileSpace:
+    def __init__(self, files: NodeFiles, jobs: JobUse, packages: PackageCaches | None, reserve_bytes: int) -> None:
+        """Must be called on the event loop. `reserve_bytes` of the disk are kept free for other uses."""
+        self._files = files
+        self._jobs = jobs
+        self._event_loop = asyncio.get_running_loop()
+        self.trim_due = asyncio.Event()  # the caches have outgrown their limit
+        self.caches = CacheLimits(
+            files.store,
+            files.settings,
+            self._needed_or_in_use,
+            reserve_bytes,
+            packages=packages,
+            knows_jobs=jobs.is_known,
+        )
+        self.keeper = Keeper(
+            files.store,
+            files.settings,
+            self._needed,
+            reserve_bytes=reserve_bytes,
+            free_disk=self._free_disk,
+            free_caches=self.caches.free,
+            surplus=self._surplus,
+            evictable=self._evictable,
+            snapshots=SnapshotSpace(
+                files.store,
+                old=lambda: self._from_thread(lambda: files.leader.old_snapshots(files.node)),
+                give_up=lambda items: self._from_thread(lambda: files.leader.drop_snapshots(files.node, items)),
+                needed=self._needed_or_in_use,
+            ),
+        )
+        self.room = JobRoom(files.store, self.keeper, self._holders, reserve_bytes)
+
+    def on_cached(self) -> None:
+        if self.caches.used_bytes > self.caches.limit_bytes:
+            self.trim_due.set()
+
+    def _free_disk(self, size: int) -> None:
+        self._jobs.free_copies(size)
+        self.room.free_folders(size)
+
+    def _needed(self, roots: Collection[str]) -> set[str]:
+        return self._from_thread(lambda: self._files.leader.needed_files(list(roots)))
+
+    def _needed_or_in_use(self, roots: Collection[str]) -> set[str]:
+        async def question() -> set[str]:
+            return await self._files.leader.needed_files(list(roots)) | set(filter(self._jobs.is_in_use, roots))
+
+        return self._from_thread(question)
+
+    def _holders(self, root: str, apart_from: Collection[str]) -> Sequence[Address]:
+        async def question() -> list[Address]:
+            staying = self._files.peers.staying().keys() - apart_from
+            return self._files.addresses(staying.intersection(await self._files.holders(root)))
+
+        try:
+            return self._from_thread(question)
+        except NO_LEADER:
+            return ()
+
+    def _surplus(self, roots: Collection[str], named: bool) -> set[str]:
+        return self._from_thread(lambda: self._files.surplus(list(roots), named=named))
+
+    def _evictable(self) -> Iterable[Held]:
+        archive = self._files.archive
+        return evictable(self._files.store, archive, self._archived) if archive is not None else ()
+
+    def _archived(self, roots: Collection[str]) -> set[str]:
+        return self._from_thread(lambda: self._files.archived(list(roots)))
+
+    def _from_thread(self, question: Callable[[], Awaitable[T]]) -> T:
+        return asyncio.run_coroutine_threadsafe(self._ask(question), self._event_loop).result()
+
+    async def _ask(self, question: Callable[[], Awaitable[T]]) -> T:
+        try:
+            async with asyncio.timeout(ANSWER_SECONDS):
+                return await question()
+        except NO_LEADER:
+            raise
+        except TRANSIENT_ERRORS as error:  # this node is the leader, and is overloaded or stopping
+            raise Refused(503, in_words(error)) from None
