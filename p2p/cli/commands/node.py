@@ -119,17 +119,19 @@ def logs(
 
 
 def _implied_flags() -> list[str]:
-    """The flags of the node that a command without any means. That is the current folder's node, or else the one that
-    ``p2pctl run`` has started, if it runs or the current folder has had no node."""
+    """The flags of the node that a command without any means. Running nodes come first: the folder's default node, the
+    one that ``p2pctl run`` has started, and then one with its own id."""
     if is_fleet_node():
         return []
-    if _running_beside(_settings(None)) and not _running(_settings_here(None)):
-        return _only_node(_settings(None))
-    if not local_node.folder().exists() or _running(_settings_here(None)):
+    has_local = local_node.folder().exists() and not _running(_settings_here(None))
+    if has_local and _running(_settings_here(local_node.flags())):
+        return local_node.flags()
+    default = _settings(None)
+    if _running(default):
         return []
-    has_other = _settings_here(None).data_dir.exists() or _running(_settings(None))
-    is_meant = _running(_settings_here(local_node.flags())) or not has_other
-    return local_node.flags() if is_meant else []
+    if _running_beside(default):
+        return _only_node(default)
+    return local_node.flags() if has_local and not _settings_here(None).data_dir.exists() else []
 
 
 def _only_node(default: Settings) -> list[str]:

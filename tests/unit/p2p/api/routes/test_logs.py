@@ -1,12 +1,15 @@
-"""Finding the node that has the log of an attempt or a gang member, and parsing Range headers."""
+"""Finding the node that has the log of an attempt or a gang member, following it, and parsing Range headers."""
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from coordination.errors import Refused
+from p2p.api.routes.jobs import logs
 from p2p.api.routes.jobs.logs import attempt_worker, range_of
 
 ALONE: dict[str, Any] = {
@@ -61,3 +64,13 @@ def test_unknown_rank_is_rejected(job: dict[str, Any], attempt: int, rank: int) 
 )
 def test_a_range_header_is_read_or_ignored(header: str | None, range_: tuple[int | None, int | None] | None) -> None:
     assert range_of(header) == range_
+
+
+async def test_followed_log_ends_with_an_attempt_that_never_got_a_folder(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sending = AsyncMock()
+    monkeypatch.setattr(logs, "context", lambda _: Mock(attempt_runs=lambda *_: not sending.up_to.called))
+    monkeypatch.setattr(logs, "listens", lambda *_: True)
+    await logs._follow(None, sending, tmp_path / "absent", ("j", 1), None, live=True)
+    assert sending.up_to.call_count == 2
