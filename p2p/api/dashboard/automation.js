@@ -5,12 +5,12 @@ import { needs } from "./account.js";
 import { post, remove } from "./api.js";
 import { meter } from "./charts.js";
 import { ask, attempt } from "./dialog.js";
-import { changed, h, list, place, say, table } from "./dom.js";
+import { changed, h, list, place, say, table, warningBanner } from "./dom.js";
 import { NONE, ago, clock, count, duration, exact, plural, shell } from "./format.js";
 import { icon, pill } from "./icons.js";
 import { POPULATE, order } from "./queue.js";
 import { withWarnings } from "./records.js";
-import { source } from "./source.js";
+import { orStale, source } from "./source.js";
 import { now, refresh, state } from "./store.js";
 import { statePill } from "./warnings.js";
 
@@ -66,7 +66,7 @@ export function mount(root, { query }) {
 }
 
 function card(id, title, ...beside) {
-  const trouble = h("p", { class: "banner warn", role: "status", hidden: true });
+  const trouble = warningBanner();
   const node = h("section", { class: "card", "aria-labelledby": id }, h("div", { class: "row" }, h("h2", { id }, title), ...beside), trouble);
   return { node, trouble, add: (...nodes) => node.append(...nodes) };
 }
@@ -134,7 +134,7 @@ function schedulesPart(signal) {
   say(told, "Asking…");
   rows.node.hidden = filter.hidden = true;
   let known = null;
-  const asked = source({ name: "The schedules", path: () => ["/schedules", "/schedules?consistency=stale"], draw, trouble: made.trouble, signal });
+  const asked = source({ name: "The schedules", path: () => orStale("/schedules"), draw, trouble: made.trouble, signal });
   const again = () => asked.again();
   const warned = withWarnings(() => draw(), signal);
 

@@ -1,7 +1,7 @@
 // The overview page: the queue's summary, and a map of up to thousands of nodes with their roles, health, GPUs and jobs.
 
 import { meter } from "./charts.js";
-import { attr, changed, h, list, place, say } from "./dom.js";
+import { attr, changed, h, list, optionsOf, place, say } from "./dom.js";
 import { eventLists } from "./events.js";
 import { count, megabytes, percent, plural } from "./format.js";
 import { journalFacts } from "./freshness.js";
@@ -113,7 +113,7 @@ export function mount(root) {
   const cut = h("p", { class: "note", hidden: true });
   const recent = eventLists(NEWEST_EVENTS, true);
   const showGroups = list(groups, ([name, compact]) => `${name} ${compact}`, group);
-  const showOptions = list(how, ([value]) => value, ([value, text]) => ({ node: h("option", { value }, text) }));
+  const showOptions = optionsOf(how);
   let chosen = null;
   let drawn = null;
 

@@ -1,11 +1,11 @@
 // The Compare page: a sortable table of runs, and one chart per metric for the listed runs. The URL holds all state, so it can be shared.
 
 import { curvePaths, hashQuery, plots, telling } from "./curves.js";
-import { changed, h, place, say } from "./dom.js";
+import { changed, h, place, say, warningBanner } from "./dom.js";
 import { count } from "./format.js";
 import { KINDS } from "./plot.js";
 import { labels, resultsTable, runLink, summary, swatch, totals } from "./results.js";
-import { source } from "./source.js";
+import { orStale, source } from "./source.js";
 
 const EVERY_MS = 5_000;
 const FINISHED_MS = 30_000; // the polling interval when all runs have finished
@@ -19,7 +19,7 @@ export function mount(root, { query }) {
   const over = h("select", { name: "over", "aria-label": "X axis", onchange: () => go({ over: over.value }) });
   const form = h("form", { class: "filters", onsubmit: (event) => (event.preventDefault(), add()) }, more, h("button", { type: "submit" }, "Add"), order, over);
   const told = h("p", { class: "dim", "aria-live": "polite" });
-  const [trouble, warnings, curveTrouble, missing] = [0, 1, 2, 3].map(() => h("p", { class: "banner warn", role: "status", hidden: true }));
+  const [trouble, warnings, curveTrouble, missing] = [0, 1, 2, 3].map(warningBanner);
   const about = h("div");
   const rows = h("div", { class: "scroll results", tabindex: "0", role: "region", "aria-label": "Runs with their parameters and metrics" });
   const range = h("span", { class: "dim" });
@@ -57,8 +57,7 @@ export function mount(root, { query }) {
 
   function resultPaths() {
     const given = ["sort", "desc", "offset"].filter((name) => query.get(name)).map((name) => [name, query.get(name)]);
-    const path = `/results?${new URLSearchParams([["jobs", ids.join()], ["limit", PAGE], ["most_metrics", MOST_METRICS], ...given])}`;
-    return [path, `${path}&consistency=stale`];
+    return orStale(`/results?${new URLSearchParams([["jobs", ids.join()], ["limit", PAGE], ["most_metrics", MOST_METRICS], ...given])}`);
   }
 
   function go(changes) {

@@ -2,7 +2,7 @@
 
 import { changed, h, list, oncePerFrame, say } from "./dom.js";
 import { plot } from "./plot.js";
-import { answered } from "./source.js";
+import { answered, orStale } from "./source.js";
 
 // On the page of a job, until the user asks for all.
 const FIRST_CHARTS = window.innerWidth > 900 ? 4 : 2;
@@ -10,8 +10,7 @@ const REFRESH_MS = 5000; // a node reads a running job's metrics this often
 
 /** The API paths of these jobs' charts, for `source` and `answered`. */
 export function curvePaths(jobs, over) {
-  const path = `/curves?${new URLSearchParams({ jobs: jobs.join(","), ...(over ? { over } : {}) })}`;
-  return [path, `${path}&consistency=stale`];
+  return orStale(`/curves?${new URLSearchParams({ jobs: jobs.join(","), ...(over ? { over } : {}) })}`);
 }
 
 /** Sorts charts or metrics by the `display_order` of their response. A leader of an earlier release sends none. */

@@ -102,3 +102,16 @@ export function choice(label, options, value, onchange) {
   node.value = value;
   return node;
 }
+
+/** Returns a function that sets a select's options from [[value, text]], and keeps the user's choice. */
+export function optionsOf(select) {
+  return list(select, ([value]) => value, ([value]) => {
+    const node = h("option", { value });
+    return { node, update: ([, text]) => say(node, text) };
+  });
+}
+
+/** Creates a hidden banner for a problem of one section. */
+export function warningBanner() {
+  return h("p", { class: "banner warn", role: "status", hidden: true });
+}

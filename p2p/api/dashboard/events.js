@@ -1,6 +1,6 @@
 // The live event feed. Job events are listed separately from those of nodes, leaders, daemons and alerts.
 
-import { h, list, oncePerFrame, place, say } from "./dom.js";
+import { h, list, oncePerFrame, optionsOf, place, say } from "./dom.js";
 import { clock, count, duration, exact, inBrief, inWords, plural, sentences } from "./format.js";
 import { state } from "./store.js";
 
@@ -102,7 +102,7 @@ export function mount(root, { query }) {
   const show = list(rows, (event) => event.name, eventRow);
   const both = eventLists(MOST_OF_EACH, false);
   const single = h("section", { class: "card", "aria-label": "Events" }, rows);
-  const options = list(types, ([value]) => value, ([value, text]) => ({ node: h("option", { value }, text) }));
+  const options = optionsOf(types);
   let held = null;
   let type = query.get("type") ?? "";
 

@@ -1,8 +1,8 @@
 // The Files page: the newest version of each name with its size and nodes, or all versions of one name.
 
-import { h, list, place, say, table } from "./dom.js";
+import { h, list, place, say, table, warningBanner } from "./dom.js";
 import { ago, bytes, count, exact, plural, shell } from "./format.js";
-import { source } from "./source.js";
+import { orStale, source } from "./source.js";
 import { now } from "./store.js";
 
 const MOST = 1_000;
@@ -15,7 +15,7 @@ export function where(nodes) {
 export function mount(root, { id }) {
   const ending = new AbortController();
   const told = h("span", { class: "dim" });
-  const trouble = h("p", { class: "banner warn", role: "status", hidden: true });
+  const trouble = warningBanner();
   const filter = h("input", { type: "search", placeholder: "name, kind, tag…", "aria-label": "Filter the files", "data-search": true, autocomplete: "off", hidden: true, oninput: () => draw() });
   const rows = table(id ? `Versions of ${id}` : "Files by name", [[id ? "Version" : "Name", null], ["Size", "n"], ["Files", "n extra"], ["Kind, tags", "extra"], ["On", null], ["When", "n extra"]]);
   const show = list(rows.body, (one) => `${one.name}@${one.version}`, () => row(id));
@@ -29,7 +29,7 @@ export function mount(root, { id }) {
   ]);
   say(told, "Asking…");
   const path = id ? `/files/${id.split("/").map(encodeURIComponent).join("/")}` : `/files?limit=${MOST}`;
-  const asked = source({ name: "The files", path: () => [path, `${path}${id ? "?" : "&"}consistency=stale`], draw, trouble, signal: ending.signal });
+  const asked = source({ name: "The files", path: () => orStale(path), draw, trouble, signal: ending.signal });
 
   function draw(body) {
     known = body ? (body.versions ?? body.files) : known;

@@ -1,7 +1,7 @@
 // The GPUs page: current allocations, a timeline and GPU hours. A node's GPUs with identical data share a row.
 
 import { meter } from "./charts.js";
-import { changed, choice, h, list, place, say, svg, table } from "./dom.js";
+import { changed, choice, h, list, place, say, svg, table, warningBanner } from "./dom.js";
 import { NONE, clock, count, duration, megabytes, percent, plural } from "./format.js";
 import { source } from "./source.js";
 import { now } from "./store.js";
@@ -14,7 +14,7 @@ const W = 1_000;
 export function mount(root) {
   const ending = new AbortController();
   const part = (name, path, every, draw) => {
-    const trouble = h("p", { class: "banner warn", role: "status", hidden: true });
+    const trouble = warningBanner();
     return { trouble, ...source({ name, path: () => [path()], every, draw, trouble, signal: ending.signal }) };
   };
   const filter = h("input", { type: "search", placeholder: "node, user, job, model…", "aria-label": "Filter the GPUs", "data-search": true, autocomplete: "off", oninput: () => (drawNow(), drawPast()) });

@@ -1,10 +1,10 @@
 // The first page: the user's running, waiting and recently finished jobs, and a line about any problem of the cluster.
 
 import { headline } from "./alerts.js";
-import { changed, h, list, place, say } from "./dom.js";
+import { changed, h, list, place, say, warningBanner } from "./dom.js";
 import { ago, count } from "./format.js";
 import { details, isOver } from "./records.js";
-import { answered, source } from "./source.js";
+import { answered, orStale, source } from "./source.js";
 import { now, state } from "./store.js";
 import { loadTraining, trainingRow } from "./training.js";
 import { allWarningsOf } from "./warnings.js";
@@ -27,7 +27,7 @@ export function mount(root, { query }) {
   const sums = h("p", { class: "dim" });
   const failure = h("a", { class: "trouble", hidden: true });
   const other = h("a", { class: "push", hidden: true });
-  const trouble = h("p", { class: "banner warn", role: "status", hidden: true });
+  const trouble = warningBanner();
   const problem = headline();
   const nothing = h("h2");
   const empty = h("section", { class: "card empty", hidden: true }, nothing, h("p", {}, "Start a training from your project's folder, with your usual command:"), h("pre", { class: "json" }, "p2pctl run -- python train.py"), h("p", { class: "dim" }, "It appears here with its progress and its curve."));
@@ -47,7 +47,7 @@ export function mount(root, { query }) {
       const isCut = () => Boolean(page.cursor) && page.cursor.startsWith(`${key}.`);
       if (!page || page.cursor?.startsWith(`${key + 1}.`) || (isCut() && page.jobs.filter(has).length < most)) {
         const path = `/job_list?${new URLSearchParams({ limit: page ? most + 1 : PAGE, ...(owner && { user: owner }), ...(page && { cursor: `${key}.${LAST}.${LAST}` }) })}`;
-        page = (await answered([path, `${path}&consistency=stale`], stop)).body;
+        page = (await answered(orStale(path), stop)).body;
       }
       parts.push({ jobs: page.jobs.filter(has), isCut: isCut() });
     }

@@ -1,11 +1,11 @@
 // The job list: running, waiting and finished jobs, with each array as one row. Filtering by node, array or text lists individual members instead.
 // The filters are in the URL, and paging uses the server's cursor. My jobs is the same list, limited to the signed-in user.
 
-import { changed, h, place, say } from "./dom.js";
+import { changed, h, place, say, warningBanner } from "./dom.js";
 import { copyOf, count } from "./format.js";
 import { jobTable } from "./jobtable.js";
 import { activityOf } from "./progress.js";
-import { answered, source } from "./source.js";
+import { answered, orStale, source } from "./source.js";
 import { isDue, state } from "./store.js";
 
 const PAGE = 50;
@@ -131,7 +131,7 @@ export function mount(root, { page: path, query }) {
     for (const name of [...FILTERS, "cursor"]) if (wanted.get(name)) asked.set(name, wanted.get(name));
     if (isMine) asked.set("user", owner);
     const page = SINGLE.some((name) => wanted.get(name)) ? "/jobs" : "/job_list";
-    return (await answered([`${page}?${asked}`, `${page}?${asked}&consistency=stale`], signal)).body;
+    return (await answered(orStale(`${page}?${asked}`), signal)).body;
   }
 
   function draw(page) {
@@ -176,14 +176,14 @@ export function folded(jobs) {
 /** A job list embedded in another page. `path()` returns its API path, and an empty path hides it. For `runs`, see `jobTable`. */
 export function jobsPart(title, path, signal, { chosen = (jobs) => jobs, runs = false }) {
   const { node: rows, show } = jobTable(title, { runs, signal });
-  const trouble = h("p", { class: "banner warn", role: "status", hidden: true });
+  const trouble = warningBanner();
   const node = h("div", { hidden: true }, trouble, rows);
   const draw = ({ jobs }) => {
     const some = chosen(jobs);
     show(some);
     node.hidden = !some.length;
   };
-  return { node, look: source({ name: title, path: () => [path(), `${path()}&consistency=stale`], draw, trouble, signal }).look };
+  return { node, look: source({ name: title, path: () => orStale(path()), draw, trouble, signal }).look };
 }
 
 function offer(where, names) {

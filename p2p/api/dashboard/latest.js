@@ -1,16 +1,16 @@
 // The latest metric of each job in a list. One request to /results covers the list, and a finished job is requested only once.
 
 import { inOrder } from "./curves.js";
-import { h } from "./dom.js";
+import { warningBanner } from "./dom.js";
 import { figure } from "./plot.js";
-import { source } from "./source.js";
+import { orStale, source } from "./source.js";
 
 const MOST_RUNS = 300; // per request; a larger array shows no metric
 export const COUNTER = /^(step|global_step|iteration|epoch|turn|done|of|steps|total|total_steps|max_steps|iterations|epochs|fraction|percent|progress)$/;
 
 /** `look(jobs)` requests what may have changed, and `onchange` is called with the response. `of(job)` returns {name, text} if it has a metric. */
 export function latestMetrics(onchange, signal) {
-  const trouble = h("p", { class: "banner warn", role: "status", hidden: true });
+  const trouble = warningBanner();
   let known = new Map(); // {stamp, at, metric} by id
   let wanted = [];
   let asked = [];
@@ -18,8 +18,7 @@ export function latestMetrics(onchange, signal) {
 
   function path() {
     asked = wanted;
-    const to = `/results?${new URLSearchParams({ jobs: asked.map((job) => job.id).join() })}`;
-    return [to, `${to}&consistency=stale`];
+    return orStale(`/results?${new URLSearchParams({ jobs: asked.map((job) => job.id).join() })}`);
   }
 
   function draw({ runs, metrics, display_order, as_of }) {

@@ -1,7 +1,7 @@
 // A live view of the newest 256 kB of a job's stdout and stderr. It resumes by byte offset after a disconnect.
 
 import { open } from "./api.js";
-import { h, list, say } from "./dom.js";
+import { h, optionsOf, say } from "./dom.js";
 import { count } from "./format.js";
 import { terminal } from "./terminal.js";
 
@@ -11,13 +11,9 @@ const LONGEST_MS = 15_000;
 /** The card with both streams, one above the other. They are stored separately, so the order of their lines is unknown. `ranks` selects a gang
  * member, and calls `onmember(rank)`. */
 export function logCard(job, onmember) {
-  const option = ([value]) => {
-    const node = h("option", { value });
-    return { node, update: ([, text]) => say(node, text) };
-  };
   const attempts = h("select", { class: "push", "aria-label": "Attempt", onchange: start });
   const ranks = h("select", { class: "push", "aria-label": "Rank", hidden: true, onchange: () => showMember(Number(ranks.value)) });
-  const [showAttempts, showRanks] = [attempts, ranks].map((select) => list(select, ([value]) => value, option));
+  const [showAttempts, showRanks] = [attempts, ranks].map(optionsOf);
   const panes = ["stdout", "stderr"].map((stream) => pane(stream, (more) => path({ stream, ...more })));
   const node = h("section", { class: "card log-card", "aria-labelledby": "log-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "log-title" }, "Log"), attempts), h("div", { class: "logs" }, panes.map((one) => one.node)));
   let newest = 0;

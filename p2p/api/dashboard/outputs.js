@@ -4,7 +4,7 @@
 import { needs } from "./account.js";
 import { Problem, get, open } from "./api.js";
 import { attempt } from "./dialog.js";
-import { changed, h, list, place, say, table } from "./dom.js";
+import { changed, h, optionsOf, place, say, table } from "./dom.js";
 import { bytes, clock, count, percent, plural } from "./format.js";
 import { where } from "./files.js";
 
@@ -26,10 +26,7 @@ function treesOf({ outputs: left = [], snapshot, earlier_snapshots: earlier = []
 export function outputs(job, signal) {
   const told = h("span", { class: "dim" });
   const whose = h("select", { "aria-label": "Source of the files", onchange: () => turn(0) });
-  const options = list(whose, ([value]) => value, ([value]) => {
-    const option = h("option", { value });
-    return { node: option, update: ([, text]) => say(option, text) };
-  });
+  const options = optionsOf(whose);
   const rows = table("Output files", [["File", null], ["Size", "n"], ["Permissions", "n extra mode"], ["Download", "acts"]]);
   const more = h("p", { class: "dim" });
   const [back, on] = [["Previous", -MOST], ["Next", MOST]].map(([text, step]) => h("button", { type: "button", hidden: true, onclick: () => turn(after + step) }, text));

@@ -6,7 +6,7 @@ import { plural } from "./format.js";
 import { farOf, nameOf } from "./progress.js";
 import { layOut } from "./layers.js";
 import { withWarnings } from "./records.js";
-import { source } from "./source.js";
+import { orStale, source } from "./source.js";
 import { lookOf, statePill } from "./warnings.js";
 
 const BOX = { width: 208, height: 96 };
@@ -29,7 +29,7 @@ export function pipelineOf(id, signal) {
   let known = null;
   let corners = null;
   let isCentred = false;
-  const poll = source({ name: "The pipeline", path: () => [path, `${path}?consistency=stale`], draw, trouble, signal });
+  const poll = source({ name: "The pipeline", path: () => orStale(path), draw, trouble, signal });
   const warned = withWarnings(() => draw(known), signal);
   window.addEventListener("resize", () => known && draw(known), { signal });
 

@@ -1,7 +1,7 @@
 // The Pools page: each pool with its machines and budget, and what the machines have cost.
 
 import { meter } from "./charts.js";
-import { changed, choice, h, list, place, say, table } from "./dom.js";
+import { changed, choice, h, list, place, say, table, warningBanner } from "./dom.js";
 import { NONE, ago, count, plural } from "./format.js";
 import { pill } from "./icons.js";
 import { source } from "./source.js";
@@ -16,7 +16,7 @@ const badge = (state) => pill(LOOKS[state] ?? "draining", state);
 export function mount(root) {
   const ending = new AbortController();
   const part = (name, path, every, draw) => {
-    const trouble = h("p", { class: "banner warn", role: "status", hidden: true });
+    const trouble = warningBanner();
     return { trouble, ...source({ name, path: () => [path()], every, draw, trouble, signal: ending.signal }) };
   };
   const totals = h("p", { class: "dim" }, "Loading…");

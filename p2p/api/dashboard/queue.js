@@ -4,7 +4,7 @@ import { needs, whoseJobs } from "./account.js";
 import { post } from "./api.js";
 import { chart, lately, sparkbars } from "./charts.js";
 import { ask, attempt } from "./dialog.js";
-import { attr, h, list, place, say, table } from "./dom.js";
+import { attr, h, list, optionsOf, place, say, table, warningBanner } from "./dom.js";
 import { NONE, count, duration, plural } from "./format.js";
 import { summary } from "./glance.js";
 import { jobsPart } from "./jobs.js";
@@ -151,7 +151,7 @@ export function mount(root) {
   const wait = chart({ title: "Wait time", series: [{ name: "median", kind: "a" }, { name: "p90", kind: "b" }], format: duration });
   const run = chart({ title: "Run time", series: [{ name: "median", kind: "a" }, { name: "p90", kind: "b" }], format: duration });
   const chosen = h("select", { "aria-label": "Kind shown in the charts", onchange: () => update() });
-  const options = list(chosen, ([value]) => value, ([value, text]) => ({ node: h("option", { value }, text) }));
+  const options = optionsOf(chosen);
 
   const stalled = stalledPart(signal);
   const now = jobsPart("Running and waiting jobs", () => "/job_list?limit=12", signal, { chosen: (jobs) => jobs.filter((job) => !job.finished_at) });
@@ -201,7 +201,7 @@ function stalledPart(signal) {
   const rows = table("Jobs without activity", [["Job", null], ["Worker", null], ["In progress for", "n"], ["Why", "what"]]);
   const show = list(rows.body, (job) => job.id, stalledRow);
   const more = h("p", { class: "dim", hidden: true });
-  const trouble = h("p", { class: "banner warn", role: "status", hidden: true });
+  const trouble = warningBanner();
   const node = h("section", { class: "card", "aria-labelledby": "stalled-title", hidden: true }, h("h2", { id: "stalled-title" }, "Stalled"), trouble, rows.node, more);
   const asked = source({ name: "The stalled jobs", path: () => ["/work_queue/stuck"], every: STUCK_MS, draw, trouble, signal });
 

@@ -3,7 +3,7 @@
 import { needs, whoseJobs } from "./account.js";
 import { post } from "./api.js";
 import { ask, attempt } from "./dialog.js";
-import { h, list, say } from "./dom.js";
+import { h, list, say, warningBanner } from "./dom.js";
 import { ago, clock, count, plural } from "./format.js";
 import { source } from "./source.js";
 import { now, refresh, state } from "./store.js";
@@ -23,7 +23,7 @@ export function common(error) {
 
 /** A card that is hidden while it is empty. `most` limits the reasons in each list. */
 export function reasons({ most, signal }) {
-  const trouble = h("p", { class: "banner warn", role: "status", hidden: true });
+  const trouble = warningBanner();
   const failed = part("Why jobs failed", (one) => one.error, causeRow);
   const pending = part("Why jobs wait", (one) => one.why, waitRow);
   const node = h("section", { class: "card reasons", "aria-label": "Reasons for failed and pending jobs", hidden: true }, trouble, failed.node, pending.node);

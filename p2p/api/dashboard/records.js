@@ -1,7 +1,7 @@
 // What a list of jobs omits, such as an array's warnings or a job's work at risk. It is fetched for one job at a time, so that a long list never
 // floods the node.
 
-import { answered } from "./source.js";
+import { answered, orStale } from "./source.js";
 import { isDue, state } from "./store.js";
 
 const ENDED = ["completed", "failed", "cancelled"];
@@ -13,7 +13,7 @@ export function isOver(job) {
 /** The whole record of a job or an array. */
 export async function recordOf(id, signal) {
   const path = `/jobs/${encodeURIComponent(id)}`;
-  return (await answered([path, `${path}?consistency=stale`], signal)).body;
+  return (await answered(orStale(path), signal)).body;
 }
 
 /** `look(jobs)` calls `load(job)` for new jobs and changed states, and `every` so many milliseconds for unfinished ones. `of(job)` has the result. */

@@ -70,6 +70,11 @@ export function source({ name, path, load = (stop) => answered(path(), stop), ev
   };
 }
 
+/** The paths for `source` and `answered` of a read that a node may also serve from its own copy. */
+export function orStale(path) {
+  return [path, `${path}${path.includes("?") ? "&" : "?"}consistency=stale`];
+}
+
 /** Reads from the leader, or else from a copy if there is a path for one. An older leader has no /job_list, so /jobs is used instead. */
 export async function answered([path, copy], signal) {
   try {
