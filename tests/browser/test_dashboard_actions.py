@@ -135,3 +135,13 @@ def test_queue_actions_populate_retry_failed_release_stuck_and_clear(tab: Watche
     expect(toast).to_contain_text(re.compile(r"[1-9]\d* jobs cancelled\."))
     assert state_of(node, failed) == "cancelled"
     node.request("POST", "/nodes/n1/uncordon")
+
+
+def test_running_array_offers_no_release_because_the_node_would_reject_it(tab: Watched, node: NodeProcess) -> None:
+    array = node.submit(command=["sleep", "600"], array=1)
+    try:
+        node.wait_for(array, "running")
+        assert node.request("POST", f"/jobs/{array}/release")[0] >= 400
+        expect(tab.go(f"#/jobs/{array}").locator(".actions button")).to_have_text(["Cancel"])
+    finally:
+        node.request("POST", f"/jobs/{array}/cancel")

@@ -7,7 +7,7 @@ from typing import Any
 
 from playwright.sync_api import Route, expect
 
-from tests.browser.conftest import Watched
+from tests.browser.conftest import REFUSED, Watched
 from tests.support.nodes import NodeProcess
 
 AGED = re.compile(r"The data is [\d.]+ (s|min.*) old")
@@ -56,3 +56,17 @@ def test_banners_report_no_leader_a_new_leader_and_an_unreachable_node(tab: Watc
     page.unroute("**/*", silent)
     tab.ask_again()
     expect(lost).to_have_count(0)
+
+
+def test_running_job_says_that_its_node_is_down(tab: Watched, node: NodeProcess) -> None:
+    job = node.wait_for(node.submit(command=["true"]), "completed") | {"state": "running", "worker": "n2"}
+    nodes = node.request("GET", "/nodes")[1]
+    nodes["nodes"]["n2"] = nodes["nodes"]["n1"] | {"role": "worker", "state": "dead", "running_jobs": 1}
+    tab.page.route("**/nodes", lambda route: route.fulfill(json=nodes))
+    tab.page.route(f"**/jobs/{job['id']}", lambda route: route.fulfill(json=job))
+    tab.ask_again()
+    expect(tab.go("#/cluster").locator("a.tile.dead")).to_contain_text("\N{EN DASH} jobs")
+    expect(tab.go(f"#/jobs/{job['id']}", allowed=REFUSED).locator(".job-head")).to_contain_text("n2 does not respond")
+    tab.page.unroute("**/nodes")
+    tab.ask_again()
+    expect(tab.go("#/cluster").locator("a.tile")).to_have_count(1)

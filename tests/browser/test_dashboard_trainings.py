@@ -188,7 +188,7 @@ def test_recovered_job_shows_its_log_and_no_error_even_after_it_is_cancelled(
         node.request("POST", f"/jobs/{job}/cancel")
     later(tab, 60)
     expect(page.locator(".job-head .note:visible")).to_have_text(["Cancelled by a user."])
-    expect(tab.go("#/jobs?q=recovers").locator("td.what")).to_have_text("by a user")
+    expect(tab.go("#/jobs?q=recovers").locator("td.what")).to_have_text("cancelled by a user")
 
 
 def test_every_page_leads_with_the_validation_loss(tab: Watched, node: NodeProcess) -> None:

@@ -70,13 +70,13 @@ function tile(compact) {
       if (!changed(node, called[name], member.role, state_, member.running_jobs, member.gpu_use, member.gpu_free_gb, cards.length, sick, member.alerts, member.resources?.cpus)) return;
       link.setAttribute("href", `#/nodes/${encodeURIComponent(name)}`);
       link.className = `tile ${state_} ${compact ? "compact" : ""}`;
-      attr(link, "title", compact ? `${name}: ${member.role}, ${state_}, ${plural(member.running_jobs ?? 0, "job")}${cards.length ? `, ${gpuWords(cards)}` : ""}` : null);
+      attr(link, "title", compact ? `${name}: ${member.role}, ${state_}, ${plural(member.running_jobs, "job")}${cards.length ? `, ${gpuWords(cards)}` : ""}` : null);
       place(role, [icon(member.role), compact ? h("span", { class: "unseen" }, member.role) : null]);
       const [before, label, after] = called[name] ?? ["", name, ""];
       place(title, [before && h("span", { class: "unseen" }, before), h("span", {}, label), after && h("span", { class: "unseen" }, after)]); // screen readers get the whole name
       const plain = compact && state_ === "alive";
       place(health, [plain ? null : pill(state_, compact ? "" : state_), compact ? h("span", { class: "unseen" }, state_) : null, member.alerts ? h("span", { class: "pill warn" }, count(member.alerts), h("span", { class: compact ? "unseen" : null }, member.alerts === 1 ? " alert" : " alerts")) : null]);
-      const jobs = `${count(member.running_jobs ?? 0)}${compact ? "" : ` ${member.running_jobs === 1 ? "job" : "jobs"}`}`;
+      const jobs = compact ? count(member.running_jobs) : plural(member.running_jobs, "job");
       say(facts, compact ? jobs : `${member.role} · ${jobs} · ${member.resources ? `${member.resources.cpus} CPUs, ${megabytes(member.resources.memory_mb)}` : "resources unknown"}`);
       if (!compact) {
         const told = [Number.isFinite(member.gpu_use) ? `${percent(member.gpu_use)} busy` : null, Number.isFinite(member.gpu_free_gb) ? `${member.gpu_free_gb} GB free` : null, sick ? `${sick} unhealthy` : null];

@@ -84,9 +84,9 @@ export function plots() {
 /** The card on the page of one job. */
 export function curvesOf(job, signal) {
   const drawn = plots();
-  const told = h("span", { class: "dim" });
+  const told = h("p", { class: "dim" });
   const all = h("button", { type: "button", class: "link", hidden: true, onclick: () => ((isWhole = !isWhole), draw()) });
-  const node = h("section", { class: "card curves", "aria-labelledby": "curves-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "curves-title" }, "Curves"), told, h("span", { class: "push" }), all, h("a", { href: `#/compare?jobs=${encodeURIComponent(job)}` }, "Compare with other jobs")), drawn.node);
+  const node = h("section", { class: "card curves", "aria-labelledby": "curves-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "curves-title" }, "Curves"), h("span", { class: "push" }), all, h("a", { href: `#/compare?jobs=${encodeURIComponent(job)}` }, "Compare with other jobs")), drawn.node, told);
   let [some, isWhole] = [[], false];
 
   function draw() {
@@ -107,6 +107,7 @@ export function curvesOf(job, signal) {
         node.hidden = !some.length;
         const without = missing.length ? [`without ${missing.map((one) => `attempt ${one.attempt} on ${one.node}: ${one.why}`).join("; ")}`] : [];
         say(told, [...without, ...warnings.map((text) => text.replace(`${job}, `, ""))].join("; "));
+        told.hidden = !told.textContent;
         draw();
       } catch {
         // A banner already reports an unreachable node, so keep the old charts.

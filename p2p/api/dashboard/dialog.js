@@ -46,14 +46,10 @@ export function ask({ title, text, fields = [], confirm = "OK", danger = false, 
 
 let made = 0;
 
-function field({ name, label, type = "text", value = "", hint = null, required = false, must = null, options = null }) {
+function field({ name, label, type = "text", value = "", hint = null, required = false, must = null }) {
   const id = `field-${++made}`;
   const about = hint ? h("small", { id: `${id}-hint` }, hint) : null;
-  const common = { id, name, "aria-describedby": about ? about.id : null };
-  let input;
-  if (type === "checkbox") input = h("input", { ...common, type });
-  else if (options) input = h("select", common, options.map(([v, t]) => h("option", { value: v }, t)));
-  else input = h("input", { ...common, type, value, autocomplete: "off", spellcheck: "false", autocapitalize: "off" });
+  const input = h("input", { id, name, type, value, "aria-describedby": about?.id, autocomplete: "off", spellcheck: "false", autocapitalize: "off" });
   const node =
     type === "checkbox"
       ? h("div", { class: "field check" }, input, h("label", { for: id }, label), about)

@@ -16,7 +16,7 @@ export function summary({ signal, most }) {
   const why = reasons({ most, signal });
   const tiles = [
     { name: "Pending", link: "#/jobs?state=pending", kind: "calm", figure: (queue) => queue.pending, past: (past) => past.pending, about: (queue) => (queue.pending ? `oldest ${duration(queue.oldest_item_age_seconds)}` : "none pending") },
-    { name: "In progress", link: "#/jobs?state=running", kind: "calm", figure: (queue) => queue.in_progress, about: (queue) => (queue.as_of?.consistency === "stale" ? "" : `on ${plural(queue.active_workers, "worker")}`) },
+    { name: "In progress", link: "#/jobs?state=running", kind: "calm", figure: (queue) => queue.in_progress, about: (queue) => (queue.as_of?.consistency === "stale" ? "" : plural(queue.active_workers, "active worker")) },
     { name: "Completed, 1 h", link: "#/jobs?state=completed", kind: "good", figure: (queue) => queue.completed_hour, past: (past) => whole(past.total?.completed), about: (_, past) => rate(past?.total?.completed) },
     { name: "Failed, 1 h", link: "#/jobs?state=failed", kind: "bad", figure: (queue) => queue.failed_hour, past: (past) => whole(past.total?.failed), about: (queue) => (queue.failed_hour ? `${percent((100 * queue.failed_hour) / (queue.failed_hour + queue.completed_hour))} of finished jobs` : "") },
     { name: "Waited, median", link: "#/queue", kind: "calm", figure: (_, past) => past?.wait_seconds?.median.findLast(Number.isFinite), words: duration, past: (past) => whole(past.wait_seconds?.median), about: (_, past) => (past?.wait_seconds?.p90.some(Number.isFinite) ? `p90 ${duration(past.wait_seconds.p90.findLast(Number.isFinite))}` : "") },

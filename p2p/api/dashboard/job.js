@@ -11,7 +11,7 @@ import { arrayOf, componentsOf, gangOf } from "./members.js";
 import { orders } from "./orders.js";
 import { outputs } from "./outputs.js";
 import { pipelineOf } from "./pipeline.js";
-import { farBar, farOf, nameOf, readiness, waitsFor } from "./progress.js";
+import { farBar, farOf, nameOf, outageOf, readiness, waitsFor } from "./progress.js";
 import { isOver, recordOf } from "./records.js";
 import { state } from "./store.js";
 import { tabs } from "./tabs.js";
@@ -154,7 +154,7 @@ function heading(id, actions) {
 /** Why a job waits or has finished, unless its error says that. */
 function explanation(job) {
   if (job.why_pending) return `Why it has not started: ${job.why_pending}`;
-  if (!isOver(job)) return waitsFor(job) && `Now: ${waitsFor(job)}`;
+  if (!isOver(job)) return outageOf(job) || (waitsFor(job) && `Now: ${waitsFor(job)}`);
   if (!job.reason || (job.state === "failed" && failureOf(job))) return "";
   const reason = inWords(job.reason);
   return job.state === "cancelled" && reason.startsWith("by ") ? `Cancelled ${reason}.` : `Reason: ${reason}`;

@@ -95,7 +95,7 @@ export function mount(root, { id }) {
       ["GPUs", has ? gpuWords(has.gpus ?? []) || "none" : "unknown"],
       ["Driver, CUDA", has?.gpu_driver ? `${has.gpu_driver}, ${has.cuda ?? NONE}` : NONE],
       ["Labels", Object.entries(has?.labels ?? {}).map(([key, value]) => `${key}=${value}`).join(", ") || NONE],
-      ["Running jobs", count(member.running_jobs ?? 0)],
+      ["Running jobs", count(member.running_jobs)],
       ...(kept ? [["Files", `${bytes(kept.used_bytes)} of ${bytes(kept.limit_bytes)}, ${plural(kept.trees, "folder")}${kept.coming_bytes ? `, ${bytes(kept.coming_bytes)} downloading` : ""}`]] : []),
       ...(failed ? [["Failures in the last day", [`${plural(failed.attempts, "attempt")} of ${plural(failed.jobs, "job")}; ${failed.succeeded_elsewhere} of these succeeded elsewhere`, failed.suspect && "check this node"].filter(Boolean).join(": ")]] : []),
       ...(has?.gpu_error ? [["GPU error", has.gpu_error]] : []),

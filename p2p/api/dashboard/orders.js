@@ -13,7 +13,7 @@ const retriesMembers = (job) => job.counts && !(job.components && isOver(job));
 
 const ORDERS = {
   cancel: { name: "Cancel", text: "The job is cancelled. Its processes get SIGTERM, and are killed after the grace period.", danger: true, fits: (job) => !isOver(job) },
-  release: { name: "Release", text: "The job's processes are stopped, and it returns to the queue. The attempt is not counted.", fits: (job) => !job.interactive && ["claimed", "running"].includes(job.state) },
+  release: { name: "Release", text: "The job's processes are stopped, and it returns to the queue. The attempt is not counted.", fits: (job) => !job.counts && !job.interactive && ["claimed", "running"].includes(job.state) },
   retry: { name: "Retry", text: "The job is restarted with a full set of attempts.", fits: (job) => (retriesMembers(job) ? job.counts.failed : !job.interactive && ["failed", "cancelled"].includes(job.state)) },
 };
 

@@ -2,6 +2,7 @@
 
 import { changed, place, svg } from "./dom.js";
 import { NONE, causeOf, count, duration, inWords } from "./format.js";
+import { state } from "./store.js";
 
 // The steps of a job's preparation, by the words that its worker reports.
 const STEPS = [
@@ -21,6 +22,13 @@ export function activityOf(job) {
 export function waitsFor({ state, progress }) {
   const words = (state === "claimed" && progress?.preparing) || progress?.waits_for_upgrade;
   return typeof words === "string" ? words : "";
+}
+
+/** Empty unless a node of the current attempt is down. The job's state does not change until its lease expires. */
+export function outageOf(job) {
+  if (!["claimed", "running"].includes(job.state)) return "";
+  const lost = [job, ...(job.members ?? [])].find(({ worker }) => state.nodes?.nodes[worker]?.state === "dead");
+  return lost ? `${lost.worker} does not respond, so this attempt may be lost` : "";
 }
 
 /** The progress of a job or array as {parts: [[kind, share]], words}, or null if unknown. The parts of an array are its finished runs. */
@@ -43,9 +51,9 @@ export function copiesOf({ counts }) {
 /** One line on what a job is doing, or why it waits or has ended. Empty if there is nothing to say. */
 export function newsOf(job) {
   const failure = job.state === "failed" || job.why_pending ? causeOf(job) : "";
-  const reason = (job.state === "cancelled" || job.stopped_early || (job.state === "failed" && !failure)) && inWords(job.reason);
+  const reason = (job.state === "cancelled" || job.stopped_early || (job.state === "failed" && !failure)) && inWords(job.reason)?.replace(/^by /, `${job.state} by `);
   const others = (job.components ?? []).slice(1).map((one) => `${one.name}: ${copiesOf(one).map(([, words]) => words).join(", ")}`);
-  return [waitsFor(job), job.state === "running" && readiness(job), farOf(job)?.words, job.why_pending, job.why_pending && failure ? `before: ${failure}` : failure, reason, ...others].filter(Boolean).join("; ");
+  return [outageOf(job), waitsFor(job), job.state === "running" && readiness(job), farOf(job)?.words, job.why_pending, job.why_pending && failure ? `before: ${failure}` : failure, reason, ...others].filter(Boolean).join("; ");
 }
 
 /** A job's progress bar, which is hidden while its progress is unknown. The text beside it has the numbers. */

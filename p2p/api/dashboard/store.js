@@ -175,7 +175,8 @@ function remembered(told) {
     Object.entries(told.nodes ?? {}).map(([name, node]) => {
       const before = had[name] ?? {};
       const marks = "cordoned" in node ? {} : Object.fromEntries(MARKS.filter((key) => key in before).map((key) => [key, before[key]]));
-      return [name, { ...node, ...marks, resources: node.resources ?? before.resources ?? null }];
+      const jobs = node.state === "dead" ? null : (node.running_jobs ?? 0); // its last announcement is outdated
+      return [name, { ...node, ...marks, running_jobs: jobs, resources: node.resources ?? before.resources ?? null }];
     }),
   );
   had = nodes;

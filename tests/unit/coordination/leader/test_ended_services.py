@@ -104,6 +104,12 @@ async def test_replacement_is_warned_unless_it_takes_the_newest_files(leader: Le
     assert f"--from {second}:." in (await leader.warnings(**{"from": f"{first}:."}))[0]
 
 
+async def test_suggested_command_has_the_whole_directory_as_one_argument(leader: Leader) -> None:
+    old = await leader.lived(cwd="/srv")
+    for cwd, argument in (("/my data; ls", "'/my data; ls'"), ("/a" * 150, "FOLDER")):
+        assert (await leader.warnings(cwd=cwd))[0].endswith(f"p2pctl fetch {old} {argument}")
+
+
 async def test_no_warning_if_no_files_are_left_behind(leader: Leader) -> None:
     old = await leader.lived(cwd="/srv")
     for fields in ({"cwd": "/srv"}, {"name": "other"}, {"user": "bob"}):
