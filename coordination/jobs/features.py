@@ -19,13 +19,20 @@ from coordination.jobs.names import shortened_list
 from coordination.jobs.requirements import Requires
 from coordination.jobs.values import environment_files
 
-_OF_FIELDS = [  # (parent, key, default, feature)
-    (parent, key, DEFAULTS[name] if model is JobSpec else model.model_fields[name].default, field.feature)
-    for parent, model in (("", JobSpec), ("requires", Requires))
-    for name, field in declarations(model).items()
-    for key in {name, field.stored_as or name}
-    if field.feature is not None
-]
+
+def _of_fields(model: type[JobSpec | Requires]) -> dict[str, tuple[Any, Feature]]:
+    """The default and the feature of each field that has one, under each of its names."""
+    return {
+        key: (DEFAULTS[name] if model is JobSpec else model.model_fields[name].default, field.feature)
+        for name, field in declarations(model).items()
+        for key in (name, field.stored_as or name)
+        if field.feature is not None
+    }
+
+
+_OF_JOB = _of_fields(JobSpec)
+_OF_REQUIRES = _of_fields(Requires)
+_OF_FIELDS = [feature for _, feature in (*_OF_JOB.values(), *_OF_REQUIRES.values())]
 _OF_COMMANDS = [  # see `of_command`
     Feature("outputs", "$P2P_OUTPUT_DIR", level=6, all_voters=False),
     Feature("checkpoint_files", "$P2P_CHECKPOINT_DIR", level=6, all_voters=False),
@@ -34,7 +41,7 @@ _OF_COMMANDS = [  # see `of_command`
 ]
 _LOCK_FILES = Feature("lock_files", "poetry.lock, pylock.toml, setup.py and other newer environment files", level=19)
 _OF_SAVED_FILES = {"checkpoints": "checkpoint_files", "snapshots": "snapshots"}  # by key: what earlier attempts saved
-FEATURES = {feature.name: feature for feature in (*(row[-1] for row in _OF_FIELDS), *_OF_COMMANDS, _LOCK_FILES)}
+FEATURES = {feature.name: feature for feature in (*_OF_FIELDS, *_OF_COMMANDS, _LOCK_FILES)}
 
 # Advertised like a feature, but no job waits for it: a gang gets a key only if all its members can use one.
 GANG_KEY = "gang_key"
@@ -87,10 +94,12 @@ def programs(command: Sequence[str]) -> list[int]:
 def of_command(command: Sequence[str]) -> set[str]:
     """The features that a command line mentions. What its program reads from the environment cannot be known."""
     text = " ".join(command)
-    needed = {_IN_COMMAND[word] for word in _MENTION.findall(text)}
+    needed = set()
+    for word in _MENTION.findall(text):
+        needed.add(_IN_COMMAND[word])
     if "~" in text and any(command[at].startswith("~") for at in programs(command)):
         needed.add("home_program")
-    if command[0].rpartition("/")[2] == "p2pctl":  # an untrusted node does not serve its jobs
+    if "p2pctl" in text and command[0].rpartition("/")[2] == "p2pctl":  # an untrusted node does not serve its jobs
         needed.add(TRUSTED)
     return needed
 
@@ -98,15 +107,20 @@ def of_command(command: Sequence[str]) -> set[str]:
 def needed_by(job: Mapping[str, Any]) -> frozenset[str]:
     """The features that a job needs. `job` holds its fields: as stored, as shown by the API, or as sent to a worker."""
     needed = of_command(job["command"]) if job.get("command") else set()
-    needed.update(name for key, name in _OF_SAVED_FILES.items() if job.get(key))
-    for parent, key, default, feature in _OF_FIELDS:
-        value = (job.get(parent) or {} if parent else job).get(key)
-        if value is not None and (feature.when(value) if feature.when else value != default):
-            needed.add(feature.name)
+    for key, name in _OF_SAVED_FILES.items():
+        if job.get(key):
+            needed.add(name)
+    requires = job.get("requires") or {}
+    for values, fields in ((job, _OF_JOB), (requires, _OF_REQUIRES)):
+        for key, value in values.items():
+            if key in fields and value is not None:
+                default, feature = fields[key]
+                if feature.when(value) if feature.when else value != default:
+                    needed.add(feature.name)
     if "environments" in needed and environment_files.is_newer(job.get("environment") or ""):
         needed.add(_LOCK_FILES.name)
     if "images" in needed:
-        needed.add(ENGINE_GPUS if (job.get("requires") or {}).get("gpus") else ENGINE)
+        needed.add(ENGINE_GPUS if requires.get("gpus") else ENGINE)
     if "trusted_only" in needed:
         needed.add(TRUSTED)
     return frozenset(needed)

@@ -6,7 +6,6 @@ A job's *spec* is the JSON that the queue stores without interpreting it. It omi
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from copy import copy
 from types import NoneType, SimpleNamespace
 from typing import Any, get_args, get_type_hints
 
@@ -24,6 +23,7 @@ CHECKED = {name: field.checked for name, field in DECLARED.items() if field.chec
 # These use the names that the fields have in a spec.
 STORED = {field.stored_as or name: name for name, field in DECLARED.items() if field.route is not Route.QUEUE}
 STORED_DEFAULTS = {key: DEFAULTS[name] for key, name in STORED.items()}
+_MUTABLE_DEFAULTS = {key: value for key, value in STORED_DEFAULTS.items() if isinstance(value, dict | list)}
 SENT = [key for key, name in STORED.items() if DECLARED[name].route is not Route.RECORD]
 ALWAYS_SENT = {key: DEFAULTS[name] for key, name in STORED.items() if DECLARED[name].route is Route.WORKER_ALWAYS}
 IN_ARRAY = [key for key, name in STORED.items() if DECLARED[name].in_array]
@@ -34,9 +34,14 @@ def to_store(values: Mapping[str, Any]) -> dict[str, Any]:
     return {key: values[name] for key, name in STORED.items() if values[name] != DEFAULTS[name]}
 
 
-def with_defaults(spec: Mapping[str, Any], keys: Iterable[str] = STORED_DEFAULTS) -> dict[str, Any]:
-    """The stored fields of a spec, with defaults for those that it omits."""
-    return {key: spec[key] if key in spec else copy(STORED_DEFAULTS[key]) for key in keys}
+def with_defaults(spec: Mapping[str, Any], keys: Iterable[str] | None = None) -> dict[str, Any]:
+    """The stored fields of a spec, or those with these keys, with defaults for the ones that it omits."""
+    fields = STORED_DEFAULTS.copy()
+    for key, default in _MUTABLE_DEFAULTS.items():
+        fields[key] = default.copy()
+    for key in spec.keys() & fields.keys():
+        fields[key] = spec[key]
+    return fields if keys is None else {key: fields[key] for key in keys}
 
 
 def type_if_set(name: str) -> Any:

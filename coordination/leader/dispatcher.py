@@ -152,8 +152,8 @@ class Dispatcher(LeaderCore):
                 for job in event.jobs:
                     self.leases.started(job, fields["attempt"], steady, now)
             elif type is E.WORK_COMPLETED:
+                self.maintenance.completed(fields["worker"], event.jobs)
                 for job in event.jobs:
-                    self.maintenance.ended(fields["worker"], job, well=True)
                     self.leases.drop(job)
                     for hook in self.hooks.job_completed:
                         hook(job)
@@ -161,7 +161,7 @@ class Dispatcher(LeaderCore):
                 must_end = fields["cause"] in MUST_STOP or fields["job"] in self.leases.gangs
                 lease = self.leases.by_job.get(fields["job"])
                 if "renewed" not in fields and _may_be_the_nodes_fault(fields["cause"], lease):
-                    self.maintenance.ended(fields["worker"], fields["job"], well=False)
+                    self.maintenance.failed(fields["worker"], fields["job"])
                 if type is E.WORK_RETRIED:
                     self.placement.next_hosts.note_end(fields["job"])
                     self.placement.restores.unread.add(fields["job"])

@@ -160,7 +160,7 @@ class Lease:
         self.interactive, self.component = "interactive" in job, job.get("component")
         if "service" in job:
             self.probe = Probe(job.get("port"), job.get("ready_path"))
-        self.own_limit = "own_limit" in job or "component" in job or self.interactive or self.serves
+        self.own_limit = "own_limit" in job or "component" in job or self.interactive or self.probe is not None
 
     @property
     def is_exiting(self) -> bool:

@@ -11,7 +11,7 @@ stays until an operator removes it. An automatic cordon expires, and lasts longe
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable, Sequence, Set
 from datetime import UTC, datetime
 
 from coordination.errors import Refused
@@ -181,12 +181,17 @@ class NodeMaintenance:
 
     # -- nodes that make jobs fail ----------------------------------------------------------------------------------
 
-    def ended(self, node: str, job: str, *, well: bool) -> None:
-        """Records an attempt that exited on its own; see `coordination.scheduling.failing_nodes`."""
-        if well:
-            self._pauses.pop(node, None)
-            self.lacking.pop(node, None)
-        if self._failing.note(node, job, well, self._clock.mono_ms()) and node not in self.marks:
+    def completed(self, node: str, jobs: Sequence[str]) -> None:
+        """Records attempts that succeeded; see `coordination.scheduling.failing_nodes`."""
+        self._pauses.pop(node, None)
+        self.lacking.pop(node, None)
+        now = self._clock.mono_ms()
+        for job in jobs:
+            self._failing.note(node, job, True, now)
+
+    def failed(self, node: str, job: str) -> None:
+        """Records an attempt that failed on its own."""
+        if self._failing.note(node, job, False, self._clock.mono_ms()) and node not in self.marks:
             self._black_holes.add(node)
 
     async def look_for_trouble(self) -> None:

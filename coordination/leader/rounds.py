@@ -19,6 +19,7 @@ from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable,
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
+from itertools import groupby
 from typing import Any, NamedTuple, cast
 
 from config import json_text
@@ -36,6 +37,7 @@ from coordination.queue import commands as c
 from coordination.queue import traits
 from coordination.queue.claimed import Claimed
 from coordination.queue.pending_lanes import ChangedLanes, ReadyLane
+from coordination.queue.rows import rows_as
 from coordination.queue.specs import StoredSpec
 from coordination.reads.reader import HeldRow
 from coordination.scheduling.component_lanes import ComponentLanes
@@ -546,7 +548,7 @@ class PlacementRounds:
                 if not began:
                     self._reads_all_lanes = True  # the job may still be pending
         self._hold_back(jobs, self._forbidden(jobs, claimed.values()), "its worker may not run it")
-        self._hold_back(jobs, self._unsupported(jobs), "its worker needs an upgrade to run it")
+        self._hold_back(jobs, self._unsupported(jobs, claimed), "its worker needs an upgrade to run it")
         if self.trust.restricts_untrusted_code:
             self._keep_off_open_hosts(jobs, claimed.values())
         causes = {job.id: cause for job in claimed.values() if (cause := trust_rules.cause_of(job))}
@@ -607,7 +609,9 @@ class PlacementRounds:
             noting = self._own(trust_rules.note_confined(self._propose, self._now_ms(), attempts))
             noting.add_done_callback(lambda _: self.being_noted.difference_update(attempts))
 
-    def _unsupported(self, jobs: Mapping[str, list[dict[str, Any]]]) -> list[dict[str, Any]]:
+    def _unsupported(
+        self, jobs: Mapping[str, list[dict[str, Any]]], claimed: Mapping[int, Claimed]
+    ) -> list[dict[str, Any]]:
         """Of the claimed jobs, by worker, those that need a feature which their worker lacks. Their lanes did not list
         it, and require it from now on (`late_features`)."""
         found = {}
@@ -615,11 +619,14 @@ class PlacementRounds:
             capacity = self.capacities.get(worker)
             if capacity is None or capacity.free.features.issuperset(FEATURES):
                 continue
-            for job in its:
-                if missing := needed_by(job) - self.features_of(worker):
-                    self.late_features.add(job, missing)
+            features = self.features_of(worker)
+            for _, group in groupby(its, lambda job: _source_of_features(claimed[job["number"]])):
+                alike = list(group)
+                if missing := needed_by(alike[0]) - features:
+                    for job in alike:
+                        self.late_features.add(job, missing)
+                        found[job["id"]] = job
                     self._reads_all_lanes = True
-                    found[job["id"]] = job
         return list(found.values())
 
     def _meetings(self, decision: Assignment, claimed: Claimed) -> list[dict[str, Any]]:
@@ -672,7 +679,7 @@ class PlacementRounds:
             limit = claimed.timeout_ms + lease.grace_ms + ENDS_SLACK_MS
             ends = now + limit if claimed.timeout_ms else NEVER
             preemptible = lane_key(claimed.requires).preemptible and not decision.owed
-            spared = spared_until(claimed.made_way, claimed.checkpoint is not None or _resumes(claimed), now)
+            spared = spared_until(claimed.made_way, _resumes(claimed), now) if claimed.made_way else 0
             began.append(StartedAttempt(worker, claimed.id, claimed.attempt, ends, lease.grace_ms, preemptible, spared))
         return job
 
@@ -703,6 +710,11 @@ def _drop(jobs: dict[str, list[dict[str, Any]]], ids: Container[str]) -> None:
     jobs.update({worker: [job for job in its if job["id"] not in ids] for worker, its in jobs.items()})
 
 
+def _source_of_features(job: Claimed) -> tuple[bytes, str] | str:
+    """Equal for jobs that need the same features. A later attempt also depends on what the earlier ones have left."""
+    return (job.spec, job.requires) if job.attempt == 1 else job.id
+
+
 async def _all(answers: list[Awaitable[Any]]) -> list[Any]:
     """The results or exceptions. The common case of a single one avoids creating a task."""
     if len(answers) > 1:
@@ -720,10 +732,13 @@ def _is_gang(assignment: Assignment) -> bool:
 def _by_entry(assignments: list[Assignment]) -> list[list[Assignment]]:
     """See `_Decided`."""
     single: defaultdict[str, list[Assignment]] = defaultdict(list)
+    gangs = []
     for assignment in assignments:
-        if not _is_gang(assignment):
+        if _is_gang(assignment):
+            gangs.append([assignment])
+        else:
             single[assignment.members[0][0]].append(assignment)
-    return [*single.values(), *([gang] for gang in assignments if _is_gang(gang))]
+    return [*single.values(), *gangs]
 
 
 def _command(at: int, entry: list[Assignment]) -> c.Command:
@@ -731,13 +746,12 @@ def _command(at: int, entry: list[Assignment]) -> c.Command:
     if _is_gang(first):
         places = tuple(c.Place(worker, _json(gpus)) for worker, gpus in first.members)
         return c.ClaimGang(at, first.seq, places, origins=True)
-    picks = tuple(c.Pick(pick.seq, _json(pick.members[0][1])) for pick in entry)
-    return c.Claim(at, first.members[0][0], picks, origins=True)
+    picks = rows_as(c.Pick, [(pick.seq, _json(pick.members[0][1])) for pick in entry])
+    return c.Claim(at, first.members[0][0], tuple(picks), origins=True)
 
 
-def _json(gpus: Iterable[str]) -> str | None:
-    listed = list(gpus)
-    return json.dumps(listed) if listed else None
+def _json(gpus: tuple[str, ...]) -> str | None:
+    return json.dumps(gpus) if gpus else None
 
 
 def master_port(token: int) -> int:
@@ -758,12 +772,18 @@ def _parsed(spec: bytes) -> StoredSpec:
     return cast(StoredSpec, json_text.read(spec))
 
 
+@lru_cache(maxsize=1)
+def _sent_fields(spec: bytes) -> dict[str, Any]:
+    """The fields of a spec that are sent to a worker. The result is shared, as that of `_parsed` is."""
+    fields: Mapping[str, Any] = _parsed(spec)
+    return ALWAYS_SENT | {key: fields[key] for key in SENT if key in fields}
+
+
 def for_worker(job: Claimed, gpus: Iterable[str]) -> dict[str, Any]:
     """A claimed job as it is sent to its worker."""
     spec: Mapping[str, Any] = _parsed(job.spec)
     sent = {
-        **ALWAYS_SENT,
-        **{key: spec[key] for key in SENT if key in spec},
+        **_sent_fields(job.spec),
         "array": {**spec["array"], "number": job.array_seq} if job.array_seq else spec.get("array"),
         "id": job.id,
         "number": job.seq,
@@ -790,5 +810,5 @@ def for_worker(job: Claimed, gpus: Iterable[str]) -> dict[str, Any]:
 
 
 def _resumes(job: Claimed) -> bool:
-    """Whether a job continues from files that an earlier attempt has saved."""
-    return bool(job.saved) or any(snapshot.resumes for snapshot in job.snapshots)
+    """Whether a job continues from a checkpoint or from files that an earlier attempt has saved."""
+    return job.checkpoint is not None or bool(job.saved) or any(snapshot.resumes for snapshot in job.snapshots)

@@ -205,7 +205,7 @@ class QueueState:
             c.DropFiles: lambda _, command: self._files.drop(command),
             c.KeepSnapshots: self._on_keep_snapshots,
             c.DropSnapshots: lambda _, command: self._snapshots.drop_spare(command),
-            c.KeepLogs: lambda index, command: log_table.add(self._run, command),
+            c.KeepLogs: lambda index, command: log_table.add(self._db.executemany, command),
             c.ReachRungs: lambda _, command: rung_table.reach(self._run, self._arrays, command),
             c.NoteResume: lambda _, command: resume_check_table.add_note(self._run, command),
             c.KeepResumeChecks: self._on_keep_resume_checks,

@@ -104,9 +104,15 @@ class Network:
     def remoteness(self, node: str) -> int:
         """A coarse rank, which is 0 for all nodes of a fast network. A slow node ranks behind every far one."""
         steps = min(int((self.round_trip(self.me, node) or 0.0) / FAR_SECONDS), MOST_STEPS - 1)
-        rate = self.links_of(node).download_rate
+        rate = self._download_rate(node)
         is_slow = rate is not None and megabits(rate) < SLOW_MEGABITS
         return 2 * (steps + MOST_STEPS * is_slow) + self.is_doubted(node)
+
+    def _download_rate(self, node: str) -> float | None:
+        with self._lock:
+            if node == self.me and not self._rates_from.items():
+                return None  # saves building the own report for each placement
+        return self.links_of(node).download_rate
 
     def is_doubted(self, node: str) -> bool:
         """Whether a client's upload to the node was slow, and nothing else is known of its downloads. The client may be

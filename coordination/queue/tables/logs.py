@@ -38,10 +38,9 @@ class StoredLog(NamedTuple):
     final: bool
 
 
-def add(run: Callable[..., Any], command: c.KeepLogs) -> None:
-    """Records the copies, unless the job or its logs were deleted. `run` executes a statement."""
-    for item in command.items:
-        run(_ADD, (*item, command.worker, command.root))
+def add(run_many: Callable[..., Any], command: c.KeepLogs) -> None:
+    """Records the copies, unless the job or its logs were deleted. `run_many` executes a statement for each row."""
+    run_many(_ADD, [(*item, command.worker, command.root) for item in command.items])
 
 
 def of_attempt(run: Callable[..., Any], job: str, attempt: int) -> list[StoredLog]:
