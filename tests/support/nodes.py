@@ -305,6 +305,15 @@ class NodeProcess:
                     assert not overdue(began, seconds), f"not {states}: {record}"
         return record
 
+    def wait_until_workers_are_known(self) -> None:
+        """For a single node. A new leader retries even a job that its node cannot run, in case another node joins."""
+
+        def is_failure_final() -> bool:
+            job = self.submit(command=["/no/such/program"], requires={"cpus": 0.01}, retry_backoff_seconds=0)
+            return bool(self.wait_for(job, "failed")["failed_attempts"] == 1)
+
+        wait_until(is_failure_final, every=0.5)
+
     def status(self, *, timeout: float = 5.0) -> dict[str, Any]:
         """``/status`` from the node's own replica, or an empty dict if the node does not respond."""
         with contextlib.suppress(*UNKNOWN):

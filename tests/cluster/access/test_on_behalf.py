@@ -160,6 +160,7 @@ def test_node_does_it_for_an_admin_and_refuses_it_to_a_member(site: Site, name: 
 
 
 def test_refused_job_is_not_retried_on_its_node(site: Site) -> None:
+    site.node.wait_until_workers_are_known()
     record = site.finish(site.submit("ann", "true", cwd="<private>", outputs=["secret"], max_attempts=5))
     assert (record["state"], record["attempt"]) == ("failed", 1)
 

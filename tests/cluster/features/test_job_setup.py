@@ -97,12 +97,7 @@ def test_uv_pip_install_in_setup_makes_an_environment_for_the_jobs(node: NodePro
 
 
 def test_failed_setup_is_reported_in_the_job_log_and_error(node: NodeProcess, project: Path) -> None:
-    def knows_all_workers() -> bool:
-        """A new leader keeps retrying a failed job, in case another node joins."""
-        lost = node.submit(command=["/no/such/program"], requires={"cpus": 0.01}, retry_backoff_seconds=0)
-        return node.wait_for(lost, "failed")["failed_attempts"] == 1
-
-    wait_until(knows_all_workers)
+    node.wait_until_workers_are_known()
     line = "echo 'no compiler here' >&2; exit 2"
     for job in together(node, 3, working_dir=send(node, project), setup=line, command=["true"]):
         record = node.wait_for(job, "failed")
