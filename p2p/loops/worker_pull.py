@@ -116,6 +116,7 @@ class WorkerPullLoop(Loop):
         self.files, self._logs = files, logs
         self.gpu_faults = files.snapshots.gpu_faults
         self._quota_faults = quota_faults
+        self._was_disk_full = False
         self._secrets = secrets
         self._folders = asyncio.Lock()  # one thread at a time deletes job folders
         resume_checks = files.snapshots.resume_checks
@@ -628,9 +629,9 @@ class WorkerPullLoop(Loop):
 
     async def _sample(self) -> dict[Key, ActivitySample]:
         """Samples each attempt's resource use. Returns {} if the runner is slow, so that leases are renewed in time."""
-        was_full = self.allocations.disk_full
         self.allocations.disk_free_mb = await asyncio.to_thread(self.allocations.measure_disk)
-        if self.allocations.disk_full != was_full:
+        if self.allocations.disk_full != self._was_disk_full:
+            self._was_disk_full = self.allocations.disk_full
             log.warning("%s", DISK_FULL if self.allocations.disk_full else "the disk has free space again")
             self._capacity.report()
         try:

@@ -29,6 +29,7 @@ from p2p.runner.client import RunnerClient
 from p2p.worker.agent.capacity import Site
 from p2p.worker.agent.disk_guard import DiskGuard
 from p2p.worker.agent.dispatcher_client import DispatcherClient
+from p2p.worker.agent.full_disk import FullDisk
 from p2p.worker.agent.inputs.hub_caches import HubCaches
 from p2p.worker.agent.inputs.work_folder import WorkFolders
 from p2p.worker.agent.job_files import JobFiles
@@ -142,7 +143,11 @@ def build(node: NodeParts, hardware: Hardware, site: Site) -> WorkerPullLoop:
         logs=logs,
         site=site,
         quota_faults=QuotaFaults(
-            node.quota, node.files.room, allocations.jobs, lambda: not voters_below(node.cluster, QUOTA_FAULTS)
+            node.quota,
+            node.files.room,
+            allocations.jobs,
+            lambda: not voters_below(node.cluster, QUOTA_FAULTS),
+            FullDisk(allocations, node.quota.ballast),
         ),
         route_checks=_route_checks(node, leader, site),
         poll_provider=node.poll_provider,

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import cache
 from itertools import chain
 from pathlib import Path
@@ -21,6 +22,7 @@ from p2p.runner.protocol import MAX_FORGOTTEN, Key
 
 _WAL_BYTES = 4 * 1024 * 1024
 MAX_LOG_PAGES = 1_000
+SPARE_BYTES = 128 * 1024  # for several results with long errors
 
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS attempts (
@@ -58,6 +60,7 @@ class Store:
         self._path = directory / RECORDS_NAME
         self.lost_records: str | None = None
         self._log_pages = 0  # in the write-ahead log
+        self._has_failed = False  # the last transaction
         self._syncs: bool | None = None  # whether transactions are fsynced; None until set
         try:
             self._open()
@@ -73,13 +76,27 @@ class Store:
         """Runs one transaction, and returns the intents that were rejected as already acknowledged. A transaction with
         only intents never waits for an fsync."""
         self._sync(any(row[_STATE] == EXITED for row in changes))
-        if self._log_pages > MAX_LOG_PAGES and (changes or acks):
-            self._db.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)  # the next write restarts the WAL
+        if (self._has_failed or self._log_pages > MAX_LOG_PAGES) and (changes or acks):
+            self._restart_log()
+        self._has_failed = True
         with self._db:
             self._forget(acks)
             refused = set(self._run_for(_FORGOTTEN, [row[:2] for row in intents]))
             self._run_for(_PUT, [*(row for row in intents if (row[0], row[1]) not in refused), *changes])
+        self._has_failed = False
         return refused
+
+    def _restart_log(self) -> None:
+        """The next transaction overwrites the write-ahead log from its start, which needs no free space."""
+        self._db.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)
+
+    def _allocate_spare_pages(self) -> None:
+        """Grows the database and its log, so that results can be recorded after a job has filled the disk."""
+        with suppress(apsw.FullError, apsw.IOError):
+            self._sync(False)
+            self._db.execute("CREATE TABLE IF NOT EXISTS spare AS SELECT zeroblob(?)", (SPARE_BYTES,))
+            self._restart_log()
+            self._db.execute("DROP TABLE spare")
 
     def _run_for(self, statement: str, rows: Sequence[Row]) -> list[Any]:
         found, at = [], 0
@@ -126,6 +143,7 @@ class Store:
                 raise apsw.CorruptError(str(verdict[0][0]))
             db.execute(_SCHEMA)
             db.execute(f"SELECT {_COLUMNS} FROM attempts LIMIT 0")  # noqa: S608
+            self._allocate_spare_pages()
         except BaseException:
             db.close(True)
             raise

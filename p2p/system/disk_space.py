@@ -11,6 +11,8 @@ import shutil
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
+RESERVE_INODES = 10_000
+
 
 class Usage(NamedTuple):
     """In bytes. `is_learned` means that the figures rest on a limit that the node has inferred, which may be wrong."""
@@ -58,6 +60,12 @@ def free_beside(handle: int) -> int:
     free = disk.f_bavail * disk.f_frsize
     quota = _quota_of(handle, learned=True)
     return free if quota is None else min(free, quota.free)
+
+
+def lacking_inodes(path: Path) -> int:
+    """How many files must be deleted to free `RESERVE_INODES`, or a tenth of a small disk's. btrfs reports no total."""
+    disk = os.statvfs(path)
+    return max(min(RESERVE_INODES, disk.f_files // 10) - disk.f_favail, 0)
 
 
 def suspect_quota() -> None:

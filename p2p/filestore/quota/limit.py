@@ -18,6 +18,7 @@ from pathlib import Path
 
 from p2p.filestore.keeper import size_text
 from p2p.filestore.quota import probe
+from p2p.filestore.quota.ballast import Ballast
 from p2p.filestore.quota.changes import Changes, allowed_watches
 from p2p.filestore.quota.meter import Meter, Tally
 from p2p.system.disk_space import Usage
@@ -31,7 +32,6 @@ BEYOND_BYTES = 64 << 20  # it is forgotten if this much more fits
 FIRST_RETEST_SECONDS = 30.0
 LAST_RETEST_SECONDS = 900.0
 EXPIRY_SECONDS = 86_400.0
-BALLAST_BYTES = 4 << 20
 
 
 class Quota:
@@ -56,14 +56,13 @@ class Quota:
         self.learned_bytes: int | None = None
         self._declared_bytes = declared_bytes
         self._probe = scratch / "quota-probe"
-        self._ballast = scratch / "quota-ballast"
+        self.ballast = Ballast(scratch / "quota-ballast")
         self._folders = folders
         self._roots: Collection[str] = ()
         self._unlinked_bytes = unlinked_bytes
         self._now = now
         self._testing = threading.Lock()
         self._is_closed = False
-        self._has_ballast = False
         self._retest_at = math.inf
         self._retest_seconds = FIRST_RETEST_SECONDS
         self._last_used_bytes = 0
@@ -174,20 +173,6 @@ class Quota:
         self._retest_at = self._now() + self._retest_seconds
         if not self._test(free + BEYOND_BYTES, must_stop):
             self._forget()
-
-    # -- the space that recovery needs ---------------------------------------------------------------------------------
-
-    def keep_ballast(self) -> None:
-        """Sets a little space aside. On a full volume, the node could not even record that a job has failed."""
-        if not self._has_ballast:
-            probe.discard(self._ballast)
-            with suppress(OSError):
-                probe.append(self._ballast, BALLAST_BYTES)
-                self._has_ballast = True
-
-    def drop_ballast(self) -> None:
-        probe.discard(self._ballast)
-        self._has_ballast = False
 
     def close(self) -> None:
         self._is_closed = True

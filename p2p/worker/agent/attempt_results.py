@@ -277,11 +277,12 @@ def result_of(
     warnings += [*metrics.warnings, *_warnings_of(job, report, ok=ok, has_failed=has_failed)]
     error, details = None, None
     if warnings or not ok:
-        failure = None if ok else job.reportable(_with_advice(ending, job, report, has_failed=has_failed))
+        disk = f"; the disk of {allocations.node} was full" if outcome.met_full_disk and cause not in NO_FAILURE else ""
+        failure = None if ok else job.reportable(_with_advice(ending, job, report, has_failed=has_failed) + disk)
         error, warnings = error_text.compose(failure, job.masked(warnings))
         details = failure_signs.details_of(job.reportable(ending), warnings)
         if summary := _summary(ending, job, report):
-            details["summary"] = job.reportable(_with_advice(summary, job, report, has_failed=has_failed))
+            details["summary"] = job.reportable(_with_advice(summary, job, report, has_failed=has_failed) + disk)
     if outcome.has_folder:
         has_only_copy = bool(outcome.storage_failure) or any(map(_leaves_only_copy, warnings))
         note_end(job.directory, failed=not ok and cause not in NO_FAILURE, has_only_copy=has_only_copy)

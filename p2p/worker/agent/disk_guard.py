@@ -11,6 +11,7 @@ from contextlib import suppress
 
 from p2p.filestore.job_room import CALM_SECONDS, JobRoom
 from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.quota.ballast import BALLAST_BYTES
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.logs.log_trees import written_in
 from p2p.worker.attempt.local_job import Key
@@ -50,7 +51,10 @@ class DiskGuard(AttemptHook):
                 cache_bytes = files.caches.used_bytes
                 self._allocations.disk_room = await files.run(self._room.attainable_bytes, cache_bytes)
                 seconds = time.monotonic() - began
-                if self._allocations.disk_full:
+                if self._allocations.awaits_room:
+                    await files.run(self._finished.free_inodes)
+                    await files.run(files.make_room, JOB_BYTES + BALLAST_BYTES)
+                elif self._allocations.disk_full:
                     await files.run(files.make_room, JOB_BYTES)
             await asyncio.sleep(max(MEASURE_SECONDS, seconds / BUSY_SHARE))
 
@@ -115,6 +119,15 @@ class FinishedFolders:
         """Frees `size` bytes, and returns how many folders that took. Logs that are not stored yet stay."""
         with self._lock:
             sizes = self._folders.disposable(self._allocations.busy_folders())
-            unstored = [self._allocations.attempt_folder(*key) for key in list(self._logs.unstored)]
-            logs = {folder.name: tuple(file.name for file in written_in(str(folder))) for folder in unstored}
-            return self._folders.dispose(sizes, size, logs)
+            return self._folders.dispose(sizes, size, self._unstored_logs())
+
+    def free_inodes(self) -> None:
+        with self._lock:
+            folders = self._folders.disposable(self._allocations.busy_folders())
+            deleted = self._folders.free_inodes(folders, self._unstored_logs())
+        if deleted:
+            log.warning("the disk is short of inodes, so %d folders of finished attempts were deleted", deleted)
+
+    def _unstored_logs(self) -> dict[str, tuple[str, ...]]:
+        unstored = [self._allocations.attempt_folder(*key) for key in list(self._logs.unstored)]
+        return {folder.name: tuple(file.name for file in written_in(str(folder))) for folder in unstored}

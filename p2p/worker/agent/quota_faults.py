@@ -3,6 +3,7 @@
 The program's message proves nothing: `torch.save` hides the error number, a full volume takes no log, and the quota may
 be another volume's. So the node writes to its own volume after a failure. The message only chooses how much it writes,
 because some programs delete their partial file. A large test may fill the volume, so it never runs beside another job.
+The same loop runs `full_disk`, which handles a volume that is really full.
 """
 
 from __future__ import annotations
@@ -21,12 +22,14 @@ from p2p.filestore.quota.limit import FULL_BYTES, TURN_SECONDS, Quota
 from p2p.runner.client import AttemptReport
 from p2p.runner.linux.processes import read_stat
 from p2p.system.tasks import wait_for_event
+from p2p.worker.agent.full_disk import FullDisk
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.snapshots.places import Places
 
 BRIEF_MS = 1_000  # briefer attempts share one test a second, so that they are not slowed down
 EXIT_SECONDS = 10.0  # a program may take this long to exit after a failed write
 LONG_SECONDS = 60.0  # a job that runs this long may fill the volume without any save
+IDLE_SECONDS = 10.0  # between looks at the volume of a node without jobs
 LEAST_SAVE_BYTES = 256 << 20  # assumed for a save that was not measured
 LARGE_TEST_SHARE = 0.05  # the largest share of time for large tests that find nothing
 _FAILED_WRITE = re.compile(
@@ -39,12 +42,14 @@ class QuotaFaults:
     release that applies ``--no-retry-on`` only to plain exits."""
 
     def __init__(
-        self, quota: Quota, room: JobRoom, jobs: Mapping[Key, LocalJob], may_blame: Callable[[], bool]
+        self, quota: Quota, room: JobRoom, jobs: Mapping[Key, LocalJob], may_blame: Callable[[], bool], disk: FullDisk
     ) -> None:
         self._quota = quota
         self._room = room
         self._jobs = jobs
         self._may_blame = may_blame
+        self._disk = disk
+        self._looked_at = -math.inf
         self._held: dict[Key, tuple[LocalJob, AttemptReport]] = {}
         self._added = asyncio.Event()
         self._exited: set[Key] = set()  # whose exit the runner had not reported at the last look
@@ -80,12 +85,13 @@ class QuotaFaults:
                     del self._held[job.key]
                 release([report for _, report in held])
             self._added.clear()
-            await wait_for_event(self._added, TURN_SECONDS)
-            running = [job for job in self._jobs.values() if job.started_ms is not None and not job.ended]
-            if running and not self._held:
+            if self._jobs or self._disk.awaits_room or time.monotonic() - self._looked_at >= IDLE_SECONDS:
+                running = [job for job in self._jobs.values() if job.started_ms is not None and not job.ended]
                 await asyncio.to_thread(self._look, running)
+            await wait_for_event(self._added, TURN_SECONDS)
 
     def _examine(self, held: Collection[tuple[LocalJob, AttemptReport]]) -> None:
+        self._disk.look()
         began = time.monotonic()
         unexplained = [report for _, report in held if not self._was_refused(report)]
         is_hinted = any(map(_mentions_failed_write, unexplained))
@@ -93,7 +99,7 @@ class QuotaFaults:
         size = max(self._largest_save(), LEAST_SAVE_BYTES) if is_large else FULL_BYTES
         self._count_outputs(list(self._jobs.values()))
         if not unexplained or self._quota.check(size, lambda: is_large and self._has_other_jobs()):
-            self._quota.drop_ballast()
+            self._quota.ballast.drop()
         elif is_large:
             self._large_test_at = began + (time.monotonic() - began) / LARGE_TEST_SHARE
         self._tested_at = time.monotonic()
@@ -103,20 +109,29 @@ class QuotaFaults:
 
     def _look(self, running: Collection[LocalJob]) -> None:
         """The runner reports an exit only once it has recorded it, which it cannot do on a full volume."""
+        self._looked_at = time.monotonic()
+        self._disk.look()
         exited = {job.key for job in running if job.pid is not None and read_stat(job.pid) is None}
         is_stuck = bool(exited & self._exited) and time.monotonic() - self._tested_at >= EXIT_SECONDS
         self._exited = exited
-        if is_stuck or self._quota.capacity is not None:
+        if is_stuck or (running and self._quota.capacity is not None):
             self._count_outputs(running)
         if is_stuck:
             self._tested_at = time.monotonic()
             if self._quota.check():
-                self._quota.drop_ballast()
+                self._quota.ballast.drop()
+        if self._needs_ballast(running):
+            self._disk.keep_ballast()
+
+    def _needs_ballast(self, running: Collection[LocalJob]) -> bool:
+        calm_seconds = time.monotonic() - self._quota.refused_at
+        if calm_seconds >= LONG_SECONDS and self._disk.may_fill_soon():
+            return True
+        if not running:
+            return False
         longest_seconds = time.time() - min(job.started_ms or 0 for job in running) / 1000
         may_fill = longest_seconds >= LONG_SECONDS or self._largest_save() >= LARGE_BYTES
-        has_recovered = time.monotonic() - self._quota.refused_at >= min(LONG_SECONDS, longest_seconds)
-        if may_fill and has_recovered:
-            self._quota.keep_ballast()
+        return may_fill and calm_seconds >= min(LONG_SECONDS, longest_seconds)
 
     def _count_outputs(self, jobs: Collection[LocalJob]) -> None:
         """A confined job must not choose what the node counts."""

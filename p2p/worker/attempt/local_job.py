@@ -156,6 +156,7 @@ class Outcome:
     yields_place: bool = False  # no retry will claim its resources, so the next job may have them; see `Exits`
     storage_failure: str = ""  # why it fails although its process succeeded
     exceeded_quota: bool | None = None  # None unless its failure was examined; see `quota_faults`
+    met_full_disk: bool = False  # its node's disk was full when it finished; see `full_disk`
     met_unknown_quota: bool = False  # it failed at a quota for which its snapshots had left no room
     known_failure: tuple[str, str] | None = None  # a last line of stderr, and the cause to report in place of it
     restore_warnings: list[JobWarning] = field(default_factory=list)  # recorded before its process starts

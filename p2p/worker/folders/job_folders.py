@@ -116,7 +116,16 @@ class JobFolders:
         deleted, because they may be what fills the disk."""
         disk = disk_space.usage(self._root)
         found = self._ended(busy, youngest_seconds=0.0)
-        return self._keep_only(found, _without(self._measure(found), free_bytes - disk.free))
+        kept = _without(self._measure(found), free_bytes - disk.free)
+        return self._keep_only(found, kept) + self.free_inodes(kept, {})
+
+    def free_inodes(self, folders: Collection[Ended], spared: Mapping[str, tuple[str, ...]]) -> int:
+        """As `dispose`, for the inodes that the disk lacks."""
+        lacking = disk_space.lacking_inodes(self._root)
+        if not lacking:
+            return 0
+        counts = {folder: sum(1 for _ in _statuses(self._root / folder.name)) for folder in folders}
+        return self.dispose(counts, lacking, spared)
 
     def disposable(self, busy: Collection[str]) -> dict[Ended, int]:
         """The folders without an only copy, newest first, and the bytes that deleting each would free. A folder of the

@@ -55,8 +55,9 @@ class Allocations:
         self.folder_sizes = FolderSizes(folder)
         self._folders = JobFolders(folder, self.folder_sizes)
         self.disk_free_mb = total.disk_mb  # as last measured, since jobs write
-        self.disk_full = False  # as last measured
-        self.disk_room: int | None = None  # likewise; see `agent.disk_room`
+        self.disk_room: int | None = None  # likewise; see `agent.disk_guard`
+        self.awaits_room = False  # see `agent.full_disk`
+        self._is_measured_full = False
         self.user, self.confinement = user, confinement
 
     @property
@@ -133,12 +134,16 @@ class Allocations:
             free_mb = disk_space.usage(self.folder).free >> 20
             if free_mb < SCARCE_MB:
                 take_room(self.folder, JOB_BYTES)
-            self.disk_full = False
+            self._is_measured_full = False
         except OSError as error:
             if not is_full(error):
                 raise
-            self.disk_full = True
+            self._is_measured_full = True
         return free_mb
+
+    @property
+    def disk_full(self) -> bool:
+        return self._is_measured_full or self.awaits_room
 
     def free_slots(self) -> int:
         """How many more jobs may run. Zero on a full disk, where each would fail immediately."""

@@ -8,8 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.nodes import QUICK, ClusterProcesses, wait_until
+from p2p.filestore.quota.ballast import Ballast
+from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
 from tests.support.platforms.mounts import mounted
+from tests.support.platforms.small_disks import small_disk
 
 
 def test_a_job_does_not_wait_for_space_that_its_node_can_free(tmp_path: Path) -> None:
@@ -28,3 +30,20 @@ def test_a_job_does_not_wait_for_space_that_its_node_can_free(tmp_path: Path) ->
                 (data / "ballast").write_bytes(bytes(shutil.disk_usage(data).free))
             wait_until(lambda: not (cluster["n2"].data / "jobs" / f"{failed}.1" / "scratch").exists())
             leader.wait_for(leader.submit(command=["true"]), "completed")
+
+
+@pytest.mark.parametrize(
+    "script",
+    ["cat /dev/zero > scratch", pytest.param("seq 9999 | xargs touch", marks=pytest.mark.campaign("crashes"))],
+    ids=["blocks", "inodes"],
+)
+def test_job_that_fills_the_disk_of_a_single_node_fails_and_the_next_one_runs(tmp_path: Path, script: str) -> None:
+    with (
+        small_disk(tmp_path / "data", "size=32m,nr_inodes=999"),
+        NodeProcess(tmp_path, ["--no-populate"], {"queue": {"min_free_disk_mb": 0}}) as node,
+    ):
+        wait_until(lambda: not Ballast(node.data / "files/quota-ballast").missing_bytes())
+        job = node.submit(command=["sh", "-c", f"cd $P2P_JOB_DIR; {script}"], max_attempts=1)
+        assert "the disk of n1 was full" in node.wait_for(job, "failed")["error"]
+        job = node.submit(command=["true"], max_attempts=1)
+        assert node.wait_for(job, "completed", "failed")["error"] is None

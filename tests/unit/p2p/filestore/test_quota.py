@@ -23,6 +23,7 @@ from p2p.runner.client import AttemptReport
 from p2p.system import disk_space
 from p2p.transfer.sending.scan import scan
 from p2p.worker.agent import quota_faults
+from p2p.worker.agent.full_disk import FullDisk
 from p2p.worker.agent.quota_faults import QuotaFaults
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
@@ -169,7 +170,8 @@ async def test_only_the_nodes_own_write_blames_the_quota(volume, size, error, is
     jobs = {job.key: job}
     if "beside" in error:
         jobs["b", 1] = replace(job, id="b")
-    faults = QuotaFaults(volume.quota, SimpleNamespace(tenants=()), jobs, lambda: True)
+    disk = FullDisk(Allocations("n", Offer(node="n"), volume.folder, 1), volume.quota.ballast)
+    faults = QuotaFaults(volume.quota, SimpleNamespace(tenants=()), jobs, lambda: True, disk)
     assert not faults.holds(job, report._replace(exit_code=0))
     assert faults.holds(job, report)
     released = asyncio.Queue()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import apsw
 import pytest
@@ -15,6 +16,7 @@ from p2p.runner.protocol import StartSpec
 from p2p.runner.recorder import Recorder
 from p2p.runner.store import Store
 from tests.support.patience import HUNG
+from tests.support.platforms.small_disks import fill, small_disk
 
 
 def attempt(job: str, state: str = "starting") -> Attempt:
@@ -87,6 +89,18 @@ def test_recording_starts_never_triggers_a_checkpoint(store, monkeypatch):
     assert store._log_pages > 30
     commit(store, changes=[attempt("job1", EXITED)])
     assert store._log_pages < 10
+
+
+def test_results_are_recorded_on_a_disk_that_stays_full(tmp_path):
+    with small_disk(tmp_path, "size=1m"), closing(Store(tmp_path)) as store:
+        jobs = [attempt(f"job{n}", EXITED) for n in range(50)]
+        fill(tmp_path / "weights")
+        for job in jobs:
+            try:
+                commit(store, changes=[job])
+            except apsw.FullError:
+                commit(store, changes=[job])  # as the recorder does
+        assert len(store.load()) == len(jobs)
 
 
 class Listener:

@@ -1,0 +1,89 @@
+"""How a worker recovers when its jobs have used up the blocks or the inodes of a real file system."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from types import SimpleNamespace
+
+import pytest
+
+from coordination.scheduling.fit import Offer
+from p2p.filestore.quota.ballast import BALLAST_BYTES, Ballast
+from p2p.worker.agent.disk_guard import FinishedFolders
+from p2p.worker.agent.full_disk import FullDisk
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders.job_folders import note_end
+from p2p.worker.machine.allocations import Allocations
+from tests.support.platforms.small_disks import fill, small_disk
+
+NO_PROCESS = 1 << 23  # above the kernel's largest pid
+
+
+@pytest.fixture
+def node(tmp_path):
+    with small_disk(tmp_path, "size=8m,nr_inodes=400"):
+        (tmp_path / "jobs").mkdir()
+        yield Allocations("n1", Offer(node="n1"), tmp_path / "jobs", 4)
+
+
+@pytest.fixture
+def disk(node, tmp_path):
+    disk = FullDisk(node, Ballast(tmp_path / "ballast"))
+    assert disk.keep_ballast()
+    return disk
+
+
+def running(node, name):
+    job = LocalJob(id=name, attempt=1, spec=ClaimedSpec({}), directory=node.directory_of(name, 1))
+    job.pid = os.getpid()
+    node.jobs[job.key] = job
+    return job
+
+
+def test_each_exit_gets_space_although_a_job_keeps_writing(node, disk, tmp_path):
+    def released():
+        fill(tmp_path / "weights")
+        disk.look()
+        return shutil.disk_usage(tmp_path).free
+
+    jobs = [running(node, "other"), running(node, "writer")]
+    assert released() == BALLAST_BYTES // 2
+    for job in jobs:
+        assert released() == 0
+        job.pid = NO_PROCESS
+        assert released() == BALLAST_BYTES // 4
+
+
+def test_node_takes_no_job_until_its_ballast_fits_again(node, disk, tmp_path):
+    survivor = running(node, "survivor")
+    writer = running(node, "writer")
+    writer.pid = NO_PROCESS
+    fill(tmp_path / "weights")
+    disk.look()
+    disk.look()
+    node.measure_disk()
+    assert not node.free_slots()
+    (tmp_path / "weights").unlink()
+    disk.look()
+    assert node.free_slots()
+    assert (tmp_path / "ballast").stat().st_size == BALLAST_BYTES
+    assert (writer.outcome.met_full_disk, survivor.outcome.met_full_disk) == (True, False)
+
+
+@pytest.mark.parametrize("has_only_copy", [False, True])
+def test_inodes_are_freed_but_an_only_copy_waits_for_nodes_clean(node, disk, has_only_copy):
+    folder = node.attempt_folder("a", 1)
+    folder.mkdir()
+    for number in range(os.statvfs(folder).f_favail):
+        (folder / str(number)).touch()
+    note_end(folder, failed=True, has_only_copy=has_only_copy)
+    os.utime(folder, (1, 1))
+    disk.look()
+    assert node.disk_full
+    FinishedFolders(node, SimpleNamespace(unstored=())).free_inodes()
+    assert folder.exists() == has_only_copy
+    node.make_room(0)
+    disk.look()
+    assert not node.disk_full
