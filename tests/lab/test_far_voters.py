@@ -52,6 +52,13 @@ def formed(lab):
     return lab.leader()
 
 
+def knows_its_distance(lab, host):
+    """Whether a node sees both followers as far from the leader, which means that its old measurements have expired."""
+    peers = lab.request(host, "GET", "/status")[1]["peers"].values()
+    seconds = [peer["network"]["round_trip_seconds"] or 0 for peer in peers]
+    return sum(value >= min(ROUND_TRIPS.values()) / 2 for value in seconds) == 2
+
+
 def wait_for_successor(lab, leader):
     began = time.monotonic()
     eventually(lambda: lab.leader() is not leader)
@@ -73,7 +80,7 @@ def test_full_uplink_causes_no_election_and_a_power_cut_does(own_lab):
     lab.laptop.write({"sink.py": SINK})
     leader.write({"upload.py": UPLOAD})
     with far_apart(lab, sites, ROUND_TRIPS, loss=0.01, links={leader: HOME}):
-        time.sleep(20)  # the nodes measure their new distances
+        eventually(lambda: all(knows_its_distance(lab, host) for host in lab.hosts.values()))
         before = lab.get("/admin/voters")
         assert before["leader"] == leader.name
         with lab.laptop.start("python3 sink.py", stdout=subprocess.PIPE) as sink:
