@@ -23,7 +23,7 @@ from tests.support.nodes import NodeProcess
 from tests.support.patience import HUNG
 from tests.support.steady import steady_clock
 
-pytest_plugins = ("tests.tiers", "tests.scheduling")
+pytest_plugins = ("tests.tiers", "tests.scheduling", "tests.sharding", "tests.reporting")
 NodeProcess.fork = True
 bypass_pyenv_shims()
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # inherited from a shell that started pytest with &
@@ -50,11 +50,12 @@ async def _steady_clock() -> AsyncIterator[None]:
         yield
 
 
-@pytest.fixture(autouse=True)
-def _clock(request: pytest.FixtureRequest) -> None:
+def pytest_itemcollected(item: pytest.Function) -> None:
     """Give each async test's event loop the clock from `tests.support.steady`."""
-    if inspect.iscoroutinefunction(request.function) and not request.node.get_closest_marker("wall_clock"):
-        request.getfixturevalue("_steady_clock")
+    if inspect.iscoroutinefunction(item.function) and not item.get_closest_marker("wall_clock"):
+        names = list(item.fixturenames)  # all cases of a function share the list
+        names.insert(names.index("forget_contexts"), "_steady_clock")  # before the test's own fixtures
+        item.fixturenames = names
 
 
 @pytest.fixture

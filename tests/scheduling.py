@@ -50,7 +50,7 @@ def pytest_collection(session: pytest.Session) -> None:
     if not config.getoption("numprocesses", None):  # not in the xdist controller
         gc.disable()  # until collection finishes
     worker = getattr(config, "workerinput", None)
-    if worker is None or config.args_source is pytest.Config.ArgsSource.ARGS:
+    if worker is None or worker["sharded"] or config.args_source is pytest.Config.ArgsSource.ARGS:
         return
     files = sorted((ROOT / "tests").rglob("test_*.py"))
     files = [file for file in files if not config.hook.pytest_ignore_collect(collection_path=file, config=config)]

@@ -80,6 +80,8 @@ def tier_of(item: pytest.Item) -> str:
         return mark.args[0]
     for mark in item.iter_markers():  # the closest first
         if mark.name in (QUICK, SYSTEM):
+            if not may_contain(item.path, mark.name):
+                raise pytest.UsageError(f"{item.nodeid} would never run: write mark.{mark.name} in its own file")
             return mark.name
     return SYSTEM if _in_system_folder(item.path) else QUICK
 
@@ -109,14 +111,25 @@ def _is_wanted(item: pytest.Item, named: set[Path]) -> bool:
     return item.path in named or tier == QUICK or (tier == SYSTEM and bool(named))
 
 
+def is_quick_run(config: pytest.Config) -> bool:
+    return not (config.option.all_tiers or config.option.part or config.option.system or _named(config))
+
+
+@cache
+def may_contain(file: Path, tier: str) -> bool:
+    """Whether the file can have tests of the tier `QUICK` or `SYSTEM`, judged without importing it."""
+    by_folder = SYSTEM if _in_system_folder(file) else QUICK
+    return tier == by_folder or f"mark.{tier}" in file.read_text(encoding="utf-8")
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Saves each worker of the quick tier from importing a hundred files of system tests."""
-    if config.option.all_tiers or config.option.part or config.option.system or _named(config):
+    """Saves each worker from importing hundreds of files of the other tier."""
+    if config.option.all_tiers or config.option.part or _named(config):
         return None
-    if collection_path == LAB:
+    if collection_path == LAB and not config.option.system:
         return True
-    if collection_path.match("test_*.py") and _in_system_folder(collection_path):
-        return "mark.quick" not in collection_path.read_text(encoding="utf-8") or None
+    if collection_path.match("test_*.py"):
+        return not may_contain(collection_path, SYSTEM if config.option.system else QUICK) or None
     return None
 
 

@@ -22,6 +22,18 @@ TESTS = {
     "cluster/test_c.py": "@mark.quick\n@mark.campaign('crashes')\ndef test_long(): ...\n",
     "lab/test_d.py": "def test_lab(): ...\n",
 }
+SHARDED = "-p xdist.plugin -p tests.sharding -p tests.reporting -n 2 --dist loadfile"
+
+
+def run_pytest(folder, files, arguments):
+    for name, text in {**files, "__init__.py": ""}.items():
+        (file := folder / "tests" / name).parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(f"from pytest import mark\n{text}")
+    (folder / "tests/support").mkdir()
+    for name in ("tiers.py", "sharding.py", "reporting.py", "support/repository.py"):
+        shutil.copy(ROOT / "tests" / name, folder / "tests" / name)
+    command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-p", "tests.tiers", "-q"]
+    return subprocess.run([*command, *arguments.split()], cwd=folder, capture_output=True, text=True, check=False)
 
 
 @pytest.mark.system
@@ -38,15 +50,32 @@ TESTS = {
     ],
 )
 def test_arguments_select_their_tier(tmp_path, arguments, selected):
-    for name, text in {**TESTS, "__init__.py": ""}.items():
-        (file := tmp_path / "tests" / name).parent.mkdir(parents=True, exist_ok=True)
-        file.write_text(f"from pytest import mark\n{text}")
-    (tmp_path / "tests/support").mkdir()
-    for name in ("tests/tiers.py", "tests/support/repository.py"):
-        shutil.copy(ROOT / name, tmp_path / name)
-    command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-p", "tests.tiers", "--collect-only", "-q"]
-    done = subprocess.run([*command, *arguments.split()], cwd=tmp_path, capture_output=True, text=True, check=True)
-    assert sorted(re.findall(r"::test_(\w+)", done.stdout)) == selected.split()
+    done = run_pytest(tmp_path, TESTS, f"--collect-only {arguments}")
+    assert (done.returncode, sorted(re.findall(r"::test_(\w+)", done.stdout))) == (0, selected.split())
+
+
+@pytest.mark.system
+def test_mark_that_collection_would_overlook_is_rejected(tmp_path):
+    done = run_pytest(tmp_path, {"test_a.py": "@getattr(mark, 'system')\ndef test_slow(): ..."}, "")
+    assert "test_slow would never run" in done.stderr
+
+
+@pytest.mark.system
+def test_shares_run_each_test_once_and_report_failures_of_all_phases(tmp_path):
+    failing = {
+        "unit/test_setup.py": "def test_setup(missing): ...",
+        "unit/test_call.py": "def test_call(): assert False",
+        "unit/test_teardown.py": "def test_teardown(request): request.addfinalizer(lambda: 1 / 0)",
+    }
+    done = run_pytest(tmp_path, TESTS | failing, SHARDED)
+    assert done.returncode == pytest.ExitCode.TESTS_FAILED
+    assert "[100%]" in done.stdout and "1 failed, 3 passed, 2 errors" in done.stdout
+
+
+@pytest.mark.system
+def test_worker_that_dies_while_it_collects_its_share_fails_the_run(tmp_path):
+    done = run_pytest(tmp_path, TESTS | {"unit/test_crash.py": "import os; os._exit(0)"}, SHARDED)
+    assert done.returncode == pytest.ExitCode.TESTS_FAILED
 
 
 def test_nightly_workflow_runs_every_part():
