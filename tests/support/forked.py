@@ -255,14 +255,19 @@ def main() -> int:
     listener = listen(name)
     if listener is None:
         return 0
+    gc.disable()  # imports create little garbage
     if kind == "nodes":
+        from p2p.api import dashboard
         from p2p.main import main as go_on
+
+        dashboard.assets()  # every node would compress the same files
     else:
         from p2p.cli import app, client, lazy  # noqa: F401 - what `main` imports before it knows which order it is
         from p2p.cli.main import main as go_on
     if kind == "fleet":
         from p2p.cli.fleet import commands as cli  # noqa: F401 - with asyncssh and all it needs
     gc.freeze()
+    gc.enable()
     asked = serve(listener)
     if asked is None:
         return 0

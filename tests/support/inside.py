@@ -4,20 +4,25 @@ needs a real process: signals, terminals, closed streams, or variables that the 
 from __future__ import annotations
 
 import contextlib
+import copy
 import io
 import os
 import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from p2p.cli import client
-from p2p.cli.main import main
+from p2p.cli import client, lazy
+from p2p.cli.main import COMPLETING, main
 from tests.support.cli import Said, environment
 from tests.support.nodes import ROOT, NodeProcess
+
+_built_once = cache(lazy.built)  # building the parsers takes longer than most commands
 
 
 def p2pctl(
@@ -35,6 +40,8 @@ def p2pctl(
             patch.setattr(client, "PATIENCE_SECONDS", patience)
         for name in os.environ.keys() - (env := environment(via, **more)).keys():
             patch.delenv(name)
+        if COMPLETING not in env:  # completion changes the app
+            patch.setattr(lazy, "built", lambda app: _copy(_built_once(app)))
         for name, value in env.items():
             patch.setenv(name, value)
         patch.chdir(cwd)
@@ -46,6 +53,14 @@ def p2pctl(
         except SystemExit as end:
             code = int(end.code or 0)
         return Said(subprocess.CompletedProcess(said, code, _written(out), _written(err)))
+
+
+def _copy(command: Any) -> Any:
+    """A run sets attributes of its commands, which the next run must not see."""
+    copied = copy.copy(command)
+    if hasattr(command, "commands"):
+        copied.commands = {name: _copy(inner) for name, inner in command.commands.items()}
+    return copied
 
 
 @contextlib.contextmanager

@@ -9,6 +9,7 @@ import apsw
 from coordination.events import Event
 from coordination.queue import commands as c
 from coordination.queue.state_machine import Claimed, QueueState
+from tests.support.queues import open_queue
 
 T0 = 1_700_000_000_000
 MINUTE = 60_000
@@ -86,7 +87,11 @@ def dump(state: QueueState) -> dict[str, list[tuple[Any, ...]]]:
     db = connection(state)
     stored = {str(name) for (name,) in db.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
     assert stored - {"sqlite_sequence"} == set(TABLES), "a new table: add it to the comparison"
-    return {name: sorted(db.execute(f"SELECT * FROM {name}").fetchall(), key=repr) for name in TABLES}
+    return {name: _rows(db, name) for name in TABLES}
+
+
+def _rows(db: apsw.Connection, table: str) -> list[tuple[Any, ...]]:
+    return sorted(db.execute(f"SELECT * FROM {table}").fetchall(), key=repr)
 
 
 def connection(state: QueueState) -> apsw.Connection:
@@ -97,7 +102,7 @@ class Queue:
     """A queue in memory (or in a file), its clock and its journal."""
 
     def __init__(self, path: str = ":memory:") -> None:
-        self.state = QueueState(path)
+        self.state = open_queue(path)
         self.now = T0
         self.entries: list[tuple[int, int, bytes]] = []
         self.events: list[Event] = []
@@ -166,4 +171,4 @@ class Queue:
         )
 
     def rows(self, table: str) -> list[tuple[Any, ...]]:
-        return dump(self.state)[table]
+        return _rows(connection(self.state), table)

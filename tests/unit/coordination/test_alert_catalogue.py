@@ -52,7 +52,7 @@ def test_released_alerts_keep_their_name_and_source(source: str, names: str) -> 
 
 def test_only_the_catalogue_creates_alert_names() -> None:
     """mypy requires an `AlertName` for `update` and `reconcile`. This test closes the two ways around that."""
-    assert files_with(r"(?<!class )\b(AlertName|AlertType)\(") == set()
+    assert files_with(r"Alert(?<!class Alert)(?<!\wAlert)(Name|Type)\(") == set()
     assert files_with(r"(alerts|book)\.raise_alert\(") == {"coordination/operations.py"}
 
 

@@ -30,7 +30,7 @@ def test_every_named_module_exists() -> None:
     named = {
         (str(file.relative_to(ROOT)), name.removesuffix(".py"))
         for file in files
-        for name in re.findall(r"(?<!`)`((?:p2p|coordination)[./][\w./]*\w)`", file.read_text(encoding="utf-8"))
+        for name in re.findall(r"`(?<!``)((?:p2p|coordination)[./][\w./]*\w)`", file.read_text(encoding="utf-8"))
     }
     assert sorted((file, name) for file, name in named if name not in NOT_MODULES and not exists(name)) == []
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import cache
+
 import pytest
 
 from coordination.leader.snapshots.offers import Candidate, SnapshotOffer, SnapshotOffers
@@ -11,6 +13,7 @@ from tests.unit.coordination.queue.test_snapshots import snapshot
 SAVE_MS, WRITE_MS, SLOT_MS, STEP_MS = 10_000, 1_000, 8_000, 100
 
 
+@cache
 def packed(save):
     return snapshot(f"{save + 1:064x}")
 

@@ -18,9 +18,9 @@ from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.dispatcher import Dispatcher
 from coordination.operations import Operations
 from coordination.queue import commands as c
-from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
 from coordination.unified_queue_populator import Populator
+from tests.support.queues import open_queue
 from tests.unit.coordination.drive import T0, new_job
 
 LEASE = 30_000
@@ -53,7 +53,7 @@ class LocalLeader:
 
     def __init__(self, path: str) -> None:
         self.clock, self.bus = FakeClock(), EventBus()
-        self.state = QueueState(path)
+        self.state = open_queue(path)
         self.reader = QueueReader(path)
         self.before_reading: Callable[[], None] = lambda: None
         self.reported: list[tuple[str, str]] = []  # the leader's reports of troubled nodes

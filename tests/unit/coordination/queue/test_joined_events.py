@@ -9,8 +9,8 @@ from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.leader.monitoring.queue_stats import QueueStats
 from coordination.queue import commands as c
-from coordination.queue.state_machine import QueueState
 from p2p.monitoring.prometheus.parts import EventCounts
+from tests.support.queues import open_queue
 from tests.unit.coordination.drive import T0, Queue, new_job
 from tests.unit.coordination.queue.test_earlier_builds import Journal
 
@@ -26,7 +26,7 @@ def lives() -> list[Event]:
         c.Finish(T0 + 90, tuple(ends)),
     ]
     entries = [(index, 1, c.encode(command)) for index, command in enumerate(commands, 1)]
-    return [event for _, events in QueueState(":memory:").apply_batch(entries) for event in events]
+    return [event for _, events in open_queue().apply_batch(entries) for event in events]
 
 
 def test_a_sweep_has_an_event_for_each_step_not_for_each_job() -> None:
@@ -48,10 +48,10 @@ def test_statistics_count_each_job_of_a_joined_event() -> None:
 def test_a_voter_that_has_just_started_joins_the_same_events(tmp_path: Path) -> None:
     """A restarted voter has no jobs in memory, and voters compare digests of their events."""
     entries = Journal(1, later=True).queue.entries
-    steady = [events for _, events in QueueState(":memory:").apply_batch(entries)]
+    steady = [events for _, events in open_queue().apply_batch(entries)]
     assert any(event.also for events in steady for event in events if event.type is E.WORK_COMPLETED)
     for entry, events in zip(entries, steady, strict=True):
-        state = QueueState(str(tmp_path / "state.db"))
+        state = open_queue(str(tmp_path / "state.db"))
         assert state.apply_batch([entry])[0][1] == events
         state.close()
 

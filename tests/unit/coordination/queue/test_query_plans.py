@@ -14,6 +14,7 @@ from coordination.queue import commands as c
 from coordination.queue.database import statements
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
+from tests.support.queues import open_queue
 from tests.unit.coordination.drive import T0, connection, new_job
 
 # These statements scan whole tables on purpose. Only the table of `ahead` grows with the number of jobs, and that query
@@ -34,7 +35,7 @@ GIVEN = {("insert_alike", "SCAN CONSTANT ROW"), ("insert_alike", "SCAN own")}  #
 
 @pytest.fixture(scope="module")
 def empty() -> QueueState:
-    return QueueState(":memory:")
+    return open_queue()
 
 
 @pytest.mark.parametrize("name", sorted(statements()))
@@ -69,7 +70,7 @@ def steps(state: QueueState, work: Callable[[], Any], each: int = 1) -> int:
 
 
 def filled(n: int) -> QueueState:
-    state = QueueState(":memory:")
+    state = open_queue()
     jobs = [new_job(f"j{k}", priority=k % 100, requires=f'{{"gpus":{k % 5}}}') for k in range(n)]
     state.apply_batch([(1, 1, c.encode(c.Submit(T0, tuple(jobs), "", "")))])
     waiting = tuple(new_job(f"w{k}", not_before_ms=T0 + 1_000 + k) for k in range(n))
@@ -129,7 +130,7 @@ def test_the_counter_would_see_a_scan(small: QueueState, large: QueueState) -> N
 
 def test_jobs_of_a_batch_are_written_together() -> None:
     """With one statement per job, statements would dominate the apply time of the largest batch."""
-    state, statements = QueueState(":memory:"), []
+    state, statements = open_queue(), []
     connection(state).exec_trace = lambda cursor, statement, values: bool(statements.append(statement)) or True
     step(state, c.Submit(T0, tuple(new_job(f"j{k}", requires=f'{{"gpus":{k % 5}}}') for k in range(200)), "key", "d"))
     assert state.pending_total == 200
@@ -157,7 +158,7 @@ def diamond(n: int) -> list[c.NewJob]:
 
 def settle(jobs: list[c.NewJob], end: str) -> int:
     """Return the cost of the command that finishes the root, in hundreds of instructions."""
-    state = QueueState(":memory:")
+    state = open_queue()
     step(state, c.Submit(T0, tuple(jobs), "", ""))
     if end == "cancelled":
         cost = steps(state, lambda: step(state, c.Cancel(T0, ("root",), "enough")), each=100)
@@ -180,7 +181,7 @@ def test_cost_of_finishing_a_root_is_linear_in_its_dependents(shape: Callable[[i
 def test_reader_runs_every_query_on_a_real_file(tmp_path: Path) -> None:
     """Each named query runs once, so a statement that SQLite cannot plan fails here and not in production."""
     path = str(tmp_path / "state.db")
-    state = QueueState(path)
+    state = open_queue(path)
     step(state, c.Submit(T0, (new_job("a", max_attempts=1), new_job("b"), new_job("c", not_before_ms=T0 + 5)), "", ""))
     step(state, c.Claim(T0, "w", (c.Pick(1, '["GPU-1"]'), c.Pick(2, None))))
     step(state, c.Finish(T0 + 1, (c.AttemptDone("a", 1, "w", False, None, "boom", 3, True, T0, "exit"),)))

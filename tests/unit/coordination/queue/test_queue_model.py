@@ -23,7 +23,8 @@ from coordination.queue import commands as c
 from coordination.queue.dependencies import LIST
 from coordination.queue.pending_lanes import ReadyLane
 from coordination.queue.retry import backoff_ms
-from coordination.queue.state_machine import EDGES, QueueState
+from coordination.queue.state_machine import EDGES
+from tests.support.queues import open_queue
 from tests.unit.coordination.drive import DAY, T0, Queue, connection, dump, new_job
 from tests.unit.coordination.queue.model import FINISHED, UNFINISHED, QueueModel, Refusal
 
@@ -440,7 +441,7 @@ class QueueMachine(RuleBasedStateMachine):
         """The same entries in other batches, with a reopening and a replay in the middle, leave the same tables."""
         entries, random = self.queue.entries, Random(len(self.queue.entries))
         with tempfile.TemporaryDirectory() as folder:
-            other = QueueState(str(Path(folder) / "state.db"))
+            other = open_queue(str(Path(folder) / "state.db"))
             at, reopen_at = 0, random.randint(0, len(entries))
             while at < len(entries):
                 n = random.choice([1, 2, 3, 8, 40])
@@ -449,7 +450,7 @@ class QueueMachine(RuleBasedStateMachine):
                 if at >= reopen_at:
                     reopen_at = len(entries)
                     other.close()
-                    other = QueueState(str(Path(folder) / "state.db"))
+                    other = open_queue(str(Path(folder) / "state.db"))
             assert dump(other) == dump(self.queue.state)
             other.close()
 

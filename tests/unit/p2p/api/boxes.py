@@ -32,7 +32,6 @@ from coordination.leader.monitoring.leader_events import LeaderEvents
 from coordination.leader.monitoring.queue_stats import QueueStats
 from coordination.operations import Operations
 from coordination.queue import commands as c
-from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
 from coordination.unified_queue_populator import Populator
 from p2p.access import untrusted
@@ -64,6 +63,7 @@ from p2p.worker.inspection import python_stack
 from p2p.worker.machine.usage_history import UsageHistory
 from p2p.worker.reports.report_file import ReportFiles
 from tests.support.patience import HUNG
+from tests.support.queues import open_queue
 
 TOKEN = "token-token-token-token"
 SECONDS = HUNG
@@ -84,7 +84,7 @@ class Queue:
     """The queue state that all nodes share."""
 
     def __init__(self, path: Path) -> None:
-        self.state, self.reader = QueueState(str(path)), QueueReader(str(path))
+        self.state, self.reader = open_queue(str(path)), QueueReader(str(path))
         self.boxes: list[Box] = []
         self.commands: list[c.Command] = []
 

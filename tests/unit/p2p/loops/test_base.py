@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import asyncio
+import re
 from pathlib import Path
 
 import pytest
@@ -58,7 +59,7 @@ def test_source_does_not_use_asyncio_wait_for() -> None:
         f"{path.relative_to(ROOT)}:{node.lineno}"
         for folder in ("p2p", "coordination", "config")
         for path in sorted(Path(ROOT, folder).rglob("*.py"))
-        if "wait_for" in (text := path.read_text(encoding="utf-8"))
+        if re.search(r"wait_for\b", text := path.read_text(encoding="utf-8"))
         for node in ast.walk(ast.parse(text))
         if (isinstance(node, ast.Attribute) and ast.unparse(node) == "asyncio.wait_for")
         or (isinstance(node, ast.ImportFrom) and node.module == "asyncio" and "wait_for" in ast.unparse(node))

@@ -153,7 +153,7 @@ def serving(folder: Path, files: dict[str, bytes]) -> Iterator[Source]:
 def _serving(folder: Path, names: Sequence[str]) -> Iterator[list[Source]]:
     scanned = scan(folder / "folder")
     store = Store(folder / "theirs")
-    store.add(scanned.tree, scanned.files, link=False)
+    store.add(scanned.tree, scanned.files, link=True)
     made = [Source(store, scanned.tree, name) for name in names]
     threads = [threading.Thread(target=source.serve_forever, kwargs={"poll_interval": 0.05}) for source in made]
     for thread in threads:

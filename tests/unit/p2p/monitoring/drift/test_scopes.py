@@ -55,6 +55,7 @@ def test_settings_that_pools_inherit_are_not_local():
 def test_every_variable_that_the_leader_reads_is_classified():
     files = {str(path.relative_to(ROOT)) for pattern in LEADERS_CODE for path in ROOT.glob(pattern)}
     code = {name: (ROOT / name).read_text() for name in files if not name.startswith(RUNS_ELSEWHERE)}
+    code = {name: text for name, text in code.items() if "env" in text}
     read = {"".join(groups) for text in code.values() for groups in READ.findall(text)}
     patterns = (*scopes.LEADER_VARIABLES, *scopes.LOCAL_VARIABLES)
     assert "OTEL_SDK_DISABLED" in read
