@@ -27,23 +27,26 @@ class Estimate:
         self._drawn_at = 0
 
     def add(self, lines: list[str], at: int) -> None:
-        """Takes new lines of the log, of which the last was written `at` this time."""
-        for line in lines:
+        """Takes new lines of the log, of which the last is unended and was written `at` this time."""
+        for number, line in enumerate(lines, 1):
             frame = frames.parse(line)
             if frame is None:
                 self._heading = frames.heading(line) or self._heading
                 continue
             self._drawn_at = at
-            if not frame.is_side_work:
+            may_be_nested = number == len(lines) and self._interrupts(frame)  # only the end of its line shows that
+            if not frame.is_side_work and not may_be_nested:
                 self._add_frame(frame._replace(epoch=frame.epoch or self._heading), at)
                 self._heading = None
         if self._shown is not None:
             self._shown.measure(at)
 
+    def _interrupts(self, frame: Frame) -> bool:
+        return self._shown is not None and not self._shown.is_finished and self._shown.frame.key != frame.key
+
     def _add_frame(self, frame: Frame, at: int) -> None:
-        key = frame.label, frame.total
-        bar = self._bars.pop(key, None) or _Bar(frame, at)
-        self._bars[key] = bar
+        bar = self._bars.pop(frame.key, None) or _Bar(frame, at)
+        self._bars[frame.key] = bar
         if len(self._bars) > MOST_BARS:
             del self._bars[next(iter(self._bars))]
         has_advanced = frame.done > bar.frame.done

@@ -32,6 +32,11 @@ class Frame(NamedTuple):
     epoch: Epoch | None
     is_side_work: bool  # such as an evaluation, a download or an inner loop
 
+    @property
+    def key(self) -> tuple[str, int]:
+        """The same for all frames of a bar."""
+        return self.label, self.total
+
 
 def parse(line: str) -> Frame | None:
     text = ESCAPE.sub("", line[:LONGEST_LINE])

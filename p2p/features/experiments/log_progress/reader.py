@@ -40,12 +40,13 @@ class _Tail:
         self._unended = b""
 
     def new_lines(self) -> list[str]:
-        """The lines that may have a count. A frame has no line end until the next is drawn, so the last line is
-        returned immediately, and again with whatever follows it."""
+        """The lines that may have a count, and then the unended line, which is returned again when it has grown. A
+        frame has no line end until the next is drawn."""
         with suppress(OSError), opened(self._path) as handle:
             if handle is not None:
-                lines = [line for line in self._read(handle) if b"/" in line]
-                return [line.decode(errors="replace") for line in lines[-MOST_LINES:]]
+                lines = self._read(handle)
+                counts = [line for line in lines[:-1] if b"/" in line]
+                return [line.decode(errors="replace") for line in counts[-MOST_LINES:] + lines[-1:]]
         return []
 
     def _read(self, handle: int) -> list[bytes]:

@@ -37,6 +37,7 @@ CASES = {
     "not advanced": ([bar(0)], None),
     "finished": ([*TRAINING, bar(80) + "\n"], None),
     "split frame": ([bar(0), bar(10) + bar(20)[:16], bar(20)[16:]], (0.25, "step 20 of 80", 60)),
+    "split inner frames": ([*TRAINING, nested(1)[:-3], "\x1b[A" + nested(2)[:-3]], (0.25, "step 20 of 80", 40)),
     "much output": ([bar(0), bar(10), "1%|/" * MOST_BYTES + bar(20)], (0.25, "step 20 of 80", 60)),
     "two ranks": ([bar(0), bar(10), bar(20) + bar(19) + bar(20)], (0.25, "step 20 of 80", 60)),
     "label": ([bar(0, label="Sampling"), bar(8, label="Sampling")], (0.1, "Sampling: 8 of 80", None)),
