@@ -76,7 +76,7 @@ def test_node_takes_no_job_until_its_ballast_fits_again(node, disk, tmp_path):
 def test_inodes_are_freed_but_an_only_copy_waits_for_nodes_clean(node, disk, has_only_copy):
     folder = node.attempt_folder("a", 1)
     folder.mkdir()
-    for number in range(os.statvfs(folder).f_favail):
+    for number in range(os.statvfs(folder).f_favail - 2):  # too few for a job and its logs
         (folder / str(number)).touch()
     note_end(folder, failed=True, has_only_copy=has_only_copy)
     os.utime(folder, (1, 1))
