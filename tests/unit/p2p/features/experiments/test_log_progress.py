@@ -74,7 +74,8 @@ def test_bar_gives_progress_and_time_left(tmp_path, case):
     ],
 )
 def test_side_work_does_not_replace_the_training_bar(tmp_path, side_bar):
-    assert progress_after(tmp_path, [*TRAINING, side_bar(1) + side_bar(2)]) == (0.25, "step 20 of 80", 50)
+    side_work = side_bar(1) + side_bar(2) + side_bar(3)
+    assert progress_after(tmp_path, [*TRAINING, side_work]) == (0.25, "step 20 of 80", 50)
 
 
 @pytest.mark.parametrize(("idle_seconds", "expected"), [(100, (0.25, "step 20 of 80", None)), (1000, None)])
