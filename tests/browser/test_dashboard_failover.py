@@ -60,6 +60,7 @@ def test_banners_report_no_leader_a_new_leader_and_an_unreachable_node(tab: Watc
 
 def test_running_job_says_that_its_node_is_down(tab: Watched, node: NodeProcess) -> None:
     job = node.wait_for(node.submit(command=["true"]), "completed") | {"state": "running", "worker": "n2"}
+    job["how_far"] = {"share": 0.5, "says": "step 4 of 8", "seconds_left": 60}
     nodes = node.request("GET", "/nodes")[1]
     nodes["nodes"]["n2"] = nodes["nodes"]["n1"] | {"role": "worker", "state": "dead", "running_jobs": 1}
     tab.page.route("**/nodes", lambda route: route.fulfill(json=nodes))
@@ -67,6 +68,7 @@ def test_running_job_says_that_its_node_is_down(tab: Watched, node: NodeProcess)
     tab.ask_again()
     expect(tab.go("#/cluster").locator("a.tile.dead")).to_contain_text("\N{EN DASH} jobs")
     expect(tab.go(f"#/jobs/{job['id']}", allowed=REFUSED).locator(".job-head")).to_contain_text("n2 does not respond")
+    expect(tab.page.get_by_text("step 4 of 8")).not_to_contain_text("left")
     tab.page.unroute("**/nodes")
     tab.ask_again()
     expect(tab.go("#/cluster").locator("a.tile")).to_have_count(1)

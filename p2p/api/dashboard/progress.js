@@ -33,7 +33,7 @@ export function outageOf(job) {
 
 /** The progress of a job or array as {parts: [[kind, share]], words}, or null if unknown. The parts of an array are its finished runs. */
 export function farOf(job) {
-  const left = (far) => (far.seconds_left ? `${duration(far.seconds_left < 60 ? far.seconds_left : 60 * Math.round(far.seconds_left / 60))} left` : null);
+  const left = (far) => (far.seconds_left && !outageOf(job) ? `${duration(far.seconds_left < 60 ? far.seconds_left : 60 * Math.round(far.seconds_left / 60))} left` : null);
   if (!job.counts) return job.how_far ? { parts: [["running", job.how_far.share]], words: [job.how_far.says, left(job.how_far)].filter(Boolean).join(", ") } : null;
   const { completed, failed, running, claimed, cancelled } = job.counts;
   const all = Object.entries({ completed, running: running + claimed, cancelled, failed }).filter(([, n]) => n);
