@@ -178,6 +178,7 @@ def test_recovered_job_shows_its_log_and_no_error_even_after_it_is_cancelled(
     job = node.submit(command=["sh", "-c", script], name="recovers", retry_backoff_seconds=0)
     try:
         page = tab.go(f"#/jobs/{job}")
+        expect(page.locator(".standing")).to_contain_text("attempt 2")
         logs = page.locator(".log")
         expect(logs).to_contain_text(["98\n99"] * 2)
         expect(page.locator(".note.bad:visible")).to_have_count(0)
