@@ -215,7 +215,7 @@ def test_port_used_by_another_program_is_reported(answers: bytes, tmp_path: Path
             server.close()
             thread.join(10)
     assert seen.code == WRONG
-    assert f"is used by another program: {Path(sys.executable).name[:6]}"[:40] in seen.says("port")
+    assert f"is used by another program: {Path('/proc/self/comm').read_text().strip()}" in seen.says("port")
     assert f"(process {os.getpid()})" in seen.says("port")
 
 
