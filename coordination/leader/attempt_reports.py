@@ -132,9 +132,10 @@ def _news(reader: QueueReader, items: Sequence[c.ResumeCheck]) -> Iterator[c.Res
 
 
 def _is_valid_log(item: c.AttemptLog) -> bool:
-    numbers = item.attempt, item.rank, item.size, item.at_ms
-    has_types = isinstance(item.id, str) and isinstance(item.final, bool)
-    return has_types and all(type(number) is int and 0 <= number < 1 << 63 for number in numbers)
+    for number in (item.attempt, item.rank, item.size, item.at_ms):
+        if type(number) is not int or not 0 <= number < 1 << 63:
+            return False
+    return isinstance(item.id, str) and isinstance(item.final, bool)
 
 
 def _is_valid_rung(rung: c.Rung) -> bool:

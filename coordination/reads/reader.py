@@ -12,6 +12,7 @@ from __future__ import annotations
 import heapq
 import json
 import re
+import os
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -207,7 +208,7 @@ class QueueReader:
         """Reopens the file if a leader's snapshot has replaced it (`QueueState.replace`). The new file is not readable
         until the state machine has opened it."""
         deadline = time.monotonic() + REOPEN_SECONDS
-        while Path(self._path).stat().st_ino != self._file:
+        while os.stat(self._path).st_ino != self._file:  # noqa: PTH116 - for every read: a Path costs more
             self._db.close()
             try:
                 self._open()

@@ -353,6 +353,7 @@ class WorkerPullLoop(Loop):
 
     def on_report(self, reports: list[AttemptReport]) -> None:
         is_capacity_due = False
+        watchers = self.hooks.overriding("watch")
         for report in reports:
             job = self.allocations.jobs.get(report.key)
             if job is None:
@@ -365,7 +366,7 @@ class WorkerPullLoop(Loop):
                 job.started_ms = report.started_ms
                 self.stats["attempts_started"] += 1
                 self._heartbeats.poke()
-                for hook in self.hooks.overriding("watch"):
+                for hook in watchers:
                     hook.watch(job)
             if report.state in ("exited", "forgotten"):
                 if self._quota_faults is not None and self._quota_faults.holds(job, report):

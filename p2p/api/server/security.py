@@ -19,6 +19,7 @@ import os
 import socket
 import weakref
 from contextlib import AbstractContextManager, nullcontext
+from functools import lru_cache
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -224,13 +225,7 @@ class Gate:
             name = urlsplit(f"//{host}").hostname or ""
         except ValueError:
             return False
-        if name.lower() in self._names:
-            return True
-        try:
-            ipaddress.ip_address(name)
-        except ValueError:
-            return False
-        return True  # an address cannot be rebound by DNS
+        return name.lower() in self._names or _is_address(name)  # an address cannot be rebound by DNS
 
     def _check_origin(self, request: web.Request) -> None:
         origin = request.headers.get("Origin")
@@ -314,6 +309,15 @@ def _unrestricted(request: web.Request, via: Via) -> Caller:
     if (forwarded := request.headers.get(caller_header.HEADER)) is not None:
         return caller_header.decode(forwarded)
     return Caller(submitter.name_in(request.headers.get(submitter.HEADER)), Role.ADMIN, via, request.remote or "")
+
+
+@lru_cache(maxsize=16)
+def _is_address(name: str) -> bool:
+    try:
+        ipaddress.ip_address(name)
+    except ValueError:
+        return False
+    return True
 
 
 def _came_through_proxy(request: web.Request) -> bool:

@@ -28,7 +28,7 @@ _NO_SLOT = re.compile(r"No slot '\d+' specified on host 'localhost'")  # deepspe
 def variables(spec: ClaimedSpec, reading: Reading | None) -> dict[str, str]:
     """Selects the job's GPUs for CUDA, and passes their nvidia-smi indexes if each has one."""
     env = {"CUDA_VISIBLE_DEVICES": ",".join(spec.gpus)}
-    if gpus := _numbered(spec.gpus, reading):
+    if spec.gpus and (gpus := _numbered(spec.gpus, reading)):
         env["P2P_GPU_INDEXES"] = numbers = ",".join(str(gpu.index) for gpu in gpus)
         is_wanted = spec.cuda_devices == "index" or any(map(needs_index, spec.gpus))
         if is_wanted and not _why_no_indexes(spec.gpus, reading):

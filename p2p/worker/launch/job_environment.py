@@ -231,6 +231,8 @@ def folder(cwd: str | None, home: str | None = None) -> str | None:
 
 
 def _with_home(path: str, home: str | None) -> str:
+    if not path.startswith("~"):
+        return path
     if home is not None and path.partition("/")[0] == "~":
         return home + path[1:]
     return os.path.expanduser(path)  # noqa: PTH111 - a path is a text to the runner

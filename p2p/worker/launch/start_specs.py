@@ -140,15 +140,13 @@ class StartSpecs:
         for hook in self.hooks.overriding("variables"):
             defaults |= hook.variables(job)
         defaults |= job.launch.gang_interface
-        start = job.chosen_cwd() or cwd  # a build has another `cwd`
-        given = {name: _with_absolute_paths(spec, value, start) for name, value in spec.env.items()}
         env = {
             **{name: value for name, value in defaults.items() if name not in shared},
             # Lightning would not start a process for each GPU if it found LOCAL_RANK.
             **({"LOCAL_RANK": "0", "LOCAL_WORLD_SIZE": "1"} if spec.gang and len(job.gpus) <= 1 else {}),
             **thread_limits(spec),
             **(confined_launches.own_variables(job) if spec.confined else {}),
-            **job_environment.given_variables(given, job.home),
+            **_given_variables(job, cwd),
             **_gang_environment(spec.gang),
             "PWD": cwd,
             "P2P_JOB_ID": job.id,
@@ -193,6 +191,15 @@ class StartSpecs:
         for name, value in (spec.array or {}).items():  # id, number, index, size
             env[f"P2P_ARRAY_{name.upper()}"] = str(value)
         return env
+
+
+def _given_variables(job: LocalJob, cwd: str) -> dict[str, str]:
+    """The job's own `env`, with its paths as they are on this node."""
+    if not job.spec.env:
+        return {}
+    start = job.chosen_cwd() or cwd  # a build has another `cwd`
+    given = {name: _with_absolute_paths(job.spec, value, start) for name, value in job.spec.env.items()}
+    return job_environment.given_variables(given, job.home)
 
 
 def _with_absolute_paths(spec: ClaimedSpec, text: str, cwd: str) -> str:

@@ -15,6 +15,7 @@ from p2p.system import disk_space
 from p2p.system.job_user import JobUser
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.attempt.phases import FINISHED
 from p2p.worker.confinement.site import ConfinementSite
 from p2p.worker.folders import folder_paths
 from p2p.worker.folders.job_folders import FolderSizes, JobFolders
@@ -66,15 +67,16 @@ class Allocations:
         reading = self.read_gpus()
         if reading is None:
             return self._total
-        return replace(self._total, gpus=reading.offers(), unified_mb=reading.unified_mb)
+        gpus = reading.offers()
+        if (gpus, reading.unified_mb) == (self._total.gpus, self._total.unified_mb):
+            return self._total
+        return replace(self._total, gpus=gpus, unified_mb=reading.unified_mb)
 
     def free(self) -> Offer:
         """The total less what runs here, and less the GPU memory that other processes hold."""
         on_gpus: list[LocalJob] = []
         cpus, memory_mb, disk_mb = 0.0, 0, 0  # of most jobs, which have no GPUs
-        for job in self.jobs.values():
-            if job.ended:
-                continue
+        for job in self._unfinished():
             if job.gpus:
                 on_gpus.append(job)
             else:
@@ -87,7 +89,7 @@ class Allocations:
             left = take(left, job.shape, job.gpus)
         left = replace(left, disk_mb=min(left.disk_mb, self.disk_free_mb))
         reading = self.read_gpus()
-        if reading is None:
+        if reading is None or not (reading.gpus or self._total.gpus):
             return left
         free = self.gpu_free_mb(reading)
         occupants = self.occupancy.of(reading)
@@ -145,9 +147,12 @@ class Allocations:
     def disk_full(self) -> bool:
         return self._is_measured_full or self.awaits_room
 
+    def _unfinished(self) -> list[LocalJob]:
+        return [job for job in self.jobs.values() if job.phase not in FINISHED]
+
     def free_slots(self) -> int:
         """How many more jobs may run. Zero on a full disk, where each would fail immediately."""
-        return 0 if self.disk_full else max(self.max_jobs - sum([not job.ended for job in self.jobs.values()]), 0)
+        return 0 if self.disk_full else max(self.max_jobs - len(self._unfinished()), 0)
 
     def attempt_folder(self, job: str, attempt: int) -> Path:
         return attempt_folder(self.folder, job, attempt)

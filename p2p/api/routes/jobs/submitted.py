@@ -40,7 +40,8 @@ _AUTOMATIC = {
 def digest_of(raw: bytes) -> str:
     """Hashes a body without its automatic fields, to detect an idempotency key that is reused with a different body."""
     digest, view, hashed = hashlib.sha256(), memoryview(raw), 0
-    for start, end in heapq.merge(*(_spans(raw, key, pattern) for key, pattern in _AUTOMATIC.items())):
+    spans = [_spans(raw, key, pattern) for key, pattern in _AUTOMATIC.items() if key in raw]
+    for start, end in heapq.merge(*spans):
         if start >= hashed:
             digest.update(view[hashed:start])
             hashed = end
