@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import heapq
 import json
-import re
 import os
+import re
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager

@@ -206,6 +206,12 @@ async def test_a_job_from_an_older_leader_is_not_sent_to_a_worker_that_lacks_its
     assert await leader.claim("new", SECOND_RELEASE) == ["a"]
 
 
+async def test_only_the_unsupported_jobs_of_a_claim_are_held_back(leader: Leader) -> None:
+    for id, fields in {"a": {}, "b": {"stdin": "x"}, "c": {"stdin": "x"}, "d": {}}.items():
+        leader.submit(id, spec=json.dumps({"command": ["true"], **fields}).encode())
+    assert await leader.claim("old", FIRST_RELEASE) == ["a", "d"]
+
+
 @pytest.mark.parametrize("name", EXAMPLES)
 async def test_a_field_that_an_older_leader_would_drop_is_rejected_while_it_votes(leader: Leader, name: str) -> None:
     await leader.add_source()
