@@ -48,12 +48,13 @@ def show(client: Client, array: AnyRecord, part: Part, sinks_of: SinksOf, say: S
 
 
 def last_lines(client: Client, job: str, say: Say) -> dict[str, str]:
-    """The last line of a job's stdout and stderr, where immediately available."""
+    """The last line of a job's stdout and stderr, where immediately available. Of a progress bar, the last frame."""
     found = {name: bytearray() for name in ("stdout", "stderr")}
     with suppress(CliError):
         sinks = {Source(name): text.extend for name, text in found.items()}
         Output(client, job, sinks, say, Part(tail=1)).copy(patience=0.0)
-    return {name: line for name, text in found.items() if (line := last_line(text.decode(errors="replace")))}
+    texts = {name: data.decode(errors="replace").replace("\r", "\n") for name, data in found.items()}
+    return {name: line for name, text in texts.items() if (line := last_line(text))}
 
 
 def _begun(client: Client, array: str, contact: Contact, *, only_over: bool) -> dict[int, str]:
