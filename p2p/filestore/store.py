@@ -31,6 +31,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
@@ -57,6 +58,7 @@ log = logging.getLogger(__name__)
 
 ABANDONED_SECONDS = 3600.0  # an arrival without progress for this long is deleted
 TOUCH_SECONDS = 10.0  # the last use of a tree is recorded on the disk with this precision
+MOST_TRIES = 100  # to add a tree; each loss of any object meanwhile costs one
 _AT_ONCE = 200  # objects removed per lock acquisition
 
 
@@ -293,6 +295,22 @@ class Store:
         self, trees: Sequence[tuple[Tree, Mapping[str, Content]]], *, link: bool, keep_writable: bool
     ) -> list[Exception]:
         """Returns the errors of the trees that were not added."""
+        try_adding = partial(self._try_adding, link=link, keep_writable=keep_writable)
+
+        def add_alone(tree: Tree, contents: Mapping[str, Content]) -> list[Exception]:
+            for _ in range(MOST_TRIES):
+                if (errors := try_adding([(tree, contents)])) is not None:
+                    return errors
+            return [OSError(errno.EIO, "the node keeps losing stored files; check its disk")]
+
+        if (errors := try_adding(trees)) is not None:
+            return errors
+        return [error for tree, contents in trees for error in add_alone(tree, contents)]
+
+    def _try_adding(
+        self, trees: Sequence[tuple[Tree, Mapping[str, Content]]], *, link: bool, keep_writable: bool
+    ) -> list[Exception] | None:
+        """Returns None if each tree must be tried again."""
         errors: list[Exception] = []
         drafts = TreeDrafts(self.downloads, link=link)
         losses = self.losses
@@ -310,7 +328,7 @@ class Store:
                 return [error]
         # An object was just found corrupt, or the disk has failed for some of the trees.
         drafts.discard()
-        return [error for item in trees for error in self._add_together([item], link=link, keep_writable=keep_writable)]
+        return None
 
     def _draft(self, drafts: TreeDrafts, tree: Tree, contents: Mapping[str, Content], *, link: bool) -> None:
         for entry in self._lent(tree):

@@ -265,3 +265,13 @@ def test_trees_can_be_added_during_a_sweep(tmp_path: Path) -> None:
         done.set()
         sweeper.join()
     assert store.sweep() == 0
+
+
+def test_adding_fails_with_an_error_if_objects_keep_getting_lost(tmp_path, monkeypatch):
+    (tmp_path / "folder").mkdir()
+    (tmp_path / "folder/file").write_text("content")
+    store, scanned = Store(tmp_path / "store"), scan(tmp_path / "folder")
+    monkeypatch.setattr(store, "_publish", lambda *arguments, **options: False)
+    with pytest.raises(OSError, match="keeps losing"):
+        store.add(scanned.tree, scanned.files, link=False)
+    assert not store.has(scanned.tree.root)
