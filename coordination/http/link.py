@@ -274,6 +274,14 @@ class Links:
                 link.end()
 
 
+def read_in_pieces(response: http.client.HTTPResponse, buffer: memoryview, piece_bytes: int) -> Iterator[int]:
+    """Like `read_into`, but yield the size of each piece when it has arrived."""
+    for start in range(0, len(buffer), piece_bytes):
+        piece = buffer[start : start + piece_bytes]
+        read_into(response, piece)
+        yield len(piece)
+
+
 def read_into(response: http.client.HTTPResponse, buffer: memoryview) -> None:
     """Fill the buffer. Raises IncompleteRead if the response is too short."""
     at = 0

@@ -6,17 +6,16 @@ selects the paths to compare. Where it is unavailable, all paths are compared ea
 
 from __future__ import annotations
 
-import ctypes
 import os
 import stat
-import struct
 import sys
 import time
 import weakref
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 
+from p2p.system import inotify
 from p2p.transfer.sending.choose import NEVER_SENT, folders_above
 from p2p.transfer.sending.remembered import TICK_NS
 
@@ -24,9 +23,8 @@ FEW_PATHS = 200  # comparing this many costs less than a submission, and a user 
 SWEEP_SECONDS = 1.0  # inotify misses writes from other machines, through hard links and to mapped memory
 SWEEP_SHARE = 0.05  # of the time, at most
 FINE_TICK_NS = 20_000_000  # the resolution of timestamps that have fractions of a second
-_CONTENT, _NAMES = 0x2 | 0x4 | 0x8, 0x40 | 0x80 | 0x100 | 0x200  # modify, attrib, close; move, create, delete
-_OPEN = 0x20
-_EVENT = struct.Struct("iIII")  # watch, mask, cookie, length of the name
+_CONTENT = inotify.MODIFY | inotify.ATTRIB | inotify.CLOSE_WRITE
+_NAMES = inotify.MOVE | inotify.CREATE | inotify.DELETE
 
 Stamp = tuple[int, ...] | frozenset[str] | None
 
@@ -92,38 +90,39 @@ def changed_at(status: os.stat_result) -> tuple[int, int]:
 class _Events:
     """An inotify instance."""
 
-    def __init__(self, libc: ctypes.CDLL, handle: int) -> None:
-        self._libc, self._handle, self._pid = libc, handle, os.getpid()
+    def __init__(self, instance: inotify.Inotify) -> None:
+        self._inotify, self._pid = instance, os.getpid()
         self._folders: dict[int, bytes] = {}
-        weakref.finalize(self, os.close, handle)
+        weakref.finalize(self, instance.close)
 
     @classmethod
     def open(cls, top: bytes) -> _Events | None:
         if sys.platform == "linux":
-            libc = ctypes.CDLL(None)
-            if (handle := libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)) >= 0:
-                events = cls(libc, handle)
+            instance = inotify.Inotify()
+            if instance.open():
+                events = cls(instance)
                 return events if events._works(top) else None
         return None
 
     def _works(self, top: bytes) -> bool:
         """Some sandboxes and file systems accept watches but report nothing."""
         with suppress(OSError):
-            self.watch(top, b"", _OPEN)
+            self.watch(top, b"", inotify.OPEN)
             os.close(os.open(top, os.O_RDONLY))
         return bool(self.take())
 
     def watch(self, top: bytes, folder: bytes, mask: int = _CONTENT | _NAMES) -> bool:
-        number: int = self._libc.inotify_add_watch(self._handle, top + folder, mask)
-        self._folders[number] = folder
-        return number >= 0
+        number = self._inotify.watch(top + folder, mask)
+        if number is not None:
+            self._folders[number] = folder
+        return number is not None
 
     def take(self) -> set[bytes] | None:
         """The paths with events since the previous call, or None if events may have been lost."""
         if os.getpid() != self._pid:  # the events belong to the parent process
             return None
         paths, is_complete = set(), True
-        for number, mask, name in self._read():
+        for number, mask, name in self._inotify.events():
             if (folder := self._folders.get(number)) is None:  # the kernel's queue has overflowed
                 is_complete = False
                 continue
@@ -131,12 +130,3 @@ class _Events:
             if mask & _NAMES:
                 paths.add(folder)
         return paths if is_complete else None
-
-    def _read(self) -> Iterator[tuple[int, int, bytes]]:
-        with suppress(BlockingIOError):
-            while events := os.read(self._handle, 1 << 16):
-                at = 0
-                while at < len(events):
-                    number, mask, _, length = _EVENT.unpack_from(events, at)
-                    at += _EVENT.size + length
-                    yield number, mask, events[at - length : at].rstrip(b"\0")

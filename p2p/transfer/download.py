@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass
 from itertools import takewhile
 
-from coordination.http.link import Address, Link, LinkBroken, LinkRefused, Links, read_into
+from coordination.http.link import Address, Link, LinkBroken, LinkRefused, Links, read_in_pieces
 from p2p.transfer import listing, stripes
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.incoming import BadPart, Incoming
@@ -269,10 +269,8 @@ class Download:
         ):
             while batch.parts:
                 numbers, size = _first_group(batch.parts, arrival.parts.lengths)
-                for start in range(0, size, READ_BYTES):
-                    piece = buffer[start : min(start + READ_BYTES, size)]
-                    read_into(response, piece)
-                    count(len(piece))
+                for received in read_in_pieces(response, buffer[:size], READ_BYTES):
+                    count(received)
                     self._on_data()
                 self._write(link, batch, numbers, buffer[:size])
 

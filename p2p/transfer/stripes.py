@@ -9,7 +9,7 @@ import math
 from collections.abc import Callable
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 
-from coordination.http.link import Link, Links, read_into
+from coordination.http.link import Link, Links, read_in_pieces
 
 MOST_STRIPES = 8
 LEAST_STRIPE_BYTES = 128 << 10
@@ -28,10 +28,8 @@ def download(link: Link, path: str, buffer: memoryview, count: Callable[[int], N
     def read(offset: int) -> None:
         stripe = buffer[offset : offset + stripe_bytes]
         with links.to(link.address) as own, own.get(f"{path}&offset={offset}&length={len(stripe)}") as response:
-            for start in range(0, len(stripe), READ_BYTES):
-                piece = stripe[start : start + READ_BYTES]
-                read_into(response, piece)
-                count(len(piece))
+            for received in read_in_pieces(response, stripe, READ_BYTES):
+                count(received)
 
     with ThreadPoolExecutor(MOST_STRIPES, thread_name_prefix="stripe") as threads:
         running = {threads.submit(read, offset) for offset in range(0, len(buffer), stripe_bytes)}

@@ -5,18 +5,17 @@ A watch reports one change and must then be renewed, so a program that writes al
 
 from __future__ import annotations
 
-import ctypes
 import os
-import struct
 from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
 
+from p2p.system import inotify
+
 WATCH_SHARE = 0.25  # of the user's watches, because jobs need them too
-_CHANGES = 0xFCA  # IN_MODIFY, IN_CLOSE_WRITE, IN_MOVE, IN_CREATE, IN_DELETE, IN_DELETE_SELF and IN_MOVE_SELF
-_OPTIONS = 0x83000000  # IN_ONESHOT, IN_DONT_FOLLOW and IN_ONLYDIR
-_OVERFLOW = 0x4000
-_EVENT = struct.Struct("iIII")  # watch, mask, cookie, length of the name
+_NAMES = inotify.MOVE | inotify.CREATE | inotify.DELETE | inotify.DELETE_SELF | inotify.MOVE_SELF
+_CHANGES = _NAMES | inotify.MODIFY | inotify.CLOSE_WRITE
+_OPTIONS = inotify.ONESHOT | inotify.DONT_FOLLOW | inotify.ONLYDIR
 
 
 def allowed_watches() -> int:
@@ -30,8 +29,8 @@ class Changes:
 
     def __init__(self, most_watches: int) -> None:
         self._most_watches = most_watches
-        self._libc = ctypes.CDLL(None)
-        self._handle: int = self._libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._inotify = inotify.Inotify()
+        self._inotify.open()
         self._paths: dict[int, str] = {}  # by watch
         self._by_depth: defaultdict[int, dict[str, int]] = defaultdict(dict)
 
@@ -44,8 +43,8 @@ class Changes:
             if deepest <= depth:
                 return
             self.unwatch(next(reversed(self._by_depth[deepest])))
-        watch = self._libc.inotify_add_watch(self._handle, os.fsencode(path), ctypes.c_uint32(_CHANGES | _OPTIONS))
-        if watch >= 0:
+        watch = self._inotify.watch(os.fsencode(path), _CHANGES | _OPTIONS)
+        if watch is not None:
             self._forget(watch)  # the directory may have had another path
             self._paths[watch] = path
             self._by_depth[depth][path] = watch
@@ -54,19 +53,14 @@ class Changes:
         watch = self._by_depth[path.count("/")].get(path)
         if watch is not None:
             self._forget(watch)
-            self._libc.inotify_rm_watch(self._handle, watch)
+            self._inotify.unwatch(watch)
 
     def take(self) -> list[str]:
         """The directories that have changed since they were passed to `watch`."""
         changed: list[str] = []
-        with suppress(OSError):  # there are no more events
-            while events := os.read(self._handle, 1 << 16):
-                offset = 0
-                while offset < len(events):
-                    watch, mask, _, length = _EVENT.unpack_from(events, offset)
-                    offset += _EVENT.size + length
-                    watches = list(self._paths) if mask & _OVERFLOW else [watch]
-                    changed += filter(None, map(self._forget, watches))
+        for watch, mask, _ in self._inotify.events():
+            watches = list(self._paths) if mask & inotify.Q_OVERFLOW else [watch]
+            changed += filter(None, map(self._forget, watches))
         return changed
 
     def _forget(self, watch: int) -> str | None:
@@ -76,6 +70,4 @@ class Changes:
         return path
 
     def close(self) -> None:
-        if self._handle >= 0:
-            os.close(self._handle)
-            self._handle = -1
+        self._inotify.close()
