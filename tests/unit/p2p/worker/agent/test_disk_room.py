@@ -31,7 +31,7 @@ async def node(tmp_path, monkeypatch):
     os.utime(folder, (1, 1))
     store = Store(tmp_path / "files")
     store.content.used_bytes = 40 * GB
-    files = SimpleNamespace(run=asyncio.to_thread, caches=None, store=store)
+    files = SimpleNamespace(run=asyncio.to_thread, caches=SimpleNamespace(used_bytes=0), store=store)
     room = JobRoom(store, Keeper(store, FileSettings(), set), lambda root, but: [], 256 * MB)
     logs = SimpleNamespace(load=lambda: asyncio.sleep(0), unstored=())
     allocations = Allocations("n1", Offer(node="n1"), folder.parent, 4)
