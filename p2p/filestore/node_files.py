@@ -15,20 +15,15 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 from urllib.parse import urlencode
 
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.http.link import Address, LinkBroken, LinkRefused, Links
-from coordination.leader.files.cached_trees import CacheReport, Request, Turn
-from coordination.leader.files.holders import ARCHIVE, FilesReport
+from coordination.leader.files.holders import ARCHIVE
 from coordination.leader.files.lost import Absence
-from coordination.leader.grants import Rights
 from coordination.leader.leases import AttemptId
-from coordination.leader.snapshots.offers import SnapshotOffer
-from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
-from coordination.queue.commands import Began, SpareSnapshot
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
 from p2p.filestore import bundles, local_parts, slowness
@@ -39,6 +34,7 @@ from p2p.filestore.cache_reports import CacheReports
 from p2p.filestore.copy_targets import Copies, CopyTarget, is_as_durable, preference
 from p2p.filestore.fetches import Fetch, Fetches
 from p2p.filestore.job_use import NO_JOBS, JobUse
+from p2p.filestore.leader_files import LeaderFiles
 from p2p.filestore.old_trees import OldTrees
 from p2p.filestore.outgoing_copies import OutgoingCopies
 from p2p.filestore.package_caches import PackageCaches
@@ -73,27 +69,6 @@ MOST_GUESSES = 2  # nodes that a fetch tries after its hints, before it asks the
 KNOWN_TREES = 8
 ASK_THREADS = 64  # more than the leader's repairs occupy, so that the outputs of its own jobs do not wait for them
 SPACE_SECONDS = 60.0  # how long another node's reported free space stays valid
-
-
-class LeaderFiles(Protocol):
-    @property
-    def leaders_seen(self) -> int: ...
-
-    async def report_cache(self, report: CacheReport) -> bool: ...
-    async def cache_turn(self, request: Request) -> Turn: ...
-    async def report_files(self, report: FilesReport) -> bool: ...
-    async def holders(self, roots: Sequence[str]) -> dict[str, list[str]]: ...
-    async def needed_files(self, roots: Sequence[str]) -> set[str]: ...
-    async def surplus_files(self, node: str, roots: Sequence[str], *, named: bool) -> set[str]: ...
-    async def missing_files(self, roots: Sequence[str]) -> dict[str, Absence]: ...
-    async def offer_snapshots(self, offers: Sequence[SnapshotOffer]) -> SnapshotReceipt: ...
-    async def old_snapshots(self, node: str) -> OldSnapshots: ...
-    async def drop_snapshots(self, node: str, items: Sequence[SpareSnapshot]) -> None: ...
-    async def tree_rights(self, node: str, root: str, attempts: Sequence[AttemptId]) -> Rights: ...
-
-    async def note_deposit(self, node: str, root: str, holder: str) -> None: ...
-
-    async def keep(self, worker: str, saved: tuple[Began, ...]) -> None: ...
 
 
 @dataclass
@@ -165,11 +140,11 @@ class NodeFiles:
         self.lacking_bytes: int | None = None  # measured by the keeper, and not yet reported to the leader
         self._free_on: dict[str, tuple[int | None, float]] = {}  # the free space of other nodes, and when it was heard
         self.cache_reports = CacheReports(store, leader, node)
+        self.archive = archive
         self.reports = ReportSchedule(store, may_pause_reports)
         self.space = FileSpace(self, jobs, packages, reserve_bytes)
         self.caches = self.space.caches
         self.room = self.space.room
-        self.archive = archive
         self.additions = Additions(self.store, self.run, self.spawn)
         self.old = OldTrees(self, lambda roots: self.leader.needed_files(roots), jobs.is_in_use)  # noqa: PLW0108 - late binding
 

@@ -4,29 +4,46 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import Protocol, TypeVar
 
+from config.settings import FileSettings
 from coordination.errors import Refused, in_words
 from coordination.http.link import Address
 from p2p.cluster.transient import TRANSIENT_ERRORS
+from p2p.filestore.backup.archive import Archive
 from p2p.filestore.cache_limits import CacheLimits
 from p2p.filestore.eviction import evictable
 from p2p.filestore.job_room import JobRoom
 from p2p.filestore.job_use import JobUse
 from p2p.filestore.keeper import NO_LEADER, Keeper
+from p2p.filestore.leader_files import LeaderFiles
 from p2p.filestore.package_caches import PackageCaches
+from p2p.filestore.peer_addresses import PeerAddresses
 from p2p.filestore.snapshot_space import SnapshotSpace
-from p2p.filestore.store import Held
-
-if TYPE_CHECKING:
-    from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.store import Held, Store
 
 T = TypeVar("T")
 ANSWER_SECONDS = 20.0
 
 
+class Files(Protocol):
+    """The part of `NodeFiles` that this module uses."""
+
+    node: str
+    store: Store
+    settings: FileSettings
+    leader: LeaderFiles
+    peers: PeerAddresses
+    archive: Archive | None
+
+    def addresses(self, nodes: Iterable[str]) -> list[Address]: ...
+    async def holders(self, root: str) -> list[str]: ...
+    async def surplus(self, roots: Sequence[str], *, named: bool) -> set[str]: ...
+    async def archived(self, roots: Sequence[str]) -> set[str]: ...
+
+
 class FileSpace:
-    def __init__(self, files: NodeFiles, jobs: JobUse, packages: PackageCaches | None, reserve_bytes: int) -> None:
+    def __init__(self, files: Files, jobs: JobUse, packages: PackageCaches | None, reserve_bytes: int) -> None:
         """Must be called on the event loop. `reserve_bytes` of the disk are kept free for other uses."""
         self._files = files
         self._jobs = jobs
