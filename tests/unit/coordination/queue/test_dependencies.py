@@ -16,6 +16,7 @@ from coordination.queue import commands as c
 from coordination.queue import dependencies
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
+from tests.support.seeds import seeds
 from tests.unit.coordination.drive import T0, Queue, connection, dump, new_job
 
 
@@ -162,7 +163,7 @@ def graph(random: Random, jobs: int) -> list[c.Needs]:
     ]
 
 
-@pytest.mark.parametrize("seed", range(12))
+@seeds(4, in_campaign=8)
 def test_final_states_do_not_depend_on_the_work_limit_per_entry(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Random graphs are submitted in batches and finish in random order. Narrow limits, wide limits and the first
     release's entries must all run and cancel the same jobs."""

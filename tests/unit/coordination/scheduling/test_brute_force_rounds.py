@@ -12,18 +12,17 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from coordination.jobs.requirements import Requires
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Node, Offer, take, with_defaults
 from coordination.scheduling.planner import PlanPolicy
+from tests.support.seeds import seeds
 from tests.unit.coordination.leader.placing.test_rounds import Workers
 from tests.unit.coordination.leader.test_new_leader import leading
 from tests.unit.coordination.scheduling import brute_force
 from tests.unit.coordination.scheduling.brute_force import NAMES, random_offer, random_requires
 
-SEEDS, STEPS = 8, 100
+STEPS = 100
 PLACES = 4
 LOOP_TURNS = 30  # event loop iterations per step; fixed, because the journal responds synchronously
 
@@ -113,7 +112,7 @@ class Cluster(Workers):
                 self.claims[name] = self.claim(self.free(name), places=places, total=self.offers[name], wait=3_600)
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@seeds(4, in_campaign=4)
 async def test_no_pending_job_fits_a_waiting_worker(seed: int, tmp_path: Path) -> None:
     async with leading(Cluster(str(tmp_path / "state.db"), seed)) as cluster:
         await cluster.settle()

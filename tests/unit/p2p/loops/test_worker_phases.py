@@ -5,8 +5,6 @@ import random
 from collections import Counter
 from unittest.mock import AsyncMock, Mock
 
-import pytest
-
 from coordination.errors import Refused
 from coordination.leader.leases import Notice
 from p2p.loops import worker_pull
@@ -18,6 +16,7 @@ from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import EDGES
 from p2p.worker.hooks import CannotStart, Hooks
 from tests.support.patience import HUNG
+from tests.support.seeds import seeds
 from tests.unit.p2p.loops.test_worker_pull import FakeRunner, Worker
 from tests.unit.p2p.worker.agent.parts import idle_collaborators
 
@@ -97,7 +96,7 @@ class Files(JobFiles):
         saved()
 
 
-@pytest.mark.parametrize("seed", range(8))
+@seeds(3, in_campaign=5)
 async def test_every_attempt_gets_a_result_through_legal_transitions(tmp_path, monkeypatch, seed):
     dice, worker, transitions, enter = random.Random(seed), Worker(tmp_path), set(), LocalJob.enter
     loop, dispatcher = worker.loop, worker.dispatcher

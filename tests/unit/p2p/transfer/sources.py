@@ -135,7 +135,7 @@ class _Handler(BaseHTTPRequestHandler):
 def sources(folder: Path, *names: str, chunks: int = 6, small: int = 1) -> Iterator[list[Source]]:
     """Yield nodes that all hold the same tree."""
     folder_of(folder / "folder", chunks, small)
-    with _serving(folder, names) as made:
+    with sources_of(*stored(folder / "folder"), names) as made:
         yield made
 
 
@@ -145,16 +145,21 @@ def serving(folder: Path, files: dict[str, bytes]) -> Iterator[Source]:
     (folder / "folder").mkdir(parents=True)
     for name, content in files.items():
         (folder / "folder" / name).write_bytes(content)
-    with _serving(folder, [folder.name]) as (source,):
+    with sources_of(*stored(folder / "folder"), [folder.name]) as (source,):
         yield source
 
 
-@contextmanager
-def _serving(folder: Path, names: Sequence[str]) -> Iterator[list[Source]]:
-    scanned = scan(folder / "folder")
-    store = Store(folder / "theirs")
+def stored(folder: Path) -> tuple[Store, Tree]:
+    """A new store beside `folder`, and the folder's tree in it."""
+    scanned = scan(folder)
+    store = Store(folder.with_name("theirs"))
     store.add(scanned.tree, scanned.files, link=True)
-    made = [Source(store, scanned.tree, name) for name in names]
+    return store, scanned.tree
+
+
+@contextmanager
+def sources_of(store: Store, tree: Tree, names: Sequence[str]) -> Iterator[list[Source]]:
+    made = [Source(store, tree, name) for name in names]
     threads = [threading.Thread(target=source.serve_forever, kwargs={"poll_interval": 0.05}) for source in made]
     for thread in threads:
         thread.start()

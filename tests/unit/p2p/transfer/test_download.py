@@ -17,9 +17,10 @@ from p2p.filestore.store import Incoming, Store
 from p2p.transfer import download, listing
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.download import Download, Stopped, Unavailable, fetch_tree
+from p2p.transfer.tree import Tree
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
-from tests.unit.p2p.transfer.sources import Source, sources
+from tests.unit.p2p.transfer.sources import Source, folder_of, sources, sources_of, stored
 
 
 @pytest.fixture(autouse=True)
@@ -29,9 +30,15 @@ def never_silent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(download, "PAUSE_SECONDS", 0.001)
 
 
+@pytest.fixture(scope="module")
+def shared_store(tmp_path_factory: pytest.TempPathFactory) -> tuple[Store, Tree]:
+    """Downloads only read it."""
+    return stored(folder_of(tmp_path_factory.mktemp("source") / "folder"))
+
+
 @pytest.fixture
-def two(tmp_path: Path) -> Iterator[list[Source]]:
-    with sources(tmp_path, "a", "b") as made:
+def two(shared_store: tuple[Store, Tree]) -> Iterator[list[Source]]:
+    with sources_of(*shared_store, ["a", "b"]) as made:
         yield made
 
 

@@ -7,6 +7,7 @@ import pytest
 from coordination.errors import InvalidInput, Refused
 from coordination.queue import commands as c
 from coordination.queue.tables.definition import Applied, changes_for
+from tests.support.seeds import seeds
 
 OLD, NEW = "a" * 64, "b" * 64
 MINUTE = 60_000
@@ -20,7 +21,7 @@ def numbered(number):
     )
 
 
-@pytest.mark.parametrize("seed", range(5))
+@seeds(2, in_campaign=3)
 async def test_every_job_has_the_definition_in_force_and_a_schedule_runs_once_a_minute(fleet, seed):
     dice = random.Random(seed)
     applied, read, on_disk = None, 0, 0
