@@ -23,13 +23,13 @@ from bench.harness import report
 from config.settings import Settings
 from coordination.scheduling.fit import Offer
 from p2p.runner.client import AttemptReport, RunnerClient
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.confinement import host
 from p2p.worker.confinement.site import ConfinementSite
+from p2p.worker.folders import overlays
 from p2p.worker.hooks import Hooks
-from p2p.worker.launch import overlays
 from p2p.worker.launch.start_specs import StartSpecs
-from p2p.worker.machine.allocations import Allocations
 
 CASES = {
     "newest_landlock": (sys.maxsize, False),

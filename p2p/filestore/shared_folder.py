@@ -1,6 +1,6 @@
 """Trees as folders of hard links to the store's objects, used as the lower layers of overlays.
 
-An overlay (`p2p.worker.launch.overlays`) takes its permissions from here, so entries are writable by their owner. Jobs
+An overlay (`p2p.worker.folders.overlays`) takes its permissions from here, so entries are writable by their owner. Jobs
 write to their own layer, but a program could reach a folder by its path. So each use compares the entries' metadata
 with a record. In a large folder it checks all directories and the next `FILES_PER_USE` files. Changed entries are
 repaired in place, since other jobs may be reading there. An object whose content has changed is fetched again.

@@ -13,11 +13,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 import apsw
 
 from p2p.loops.base import Loop
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.gpu.accounting import GpuGrant, ownership, utilization
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.gpu.record import HOUR_MS, GpuRecord, Piece
-from p2p.worker.machine.allocations import Allocations
 
 INTERVAL_SECONDS = 10.0
 WATCHED_MS = 60_000  # a longer gap between iterations counts as unobserved

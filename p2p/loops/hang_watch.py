@@ -20,7 +20,6 @@ from coordination.wording import span
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.system.tasks import cancel_all, in_thread, spawn
-from p2p.worker.agent.leader_errors import NO_ANSWER
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.hangs import probes, samples
@@ -29,6 +28,7 @@ from p2p.worker.hangs.inquiry import LEAST_SECONDS, Inquiry, Rhythm
 from p2p.worker.hangs.output import Output, point_of
 from p2p.worker.hangs.verdict import Finding
 from p2p.worker.inspection.processes import members
+from p2p.worker.leader_errors import NO_ANSWER
 
 TURNS = 12  # in the shortest suspicious silence
 LATE_TURNS = 3  # if a turn is this late, the node was frozen or the machine suspended

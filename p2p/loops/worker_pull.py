@@ -34,22 +34,23 @@ from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.agent.heartbeats import Heartbeats
 from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.agent.job_secrets import JobSecrets
-from p2p.worker.agent.leader_errors import NO_ANSWER, LeaderRetries
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.outputs.undeclared import watch_unprotected
 from p2p.worker.agent.quota_faults import QuotaFaults
 from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.agent.route_checks import RouteChecks
+from p2p.worker.attempt.allocations import Allocations
+from p2p.worker.attempt.gpu_faults import with_cause
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.phases import UNSENT, Phase
-from p2p.worker.folders import folder_paths, image_layout
-from p2p.worker.gpu.gpu_faults import with_cause
+from p2p.worker.folders import folder_paths
 from p2p.worker.hooks import CannotStart
+from p2p.worker.launch import gang_interface
 from p2p.worker.launch.start_specs import StartSpecs, has_input_files, write_input_files
-from p2p.worker.machine import gang_interface
-from p2p.worker.machine.allocations import Allocations
+from p2p.worker.leader_errors import NO_ANSWER, LeaderRetries
 from p2p.worker.snapshots.job_snapshots import TURN_SECONDS
+from p2p.worker.workspace import image_layout
 
 log = logging.getLogger(__name__)
 

@@ -37,7 +37,8 @@ from p2p.monitoring.alerting.health_monitor import HealthMonitorLoop
 from p2p.monitoring.drift.watch import DriftWatch
 from p2p.node.parts import NodeParts
 from p2p.raft.recovery import state_path
-from p2p.worker.launch import job_environment, job_site
+from p2p.worker.launch import job_site
+from p2p.worker.machine import job_environment
 
 
 def build(node: NodeParts) -> None:

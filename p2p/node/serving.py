@@ -23,8 +23,8 @@ from p2p.node.feature import NodeFeature
 from p2p.node.parts import NodeParts
 from p2p.raft.driver import NotLeader
 from p2p.system import disk_space
+from p2p.worker.attempt.allocations import attempt_folder
 from p2p.worker.folders.job_folders import Cleaned
-from p2p.worker.machine.allocations import attempt_folder
 
 
 async def serve_http(node: NodeParts, listener: socket.socket, features: Sequence[NodeFeature]) -> None:

@@ -34,8 +34,6 @@ from p2p.worker.agent.inputs.hub_caches import HubCaches
 from p2p.worker.agent.inputs.work_folder import WorkFolders
 from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.agent.job_secrets import JobSecrets
-from p2p.worker.agent.leader_errors import LeaderRetries
-from p2p.worker.agent.logs import log_limits
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.next_versions import NextVersions
 from p2p.worker.agent.outputs.outside_files import OutsideFiles
@@ -45,14 +43,16 @@ from p2p.worker.agent.prefetch import Prefetcher
 from p2p.worker.agent.quota_faults import QuotaFaults
 from p2p.worker.agent.resume_reports import record_restore
 from p2p.worker.agent.route_checks import RouteChecks
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders import log_limits
 from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.probe import probe
 from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.hooks import AttemptHook, Hooks
+from p2p.worker.launch import gang_interface
 from p2p.worker.launch.start_specs import StartSpecs
-from p2p.worker.machine import gang_interface
-from p2p.worker.machine.allocations import Allocations
+from p2p.worker.leader_errors import LeaderRetries
 from p2p.worker.machine.resources import detect
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from p2p.worker.snapshots.received import Received

@@ -2,7 +2,7 @@
 
 They are overlays of its large inputs, and its folder at the path of an earlier attempt (docs/internals/snapshots.md).
 
-This file runs as a script in front of the command (`p2p.worker.launch.overlays`), so it imports only the standard
+This file runs as a script in front of the command (`p2p.worker.folders.overlays`), so it imports only the standard
 library. The command keeps the script's pid, environment and signal dispositions. The kernel removes the mounts when the
 job's last process exits, so the node has nothing to unmount, and may restart meanwhile.
 

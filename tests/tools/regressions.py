@@ -1005,7 +1005,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "the cap on logs drops rows of a run": Fault(
         "51f60e7c",
-        "p2p/worker/agent/logs/log_limits.py",
+        "p2p/worker/folders/log_limits.py",
         "(long_mb if long_logs else log_cap_mb)",
         "log_cap_mb",
         "tests/cluster/cli/test_run_output.py::test_output_beyond_the_cap_on_logs_equals_a_shells_even_if_it_is_read_afterwards",
@@ -1790,7 +1790,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/reports/small_files.py",
         "json.loads(raw, parse_constant=finite, parse_float=finite)",
         "json.loads(raw)",
-        "tests/unit/p2p/worker/machine/test_allocations.py::test_a_jobs_file_is_read_as_json",
+        "tests/unit/p2p/worker/attempt/test_allocations.py::test_a_jobs_file_is_read_as_json",
     ),
     "an unused runner never exits": Fault(
         "5b92c57",
@@ -2216,10 +2216,10 @@ FAULTS: dict[str, Fault] = {
     ),
     "a worker with a full disk fails every job": Fault(
         "2120fd8",
-        "p2p/worker/machine/allocations.py",
+        "p2p/worker/attempt/allocations.py",
         "return 0 if self.disk_full else max(",
         "return max(",
-        "tests/unit/p2p/worker/machine/test_allocations.py::test_worker_with_a_full_disk_takes_no_jobs_until_there_is_space",
+        "tests/unit/p2p/worker/attempt/test_allocations.py::test_worker_with_a_full_disk_takes_no_jobs_until_there_is_space",
     ),
     "the folders of finished jobs fill the disk": Fault(
         "7a0a667",
@@ -2605,10 +2605,10 @@ FAULTS: dict[str, Fault] = {
     ),
     "an index is given although an earlier GPU is lost": Fault(
         "4d607886",
-        "p2p/worker/gpu/names.py",
+        "p2p/worker/launch/gpu_names.py",
         "any(gpu.shifted for gpu in gpus)",
         "False",
-        "tests/unit/p2p/worker/gpu/test_names.py::test_gpu_behind_an_irregular_one_is_named_by_uuid",
+        "tests/unit/p2p/worker/launch/test_gpu_names.py::test_gpu_behind_an_irregular_one_is_named_by_uuid",
     ),
     "a job that cannot parse UUIDs gets them again": Fault(
         "4d607886",
@@ -2640,10 +2640,10 @@ FAULTS: dict[str, Fault] = {
     ),
     "a node in a container takes its own jobs for foreign processes": Fault(
         "c77cb494",
-        "p2p/worker/machine/allocations.py",
+        "p2p/worker/attempt/allocations.py",
         "self.occupancy.add(job)",
         "pass",
-        "tests/unit/p2p/worker/gpu/test_occupancy.py::test_untraceable_use_belongs_to_the_job_until_it_outlasts_it",
+        "tests/unit/p2p/worker/attempt/test_occupancy.py::test_untraceable_use_belongs_to_the_job_until_it_outlasts_it",
     ),
     "run starts a local node when the cluster is unreachable": Fault(
         "2fe6a3dc",

@@ -20,8 +20,8 @@ from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
 from p2p.system.job_user import JobUser, Unusable, acting
 from p2p.system.packages import fingerprints
 from p2p.worker.confinement import variables
-from p2p.worker.launch import job_environment, user_processes
-from p2p.worker.machine import default_python
+from p2p.worker.launch import user_processes
+from p2p.worker.machine import default_python, job_environment
 
 routes = Routes()
 

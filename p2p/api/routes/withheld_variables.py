@@ -19,7 +19,7 @@ from p2p.api.server.operation import Json, flag, operation
 from p2p.api.server.other_nodes import gather
 from p2p.api.server.policy import ADMIN, LOCAL, Policy, Routes
 from p2p.worker.confinement import variables
-from p2p.worker.launch import job_environment
+from p2p.worker.machine import job_environment
 
 routes = Routes()
 

@@ -4,7 +4,7 @@ An absolute path inside the project is redirected to the job's copy (`coordinati
 data that is not uploaded stays as it is, because the node may have it, and a note explains how to send that data. So
 does a path that no output covers if a node has the project's folder, because its copy would not come back.
 If the path is the project itself, a node that has the folder completes the copy
-(`p2p.worker.agent.inputs.ignored_copies`).
+(`p2p.worker.workspace.ignored_copies`).
 """
 
 from __future__ import annotations

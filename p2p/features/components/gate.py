@@ -24,11 +24,11 @@ from p2p.features.components.forwards import LOOPBACK, Forward, check_free
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.linux import processes
 from p2p.system.tasks import wait_for_event
-from p2p.worker.agent.leader_errors import NO_ANSWER
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import AttemptHook
 from p2p.worker.inspection.ports import Port, listening
+from p2p.worker.leader_errors import NO_ANSWER
 
 REPORT_SECONDS, WAITING_SECONDS = 1.0, 0.5  # between reports, and while an attempt waits
 TAKEN_SECONDS = 5.0  # another node on this machine closes its forward well within this time

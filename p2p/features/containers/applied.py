@@ -17,7 +17,7 @@ from p2p.features.containers.in_image import activate
 from p2p.features.containers.in_image.activate import Activation
 from p2p.features.containers.node_python import COMMANDS, NodePython
 from p2p.worker.confinement.site import TMP
-from p2p.worker.launch.job_environment import CALLS, ENGINE, INTERACTIVE
+from p2p.worker.machine.job_environment import CALLS, ENGINE, INTERACTIVE
 
 
 class Applied(NamedTuple):

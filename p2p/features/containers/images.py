@@ -22,7 +22,7 @@ from p2p.system.job_user import JobUser
 from p2p.system.tasks import in_thread
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.hooks import AttemptHook
-from p2p.worker.launch import job_environment
+from p2p.worker.machine import job_environment
 
 log = logging.getLogger(__name__)
 

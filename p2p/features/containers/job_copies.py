@@ -21,9 +21,9 @@ from p2p.system.syscalls import copy_range
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.durable import delete
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders import image_layout
 from p2p.worker.folders.folder_scan import ENVIRONMENT_MARKS, Stamp
 from p2p.worker.hooks import CannotStart
+from p2p.worker.workspace import image_layout
 
 LARGE_BYTES = 1 << 30  # copying this much for a job causes a warning
 PACKAGES_AND_CACHES = (b"site-packages", b".cache")

@@ -24,7 +24,7 @@ from p2p.startup import import_path
 from p2p.worker.agent.inputs import hub_caches
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_layout import CHECKPOINTS, OUTPUTS, STDIN_FILE
-from p2p.worker.folders.image_layout import USER_BASE, program_folder
+from p2p.worker.workspace.image_layout import USER_BASE, program_folder
 
 LEFTOVER_SECONDS = 5.0  # as in the runner
 # The runner enforces a job's memory limit. The engine's limit is this much higher, and catches what polling misses.

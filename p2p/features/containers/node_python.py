@@ -14,8 +14,8 @@ import sys
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.worker.launch import job_environment
-from p2p.worker.launch.job_environment import CALLS, ENGINE, INTERACTIVE, MASK, OWN_PYTHON, ROOT
+from p2p.worker.machine import job_environment
+from p2p.worker.machine.job_environment import CALLS, ENGINE, INTERACTIVE, MASK, OWN_PYTHON, ROOT
 
 HOST, COMMANDS = "/.p2p/host", "/.p2p/bin"
 _PACKAGES = ("p2p", "coordination", "config")  # not all of a checkout, which may hold the node's data

@@ -19,7 +19,7 @@ from coordination.jobs.values import project_tools
 from coordination.jobs.values.project_tools import CONDA_LOCK, CONDA_PLATFORM, EXPLICIT, Files
 from p2p.features.environments import activation
 from p2p.features.environments.result import warn
-from p2p.worker.launch.job_environment import VENV
+from p2p.worker.machine.job_environment import VENV
 
 CONDARC = ".condarc"
 PLATFORM = "linux-" + platform.machine().replace("x86_64", "64")

@@ -20,8 +20,9 @@ from p2p.system import locks
 from p2p.system.packages import pip_config
 from p2p.system.packages.pip_config import FILE_VARIABLE
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.launch import job_environment, user_processes
-from p2p.worker.launch.job_environment import UV_CACHE
+from p2p.worker.launch import user_processes
+from p2p.worker.machine import job_environment
+from p2p.worker.machine.job_environment import UV_CACHE
 from p2p.worker.reports.small_files import read_end, write_new
 
 _FROM_PIP = {  # pip's option -> uv's variables, of which the first is set, and the separator of its values

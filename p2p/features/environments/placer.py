@@ -25,12 +25,12 @@ from p2p.filestore.store import Store
 from p2p.filestore.unpack import Write
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Entry
-from p2p.worker.agent.inputs import input_notes
 from p2p.worker.agent.inputs.copies import InputCopies
-from p2p.worker.agent.inputs.input_notes import InputNotes
 from p2p.worker.agent.inputs.input_paths import make_parents, remove_conflicts
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.launch import mount_rules, overlays
+from p2p.worker.folders import overlays
+from p2p.worker.workspace import input_notes, mount_rules
+from p2p.worker.workspace.input_notes import InputNotes
 
 MOUNTED_BYTES = 1 << 20  # a smaller environment is simply copied
 LARGE_BYTES = 100_000  # a relocated file of this size is deleted when its job has finished

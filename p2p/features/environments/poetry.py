@@ -7,7 +7,7 @@ import shlex
 
 from coordination.jobs.values.project_tools import PYPROJECT, PyProject, Toml
 from p2p.features.environments.result import warn
-from p2p.worker.launch.job_environment import VENV
+from p2p.worker.machine.job_environment import VENV
 
 FILES = (PYPROJECT, "poetry.lock", "poetry.toml", ".python-version", "uv.toml")
 _TOOL = "uv tool run --quiet --index-strategy unsafe-best-match"  # as pip, whose indexes it gets, would choose

@@ -21,7 +21,7 @@ from p2p.features.environments.project import Project
 from p2p.features.environments.requirements import recipe as requirements
 from p2p.features.environments.uv_run import inside
 from p2p.worker.attempt.job_spec import ClaimedSpec
-from p2p.worker.launch.job_environment import VENV
+from p2p.worker.machine.job_environment import VENV
 
 # Installers look for these files, so a new one must change the key although no earlier build has read it.
 _UV_FILES = ("pyproject.toml", "uv.lock", "uv.toml", ".python-version", ".python-versions", "setup.py", "setup.cfg")

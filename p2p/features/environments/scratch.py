@@ -11,7 +11,8 @@ from p2p.features.containers.launch import side_command
 from p2p.worker import side_process, uv_guard
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement import variables
-from p2p.worker.launch import confined_launches, overlays, user_processes
+from p2p.worker.folders import overlays
+from p2p.worker.launch import confined_launches, user_processes
 
 LOG = "log"
 # A build's path is replaced by a job's in binary files too, so it must be at least as long. With this width, the first

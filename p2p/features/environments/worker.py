@@ -37,8 +37,8 @@ from p2p.worker.agent.inputs.input_paths import PathBlocked
 from p2p.worker.agent.inputs.work_folder import WorkFolders, placing
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.hooks import Ahead, Setup
-from p2p.worker.launch.job_environment import VENV
 from p2p.worker.launch.start_specs import StartSpecs
+from p2p.worker.machine.job_environment import VENV
 
 log = logging.getLogger(__name__)
 

@@ -20,9 +20,9 @@ from coordination.queue.commands import Rung
 from p2p.features.experiments.metric_watch import MetricWatch, Series
 from p2p.features.experiments.metrics.series import Point
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.agent.leader_errors import NO_ANSWER
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.hooks import AttemptHook
+from p2p.worker.leader_errors import NO_ANSWER
 
 log = logging.getLogger(__name__)
 

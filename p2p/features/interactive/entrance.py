@@ -26,7 +26,7 @@ from p2p.startup import import_path
 from p2p.system.tasks import in_thread
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.launch import user_processes
-from p2p.worker.launch.mount_rules import MOUNTS
+from p2p.worker.workspace.mount_rules import MOUNTS
 
 LAUNCHER = Path(__file__).with_name("entry_launcher.py")
 START_SECONDS = 60.0

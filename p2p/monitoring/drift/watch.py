@@ -37,7 +37,7 @@ from p2p.monitoring.drift.scopes import TIMEOUT_VARIABLES
 from p2p.monitoring.drift.values import Outline
 from p2p.monitoring.status.node_info import CODE
 from p2p.system.ids import node_of
-from p2p.worker.launch.job_environment import can_run_example
+from p2p.worker.machine.job_environment import can_run_example
 
 READ_SECONDS = 0.5  # a file on a hanging mount must not delay the other alerts
 SEND_SECONDS = 2.0

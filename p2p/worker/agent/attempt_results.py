@@ -32,25 +32,26 @@ from p2p.system.tasks import wait_for_event
 from p2p.worker.agent.attempt_notes import AttemptNotes
 from p2p.worker.agent.cohorts import Cohorts
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.agent.inputs import hub_caches, input_notes
+from p2p.worker.agent.inputs import hub_caches
 from p2p.worker.agent.job_files import JobFiles, completed, ran_to_end
 from p2p.worker.agent.job_secrets import SECRET_MISSING, mask_report_files
 from p2p.worker.agent.logs import failure_summary
 from p2p.worker.agent.logs.job_logs import Finished, JobLogs, Noted, is_long
 from p2p.worker.agent.outputs import denials, image_notes, missing_files
 from p2p.worker.agent.resume_reports import ResumeReports
+from p2p.worker.attempt.allocations import Allocations
+from p2p.worker.attempt.gpu_faults import trusted_until
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.folders.folder_layout import CHECKPOINT_FILE
 from p2p.worker.folders.job_folders import note_end
-from p2p.worker.gpu import names as gpu_names
-from p2p.worker.gpu.gpu_faults import trusted_until
 from p2p.worker.hooks import NOTHING, Collected, Hooks
 from p2p.worker.inspection import python_stack
-from p2p.worker.machine.allocations import Allocations
+from p2p.worker.launch import gpu_names
 from p2p.worker.reports import progress_log
 from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES, MAX_RESULT_BYTES, read_end, read_json
 from p2p.worker.snapshots.restoring import same_path
+from p2p.worker.workspace import input_notes
 
 REPORT_BATCH = 500
 REPORT_BYTES = 4 << 20  # of results and checkpoints in one report

@@ -20,9 +20,9 @@ from p2p.runner.client import AttemptReport
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.agent.logs.job_logs import is_long
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key
 from p2p.worker.attempt.phases import Phase
-from p2p.worker.machine.allocations import Allocations
 
 CLAIM_BATCH = 256
 EXITS_SECONDS = 0.5  # between checks for exited attempts

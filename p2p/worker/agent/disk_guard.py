@@ -14,10 +14,10 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.quota.ballast import BALLAST_BYTES
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.logs.log_trees import written_in
+from p2p.worker.attempt.allocations import JOB_BYTES, Allocations
 from p2p.worker.attempt.local_job import Key
 from p2p.worker.folders.job_folders import JobFolders
 from p2p.worker.hooks import AttemptHook
-from p2p.worker.machine.allocations import JOB_BYTES, Allocations
 
 log = logging.getLogger(__name__)
 

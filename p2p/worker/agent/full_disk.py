@@ -16,8 +16,8 @@ from p2p.filestore.quota.ballast import Ballast
 from p2p.raft.storage.room import take_room
 from p2p.runner.linux.processes import read_stat
 from p2p.system import disk_space
+from p2p.worker.attempt.allocations import JOB_BYTES, SCARCE_MB, Allocations
 from p2p.worker.attempt.local_job import Key
-from p2p.worker.machine.allocations import JOB_BYTES, SCARCE_MB, Allocations
 
 JOB_INODES = 16
 SOON_FULL_BYTES = 4 << 30  # a job may write this much between two looks

@@ -22,10 +22,10 @@ from p2p.runner.client import ActivitySample
 from p2p.system.tasks import cancel_all, wait_for_event
 from p2p.worker.agent.activity import activity_of, changed_progress, gpu_use_of
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.agent.leader_errors import NO_ANSWER
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.phases import Phase
-from p2p.worker.machine.allocations import Allocations
+from p2p.worker.leader_errors import NO_ANSWER
 
 BEAT_GAP_SECONDS = 0.05  # starts within this time are reported together
 GAP_EACH_SECONDS = 0.02  # or this long for each start of the last report: many short jobs then need only their results

@@ -15,10 +15,10 @@ from coordination.errors import in_words
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.priorities import Priority
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.agent.leader_errors import NO_ANSWER
 from p2p.worker.agent.prefetch import EXPECTED_ERRORS, FREE_SHARE
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.hooks import AttemptHook
-from p2p.worker.machine.allocations import Allocations
+from p2p.worker.leader_errors import NO_ANSWER
 
 log = logging.getLogger(__name__)
 

@@ -29,14 +29,15 @@ from p2p.worker.agent import spare_models
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.inputs.copies import LARGE_BYTES, REUSED_BYTES, disk_bytes
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
-from p2p.worker.agent.leader_errors import NO_ANSWER
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import Phase
+from p2p.worker.folders import overlays
 from p2p.worker.hooks import AttemptHook, CannotStart, Hooks
-from p2p.worker.launch import mount_rules, overlays
-from p2p.worker.machine.allocations import Allocations
+from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.snapshots.restoring import member_trees
+from p2p.worker.workspace import mount_rules
 
 log = logging.getLogger(__name__)
 

@@ -13,9 +13,9 @@ from coordination.jobs import error_text
 from coordination.queue.commands import AttemptDone, ResumeCheck
 from coordination.reads import resume_warnings
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.agent.leader_errors import NO_ANSWER
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
-from p2p.worker.machine.allocations import Allocations
+from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.snapshots.resume_check.checks import ResumeChecks
 
 log = logging.getLogger(__name__)

@@ -20,8 +20,8 @@ from coordination.leader.route_checks import MOST_ADDRESSES, Listener, Probe, Pr
 from p2p.system.tasks import cancel_all, spawn
 from p2p.worker.agent import gang_ports
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.agent.leader_errors import NO_ANSWER
-from p2p.worker.machine import gang_interface
+from p2p.worker.launch import gang_interface
+from p2p.worker.leader_errors import NO_ANSWER
 
 log = logging.getLogger(__name__)
 PROBE_SECONDS = 3.0

@@ -1,1 +1,4 @@
-"""One attempt on this node. Start with `local_job`, which holds its `job_spec` and goes through the `phases`."""
+"""The attempts on this node. Start with `local_job`, which holds its `job_spec` and goes through the `phases`.
+
+`allocations` tracks what they hold. `occupancy` and `gpu_faults` relate the state of the GPUs to them.
+"""

@@ -24,11 +24,11 @@ from p2p.worker.attempt.job_spec import ClaimedSpec, Shape
 from p2p.worker.attempt.phases import EDGES, ENDING, FINISHED, STARTED, Phase
 from p2p.worker.attempt.protection import Protection
 from p2p.worker.confinement.site import Confinement
-from p2p.worker.folders import folder_paths
+from p2p.worker.folders import folder_paths, overlays
 from p2p.worker.folders.folder_layout import CHECKPOINTS, OUTPUTS, WORK
 from p2p.worker.gpu.accounting import CpuWork, GpuGrant
 from p2p.worker.gpu.devices import Fault
-from p2p.worker.launch import job_environment, overlays
+from p2p.worker.machine import job_environment
 from p2p.worker.reports.pace import Pace
 
 T = TypeVar("T")
@@ -68,7 +68,7 @@ class Launch:
     variables: dict[str, str] = field(default_factory=dict)  # that activate its prepared environment
     command: list[str] | None = None  # replaces its own, if its prepared environment needs other options
     resume_arguments: Sequence[str] = ()  # chosen from `resume_with`, and appended to its command
-    gang_interface: dict[str, str] = field(default_factory=dict)  # see `p2p.worker.machine.gang_interface`
+    gang_interface: dict[str, str] = field(default_factory=dict)  # see `p2p.worker.launch.gang_interface`
     container: Container | None = None
     image_files: Mapping[bytes, tuple[int, int]] | None = None  # see `image_layout.image_files`
 

@@ -16,8 +16,8 @@ from typing import NamedTuple
 from config.settings import WRITABLE, Settings
 from p2p.system.packages import pip_config
 from p2p.worker.confinement import layout
-from p2p.worker.launch import job_environment
-from p2p.worker.launch.job_environment import ROOT
+from p2p.worker.machine import job_environment
+from p2p.worker.machine.job_environment import ROOT
 
 # Not all of /run and /var, which have credentials such as that of a Kubernetes service account.
 SYSTEM = (

@@ -1,1 +1,1 @@
-"""The folders of attempts: their layout and paths, how they are scanned, and how long they are kept (`job_folders`)."""
+"""The folders of attempts: their layout, paths and mounts, how they are scanned, and how long they are kept."""

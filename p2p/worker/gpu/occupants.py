@@ -1,6 +1,6 @@
 """Decides which use of a GPU keeps whole-GPU jobs away, and puts it into words. Pure.
 
-`p2p.worker.gpu.occupancy` decides whose use it is.
+`p2p.worker.attempt.occupancy` decides whose use it is.
 """
 
 from __future__ import annotations

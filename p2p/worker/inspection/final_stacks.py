@@ -11,9 +11,9 @@ import logging
 import time
 from collections.abc import Awaitable, Callable
 
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.inspection import python_stack
-from p2p.worker.machine.allocations import Allocations
 
 log = logging.getLogger(__name__)
 

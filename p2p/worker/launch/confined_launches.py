@@ -8,9 +8,10 @@ from typing import NamedTuple
 from p2p.runner.confinement.policy import Policy
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement import host, variables
+from p2p.worker.folders import overlays
 from p2p.worker.folders.folder_layout import CHECKPOINTS, OUTPUTS
 from p2p.worker.folders.folder_paths import View
-from p2p.worker.launch import overlays, user_processes
+from p2p.worker.launch import user_processes
 
 
 class Launch(NamedTuple):

@@ -12,7 +12,8 @@ from p2p.filestore import job_storage
 from p2p.system.disk import write_atomically
 from p2p.system.job_user import JobUser, Unusable
 from p2p.worker.confinement.site import ConfinementSite
-from p2p.worker.launch import job_environment, user_processes
+from p2p.worker.launch import user_processes
+from p2p.worker.machine import job_environment
 
 COMMANDS, CA_FILE = "bin", "ca.pem"
 _CERTIFICATE = re.compile(rb"-----BEGIN ([A-Z0-9 ]*CERTIFICATE)-----.*?-----END \1-----", re.DOTALL)

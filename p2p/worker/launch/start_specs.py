@@ -22,15 +22,15 @@ from p2p.runner.client import StartSpec
 from p2p.runner.confinement.policy import Policy
 from p2p.runner.environment import Environment
 from p2p.system.job_user import acting
-from p2p.worker.agent.logs import log_limits
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec, Gang, Input, Shape
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement import variables
+from p2p.worker.folders import log_limits, overlays
 from p2p.worker.folders.folder_layout import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, STDIN_FILE
-from p2p.worker.gpu import names as gpu_names
 from p2p.worker.hooks import Hooks
-from p2p.worker.launch import confined_launches, job_environment, overlays, user_processes
-from p2p.worker.machine.allocations import Allocations
+from p2p.worker.launch import confined_launches, gpu_names, user_processes
+from p2p.worker.machine import job_environment
 
 log = logging.getLogger(__name__)
 

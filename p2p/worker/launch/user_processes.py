@@ -15,7 +15,7 @@ import pydantic
 
 from p2p.system.job_user import JobUser, Unusable, acting
 from p2p.worker import user_launcher
-from p2p.worker.launch.job_environment import GUARDS, ROOT, UV_CACHE
+from p2p.worker.machine.job_environment import GUARDS, ROOT, UV_CACHE
 
 # These variables describe the session of the node's user, or name its folders.
 _OF_ROOT = re.compile(r"(XDG_|SUDO_|SSH_)|(MAIL|DBUS_SESSION_BUS_ADDRESS|KRB5CCNAME)$")

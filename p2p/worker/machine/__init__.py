@@ -1,1 +1,1 @@
-"""What this machine has (`resources`), what its attempts hold (`allocations`), and what it used (`usage_history`)."""
+"""What this machine offers to jobs: its `resources`, and the variables of a shell on it (`job_environment`)."""

@@ -15,7 +15,6 @@ import msgpack
 
 from p2p.transfer.tree import Entry, Tree, shown, tree_of
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders import image_layout
 from p2p.worker.folders.folder_layout import FOLLOW
 from p2p.worker.folders.folder_scan import read_manifest
 from p2p.worker.reports.small_files import write_new
@@ -25,6 +24,7 @@ from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring.continuing import gets_own_files
 from p2p.worker.snapshots.storing.files import Files
 from p2p.worker.snapshots.volume import Volume
+from p2p.worker.workspace import image_layout
 
 _INHERITED = f"{FOLLOW}/.inherited"  # in the attempt's folder, so that it outlasts a restart of the node
 

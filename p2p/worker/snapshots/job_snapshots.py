@@ -30,12 +30,12 @@ from p2p.runner.linux.processes import Stat, read_stat
 from p2p.system.tasks import cancel_all, spawn, wait_for_event
 from p2p.transfer.download import Unavailable
 from p2p.transfer.durable import delete
-from p2p.worker.agent.leader_errors import NO_ANSWER
+from p2p.worker.attempt.gpu_faults import GpuFaults, trusted_until
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.folders.folder_layout import CHECKPOINTS, OUTPUTS
-from p2p.worker.gpu.gpu_faults import GpuFaults, trusted_until
 from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.inspection import processes as job_processes
+from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.snapshots import formats, names
 from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.doubts.evidence import End

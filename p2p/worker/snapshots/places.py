@@ -18,12 +18,11 @@ from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.output_paths import WHOLE_DIRECTORY, contains, outermost
 from p2p.transfer.project_manifest import ABOVE
 from p2p.transfer.sending.choose import NEVER_SENT
-from p2p.worker.agent.inputs import ignored_copies
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders import image_layout
 from p2p.worker.folders.folder_layout import FOLLOW
 from p2p.worker.folders.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, Stamp, walk
 from p2p.worker.snapshots.names import parent_of
+from p2p.worker.workspace import ignored_copies, image_layout
 
 OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
 HISTORY = b"metrics"  # beside them in the tree of a snapshot: `p2p.features.experiments.metrics.history`

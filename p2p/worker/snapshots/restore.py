@@ -25,12 +25,12 @@ from p2p.transfer.durable import delete
 from p2p.transfer.tree import Entry, Tree, check_entry
 from p2p.worker.folders import job_moves
 from p2p.worker.folders.folder_scan import Stamp
-from p2p.worker.folders.image_layout import DIRECTORY
 from p2p.worker.snapshots import manifest
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import CHECKPOINTS, HISTORY, RECEIVED, Place, Places, list_place
 from p2p.worker.snapshots.storing.lending import lend
+from p2p.worker.workspace.image_layout import DIRECTORY
 
 ASIDE = ".p2p-replaced"  # beside an output in a directory of the host
 

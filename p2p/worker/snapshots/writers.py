@@ -21,9 +21,9 @@ from p2p.runner.linux import processes
 from p2p.runner.linux.processes import Stat
 from p2p.system.syscalls import file_system_type
 from p2p.worker.folders.folder_scan import open_quietly
-from p2p.worker.folders.image_layout import MIRROR
 from p2p.worker.snapshots.names import name_of
 from p2p.worker.snapshots.places import Listing, Places
+from p2p.worker.workspace.image_layout import MIRROR
 
 STOP_SECONDS = 5.0  # for processes to act on SIGSTOP
 STOP_CHECK_SECONDS = 0.001

@@ -35,7 +35,7 @@ from p2p.api.server.relay import DIRECT, LIVE, listens, relay
 from p2p.cluster.peer_client import PeerRefused
 from p2p.runner.stream import KeptRange, Stream, gap_notice
 from p2p.transfer.download import Unavailable
-from p2p.worker.agent.logs import log_limits
+from p2p.worker.folders import log_limits
 
 routes = Routes()
 

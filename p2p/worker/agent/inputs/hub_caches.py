@@ -23,7 +23,7 @@ from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement import homes
 from p2p.worker.folders.folder_layout import HUB_VIEW
 from p2p.worker.hooks import AttemptHook
-from p2p.worker.launch import job_environment
+from p2p.worker.machine import job_environment
 
 log = logging.getLogger(__name__)
 

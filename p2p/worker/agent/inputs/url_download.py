@@ -25,7 +25,7 @@ from p2p.transfer.tree import BadTree
 from p2p.worker import side_process
 from p2p.worker.agent.inputs import confined_fetch
 from p2p.worker.agent.inputs.url_access import OF_NODE, Access
-from p2p.worker.launch import job_environment
+from p2p.worker.machine import job_environment
 
 LOG = "log"
 MAX_MARK_CHARS = 4_000  # a longer mark is ignored

@@ -1,6 +1,6 @@
 """Builds the directory that a job starts in: a private copy of its ``working_dir``, with its environment and inputs.
 
-Decides for each input whether it is an overlay mount (`p2p.worker.launch.overlays`) or a private copy
+Decides for each input whether it is an overlay mount (`p2p.worker.folders.overlays`) or a private copy
 (`p2p.worker.agent.inputs.copies`). Either way the job sees regular files, and its writes reach no other job.
 
 Hard links to the store are not used, because no way of protecting them works on every host. Their owner can undo a
@@ -32,19 +32,20 @@ from p2p.system.job_user import acting
 from p2p.transfer.durable import delete
 from p2p.transfer.sending.omitted import STEP_OUTPUT
 from p2p.transfer.tree import MAX_BYTES, BadTree, Tree
-from p2p.worker.agent.inputs import copies, ignored_copies, input_notes, source_trees
+from p2p.worker.agent.inputs import copies, source_trees
 from p2p.worker.agent.inputs.copies import InputCopies, disk_bytes
 from p2p.worker.agent.inputs.hub_caches import HubCaches
-from p2p.worker.agent.inputs.input_notes import InputNotes
 from p2p.worker.agent.inputs.input_paths import PathBlocked, make_parents, remove_conflicts
 from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.agent.outputs.changes import start_folder
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders import overlays
 from p2p.worker.hooks import Hooks
-from p2p.worker.launch import mount_rules, overlays
-from p2p.worker.machine.allocations import Allocations
 from p2p.worker.snapshots import project_manifest, volume
 from p2p.worker.snapshots.restore import read_object
+from p2p.worker.workspace import ignored_copies, input_notes, mount_rules
+from p2p.worker.workspace.input_notes import InputNotes
 
 log = logging.getLogger(__name__)
 

@@ -34,12 +34,12 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing
 from p2p.runner.client import AttemptReport
 from p2p.system.tasks import cancel_all, spawn, wait_for_event
-from p2p.worker.agent.leader_errors import NO_ANSWER
 from p2p.worker.agent.logs.empty_logs import EmptyLogs
 from p2p.worker.agent.logs.log_trees import TreeWriter, Written, written_in
 from p2p.worker.agent.logs.pending_logs import LogSource, PendingLogs
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
-from p2p.worker.machine.allocations import Allocations
+from p2p.worker.leader_errors import NO_ANSWER
 
 log = logging.getLogger(__name__)
 

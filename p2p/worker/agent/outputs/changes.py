@@ -23,7 +23,6 @@ import msgpack
 
 from p2p.transfer.sending.choose import NEVER_SENT
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders import image_layout
 from p2p.worker.folders.folder_layout import (
     CHECKPOINTS,
     EARLIER_TEMPORARY,
@@ -37,6 +36,7 @@ from p2p.worker.folders.folder_layout import (
 from p2p.worker.folders.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, UNKNOWN, Stamp, read_manifest, walk
 from p2p.worker.reports.small_files import opened
 from p2p.worker.snapshots.places import keeps_project
+from p2p.worker.workspace import image_layout
 
 MANIFEST = "work.manifest"
 TICK_SECONDS, MAX_TICK_WAITS = 0.001, 20  # the kernel's clock for file times advances at least every 10 ms

@@ -26,7 +26,7 @@ from p2p.worker.agent.outputs.changes import MANIFEST, strays
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement.site import TMP, VAR_TMP
 from p2p.worker.folders.folder_layout import EARLIER_TEMPORARY, TEMPORARY
-from p2p.worker.launch import job_environment
+from p2p.worker.machine import job_environment
 from p2p.worker.snapshots.names import is_weights
 
 # The limits of paths and of unchanged entries are multiplied by the effort: the attempt's seconds, up to `MOST_EFFORT`.

@@ -27,9 +27,9 @@ from p2p.runner.confinement.behalf import by_node, thread_time
 from p2p.transfer.sending.scan import Scanned, scan
 from p2p.transfer.tree import MAX_ENTRIES, shown
 from p2p.worker.agent.outputs.changes import Change, changes, record_start, start_folder, strays
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.job_folders import protect
-from p2p.worker.machine.allocations import Allocations
 from p2p.worker.reports.small_files import write_new
 from p2p.worker.snapshots.names import is_weights
 

@@ -20,8 +20,8 @@ from p2p.transfer.content import read_fully
 from p2p.transfer.download import Unavailable
 from p2p.transfer.incoming import BadPart
 from p2p.transfer.tree import Tree
+from p2p.worker.attempt.allocations import attempt_folder
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.machine.allocations import attempt_folder
 from p2p.worker.snapshots.places import Places
 
 AT_ONCE = 8  # trees

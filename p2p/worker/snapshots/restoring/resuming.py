@@ -13,11 +13,11 @@ from coordination import job_warnings
 from coordination.jobs.ids import id_time_ms
 from p2p.transfer.content import hash_file
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders.image_layout import program_folder
 from p2p.worker.reports.small_files import opened
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring.resume_choice import SavedFiles, choose
+from p2p.worker.workspace.image_layout import program_folder
 
 
 def may_resume(job: LocalJob) -> bool:

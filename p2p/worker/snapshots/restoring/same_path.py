@@ -29,12 +29,12 @@ from p2p.system.job_user import acting
 from p2p.system.reach import Reach
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement.paths import KERNEL
-from p2p.worker.folders import folder_paths
+from p2p.worker.folders import folder_paths, overlays
 from p2p.worker.folders.folder_paths import View
-from p2p.worker.launch import mount_rules, overlays
 from p2p.worker.reports.small_files import read_end
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring import stored_paths
+from p2p.worker.workspace import mount_rules
 
 SCRIPT_BYTES = 64 << 10
 ASIDE = ".earlier"  # the suffix of an earlier attempt's directory that a link has replaced

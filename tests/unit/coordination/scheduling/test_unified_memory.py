@@ -10,9 +10,9 @@ from coordination.leader.rounds import WorkerCapacity
 from coordination.scheduling.fit import Offer
 from coordination.scheduling.reasons import tally
 from p2p.worker.agent.dispatcher_client import capacity_message, capacity_of
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.gpu.nvml import NvmlReader
 from p2p.worker.gpu.recordings import Recorded
-from p2p.worker.machine.allocations import Allocations
 from tests.support.repository import ROOT
 from tests.unit.coordination.scheduling.test_planner import PlannedCluster
 from tests.unit.coordination.scheduling.virtual_cluster import need

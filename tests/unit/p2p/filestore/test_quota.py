@@ -25,10 +25,10 @@ from p2p.transfer.sending.scan import scan
 from p2p.worker.agent import quota_faults
 from p2p.worker.agent.full_disk import FullDisk
 from p2p.worker.agent.quota_faults import QuotaFaults
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.job_folders import JobFolders
-from p2p.worker.machine.allocations import Allocations
 from tests.support.patience import HUNG
 from tests.support.volumes import hidden_quota
 

@@ -10,7 +10,7 @@ import pytest
 
 from p2p.loops import worker_pull
 from p2p.runner.client import RunnerUnavailable
-from p2p.worker.agent import leader_errors
+from p2p.worker import leader_errors
 from tests.support.patience import HUNG
 from tests.unit.p2p.loops.test_worker_pull import Worker
 

@@ -10,7 +10,7 @@ from coordination.leader.leases import Notice
 from p2p.loops import worker_pull
 from p2p.runner.client import AttemptReport, RunnerUnavailable
 from p2p.system.tasks import cancel_all
-from p2p.worker.agent import leader_errors
+from p2p.worker import leader_errors
 from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import EDGES

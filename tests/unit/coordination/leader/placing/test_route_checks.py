@@ -15,7 +15,7 @@ from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.route_checks import Listener, ProbeResult
 from coordination.scheduling.gangs import PATIENCE_MS
 from p2p.worker.agent.heartbeats import _warning_of
-from p2p.worker.machine.allocations import Allocations
+from p2p.worker.attempt.allocations import Allocations
 from tests.support.patience import HUNG
 from tests.unit.coordination.leader.placing.test_rounds import Workers
 from tests.unit.coordination.leader.test_new_leader import leading

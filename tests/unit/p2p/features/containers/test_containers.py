@@ -19,9 +19,9 @@ from p2p.features.containers.engines import Engine, GpuAccess, cdi_names
 from p2p.features.containers.images import Images
 from p2p.features.containers.launch import Image, Runtime
 from p2p.runner.containers import keeper
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.hooks import CannotStart, Hooks
 from p2p.worker.launch.start_specs import StartSpecs
-from p2p.worker.machine.allocations import Allocations
 
 VOID = ["--env", "NVIDIA_VISIBLE_DEVICES=void"]
 

@@ -13,11 +13,11 @@ from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.features.environments.worker import JobSetup
 from p2p.filestore.tree_cache import TreeCache
 from p2p.transfer.sending.scan import scan
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import Hooks
-from p2p.worker.launch import job_environment
 from p2p.worker.launch.start_specs import StartSpecs
-from p2p.worker.machine.allocations import Allocations
+from p2p.worker.machine import job_environment
 from tests.unit.p2p.filestore.on_threads import CacheLeader, FilesOnThreads
 from tests.unit.p2p.worker.agent.parts import work_folders
 

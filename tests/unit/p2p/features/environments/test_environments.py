@@ -13,7 +13,7 @@ from p2p.features.environments.worker import SetupFailed
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.agent.inputs import copies
-from p2p.worker.launch import overlays
+from p2p.worker.folders import overlays
 from tests.support.platforms.programs import from_conda, needs
 from tests.support.servers.package_index import Index, make_source_package, make_wheel
 

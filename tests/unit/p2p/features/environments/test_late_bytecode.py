@@ -14,7 +14,7 @@ import pytest
 from p2p.features.environments import capture, installation, late_bytecode, modules, runs
 from p2p.features.environments.build import Build
 from p2p.worker.agent.inputs import copies
-from p2p.worker.launch import overlays
+from p2p.worker.folders import overlays
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
 from tests.support.servers.package_index import make_wheel

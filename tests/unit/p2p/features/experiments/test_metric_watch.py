@@ -25,9 +25,9 @@ from p2p.runner.masking import Mask
 from p2p.runner.stream import Cut, Stream
 from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.outputs import changes
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import Hooks
-from p2p.worker.machine.allocations import Allocations
 from p2p.worker.reports import progress_log
 from tests.support.warning_texts import text_of
 

@@ -11,11 +11,11 @@ import pytest
 from config.settings import WorkerSettings
 from coordination.scheduling.fit import Offer
 from p2p.features.experiments.trackers import Trackers
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.hooks import Hooks
 from p2p.worker.launch.start_specs import StartSpecs
-from p2p.worker.machine.allocations import Allocations
 
 GANG = {"rank": 1, "members": ["a", "b"], "master_addr": "a", "master_port": 20_000}
 GIT = {"commit": "c0ffee", "dirty": False}

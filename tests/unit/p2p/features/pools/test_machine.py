@@ -16,7 +16,7 @@ import yaml
 from p2p.access.token_delivery import may_fetch
 from p2p.deploy.onhost.protocol import OrderError
 from p2p.features.pools.machine import install, node_files, release_cache
-from p2p.worker.launch import job_environment
+from p2p.worker.machine import job_environment
 from p2p.worker.machine.resources import detect
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG

@@ -17,7 +17,7 @@ from p2p.runner.masking import Mask
 from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.agent.logs.failure_summary import LONGEST_LINE
 from tests.unit.p2p.worker.agent.logs.test_failure_summary import BATCH, log
-from tests.unit.p2p.worker.gpu.test_occupancy import Machine
+from tests.unit.p2p.worker.attempt.test_occupancy import Machine
 
 
 def result(

@@ -15,7 +15,7 @@ from p2p.filestore.job_room import JobRoom
 from p2p.filestore.keeper import Keeper
 from p2p.filestore.store import Store
 from p2p.worker.agent.disk_guard import DiskGuard, FinishedFolders
-from p2p.worker.machine.allocations import Allocations
+from p2p.worker.attempt.allocations import Allocations
 from tests.support.patience import HUNG
 
 MB, GB = 1 << 20, 1 << 30

@@ -12,10 +12,10 @@ from coordination.scheduling.fit import Offer
 from p2p.filestore.quota.ballast import BALLAST_BYTES, Ballast
 from p2p.worker.agent.disk_guard import FinishedFolders
 from p2p.worker.agent.full_disk import FullDisk
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.job_folders import note_end
-from p2p.worker.machine.allocations import Allocations
 from tests.support.platforms.small_disks import fill, small_disk
 
 NO_PROCESS = 1 << 23  # above the kernel's largest pid

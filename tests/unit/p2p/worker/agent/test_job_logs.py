@@ -24,9 +24,9 @@ from p2p.runner.client import AttemptReport
 from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.logs import empty_logs, job_logs
 from p2p.worker.agent.logs.job_logs import JobLogs
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import Hooks
-from p2p.worker.machine.allocations import Allocations
 
 
 class Worker:

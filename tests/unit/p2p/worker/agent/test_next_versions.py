@@ -10,7 +10,7 @@ import pytest
 from coordination.errors import Refused
 from p2p.transfer.download import Unavailable
 from p2p.worker.agent.next_versions import SHORT_JOB_SECONDS, NextVersions
-from p2p.worker.machine.allocations import Allocations
+from p2p.worker.attempt.allocations import Allocations
 from tests.unit.coordination.leader.placing.test_rounds import Workers
 from tests.unit.coordination.leader.test_new_leader import leading
 from tests.unit.coordination.scheduling.virtual_cluster import box

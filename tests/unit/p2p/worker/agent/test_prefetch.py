@@ -15,8 +15,8 @@ from p2p.transfer.download import Pace
 from p2p.transfer.sending.scan import scan
 from p2p.worker.agent import prefetch
 from p2p.worker.agent.prefetch import Prefetcher
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.hooks import Hooks
-from p2p.worker.machine.allocations import Allocations
 from tests.unit.p2p.transfer.sources import Source, sources
 
 

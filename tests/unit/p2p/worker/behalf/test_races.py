@@ -17,19 +17,20 @@ from p2p.filestore.store import Store
 from p2p.runner.confinement import behalf
 from p2p.transfer.sending.scan import scan
 from p2p.worker.agent import reach_checks
-from p2p.worker.agent.inputs import copies, input_notes
+from p2p.worker.agent.inputs import copies
 from p2p.worker.agent.outputs import undeclared
 from p2p.worker.agent.outputs.changes import Change
 from p2p.worker.folders import folder_paths
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.folders.job_folders import JobFolders
+from p2p.worker.folders.overlays import Mount
 from p2p.worker.hooks import Denied
-from p2p.worker.launch.overlays import Mount
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents, Restore
 from p2p.worker.snapshots.restoring import same_path, snapshot_restore
 from p2p.worker.snapshots.storing.capture import Capture
 from p2p.worker.snapshots.storing.staging import Plan
+from p2p.worker.workspace import input_notes
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.behalf.host import TOKEN
 

@@ -9,12 +9,12 @@ import pytest
 
 from config.settings import Settings
 from coordination.scheduling.fit import Offer
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.confinement import host
 from p2p.worker.confinement.site import ConfinementSite
 from p2p.worker.hooks import Hooks
 from p2p.worker.launch.start_specs import StartSpecs
-from p2p.worker.machine.allocations import Allocations
 from tests.support.platforms.programs import lack
 
 

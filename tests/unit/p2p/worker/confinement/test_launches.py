@@ -17,8 +17,8 @@ from p2p.features.environments.host import Pythons
 from p2p.features.environments.scratch import LOG, Scratch
 from p2p.runner.client import RunnerClient
 from p2p.system.job_user import JobUser
+from p2p.worker.folders import overlays
 from p2p.worker.folders.folder_paths import View
-from p2p.worker.launch import overlays
 from tests.support.patience import HUNG
 from tests.support.platforms.programs import lack, needs
 

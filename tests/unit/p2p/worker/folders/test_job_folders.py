@@ -13,9 +13,9 @@ from coordination.scheduling.fit import Offer
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.agent.disk_guard import FinishedFolders
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.folders import job_folders
 from p2p.worker.folders.job_folders import JobFolders, note_end
-from p2p.worker.machine.allocations import Allocations
 
 KB = 1 << 10
 

@@ -7,8 +7,8 @@ from typing import Any
 
 from coordination.scheduling.fit import Offer
 from p2p.monitoring.status.gpu_table import gpu_rows
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
-from p2p.worker.machine.allocations import Allocations
 
 
 def rows(*gpus: Gpu, jobs: dict[str, dict[str, Any]] | None = None) -> list[dict[str, Any]]:

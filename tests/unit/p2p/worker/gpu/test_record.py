@@ -9,6 +9,7 @@ import pytest
 
 from coordination.scheduling.fit import Offer
 from p2p.loops.gpu_recorder import GpuRecorderLoop
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import Phase
@@ -16,7 +17,6 @@ from p2p.worker.gpu import bars as gpu_bars
 from p2p.worker.gpu import record as gpu_record
 from p2p.worker.gpu.devices import Gpu, Reading
 from p2p.worker.gpu.record import HOUR_MS, GpuRecord, Piece
-from p2p.worker.machine.allocations import Allocations
 
 NOON = 1_800_000_000_000 // HOUR_MS * HOUR_MS
 MINUTE = 60_000

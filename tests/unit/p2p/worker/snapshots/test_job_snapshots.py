@@ -21,8 +21,8 @@ from p2p.transfer.download import Unavailable
 from p2p.worker.agent import job_files
 from p2p.worker.agent.activity import activity_of
 from p2p.worker.agent.attempt_results import result_of
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
-from p2p.worker.machine.allocations import Allocations
 from p2p.worker.snapshots import job_snapshots
 from p2p.worker.snapshots.doubts import rhythm
 from p2p.worker.snapshots.job_snapshots import JobSnapshots

@@ -20,11 +20,10 @@ from coordination.queue.tables.snapshots import Recorded
 from coordination.scheduling.fit import Offer
 from p2p.runner.linux.processes import mark_of, read_stat
 from p2p.system.job_user import JobUser
-from p2p.worker.folders import folder_paths, job_folders
+from p2p.worker.attempt.allocations import Allocations
+from p2p.worker.folders import folder_paths, job_folders, overlays
 from p2p.worker.hooks import Hooks
-from p2p.worker.launch import overlays
 from p2p.worker.launch.start_specs import StartSpecs
-from p2p.worker.machine.allocations import Allocations
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.places import Places

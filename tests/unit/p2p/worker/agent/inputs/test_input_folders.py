@@ -23,15 +23,16 @@ from p2p.features.environments.worker import JobSetup
 from p2p.filestore.tree_cache import TreeCache
 from p2p.node.job_use import WorkerUse
 from p2p.transfer.sending.scan import scan
-from p2p.worker.agent.inputs import copies, input_notes
+from p2p.worker.agent.inputs import copies
 from p2p.worker.agent.inputs.work_folder import NotPrepared
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import Phase
+from p2p.worker.folders import overlays
 from p2p.worker.folders.job_folders import INPUT_COPIES
 from p2p.worker.hooks import Hooks
-from p2p.worker.launch import overlays
 from p2p.worker.launch.start_specs import StartSpecs
-from p2p.worker.machine.allocations import Allocations
+from p2p.worker.workspace import input_notes
 from tests.unit.p2p.filestore.on_threads import FilesOnThreads
 from tests.unit.p2p.transfer.trees import look, written
 from tests.unit.p2p.worker.agent.parts import work_folders

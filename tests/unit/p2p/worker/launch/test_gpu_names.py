@@ -11,10 +11,10 @@ from coordination.jobs import error_text
 from p2p.features.containers import launch
 from p2p.features.containers.engines import GpuAccess
 from p2p.worker.attempt.job_spec import ClaimedSpec
-from p2p.worker.gpu import names
 from p2p.worker.gpu.devices import Gpu, Reading
 from p2p.worker.gpu.nvml import NvmlReader
 from p2p.worker.gpu.recordings import Recorded
+from p2p.worker.launch import gpu_names
 from tests.support.repository import ROOT
 from tests.support.warning_texts import text_of
 
@@ -36,22 +36,25 @@ def test_gpu_behind_an_irregular_one_is_named_by_uuid(tmp_path: Path, between: s
     (tmp_path / "recording.json").write_text(json.dumps(body))
     reading = NvmlReader(Recorded(tmp_path / "recording.json")).read()
     first, last = by_index(reading.gpus[0].uuid), by_index(reading.gpus[-1].uuid)
-    assert (names.variables(first, reading)["CUDA_VISIBLE_DEVICES"], text_of(names.warnings(first, reading))) == (
+    assert (
+        gpu_names.variables(first, reading)["CUDA_VISIBLE_DEVICES"],
+        text_of(gpu_names.warnings(first, reading)),
+    ) == (
         "0",
         "",
     )
-    assert names.variables(last, reading) == {"CUDA_VISIBLE_DEVICES": last.gpus[0], "P2P_GPU_INDEXES": "2"}
-    assert "it got UUIDs, because a GPU with a lower index" in text_of(names.warnings(last, reading))
+    assert gpu_names.variables(last, reading) == {"CUDA_VISIBLE_DEVICES": last.gpus[0], "P2P_GPU_INDEXES": "2"}
+    assert "it got UUIDs, because a GPU with a lower index" in text_of(gpu_names.warnings(last, reading))
 
 
 def test_own_device_order_is_replaced_with_a_warning() -> None:
     spec = by_index("GPU-1", env={"CUDA_DEVICE_ORDER": "FASTEST_FIRST"})
-    assert names.variables(spec, FOUR)["CUDA_DEVICE_ORDER"] == "PCI_BUS_ID"
-    assert "its CUDA_DEVICE_ORDER was replaced" in text_of(names.warnings(spec, FOUR))
+    assert gpu_names.variables(spec, FOUR)["CUDA_DEVICE_ORDER"] == "PCI_BUS_ID"
+    assert "its CUDA_DEVICE_ORDER was replaced" in text_of(gpu_names.warnings(spec, FOUR))
 
 
 def test_indexes_in_a_container_count_only_its_own_gpus() -> None:
-    inside = launch._renumbered(names.variables(by_index("GPU-3", "GPU-1"), FOUR), ["3", "1"])
+    inside = launch._renumbered(gpu_names.variables(by_index("GPU-3", "GPU-1"), FOUR), ["3", "1"])
     assert (inside["CUDA_VISIBLE_DEVICES"], inside["CUDA_DEVICE_ORDER"]) == ("1,0", "PCI_BUS_ID")
 
 
@@ -66,7 +69,7 @@ def test_indexes_in_a_container_count_only_its_own_gpus() -> None:
     ],
 )
 def test_failure_because_of_a_name_is_explained(gpu: str, output: str, words: str | None) -> None:
-    found = names.explain(ClaimedSpec({"gpus": [gpu]}), FOUR, output)
+    found = gpu_names.explain(ClaimedSpec({"gpus": [gpu]}), FOUR, output)
     assert [words in warning["message"] for warning in found] == [True] * bool(words)
     assert error_text.parse(error_text.compose(output, found)[0]) == found
 
@@ -74,7 +77,7 @@ def test_failure_because_of_a_name_is_explained(gpu: str, output: str, words: st
 @pytest.mark.parametrize("uuid", ["GPU-0", "cccccccc-0000-0000-0000-000000000001"], ids=["declared", "Jetson Orin"])
 def test_gpu_whose_id_cuda_does_not_know_is_named_by_index(uuid: str) -> None:
     reading = Reading(gpus=(Gpu(uuid=uuid, index=2),))
-    assert names.variables(ClaimedSpec({"gpus": [uuid]}), reading)["CUDA_VISIBLE_DEVICES"] == "2"
+    assert gpu_names.variables(ClaimedSpec({"gpus": [uuid]}), reading)["CUDA_VISIBLE_DEVICES"] == "2"
     assert GpuAccess(option="--gpus").options([uuid], ["2"]) == ["--gpus", '"device=2"']
 
 
@@ -84,4 +87,4 @@ def test_gpu_whose_id_cuda_does_not_know_is_named_by_index(uuid: str) -> None:
 def test_job_is_warned_of_mig_instances_that_it_did_not_ask_for(gpus: int, model: str | None, warns: bool) -> None:
     reading = Reading(gpus=(Gpu(uuid="MIG-0", model="A100 MIG 3g.20gb"), Gpu(uuid="GPU-0", model="A100")))
     spec = ClaimedSpec({"gpus": ["MIG-0", "GPU-0"][:gpus], "requires": {"gpu_model": model} if model else {}})
-    assert ("NCCL cannot" in text_of(names.warnings(spec, reading))) == warns
+    assert ("NCCL cannot" in text_of(gpu_names.warnings(spec, reading))) == warns

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from p2p.worker.machine import gang_interface
+from p2p.worker.launch import gang_interface
 
 # The local address that the kernel chooses for each host. "me" is this host's own name, as Debian resolves it.
 ROUTES = {"me": "127.0.0.1", "peer": "10.0.0.5", "vpn-peer": "100.64.0.2", "unknown": None}

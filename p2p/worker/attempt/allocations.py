@@ -15,13 +15,13 @@ from p2p.system import disk_space
 from p2p.system.job_user import JobUser
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.attempt.occupancy import Occupancy
 from p2p.worker.attempt.phases import FINISHED
 from p2p.worker.confinement.site import ConfinementSite
 from p2p.worker.folders import folder_paths
 from p2p.worker.folders.job_folders import FolderSizes, JobFolders
 from p2p.worker.gpu.accounting import GpuGrant, ownership
 from p2p.worker.gpu.devices import Gpu, Reading, free_mb, unattributed_mb
-from p2p.worker.gpu.occupancy import Occupancy
 from p2p.worker.gpu.occupants import in_words
 
 SCARCE_MB = 256  # below this, a test write checks whether a job still fits

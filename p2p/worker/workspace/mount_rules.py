@@ -7,7 +7,7 @@ from pathlib import Path
 from coordination.jobs.limits import INPUT_MODE
 from p2p.transfer.tree import Tree
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.launch import overlays
+from p2p.worker.folders import overlays
 
 MOUNTS = "mounts"  # in an attempt's folder: the scratch directories of its overlays
 

@@ -12,12 +12,12 @@ import pytest
 
 from config.settings import WorkerSettings
 from coordination.scheduling.fit import Offer
+from p2p.worker.attempt import allocations
+from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
 from p2p.worker.hooks import Hooks
 from p2p.worker.launch.start_specs import StartSpecs
-from p2p.worker.machine import allocations
-from p2p.worker.machine.allocations import Allocations
 from p2p.worker.reports.small_files import read_json
 
 LIMIT = 10_000

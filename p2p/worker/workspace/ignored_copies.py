@@ -25,11 +25,11 @@ from p2p.transfer.durable import delete
 from p2p.transfer.sending import credentials
 from p2p.transfer.sending.choose import MARKS, NEVER_SENT, OF_A_NODE, folders_above
 from p2p.transfer.sending.omitted import covers, directory_of
-from p2p.worker.agent.inputs import input_notes, private_repository
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_scan import Stamp, read_manifest
-from p2p.worker.folders.image_layout import DIRECTORY, Manifest
 from p2p.worker.reports.small_files import write_new
+from p2p.worker.workspace import input_notes, private_repository
+from p2p.worker.workspace.image_layout import DIRECTORY, Manifest
 
 MANIFEST = "ignored.manifest"  # in the attempt's folder
 MAX_BYTES = 1_000_000_000

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from coordination.jobs.values.ignored_files import IgnoredFiles, unpacked
-from p2p.worker.agent.inputs import ignored_copies
+from p2p.worker.workspace import ignored_copies
 
 FILES = ["a.npy", "b.txt", "set/x/c.npy", "set/x/d.txt", "set/env/pyvenv.cfg", "set/earlier/e.npy", "set/input/f.npy"]
 

@@ -11,7 +11,7 @@ import pytest
 import uv
 
 from p2p.startup import import_path
-from p2p.worker.launch import job_environment
+from p2p.worker.machine import job_environment
 
 OWN = f"{job_environment.ROOT}/.venv"
 

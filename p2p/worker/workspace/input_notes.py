@@ -9,7 +9,7 @@ from typing import NamedTuple
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from coordination.jobs.limits import INPUT_MODE
-from p2p.worker.launch import overlays
+from p2p.worker.folders import overlays
 from p2p.worker.reports.small_files import last_bytes
 
 FILE = "inputs.json"
