@@ -215,9 +215,12 @@ class JobLogs:
             if seconds > 0:
                 await wait_for_event(self._wake, seconds if seconds < math.inf else None)
                 continue
-            ready = [task for task in idle if task.due_at <= now or task.failed_at == math.inf]
-            ready.sort(key=lambda task: (not task.waiters, task.due_at))
-            self._begin(await asyncio.to_thread(self._look, ready[:BATCH_ATTEMPTS]))
+            await self._begin_ready(idle, now)
+
+    async def _begin_ready(self, idle: list[_Task], now: float) -> None:
+        ready = [task for task in idle if task.due_at <= now or task.failed_at == math.inf]
+        ready.sort(key=lambda task: (not task.waiters, task.due_at))
+        self._begin(await asyncio.to_thread(self._look, ready[:BATCH_ATTEMPTS]))
 
     def _begin(self, found: list[_Found]) -> None:
         for batch in _batches(found)[: MOST_AT_ONCE - len(self._batches)]:
