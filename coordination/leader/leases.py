@@ -287,7 +287,8 @@ class LeaseTable:
 
     def of_attempt(self, worker: str, job: str, attempt: int) -> Lease | None:
         """Like `of`, but None if the worker has another attempt of the job."""
-        lease = self.of(worker, job)
+        leases = self.by_worker.get(worker)
+        lease = leases.get(job) if leases else None
         return lease if lease is not None and lease.attempt == attempt else None
 
     def take_unconfirmed(self, job: str) -> bool:

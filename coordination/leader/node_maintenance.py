@@ -185,9 +185,7 @@ class NodeMaintenance:
         """Records attempts that succeeded; see `coordination.scheduling.failing_nodes`."""
         self._pauses.pop(node, None)
         self.lacking.pop(node, None)
-        now = self._clock.mono_ms()
-        for job in jobs:
-            self._failing.note(node, job, True, now)
+        self._failing.note_successes(node, jobs, self._clock.mono_ms())
 
     def failed(self, node: str, job: str) -> None:
         """Records an attempt that failed on its own."""

@@ -949,7 +949,9 @@ class QueueState:
             self._snapshots.to_restore(seq, has_checkpoint=checkpoint is not None) if attempt > 1 else ()
             for seq, attempt, checkpoint in _rows(jobs.seq, jobs.attempt, jobs.checkpoint)
         ]
-        arrays = [array.seq if (array := self._arrays.of(seq)) else 0 for seq in jobs.seq]
+        arrays: Iterable[int] = repeat(0)
+        if self._arrays:
+            arrays = [array.seq if (array := self._arrays.of(seq)) else 0 for seq in jobs.seq]
         given = _rows(
             jobs.id, jobs.kind, jobs.attempt, repeat(index), jobs.timeout_ms, jobs.gpus, jobs.spec, requires,
             jobs.checkpoint, jobs.seq, jobs.priority, jobs.made_way, saved, snapshots, arrays, jobs.needs_gpu_indexes,

@@ -8,6 +8,7 @@ checks whether the jobs are at fault, and `node_maintenance` cordons the node if
 from __future__ import annotations
 
 from collections import defaultdict, deque
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 JOBS = 5  # consecutive failures of different jobs that make a node suspect
@@ -67,6 +68,13 @@ class FailingNodes:
         ends.add(now, job, ok)
         ends.forget_before(now - WINDOW_MS)
         return not ok and self._is_black_hole(node, now)
+
+    def note_successes(self, node: str, jobs: Sequence[str], now: int) -> None:
+        """As `note`, for attempts that completed together."""
+        ends = self._nodes[node]
+        for job in jobs[-REMEMBERED:]:
+            ends.add(now, job, True)
+        ends.forget_before(now - WINDOW_MS)
 
     def _is_black_hole(self, node: str, now: int) -> bool:
         return len(self._nodes[node].failed_last(JOBS)) == JOBS and self._others_do_better(node, now)

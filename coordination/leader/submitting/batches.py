@@ -78,8 +78,10 @@ async def laid_out(command: c.Submit, ask: AskReader, validator: Validator) -> t
 def _outside(command: c.Submit) -> set[str]:
     """The dependencies that are not jobs of the batch."""
     named: set[str] = set()
-    for ids in (*(job.depends_on for job in command.jobs), *(needs.ids for needs in command.lists)):
+    for ids in (*(job.depends_on for job in command.jobs if job.depends_on), *(needs.ids for needs in command.lists)):
         named.update(ids)
+    if not named:
+        return named
     return {id for id, _ in map(split, named)}.difference(job.id for job in command.jobs)
 
 

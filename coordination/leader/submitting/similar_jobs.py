@@ -21,6 +21,7 @@ MAX_CHARS = 64 << 10  # of a command; a longer one might exceed a limit
 MAX_ARGUMENTS, MAX_NAME_CHARS = 1_000, 200
 OWN = ("command", "name")  # the fields that may differ; a spec starts with them
 _OWN_BLANKED = dict.fromkeys(OWN)
+_ID = NewJob._fields.index("id")
 _SPEC = NewJob._fields.index("spec")
 
 
@@ -50,7 +51,10 @@ class Pattern(NamedTuple):
             return None
         own = {"command": command} if name is None else {"command": command, "name": name}
         spec = fast_json.dumps(own)[:-1] + self.tail
-        return NewJob._make((new_id(), *self.job[1:_SPEC], spec, *self.job[_SPEC + 1 :]))  # `_replace` is twice as slow
+        fields = list(self.job)  # `_replace` is twice as slow
+        fields[_ID] = new_id()
+        fields[_SPEC] = spec
+        return NewJob._make(fields)
 
 
 def pattern_of(body: Any, spec: JobSpec, job: NewJob) -> Pattern | None:
