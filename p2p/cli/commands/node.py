@@ -11,6 +11,7 @@ import signal
 import subprocess
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -135,9 +136,12 @@ def _implied_flags() -> list[str]:
 
 
 def _only_node(default: Settings) -> list[str]:
-    """The flags of the folder's only node. Empty if it has several, or if the user's settings name a node."""
+    """The flags of the current folder's only node. Empty if the command may mean another: one that the user's settings
+    name, or one that has stopped already."""
     nodes = stored_node.all_in(default.data_dir.parent)
-    if len(nodes) != 1 or default.node_id != default_node_id():
+    is_named = bool(os.environ.get("P2P_NODE_ID")) or default.node_id != default_node_id()
+    is_here = default.data_dir.parent.resolve() == Path("data").resolve()
+    if len(nodes) != 1 or is_named or not is_here or default.data_dir.exists():
         return []
     (node,) = nodes
     port = ["--port", str(node.port)] if node.port else []

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from config.settings import default_node_id, load
 from p2p.cli.main import main
 
 
@@ -45,8 +46,23 @@ def test_several_nodes_are_named_and_keep_running(capsys: pytest.CaptureFixture[
     assert "--node-id: gpu-a, gpu-b" in capsys.readouterr().err
 
 
-def test_node_is_not_stopped_in_place_of_a_named_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("P2P_NODE_ID", "gpu-b")
+def test_node_is_not_stopped_in_place_of_a_default_one_without_a_journal() -> None:
+    Path("data", default_node_id()).mkdir(parents=True)
+    with node("gpu-a") as process:
+        assert (main(["node", "stop"]), process.poll()) == (1, None)
+
+
+def test_named_node_of_the_checkout_is_not_stopped_from_another_folder(monkeypatch: pytest.MonkeyPatch) -> None:
+    in_checkout = {flags: load(flags) for flags in [(), ("--node-id", "gpu-a")]}
+    monkeypatch.setattr("p2p.cli.commands.node._settings", lambda flags: in_checkout[tuple(flags or ())])
+    with node("gpu-a") as process:
+        monkeypatch.chdir("config")
+        assert (main(["node", "stop"]), process.poll()) == (1, None)
+
+
+@pytest.mark.parametrize("name", ["gpu-b", default_node_id()], ids=["own id", "hostname"])
+def test_node_is_not_stopped_in_place_of_a_named_one(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    monkeypatch.setenv("P2P_NODE_ID", name)
     with node("gpu-a") as process:
         assert (main(["node", "stop"]), process.poll()) == (1, None)
 
