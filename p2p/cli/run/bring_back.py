@@ -40,6 +40,7 @@ from p2p.transfer.fetching.staging import Begin, locked
 from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.tree import Entry
 
+WEIGHTS_SUFFIXES = (".safetensors", ".gguf", ".onnx", ".ckpt", ".keras")  # not .pt, which optimizers use too
 _PLAIN = re.compile(r"[\w./=+,@-]+")  # as a pattern, such a path matches only itself
 
 
@@ -188,11 +189,12 @@ class Destination:
         if merged.arrived:
             known = changes.uploaded | {path: new.entry for path, new in changes.written.items()}
             entries = {path: known[path] for path in merged.arrived}
-            largest = sorted(entries, key=lambda path: (-entries[path].size, path))
+            times = {path: new.mtime_ns or 0 for path, new in changes.written.items()}
+            paths = most_wanted_first({path: entry.size for path, entry in entries.items()}, times)
             files = sum(not stat.S_ISDIR(entry.mode) for entry in entries.values())
             size = size_of(sum(entry.size for entry in entries.values()))
             what = f"{files_of(files)}, {size}" if files else "only empty folders"
-            yield f"brought back {what}: {self._named(largest, is_sorted=True)}"
+            yield f"brought back {what}: {self._named(paths, is_sorted=True)}"
         if merged.replaced:
             undo = self._copies(merged.replaced, merged) or f"p2pctl fetch --code {self._number} DIR"
             yield f"the job changed {self._named(merged.replaced)} (for the old version: {undo})"
@@ -245,6 +247,13 @@ class Destination:
 
     def _shown(self, folder: str) -> str:
         return shown(self._ledger.top / folder)
+
+
+def most_wanted_first(sizes: Mapping[str, int], mtimes_ns: Mapping[str, int]) -> list[str]:
+    """Model weights, the newest first, then other files by size. An adapter can be smaller than its tokenizer."""
+    weights = {path for path in sizes if path.endswith(WEIGHTS_SUFFIXES)}
+    newest = sorted(weights, key=lambda path: (-mtimes_ns.get(path, 0), path))
+    return newest + sorted(sizes.keys() - weights, key=lambda path: (-sizes[path], path))
 
 
 @contextmanager
