@@ -22,7 +22,7 @@ from p2p.cli.complete import a_job, a_node, a_state
 from p2p.cli.ids import full_id, full_ids, id_to_read
 from p2p.cli.job_numbers import numbering, shown_id
 from p2p.cli.jobs import pages, processes, queue, row_notes
-from p2p.cli.jobs.log_lines import last_lines
+from p2p.cli.jobs.log_lines import last_frame, last_lines
 from p2p.cli.output import components as show_components
 from p2p.cli.output import failures as show_failures
 from p2p.cli.output import jobs as show_jobs
@@ -179,7 +179,7 @@ def why(call: Call, id: Id) -> Answer:
     record = get_record(client.read, id_to_read(client, id, client.read))
     details = _Details(client, record)
     trouble = _node_trouble(client, record)
-    why = show_jobs.why(record, time.time()) + (f"; but {trouble}" if trouble else "")
+    why = show_jobs.why(record, time.time(), trouble)
     why += f"; {errors}" if (errors := _member_errors(client, record)) else ""
     if (member := follow.preparing_member(client.read, record)) is not None:
         why += f"; {member['id']}: {show_jobs.why(member, time.time())}"
@@ -203,7 +203,7 @@ def why(call: Call, id: Id) -> Answer:
             lines += processes.show(shown_id(record), data["processes"])
         if details.last_lines:
             data["last_lines"] = details.last_lines.result()
-            lines += [plain(f"  last {stream}: {text}") for stream, text in data["last_lines"].items()]
+            lines += [plain(f"  last {stream}: {last_frame(text)}") for stream, text in data["last_lines"].items()]
     lines += [plain(f"  warning: {numbered(note)}") for note in details.log_notes]
     data["warnings"] += details.log_notes
     if details.gaps:

@@ -16,6 +16,7 @@ from p2p.cli.jobs.pages import pages
 from p2p.system.errors import CliError
 
 LOOK_SECONDS, LONGEST_SECONDS = 0.5, 10.0
+_CONTROL_SEQUENCE = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
 SinksOf = Callable[[int, int], Mapping[Source, Sink]]  # (the index of a member, the width of the longest) -> its sinks
 
 
@@ -48,13 +49,17 @@ def show(client: Client, array: AnyRecord, part: Part, sinks_of: SinksOf, say: S
 
 
 def last_lines(client: Client, job: str, say: Say) -> dict[str, str]:
-    """The last line of a job's stdout and stderr, where immediately available. Of a progress bar, the last frame."""
+    """The last line of a job's stdout and stderr, where immediately available."""
     found = {name: bytearray() for name in ("stdout", "stderr")}
     with suppress(CliError):
         sinks = {Source(name): text.extend for name, text in found.items()}
         Output(client, job, sinks, say, Part(tail=1)).copy(patience=0.0)
-    texts = {name: data.decode(errors="replace").replace("\r", "\n") for name, data in found.items()}
-    return {name: line for name, text in texts.items() if (line := last_line(text))}
+    return {name: line for name, text in found.items() if (line := last_line(text.decode(errors="replace")))}
+
+
+def last_frame(line: str) -> str:
+    """The latest state of a line that a progress bar redraws, without colours and cursor movements."""
+    return last_line(_CONTROL_SEQUENCE.sub("", line).replace("\r", "\n"))
 
 
 def _begun(client: Client, array: str, contact: Contact, *, only_over: bool) -> dict[int, str]:

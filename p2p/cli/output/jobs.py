@@ -56,7 +56,8 @@ def table(
 
     def notes(job: AnyRecord) -> str:
         number = "" if short_id(job) == shown_id(job) else f"job {short_id(job)}"
-        return "; ".join(filter(None, [number, troubles.get(job["id"]), numbered(details(job))]))
+        trouble = troubles.get(job["id"])
+        return "; ".join(filter(None, [number, trouble, numbered(details(_stalled(job) if trouble else job))]))
 
     rows = [
         [
@@ -186,6 +187,12 @@ def far(record: AnyRecord) -> str:
     return f"{progress['says']}, {time_left(left)}" if (left := progress.get("seconds_left")) else str(progress["says"])
 
 
+def _stalled(record: AnyRecord) -> AnyRecord:
+    """The record without its time left, which does not hold while the job's node is down."""
+    progress = record.get("how_far")
+    return record | {"how_far": progress | {"seconds_left": None}} if progress else record
+
+
 def fits_nowhere(record: AnyRecord) -> bool:
     return bool(_NOWHERE.match(record.get("why_pending") or ""))
 
@@ -213,7 +220,7 @@ def job(record: AnyRecord, now: float, trouble: str = "", numbered: Callable[[st
     if record.get("reason") and not over:
         says = history[-1].get("says") if (history := record.get("history")) else None
         head += f" ({says or record['reason']})"
-    lines = [plain(head), *_facts(record, now, numbered)]
+    lines = [plain(head), *_facts(_stalled(record) if trouble else record, now, numbered)]
     lines += (_fact("components" * (not at), text) for at, text in enumerate(show_components.lines(record)))
     if timeline := record.get("timeline"):
         lines += (_fact(name, text) for name, text in show_timeline.facts(timeline))
@@ -425,8 +432,10 @@ def _source(path: str, source: ReceivedSource) -> str:
     return f"{text} ({'; '.join(filter(None, [f'{goal}{score}', _named(source.get('params')), source.get('note')]))})"
 
 
-def why(record: AnyRecord, now: float) -> str:
+def why(record: AnyRecord, now: float, trouble: str = "") -> str:
     """Why the job is in its state; for one that is tried again, also the previous error."""
+    if trouble:
+        return f"{why(_stalled(record), now)}; but {trouble}"
     reason = _why(record, now)
     if outcome.is_over(record) or not outcome.cause(record):
         return reason

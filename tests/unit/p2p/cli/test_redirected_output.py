@@ -13,7 +13,7 @@ import pytest
 
 from p2p.cli import follow
 from p2p.cli.client import Client
-from p2p.cli.jobs.log_lines import last_lines
+from p2p.cli.jobs.log_lines import last_frame, last_lines
 from p2p.cli.output import terminal
 from p2p.cli.run import streams
 from tests.support.servers.scripted_node import Request, reply, scripted
@@ -141,6 +141,7 @@ def test_time_limit_ends_the_wait_for_the_log_on_a_dead_node(monkeypatch: pytest
     assert said == ["some of its output is unavailable: its node does not respond"]
 
 
-def test_last_line_of_a_progress_bar_is_its_last_frame() -> None:
-    with scripted(lambda _: log({"offset": "0", "attempt": "1"}, b"\r 0%\r 90%\r")) as node:
-        assert last_lines(Client([node.url]), "j", print)["stderr"] == "90%"
+def test_progress_bar_is_whole_in_json_and_is_shown_by_its_last_frame() -> None:
+    with scripted(lambda _: log({"offset": "0", "attempt": "1"}, b"\r 0%\r 90%\x1b[A\r")) as node:
+        line = last_lines(Client([node.url]), "j", print)["stderr"]
+    assert (line, last_frame(line)) == ("0%\r 90%\x1b[A", "90%")

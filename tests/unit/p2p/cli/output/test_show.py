@@ -248,3 +248,12 @@ def test_cancellation_without_a_reason_is_explained(reason: str, words: str) -> 
     record = job(state="cancelled", reason=reason)
     assert show_jobs.details(record) == show_jobs.why(record, NOW) == causes.in_words(reason) == words
     assert causes.in_words(causes.RELEASED + reason).endswith(words)
+
+
+@pytest.mark.parametrize("trouble", ["", "n1 is dead"])
+def test_progress_is_shown_with_the_time_left_unless_the_node_is_down(trouble: str) -> None:
+    record = job(how_far={"share": 0.5, "says": "step 40 of 80", "seconds_left": 720})
+    table = show_jobs.table([record], NOW, troubles={record["id"]: trouble} if trouble else {})
+    for text in (show_jobs.why(record, NOW, trouble), str(show_jobs.job(record, NOW, trouble)), str(table)):
+        assert "step 40 of 80" in text and trouble in text
+        assert ("12 min left" in text) == (not trouble)
