@@ -25,9 +25,19 @@ class LogStream:
     """`query` has the parameters of ``GET /jobs/ID/logs``; None values are omitted. `warn` receives a message if part
     of the log is missing. `started` becomes true when a node first responds with the log. `cut_off` is true if
     the end of the log may have been lost with its node, and `was_truncated` if the log became shorter while it was
-    read. `skipped_bytes` counts what the log's cap dropped between the requested offset and the last byte read."""
+    read. `skipped_bytes` counts what the log's cap dropped between the requested offset and the last byte read.
+    An attempt that never started its program may have no log, which is an error unless `skip_unstarted` is set."""
 
-    def __init__(self, connection: Connection, job: str, warn: Callable[[str], None], **query: Any) -> None:
+    def __init__(
+        self,
+        connection: Connection,
+        job: str,
+        warn: Callable[[str], None],
+        *,
+        skip_unstarted: bool = False,
+        **query: Any,
+    ) -> None:
+        self._skip_unstarted = skip_unstarted
         self._connection, self._job, self._warn, self._query = connection, job, warn, query
         self.started = self.cut_off = self.was_truncated = self.is_at_end = self._rewound = False
         self.read_bytes = self.skipped_bytes = self.size_bytes = 0  # the size is that in the newest response
@@ -57,14 +67,19 @@ class LogStream:
                     time.sleep(PAUSE_SECONDS)
                     continue
                 job = self._record_after(error)
-                if job and self._wrote_nothing(error, job):
+                wrote_nothing = job is not None and self._wrote_nothing(error, job)
+                if wrote_nothing and self._skip_unstarted:
                     self.is_at_end = True
                     return
                 if self._query.get("follow") and self.attempt and self._is_gone(error, job):
                     self.cut_off = True
-                    name = f"{self._job}, attempt {self.attempt},"
-                    self._warn(f"the rest of the log of {name} is unavailable because its node is unreachable")
+                    if not wrote_nothing:
+                        name = f"job {self._job}, attempt {self.attempt},"
+                        self._warn(f"the rest of the log of {name} is unavailable because its node is unreachable")
                     return
+                if wrote_nothing and isinstance(error, Refused) and error.status == NOT_FOUND:
+                    detail = "there is no log, because the attempt ended before its program started"
+                    raise Refused(NOT_FOUND, detail, field=error.field) from None
                 if not is_transient(error):
                     raise
                 on_failure(error)
@@ -112,11 +127,13 @@ class LogStream:
             if re.fullmatch(r"[0-9]{1,11}(\.[0-9]+)?", copied_at := response.headers.get("X-P2P-Log-Copied-At", "")):
                 at = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(float(copied_at)))
                 self._warn(
-                    f"the log of {self._job}, attempt {attempt}, is a copy from {at}; "
+                    f"the log of job {self._job}, attempt {attempt}, is a copy from {at}; "
                     f"what was written on {response.headers.get('X-P2P-Node')} after that is missing"
                 )
             elif "X-P2P-Log-Incomplete" in response.headers:
-                self._warn(f"the log of {self._job}, attempt {attempt}, may be incomplete because its node was lost")
+                self._warn(
+                    f"the log of job {self._job}, attempt {attempt}, may be incomplete because its node was lost"
+                )
             self.cut_off = bool(copied_at) or "X-P2P-Log-Incomplete" in response.headers
             if self.cut_off and self._rewound:
                 return  # the remaining part has been read already

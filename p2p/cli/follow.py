@@ -555,7 +555,7 @@ class Output:
         log = self.logs[source][attempt or 0] = LogStream(
             self._client.connection, self._id, self._warn_once, stream=source.stream, follow=1 if follow else None,
             attempt=attempt or None, offset=offset, limit=part.limit, tail=part.tail if offset is None else None,
-            node=part.node, rank=part.rank if source.rank is None else source.rank,
+            node=part.node, rank=part.rank if source.rank is None else source.rank, skip_unstarted=follow,
         )  # fmt: skip
         return log
 

@@ -227,5 +227,7 @@ def _open_unless_link(path: str, _flags: int) -> int:
         raise
 
 
-def gap_notice(dropped: int) -> bytes:
-    return b"[p2p: %d bytes were dropped here, the log is capped]\n" % dropped
+def gap_notice(dropped: int, *, is_line_open: bool = False) -> bytes:
+    """`is_line_open`: the bytes before the gap did not end with a newline."""
+    start = b"\n" if is_line_open else b""
+    return start + b"[p2p: %d bytes were dropped here, the log is capped]\n" % dropped

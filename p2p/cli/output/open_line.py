@@ -1,7 +1,7 @@
 """Keeps p2pctl's messages, and the next log, off a line that a job has left unfinished, such as a progress bar.
 
-Only the destination of stderr is tracked. That includes stdout on a terminal and after ``2>&1``. A stdout that goes
-elsewhere is data, and never gets a newline of ours.
+Only the destination of stderr gets newlines of ours. That includes stdout on a terminal and after ``2>&1``. A pipe or
+file gets one only as part of a message, so a log that is saved without messages has exactly the job's bytes.
 """
 
 from __future__ import annotations
@@ -29,6 +29,12 @@ def shares_stderr(fileno: Callable[[], int]) -> bool:
         return False
 
 
+def _is_open_after(data: bytes) -> bool | None:
+    """Whether this piece leaves its line unfinished. None if it shows nothing."""
+    tail = _COLOUR.sub(b"", data[-TAIL_BYTES:])
+    return not tail.endswith(b"\n") if tail else None
+
+
 class OpenLine:
     """The last line of one destination. Threads write to it in turn."""
 
@@ -36,29 +42,38 @@ class OpenLine:
         self._lock = threading.RLock()
         self._writer: object = None  # of the unfinished line, if there is one
         self._has_log_ended = False
+        self._is_open_in_pipe = False
 
     @contextmanager
     def interrupted(self) -> Iterator[str]:
         """Yields the text that must precede a message. Write both inside the block."""
         with self._lock:
-            start = "" if self._writer is None else "\n"
+            start = "\n" if self._writer is not None or self._is_open_in_pipe else ""
             self.reset()
             yield start
 
-    def write_log(self, write: Callable[[bytes], None], data: bytes) -> None:
+    def write_log(self, write: Callable[[bytes], None], data: bytes, *, on_terminal: bool) -> None:
         """Passes a piece of a log to `write`, which also identifies the stream. An empty piece ends the log."""
         with self._lock:
             if not data:
-                self._has_log_ended |= self._writer is write
+                self._has_log_ended |= on_terminal and self._writer is write
                 return
             if self._has_log_ended:
                 data = b"\n" + data
                 self.reset()
-            if tail := _COLOUR.sub(b"", data[-TAIL_BYTES:]):
-                self._writer = None if tail.endswith(b"\n") else write
+            if (is_open := _is_open_after(data)) is not None:
+                self._writer = write if is_open else None
             write(data)
 
+    def write_piped_log(self, write: Callable[[bytes], None], data: bytes) -> None:
+        """For a pipe that may lead to this destination, as in ``| tee``. If it does not, a message may follow an empty
+        line. The lock is not taken, because a slow reader must not delay messages."""
+        if (is_open := _is_open_after(data)) is not None:
+            self._is_open_in_pipe = is_open
+        write(data)
+
     def reset(self) -> None:
+        self._is_open_in_pipe = False
         self._writer = None
         self._has_log_ended = False
 

@@ -125,7 +125,11 @@ def write(text: str, to: TextIO, *, end: str = "\n") -> bool:
 def log_writer(descriptor: int) -> Callable[[bytes], None]:
     """`write_bytes` for a job's output, which may stop in the middle of a line. Pass ``b""`` at the end of each log."""
     unchanged = partial(write_bytes, descriptor)
-    return partial(STDERR_LINE.write_log, unchanged) if shares_stderr(lambda: descriptor) else unchanged
+    if shares_stderr(lambda: descriptor):
+        return partial(STDERR_LINE.write_log, unchanged, on_terminal=is_terminal(sys.stderr))
+    if is_terminal(sys.stderr) and stat.S_ISFIFO(os.fstat(descriptor).st_mode):
+        return partial(STDERR_LINE.write_piped_log, unchanged)
+    return unchanged
 
 
 def write_bytes(descriptor: int, data: bytes) -> None:

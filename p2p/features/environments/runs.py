@@ -346,6 +346,7 @@ class _LiveLog:
     def __init__(self, job: LocalJob, cap_bytes: int) -> None:
         self._job, self._stderr = job, str(job.folder / "stderr")
         self._cap, self._offset, self._lock = logs.StreamCap(self._stderr, cap_bytes), 0, threading.Lock()
+        self._is_line_open = False
 
     def copy_from(self, log: Path) -> None:
         """Appends what is new in `log`. A full disk is left for the build to report."""
@@ -354,7 +355,8 @@ class _LiveLog:
             kept = source.look()
             for offset, chunk in source.chunks(max(self._offset, kept.start), kept.size):
                 gap = offset - self._offset
-                self._append(gap_notice(gap) + chunk if gap else chunk)
+                self._append(gap_notice(gap, is_line_open=self._is_line_open) + chunk if gap else chunk)
+                self._is_line_open = not chunk.endswith(b"\n")
                 self._offset = offset + len(chunk)
 
     def _append(self, data: bytes) -> None:

@@ -468,6 +468,7 @@ class _Sending:
 
     def __init__(self, response: web.StreamResponse, stream: Stream, at: int, *, counts: bool) -> None:
         self._response, self._stream, self._counts = response, stream, counts
+        self._is_line_open = False
         self.at = at
 
     async def up_to(self, end: int | None) -> None:
@@ -480,8 +481,9 @@ class _Sending:
         async for offset, chunk in _read_chunks(self._stream.chunks(self.at, size if end is None else min(end, size))):
             if offset > self.at:
                 self._refuse_gap()
-                await self._response.write(gap_notice(offset - self.at))
+                await self._response.write(gap_notice(offset - self.at, is_line_open=self._is_line_open))
             await self._response.write(chunk)
+            self._is_line_open = not chunk.endswith(b"\n")
             self.at = offset + len(chunk)
 
     def _refuse_gap(self) -> None:

@@ -26,14 +26,22 @@ def job(*steps: tuple[str, str | None], **fields: Any) -> Any:
     return {"id": "j", "number": 7, "state": "completed", "attempt": 2, "history": history, **fields}
 
 
-def failure_of_reading(record: Any, response: bytes, stream: str = "stdout") -> Failed | None:
+def failure_of_reading(record: Any, response: bytes) -> Failed | None:
     with scripted(lambda request: response if "/logs" in request.path else reply(**record)) as node:
-        sinks = {follow.Source(stream): bytearray().extend}
+        sinks = {follow.Source("stdout"): bytearray().extend}
         try:
             follow.Output(Client([node.url]), "j", sinks, pytest.fail, follow.Part(attempt=1)).copy()
         except Failed as error:
             return error
     return None
+
+
+def warnings_of_following(record: Any, response: bytes, stream: str = "stdout") -> list[str]:
+    with scripted(lambda request: response if "/logs" in request.path else reply(**record)) as node:
+        sinks = {follow.Source(stream): bytearray().extend}
+        output = follow.Output(Client([node.url]), "j", sinks, (said := []).append, follow.Part(attempt=1))
+        output.follow(strict=True, record=record)
+    return said
 
 
 @pytest.mark.parametrize(
@@ -49,21 +57,26 @@ def failure_of_reading(record: Any, response: bytes, stream: str = "stdout") -> 
     ids=["no files", "drained early", "drained late", "silent node", "gang", "trimmed history"],
 )
 def test_output_is_missed_only_if_the_program_may_have_started(record: Any, may_have_printed: bool) -> None:
-    assert bool(failure_of_reading(record, NO_LOG)) == may_have_printed
+    assert bool(warnings_of_following(record, NO_LOG)) == may_have_printed
     warnings, _ = RedirectedOutput(None, record, (), print, "p2pctl").review(record, {})
     assert ["lacks what earlier attempts printed" in line for line in warnings] == [True] * may_have_printed
 
 
 def test_lost_output_of_a_failed_setup_is_reported() -> None:
     record = job(CLAIMED, ("waiting", "retry: setup_failed"))
-    assert failure_of_reading(record, NO_NODE, "stderr") and not failure_of_reading(record, NO_NODE, "stdout")
+    assert warnings_of_following(record, NO_NODE, "stderr") and not warnings_of_following(record, NO_NODE, "stdout")
 
 
 def test_cancelled_claim_has_no_output_only_if_its_node_confirms_it() -> None:
     record = job(CLAIMED, ("cancelled", "operator"))
-    assert failure_of_reading(record, NO_NODE) and not failure_of_reading(record, NO_LOG)
+    assert warnings_of_following(record, NO_NODE) and not warnings_of_following(record, NO_LOG)
 
 
 def test_deleted_logs_point_to_the_record_of_the_job() -> None:
     error = failure_of_reading(job(CLAIMED, NO_FILES), reply(404, detail="the logs were deleted", field="id"))
     assert error and error.hint.endswith("p2pctl job j")
+
+
+def test_request_for_the_log_of_an_unstarted_attempt_fails_with_the_reason() -> None:
+    error = failure_of_reading(job(CLAIMED, NO_FILES), NO_LOG)
+    assert error and "ended before its program started" in error.sentence

@@ -74,3 +74,11 @@ async def test_followed_log_ends_with_an_attempt_that_never_got_a_folder(
     monkeypatch.setattr(logs, "listens", lambda *_: True)
     await logs._follow(None, sending, tmp_path / "absent", ("j", 1), None, live=True)
     assert sending.up_to.call_count == 2
+
+
+@pytest.mark.parametrize("before", [b"50%", b"50%\n"])
+async def test_notice_of_dropped_bytes_has_its_own_line(before: bytes) -> None:
+    stream = Mock(look=lambda: Mock(size=103), chunks=lambda *_: iter([(0, before), (100, b"90%")]))
+    sent = bytearray()
+    await logs._Sending(Mock(write=AsyncMock(side_effect=sent.extend)), stream, 0, counts=False).up_to(None)
+    assert sent.startswith(b"50%\n[p2p: ") and sent.endswith(b"]\n90%")

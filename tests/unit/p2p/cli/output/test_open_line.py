@@ -39,6 +39,35 @@ def test_message_starts_on_a_new_line(tmp_path: Path, stream: int, pieces: list[
     assert (tmp_path / "both").read_bytes() == b"".join(pieces) + added + b"p2pctl: one\np2pctl: two\n"
 
 
+@pytest.fixture
+def stderr_is_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(terminal, "is_terminal", lambda stream: stream is sys.stderr)
+
+
+def test_logs_that_share_a_file_get_no_newline_between_them(tmp_path: Path) -> None:
+    with redirected(tmp_path / "both", tmp_path / "both") as (out, err):
+        out(b"out")
+        out(b"")
+        err(b"err")
+    assert (tmp_path / "both").read_bytes() == b"outerr"
+
+
+@pytest.mark.usefixtures("stderr_is_terminal")
+@pytest.mark.parametrize(("piece", "added"), [(b"50%", b"\n"), (b"done\n", b"")])
+def test_message_starts_on_a_new_line_after_output_that_tee_may_show(
+    tmp_path: Path, piece: bytes, added: bytes
+) -> None:
+    reader, writer = os.pipe()
+    with os.fdopen(reader, "rb") as piped:
+        with os.fdopen(writer, "wb"), redirected(tmp_path / "out", tmp_path / "err"):
+            terminal.log_writer(writer)(piece)
+            terminal.write("one", sys.stderr)
+            terminal.write("two", sys.stderr)
+        assert piped.read() == piece
+    assert (tmp_path / "err").read_bytes() == added + b"one\ntwo\n"
+
+
+@pytest.mark.usefixtures("stderr_is_terminal")
 def test_next_attempt_starts_on_a_new_line_except_in_a_redirected_stdout(tmp_path: Path) -> None:
     with redirected(tmp_path / "out", tmp_path / "err") as (out, err):
         for piece in (b"first", b"", b"second\n", b""):
@@ -49,6 +78,7 @@ def test_next_attempt_starts_on_a_new_line_except_in_a_redirected_stdout(tmp_pat
     assert (tmp_path / "err").read_bytes() == b"first\nsecond\np2pctl: done\n"
 
 
+@pytest.mark.usefixtures("stderr_is_terminal")
 def test_end_of_one_stream_does_not_split_a_line_of_the_other(tmp_path: Path) -> None:
     with redirected(tmp_path / "both", tmp_path / "both") as (out, err):
         out(b"ro")
