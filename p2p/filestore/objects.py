@@ -276,8 +276,8 @@ class ObjectFiles:
 
     def has_room(self, size: int, files: int) -> bool:
         """Whether that many more bytes and files leave the disk far from full."""
-        disk = os.statvfs(self._folder)
-        has_inodes = not disk.f_files or disk.f_favail - files >= SPARE_INODES  # btrfs has no fixed number
+        inodes = disk_space.free_inodes(os.statvfs(self._folder))
+        has_inodes = inodes is None or inodes - files >= SPARE_INODES
         return has_inodes and disk_space.usage(self._folder).free - size >= SPARE_BYTES
 
     def loosen(self, pack: str) -> list[str]:

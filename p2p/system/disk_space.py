@@ -6,12 +6,16 @@ quota of its volume here (`p2p.filestore.quota`). While no limit is known, the f
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
+import tempfile
+from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
 RESERVE_INODES = 10_000
+JOB_INODES = 16
 
 
 class Usage(NamedTuple):
@@ -62,10 +66,30 @@ def free_beside(handle: int) -> int:
     return free if quota is None else min(free, quota.free)
 
 
-def lacking_inodes(path: Path) -> int:
-    """How many files must be deleted to free `RESERVE_INODES`, or a tenth of a small disk's. btrfs reports no total."""
-    disk = os.statvfs(path)
-    return max(min(RESERVE_INODES, disk.f_files // 10) - disk.f_favail, 0)
+def free_inodes(disk: os.statvfs_result) -> int | None:
+    """None if the file system has no fixed number. btrfs reports no total, and CephFS reports -1 as free."""
+    return disk.f_favail if disk.f_files > 0 and disk.f_favail >= 0 else None
+
+
+def lacking_inodes(folder: Path) -> int:
+    """How many files must be deleted to free `RESERVE_INODES`, or a tenth of a small disk's. Zero while a job's files
+    can be created, because some file systems always report that no inode is free."""
+    disk = os.statvfs(folder)
+    free = free_inodes(disk)
+    reserve = min(RESERVE_INODES, disk.f_files // 10)
+    if free is None or free >= reserve or _takes_files(folder):
+        return 0
+    return reserve - free
+
+
+def _takes_files(folder: Path) -> bool:
+    try:
+        with ExitStack() as files:
+            for _ in range(JOB_INODES):
+                files.enter_context(tempfile.TemporaryFile(dir=folder))
+    except OSError as error:
+        return error.errno != errno.ENOSPC
+    return True
 
 
 def suspect_quota() -> None:

@@ -20,7 +20,7 @@ import psutil
 from config.access import SettingsError, read_token
 from config.settings import Settings, load
 from p2p.cli.output.shapes import plain, plain_lines
-from p2p.system import portable
+from p2p.system import disk_space, portable
 
 if portable.LINUX:  # other systems have no node to examine
     import resource
@@ -276,7 +276,7 @@ def _volumes(paths: list[Path]) -> tuple[Volume, ...]:
                 Volume(
                     path=str(path),
                     free_mb=usage.free >> 20,
-                    free_inodes=inner.f_favail if inner.f_files else None,
+                    free_inodes=disk_space.free_inodes(inner),
                 ),
             )
     return tuple(found.values())

@@ -9,8 +9,7 @@ from __future__ import annotations
 
 import errno
 import shutil
-import tempfile
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 
 from p2p.filestore.quota.ballast import Ballast
 from p2p.raft.storage.room import take_room
@@ -19,7 +18,6 @@ from p2p.system import disk_space
 from p2p.worker.attempt.allocations import JOB_BYTES, SCARCE_MB, Allocations
 from p2p.worker.attempt.local_job import Key
 
-JOB_INODES = 16
 SOON_FULL_BYTES = 4 << 30  # a job may write this much between two looks
 
 
@@ -40,10 +38,16 @@ class FullDisk:
         if is_full or self.awaits_room:
             self._recover(is_full=is_full)
 
-    def may_fill_soon(self) -> bool:
+    def needs_early_ballast(self) -> bool:
+        """Whether a job could fill the disk before the next look. False if the ballast would use up a quota, because
+        only a job's exit would release it again."""
+        folder = self._allocations.folder
+        missing = self._ballast.missing_bytes()
         with suppress(OSError):
-            self._allocations.folder.mkdir(parents=True, exist_ok=True)
-            return shutil.disk_usage(self._allocations.folder).free < SOON_FULL_BYTES
+            folder.mkdir(parents=True, exist_ok=True)
+            if missing and shutil.disk_usage(folder).free < SOON_FULL_BYTES:
+                take_room(folder, missing + JOB_BYTES)
+                return True
         return False
 
     def keep_ballast(self) -> bool:
@@ -83,10 +87,6 @@ class FullDisk:
         try:
             if shutil.disk_usage(folder).free >> 20 < SCARCE_MB:
                 take_room(folder, size)
-            if disk_space.lacking_inodes(folder):
-                with ExitStack() as files:
-                    for _ in range(JOB_INODES):
-                        files.enter_context(tempfile.TemporaryFile(dir=folder))
+            return not disk_space.lacking_inodes(folder)
         except OSError as error:
             return error.errno != errno.ENOSPC
-        return True

@@ -125,7 +125,7 @@ class QuotaFaults:
 
     def _needs_ballast(self, running: Collection[LocalJob]) -> bool:
         calm_seconds = time.monotonic() - self._quota.refused_at
-        if calm_seconds >= LONG_SECONDS and self._disk.may_fill_soon():
+        if calm_seconds >= LONG_SECONDS and self._disk.needs_early_ballast():
             return True
         if not running:
             return False

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 from types import SimpleNamespace
@@ -87,3 +88,29 @@ def test_inodes_are_freed_but_an_only_copy_waits_for_nodes_clean(node, disk, has
     node.make_room(0)
     disk.look()
     assert not node.disk_full
+
+
+@pytest.mark.parametrize("free_inodes", [-1, 0], ids=["cephfs", "fuse"])
+def test_nodes_clean_deletes_nothing_for_an_invented_inode_count(node, disk, monkeypatch, free_inodes):
+    folder = node.attempt_folder("a", 1)
+    folder.mkdir()
+    note_end(folder, failed=True, has_only_copy=True)
+    os.utime(folder, (1, 1))
+    real = os.statvfs(folder)
+    invented = os.statvfs_result((*real[:6], free_inodes, free_inodes, *real[8:]))
+    monkeypatch.setattr(os, "statvfs", lambda path: invented)
+    disk.look()
+    node.make_room(0)
+    assert folder.exists()
+    assert not node.disk_full
+
+
+def test_idle_node_does_not_use_the_rest_of_its_quota_for_ballast(node, tmp_path, monkeypatch):
+    def allocate(handle, offset, size):
+        if size > BALLAST_BYTES:
+            raise OSError(errno.EDQUOT, "Disk quota exceeded")
+
+    disk = FullDisk(node, Ballast(tmp_path / "ballast"))
+    assert disk.needs_early_ballast()
+    monkeypatch.setattr(os, "posix_fallocate", allocate)
+    assert not disk.needs_early_ballast()
