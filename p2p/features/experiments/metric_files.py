@@ -18,7 +18,7 @@ from p2p.features.experiments.metrics.file_sources import is_metric_file
 from p2p.system.job_user import acting
 from p2p.worker.agent.outputs import changes
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders.folder_scan import UNKNOWN, Stamp, read_manifest
+from p2p.worker.folders.folder_scan import UNKNOWN, Stamp, read_manifest, walk
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.places import DECLARED, Listing, Place, Places, list_place
 from p2p.worker.snapshots.restore import Contents
@@ -68,27 +68,42 @@ def _find(job: LocalJob) -> list[str]:
         places.append(Place(DECLARED, job.cwd, followed, is_project=True))
     changed = changes.changed(job, _has_metric_name)
     undeclared = ((os.fsencode(job.work) + b"/" + path, stamp) for path, stamp in changed)
-    found = _written_since_start(job, _versions(_in_places(places)) | _versions(undeclared))
-    before = read_manifest(job.folder / MANIFEST) if found else None
-    before = before if isinstance(before, dict) else {}
-    return _oldest_first({path: version for path, version in found.items() if version != before.get(path)})
+    found = _versions(_in_places(places)) | _versions(undeclared)
+    before = _manifest(job, MANIFEST) if found else {}
+    new = {path: version for path, version in found.items() if version != before.get(path)}
+    received = _received(job, new) if new else set()
+    return [path for path in _oldest_first(new) if os.fsencode(path) not in received]
 
 
-def _written_since_start(job: LocalJob, versions: dict[bytes, Version]) -> dict[bytes, Version]:
-    """Leaves out the files that the job got, and has only moved, linked or given other permissions. Only the files in
-    the attempt's folder are compared, because another file system may have another clock."""
-    if not versions:
-        return versions
+def _received(job: LocalJob, versions: Mapping[bytes, Version]) -> set[bytes]:
+    """The files that the job got, and has only moved, linked or given other permissions. Age alone does not show that,
+    because a job's own file may come from an archive, or from a file system with another clock."""
     try:
         prepared_ns = (job.folder / changes.MANIFEST).lstat().st_mtime_ns
     except OSError:  # the job got no files
-        return versions
-    folder = os.fsencode(job.folder) + b"/"
-    return {
-        path: (written_ns, size)
-        for path, (written_ns, size) in versions.items()
-        if written_ns >= prepared_ns or not path.startswith(folder)
-    }
+        return set()
+    old = {path: size for path, (written_ns, size) in versions.items() if written_ns < prepared_ns}
+    if not old:
+        return set()
+    known = {(_name(path), size) for path, size in _sizes_at_start(job) if _has_metric_name(path)}
+    return {path for path, size in old.items() if (_name(path), size) in known}
+
+
+def _sizes_at_start(job: LocalJob) -> Iterator[tuple[bytes, int]]:
+    """The paths and sizes of the files that were uploaded, restored or given as inputs."""
+    with suppress(TypeError, ValueError, OverflowError):  # the job can write to the manifests
+        for path, (size, _) in _manifest(job, changes.MANIFEST).items():
+            yield os.fsencode(path), int(size)
+        for path, (_, size) in _manifest(job, MANIFEST).items():
+            yield os.fsencode(path), int(size)
+    for folder in job.spec.inputs:
+        for found in walk(job.work / folder, skips=lambda path, name: False, is_foreign=lambda path, names: False):
+            yield found.path, found.stamp.size
+
+
+def _manifest(job: LocalJob, name: str) -> dict[bytes, tuple[int, int]]:
+    found = read_manifest(job.folder / name)
+    return found if isinstance(found, dict) else {}
 
 
 def _oldest_first(versions: Mapping[bytes, Version]) -> list[str]:
@@ -125,7 +140,11 @@ def _versions(found: Iterable[tuple[bytes, Stamp]]) -> dict[bytes, Version]:
 
 
 def _has_metric_name(path: bytes) -> bool:
-    return is_metric_file(os.fsdecode(path.rpartition(b"/")[2]))
+    return is_metric_file(os.fsdecode(_name(path)))
+
+
+def _name(path: bytes) -> bytes:
+    return path.rpartition(b"/")[2]
 
 
 def last_save(listing: Listing) -> float:

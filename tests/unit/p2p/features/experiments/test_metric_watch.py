@@ -491,6 +491,15 @@ def test_uploaded_metrics_are_not_read_after_the_job_moves_them(node, handle):
     assert node.end() == ({}, "")
 
 
+def test_own_metrics_with_an_old_time_are_read_unlike_those_of_an_input(node):
+    job = node.start(uploaded=SAMPLES / "lightning_logs", working_dir="r", inputs={"model": {"root": "r"}})
+    for folder, metric in (("model", "base"), ("unpacked", "own")):
+        node.write(f"work/{folder}/metrics.csv", f"step,{metric}\n1,3\n")
+        os.utime(job.work / folder / "metrics.csv", (1000, 1000))
+    shutil.copy2(job.work / "model/metrics.csv", job.outputs_folder)
+    assert list(node.end()[0]) == ["own"]
+
+
 # -- progress bars -----------------------------------------------------------------------------------------------------
 
 
