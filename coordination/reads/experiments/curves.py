@@ -137,6 +137,26 @@ def _is_repeated(sample: Sample, starts: Mapping[tuple[str, str], float]) -> boo
     return sample.numbers[step] >= max(known, default=starts.get((step, step), math.inf))
 
 
+def continues(earlier: Sequence[Sequence[Sample]], later: Sequence[Sequence[Sample]]) -> bool:
+    """Whether the later attempts repeat or directly follow the last steps of the earlier ones. Any further samples of
+    the earlier attempts would then be replaced. This is a guess, because steps may be irregular."""
+    before, after = _by_metric(earlier), _by_metric(later)
+    if not after or before.keys() - after.keys():
+        return False
+    follows = []
+    for (name, x), points in after.items():
+        if (name, x) not in before and len(points) == 1:  # such as a final score
+            continue
+        last = before[name, x][-1][0] if (name, x) in before else 0
+        interval = points[1][0] - points[0][0] if len(points) > 1 else 1
+        follows.append(x != TIME and points[0][0] - last <= interval)
+    return bool(follows) and all(follows)
+
+
+def _by_metric(attempts: Sequence[Sequence[Sample]]) -> dict[tuple[str, str], list[Point]]:
+    return {(name, x): points for name, x, points in _curves(_continued(attempts), None) if name not in STEPS}
+
+
 def step_name(names: Collection[str]) -> str | None:
     """The one of these names that counts the steps."""
     return next((name for name in STEPS if name in names), None)

@@ -127,4 +127,4 @@ async def read_restored(
 def reach(copy: StoredLog) -> str:
     """A warning for a copy that was made while the attempt ran."""
     at = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(copy.at_ms / 1000))
-    return f"{COPY_FROM}{at}; what was written on {copy.worker} after that is missing"
+    return f"{COPY_FROM}{at}; later values from {copy.worker} may be missing"

@@ -19,7 +19,16 @@ from config.units import LATEST
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.received import AnyRecord, as_record
 from coordination.jobs.states import JobState
-from coordination.reads.experiments.curves import Chart, Curve, Sample, has_too_many, laid_over, of_job, thinned
+from coordination.reads.experiments.curves import (
+    Chart,
+    Curve,
+    Sample,
+    continues,
+    has_too_many,
+    laid_over,
+    of_job,
+    thinned,
+)
 from coordination.reads.experiments.metric_order import DisplayOrder, for_display, objectives_of
 from coordination.responses import AsOf, says
 from p2p.api.routes.jobs import stored_logs
@@ -109,13 +118,13 @@ async def curves(request: web.Request) -> Json[Curves]:
     found = await asyncio.gather(*(reported(request, job["id"], attempt, node) for job, attempt, node in wanted))
     missing: list[MissingAttempt] = []
     warnings = [f"{job['id']}, result.json: {TOO_MANY}" for job in jobs if has_too_many(job.get("result"))]
-    by_job: dict[str, list[Reported]] = {job["id"]: [] for job in jobs}
+    by_job: dict[str, dict[int, Reported]] = {job["id"]: {} for job in jobs}
     for (job, attempt, node), one in zip(wanted, found, strict=True):
         if isinstance(one, Reported):
-            by_job[job["id"]].append(one)
-            warnings += [f"{job['id']}, attempt {attempt}: {gap}" for gap in one.gaps]
+            by_job[job["id"]][attempt] = one
         else:
             missing.append({"job": job["id"], "attempt": attempt, "node": node, "why": one})
+    warnings += await asyncio.to_thread(_gaps, by_job)
     charts = await asyncio.to_thread(_charts, jobs, by_job, name, over)
     objectives = objectives_of(job.get("stop_early") for job in jobs)
     display_order = await asyncio.to_thread(for_display, [chart["name"] for chart in charts], objectives)
@@ -261,13 +270,26 @@ def _began_at(job: AnyRecord) -> float:
     return float(min(starts, default=job["started_at"] or 0.0))
 
 
+def _gaps(reported: dict[str, dict[int, Reported]]) -> list[str]:
+    """The attempts' warnings. The missing end of a stored copy does not matter if later attempts replace it."""
+    warnings = []
+    for job, attempts in reported.items():
+        samples = [attempt.samples for attempt in attempts.values()]
+        for count, (number, attempt) in enumerate(attempts.items(), 1):
+            for gap in attempt.gaps:
+                is_replaced = gap.startswith(stored_logs.COPY_FROM) and continues(samples[:count], samples[count:])
+                if not is_replaced:
+                    warnings.append(f"{job}, attempt {number}: {gap}")
+    return warnings
+
+
 def _charts(
-    jobs: Sequence[AnyRecord], reported: dict[str, list[Reported]], name: str | None, over: str | None
+    jobs: Sequence[AnyRecord], reported: dict[str, dict[int, Reported]], name: str | None, over: str | None
 ) -> list[DrawnNumber]:
     """Builds the charts. Slow for many jobs."""
     drawn: dict[str, list[Curve]] = {}
     for job in jobs:
-        attempts = reported[job["id"]]
+        attempts = list(reported[job["id"]].values())
         found = of_job(
             [attempt.samples for attempt in attempts],
             attempts[-1].last if attempts else None,

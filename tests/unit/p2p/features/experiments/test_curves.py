@@ -11,8 +11,11 @@ import pytest
 
 from coordination.jobs.experiments.result_rows import in_display_order
 from coordination.queue import commands as c
+from coordination.reads.experiments.curves import Sample
 from p2p.api.routes import peer
+from p2p.api.routes.jobs.stored_logs import COPY_FROM
 from p2p.api.server.bodies import check_query
+from p2p.features.experiments.routes import curves
 from p2p.worker.reports import progress_log
 from tests.unit.p2p.api.boxes import Box, Boxes, boxes
 
@@ -60,6 +63,27 @@ async def test_attempts_of_a_job_form_one_line_on_any_node(led: Boxes) -> None:
     assert [chart["name"] for chart in one["charts"]] == ["loss"]
     (first, _), (second, _), *_ = one["charts"][0]["lines"][0]["points"]
     assert second - first == 1_000  # seconds
+
+
+@pytest.mark.parametrize(
+    ("axis", "copied", "later", "warns"),
+    [
+        ("step", [5, 10], [5, 10, 15], False),
+        ("step", [5, 10], [15, 20], False),
+        ("step", [], [5, 10, 15], False),
+        ("step", [5, 10], [20, 25], True),
+        ("step", [], [20, 25], True),
+        ("step", [], [20], True),
+        ("step", [5, 10], [], True),
+        ("no_step", [5, 10], [15, 20], True),
+    ],
+)
+def test_partial_copy_warns_only_if_drawn_points_may_be_missing(axis, copied, later, warns) -> None:
+    def reported(steps, *gaps):
+        return progress_log.Reported([Sample(step, {axis: step, "loss": 1}) for step in steps], None, gaps)
+
+    warnings = curves._gaps({"a": {1: reported(copied, "other", COPY_FROM), 2: reported(later)}})
+    assert warnings == ["a, attempt 1: other"] + [f"a, attempt 1: {COPY_FROM}"] * warns
 
 
 async def test_unavailable_attempts_are_listed_as_missing(led: Boxes) -> None:
