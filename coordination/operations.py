@@ -74,6 +74,7 @@ DEFAULT_STUCK_SECONDS = 3600.0
 FAILURES_LOOKED_AT, SHAPES_LOOKED_AT, MOST_REASONS = 2_000, 10, 20
 FAILURES_NAMED = 200  # recent failures that are searched for the most common error
 USER_SCANS = 10
+STALE_BAR_MS = 90_000  # a worker repeats a current bar, but after a restart it cannot withdraw an earlier one
 SHARE_SECONDS = 0.5  # how long an alert command waits for the other voters to get the change
 
 
@@ -756,6 +757,8 @@ def _how_far(lease: Lease, progress: Any, now: int) -> HowFar | None:
 
 def _how_far_by_bar(lease: Lease, now: int) -> HowFar | None:
     if lease.bar is None or lease.moves_files:  # after the exit, its worker no longer reads the log
+        return None
+    if now - lease.bar_at > STALE_BAR_MS:
         return None
     left = (lease.bar.seconds_left or 0) - (now - lease.bar_at) / 1000
     return {"share": lease.bar.share, "says": lease.bar.says, "seconds_left": left if left > 0 else None}

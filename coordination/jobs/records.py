@@ -230,7 +230,7 @@ class DroppedSnapshot(TypedDict):
 class HowFar(TypedDict):
     """A job's progress, derived from its own reports, or else guessed from a progress bar in its log."""
 
-    share: Annotated[float, says("0 to 1")]
+    share: Annotated[float, says("0 to 1; of the current epoch if a bar in the log does not show how many follow")]
     says: Annotated[str, says("human-readable progress, such as `step 1635 of 4000`")]
     seconds_left: Annotated[float | None, says("estimated remaining time at the current rate; null if unknown")]
 

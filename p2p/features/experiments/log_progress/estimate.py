@@ -55,9 +55,9 @@ class Estimate:
             self._shown = bar
 
     def progress(self, now: int) -> BarProgress | None:
-        """None if no bar is in progress. A finished bar says nothing about the work that follows it."""
+        """None if no bar is in progress. A full bar says nothing about the work that follows it."""
         bar = self._shown
-        if bar is None or bar.is_finished:
+        if bar is None or bar.share == 1:
             return None
         if now - self._drawn_at > max(ABANDONED_MS, ABANDONED_PAUSES * bar.longest_pause_ms):
             return None
@@ -94,7 +94,7 @@ class _Bar:
         return None if self._spans_epochs and not self._has_restarted else self.frame.epoch
 
     @property
-    def _share(self) -> float:
+    def share(self) -> float:
         """Of all epochs if their number is known, and otherwise of this bar."""
         share, epoch = self.frame.done / self.frame.total, self._epoch
         if epoch is None or epoch.total is None:
@@ -107,26 +107,26 @@ class _Bar:
         return self._epoch is None and self.frame.done == self.frame.total
 
     def measure(self, at: int) -> None:
-        if self._reports and self._share < self._reports[-1].share:
+        if self._reports and self.share < self._reports[-1].share:
             self._reports.clear()
-        if not self._reports or self._share > self._reports[-1].share:
-            self._reports.append(Report(at, self._share))
+        if not self._reports or self.share > self._reports[-1].share:
+            self._reports.append(Report(at, self.share))
 
     def progress(self, now: int) -> BarProgress:
         frame, epoch = self.frame, self._epoch
         count = f"{frame.done} of {frame.total}"
         left = seconds_left(self._reports[0], self._reports[-1], now)
         if epoch is not None and epoch.total is not None:
-            return BarProgress(self._share, f"epoch {epoch.number} of {epoch.total}, step {count}", left)
+            return BarProgress(self.share, f"epoch {epoch.number} of {epoch.total}, step {count}", left)
         if epoch is not None:
             return self._of_part(f"epoch {epoch.number}, step {count}", "epoch", left)
         text = f"{frame.label}: {count}" if frame.label else f"step {count}"
         if self._has_restarted:
             return self._of_part(text, "pass", left)
-        return BarProgress(self._share, text, left)
+        return BarProgress(self.share, text, left)
 
     def _of_part(self, text: str, part: str, left: float | None) -> BarProgress:
         """The job's remaining time is unknown, because any number of such bars may follow."""
         if left is not None:
             text += f", {span(max(round(left), 1))} left in this {part}"
-        return BarProgress(self._share, text, None)
+        return BarProgress(self.share, text, None)

@@ -231,5 +231,7 @@ async def test_valid_bar_is_shown_until_the_job_reports_progress(rented: Rented)
     assert await shown_after(7.0) is None
     assert await shown_after(0.5) == {"share": 0.5, "says": "step 1 of 2", "seconds_left": None}
     assert len(rented.nodes.queue.commands) == entries
+    rented.leader.leases.by_job[job].bar_at -= 600_000
+    assert (await rented.admin("GET", f"/jobs/{job}"))["how_far"] is None
     rented.leader.leases.by_job[job].progress = b"0.1"
     assert (await shown_after(0.5))["says"] == "10%"

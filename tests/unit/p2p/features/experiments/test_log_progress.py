@@ -46,6 +46,7 @@ CASES = {
         [bar(0, 10, "Epoch 0") + bar(10, 10, "Epoch 0"), bar(1, 10, "Epoch 1"), bar(2, 10, "Epoch 1")],
         (0.2, "epoch 1, step 2 of 10, 80 s left in this epoch", None),
     ),
+    "finished epoch": ([bar(n, 10, "Epoch 2") for n in (0, 5, 10)], None),
     "keras": (
         ["Epoch 1/4\n" + keras(1) + keras(5), keras(10) + "\nEpoch 2/4\n" + keras(1) + keras(5)],
         (0.375, "epoch 2 of 4, step 5 of 10", 25),
