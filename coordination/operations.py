@@ -76,6 +76,8 @@ FAILURES_NAMED = 200  # recent failures that are searched for the most common er
 USER_SCANS = 10
 STALE_BAR_MS = 90_000  # a worker repeats a current bar, but after a restart it cannot withdraw an earlier one
 SHARE_SECONDS = 0.5  # how long an alert command waits for the other voters to get the change
+MOST_RUNS_ESTIMATED = 200  # of one array, because each run's progress is parsed
+SILENT_MS = 10_000  # without a heartbeat, after which a run's time left no longer counts for its array
 
 
 class Depth:
@@ -362,6 +364,7 @@ class Operations:
             raise Refused(404, f"there is no job {id[:80]!r}{hint}", field="id")
         if "counts" in record and _has_in_progress(record):
             add_warnings(record, snapshot_warnings.of_array(self._dispatcher.leases, record["id"]))
+            self._estimate_from_runs([record])
         has_pools = any(supply.may_add_nodes for supply in self._dispatcher.hooks.node_supplies)
         always = has_pools or ("counts" in record and record["component"])
         if "counts" in record and record["counts"]["pending"] and (always or self._dispatcher.rounds.planner.quotas):
@@ -463,6 +466,7 @@ class Operations:
                 break
             after = next_
         await self._annotate_all([row for row in found if "counts" not in row] + list(heads.values()))
+        self._estimate_from_runs([row for row in found if "counts" in row])
         for row in found:
             if "counts" in row:
                 masked(row)
@@ -470,6 +474,23 @@ class Operations:
             if row["id"] in heads:
                 row["why_pending"] = heads[row["id"]]["why_pending"]
         return {"jobs": found, "cursor": str(next_) if next_ else None}
+
+    def _estimate_from_runs(self, arrays: list[ArrayRow]) -> None:
+        """Gives each array whose unfinished runs all have a time left that of the slowest."""
+        started = {array["id"]: array for array in arrays if _is_in_last_round(array)}
+        if not started:
+            return
+        now = self._dispatcher.mono_ms()
+        estimates: dict[str, list[float]] = {}
+        for job, lease in self._dispatcher.leases.by_job.items():
+            id = job.partition(".")[0]
+            if id in started and now - lease.renewed_at < SILENT_MS:
+                far = _how_far(lease, json.loads(lease.progress) if lease.progress else None, now)
+                if far is not None and far["seconds_left"] is not None:
+                    estimates.setdefault(id, []).append(far["seconds_left"])
+        for id, seconds in estimates.items():
+            if len(seconds) == started[id]["counts"]["running"]:
+                started[id]["seconds_left"] = max(seconds)
 
     async def _annotate_all(self, found: list[JobRecord]) -> None:
         known_reasons: dict[str, list[Any]] = {}  # identical jobs wait for the same reasons
@@ -740,6 +761,12 @@ class Operations:
 
 def _has_in_progress(array: ArrayRow) -> bool:
     return bool(array["counts"]["running"] or array["counts"]["claimed"])
+
+
+def _is_in_last_round(array: ArrayRow) -> bool:
+    counts = array["counts"]
+    unstarted = array["to_come"] + counts["waiting"] + counts["pending"] + counts["claimed"]
+    return not unstarted and 0 < counts["running"] <= MOST_RUNS_ESTIMATED
 
 
 def _how_far(lease: Lease, progress: Any, now: int) -> HowFar | None:

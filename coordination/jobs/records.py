@@ -459,7 +459,7 @@ class _QueuedArray(TypedDict):
     stopped_early_count: NotRequired[Annotated[int, says("only with `stop_early`: completed runs that it stopped")]]
     seconds_left: Annotated[
         float | None,
-        says("estimated remaining time, from the durations of other runs; null if unknown"),
+        says("estimated remaining time, from its runs' progress or durations; null if unknown"),
     ]
     why_pending: NotRequired[
         Annotated[str, says("why the next run waits: in lists if none runs, else for a quota, pool or component")]

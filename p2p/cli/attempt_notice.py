@@ -21,19 +21,20 @@ _NUMBER = re.compile(r"\d+")
 
 
 class AttemptNotice:
-    """Prints one line for each attempt that ends while the job is followed, except for the last one."""
+    """Prints one line for each attempt that ends while the job is followed, except for the last one. With
+    `from_start`, also for those that ended before the first update."""
 
-    def __init__(self, say: Callable[[str], None]) -> None:
+    def __init__(self, say: Callable[[str], None], *, from_start: bool = False) -> None:
         self._say = say
+        self._from_start = from_start
         self._reported: dict[str, int] = {}  # by job, the last attempt that needs no line any more
         self._error = ""  # of the previous line, without what differs between attempts
 
     def update(self, record: AnyRecord) -> None:
         if "attempt" not in record:
             return
-        attempt, is_queued = record["attempt"], record["state"] in ("waiting", "pending")
-        ended = attempt if is_queued else max(attempt - 1, 0)
-        reported = self._reported.setdefault(record["id"], ended - is_backing_off(record))
+        attempt, ended = record["attempt"], _last_ended(record)
+        reported = self._reported.setdefault(record["id"], 0 if self._from_start else ended - is_backing_off(record))
         for number in range(reported + 1, ended + 1):
             self._say(self._line(record, number, has_error=number == ended and not outcome.is_over(record)))
         if record["state"] == "running" and reported == attempt:
@@ -59,6 +60,30 @@ class AttemptNotice:
         delay = (record.get("not_before") or 0) - time.time() if has_error and is_backing_off(record) else 0
         when = f" in {span(delay)}" if delay >= SHORT_DELAY_SECONDS else ""
         return f"attempt {attempt} {what}; trying again{when}{causes.not_counted(record, attempt)}"
+
+
+class RunAttemptNotices:
+    """The same lines for the unfinished runs of an array. `read` gets a run's record with its history."""
+
+    def __init__(self, say: Callable[[str], None], read: Callable[[str], AnyRecord]) -> None:
+        self._say = say
+        self._read = read
+        self._notices: dict[str, AttemptNotice] = {}
+
+    def update(self, run: AnyRecord) -> None:
+        id = run["id"]
+        if outcome.is_over(run):
+            return
+        if id not in self._notices and _last_ended(run):
+            self._notices[id] = AttemptNotice(lambda line: self._say(f"{id}: {line}"), from_start=True)
+        if id in self._notices:
+            self._notices[id].update(run if run.get("history") else self._read(id))
+
+
+def _last_ended(record: AnyRecord) -> int:
+    """The latest attempt that is followed by another, or 0."""
+    is_queued = record["state"] in ("waiting", "pending")
+    return record["attempt"] if is_queued else max(record["attempt"] - 1, 0)
 
 
 def is_backing_off(record: AnyRecord) -> bool:

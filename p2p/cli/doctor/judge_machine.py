@@ -100,19 +100,18 @@ def _nothing_there(visit: Visit) -> Finding:
 
 
 def _nobody_listens(m: MachineFacts) -> list[Finding]:
+    start = f"if the node of port {m.port} has stopped, run p2pctl node start with its earlier options"
     held = [found for found in m.data_dirs if found.held]
     if held:
         names = ", ".join(f"{found.node} (process {found.pid})" for found in held)
         says = f"nothing listens on port {m.port}, though a node runs here: {names}"
-        return [
-            problem(
-                "port", says, "it listens elsewhere or is still starting: find its address in its log, and use --url"
-            )
-        ]
+        fix = "it listens elsewhere or is still starting: find its address in its log, and use --url"
+        return [problem("port", says, f"{start}; if you meant the running node, {fix}")]
     if m.processes:
         first = m.processes[0]
         says = f"nothing listens on port {m.port}, though a node runs on this machine: process {first.pid}"
-        return [problem("port", says, f"pass its address with --url; it was started as: {first.command}")]
+        fix = f"pass its address with --url; it was started as: {first.command}"
+        return [problem("port", says, f"{start}; if you meant the running node, {fix}")]
     return [problem("port", f"no node runs here: nothing listens on port {m.port}", START)]
 
 

@@ -73,7 +73,7 @@ def jobs(
 ) -> None:
     """List jobs: running, then queued, then finished, newest first.
 
-    An array is one row with a bar of its runs: = completed, > in progress, . queued, - cancelled, x failed.
+    An array is one row with a bar of its runs: = completed, - cancelled, x failed, . not finished.
 
     On a terminal, ID is the job's number, and STATE marks a job with a warning. In a pipe, ID is the full id, and
     DETAILS starts with the number. The column USER appears if some job's user differs from your login name.

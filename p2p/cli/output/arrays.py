@@ -1,7 +1,7 @@
 """Summarizes an array's members as a bar and as text.
 
-In ``[====>>..x]``, ``=`` is completed, ``>`` in progress, ``.`` queued, ``-`` cancelled and ``x`` failed. A state with
-any members gets at least one cell.
+In ``[===-x...]``, ``=`` is completed, ``-`` cancelled, ``x`` failed and ``.`` not finished. A state with any members
+gets at least one cell.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from coordination.jobs.received import AnyRecord
 from coordination.wording import span
 from p2p.cli.output.shapes import number, table, whole
 
-MARKS = {"completed": "=", "running": ">", "pending": ".", "cancelled": "-", "failed": "x"}
+MARKS = {"completed": "=", "cancelled": "-", "failed": "x", "running": ".", "pending": "."}
 CELLS = 10
 MOST_VALUES = 12  # that are shown for one name of a grid
 
@@ -91,6 +91,13 @@ def grid_of(record: AnyRecord) -> str:
 def _listed(values: list[str]) -> str:
     shown = ['"{}"'.format(one.replace('"', '""')) if "," in one or not one else one for one in values[:MOST_VALUES]]
     return ",".join(shown) + (f",… ({len(values):,} values)" if len(values) > MOST_VALUES else "")
+
+
+def without_time_left(record: AnyRecord) -> AnyRecord:
+    """For a job or array with a silent node, whose estimate no longer holds."""
+    if progress := record.get("how_far"):
+        return record | {"how_far": {**progress, "seconds_left": None}}
+    return record | {"seconds_left": None}
 
 
 def time_left(seconds: float) -> str:

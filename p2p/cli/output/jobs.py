@@ -23,7 +23,7 @@ from coordination.wording import clock, few, files_of, last_line, size_of, span
 from p2p.cli.job_numbers import short_id, shown_id
 from p2p.cli.output import components as show_components
 from p2p.cli.output import timeline as show_timeline
-from p2p.cli.output.arrays import grid_of, members, name_of, time_left
+from p2p.cli.output.arrays import grid_of, members, name_of, time_left, without_time_left
 from p2p.cli.output.cluster import age
 from p2p.cli.output.terminal import WARNED, Table, is_terminal, plain
 from p2p.transfer.fetching.results import deletion
@@ -57,7 +57,8 @@ def table(
     def notes(job: AnyRecord) -> str:
         number = "" if short_id(job) == shown_id(job) else f"job {short_id(job)}"
         trouble = troubles.get(job["id"])
-        return "; ".join(filter(None, [number, trouble, numbered(details(_stalled(job) if trouble else job))]))
+        shown = without_time_left(job) if trouble else job
+        return "; ".join(filter(None, [number, trouble, numbered(details(shown))]))
 
     rows = [
         [
@@ -124,12 +125,14 @@ def details(record: AnyRecord) -> str:
 
 
 def next_step(record: AnyRecord) -> str:
-    """What the user can do about a job that does not proceed. May be empty."""
+    """What the user can do about a job that does not proceed, or to learn more. May be empty."""
     id = shown_id(record)
     if fits_nowhere(record):
         return f"add a node that fits, or request less: p2pctl cancel {id}, then p2pctl rerun {id} with other options"
     if record["state"] == "cancelled" and (source := broken_dependency_in(record.get("reason") or "")):
         return f"look at that step with p2pctl why {source}; once it is retried: p2pctl retry {id}"
+    if record.get("counts", {}).get("running") and not record.get("next_step"):
+        return f"see each run's progress with p2pctl jobs --array {id}"
     return record.get("next_step") or ""
 
 
@@ -187,12 +190,6 @@ def far(record: AnyRecord) -> str:
     return f"{progress['says']}, {time_left(left)}" if (left := progress.get("seconds_left")) else str(progress["says"])
 
 
-def _stalled(record: AnyRecord) -> AnyRecord:
-    """The record without its time left, which does not hold while the job's node is down."""
-    progress = record.get("how_far")
-    return record | {"how_far": progress | {"seconds_left": None}} if progress else record
-
-
 def fits_nowhere(record: AnyRecord) -> bool:
     return bool(_NOWHERE.match(record.get("why_pending") or ""))
 
@@ -215,12 +212,14 @@ def short_why(record: AnyRecord) -> str:
 
 def job(record: AnyRecord, now: float, trouble: str = "", numbered: Callable[[str], str] = str) -> list[str | Table]:
     """All details of a job. `trouble` is a warning about its node."""
+    if trouble:
+        record = without_time_left(record)
     over = outcome.is_over(record)
     head = f"{record['id']} is {record['state']}"
     if record.get("reason") and not over:
         says = history[-1].get("says") if (history := record.get("history")) else None
         head += f" ({says or record['reason']})"
-    lines = [plain(head), *_facts(_stalled(record) if trouble else record, now, numbered)]
+    lines = [plain(head), *_facts(record, now, numbered)]
     lines += (_fact("components" * (not at), text) for at, text in enumerate(show_components.lines(record)))
     if timeline := record.get("timeline"):
         lines += (_fact(name, text) for name, text in show_timeline.facts(timeline))
@@ -435,7 +434,7 @@ def _source(path: str, source: ReceivedSource) -> str:
 def why(record: AnyRecord, now: float, trouble: str = "") -> str:
     """Why the job is in its state; for one that is tried again, also the previous error."""
     if trouble:
-        return f"{why(_stalled(record), now)}; but {trouble}"
+        return f"{why(without_time_left(record), now)}; but {trouble}"
     reason = _why(record, now)
     if outcome.is_over(record) or not outcome.cause(record):
         return reason
@@ -484,7 +483,8 @@ def _why(record: AnyRecord, now: float) -> str:
             return f"{record['worker']} runs attempt {record['attempt']}, started {since}{whose}{progress}{quiet}"
     if "counts" in record:
         waits = f"; the next run {record['why_pending']}" if record.get("why_pending") else ""
-        return outcome.counts(record) + waits
+        left = f", {time_left(seconds)}" if (seconds := record.get("seconds_left")) else ""
+        return outcome.counts(record) + left + waits
     return str(record.get("why_pending") or record.get("reason") or "the reason is unknown")
 
 

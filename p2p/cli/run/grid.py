@@ -13,6 +13,7 @@ from pathlib import Path
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, get_record
 from p2p.cli import follow
+from p2p.cli.attempt_notice import RunAttemptNotices
 from p2p.cli.call import JsonObject, Shown
 from p2p.cli.client import Client
 from p2p.cli.fetch import best_run
@@ -42,6 +43,7 @@ def follow_grid(
     is_live, first_with = terminal.can_redraw(), dict[str, str]()
     steps: list[str] = []
     say_once = cache(say)
+    attempts = RunAttemptNotices(say, partial(get_record, ask))
     rows = contact.across_outages(partial(SharedRows, client, top, id, say))
     say(f"each run's files go to {shown(into.own_folder)}INDEX; to see a run's output: p2pctl logs {id}.INDEX")
     with _live_table(client, id, enabled=is_live) as redraw:
@@ -51,6 +53,7 @@ def follow_grid(
                 step = member["state"], member["attempt"]
                 if seen.get(member["id"]) != step:
                     seen[member["id"]] = step
+                    attempts.update(member)
                     if (line := _line(member, first_with)) and (not is_live or step[0] == "failed" or step[1] > 1):
                         say(line)
                     if member["state"] == "failed":

@@ -213,16 +213,17 @@ def jobs(page: JsonObject, now: float, nodes: Sequence[NodeRow] = ()) -> tuple[J
     """Convert the rows of ``/jobs``. `now` is Unix seconds. `nodes` identifies jobs on dead nodes, which the queue
     shows as running until their lease expires."""
     gone = {row.node for row in nodes if row.state in ("dead", "left")}
-    return tuple(_job(as_record(row), now, gone) for row in rows(page.get("jobs")))
+    silent = gone | {row.node for row in nodes if row.state == "suspect"}
+    return tuple(_job(as_record(row), now, gone, silent) for row in rows(page.get("jobs")))
 
 
-def _job(row: AnyRecord, now: float, gone: Set[str]) -> JobRow:
+def _job(row: AnyRecord, now: float, gone: Set[str], silent: Set[str]) -> JobRow:
     state, node = plain(row.get("state"), 12), plain(row.get("worker"), 63)
     waits = state in ("pending", "waiting")  # timed from submission: the last attempt's finish time is unknown
     since = None if waits else number(row.get("started_at"))
     since = number(row.get("created_at")) if since is None else since
     all_ = members(row)
-    done, text = progress(row) if all_ is None else (None, all_.in_words())
+    done, text = progress(row, is_silent=node in silent) if all_ is None else (None, all_.in_words())
     command = row.get("command")
     shown = shlex.join(str(word) for word in command[:30]) if isinstance(command, list) else ""
     return JobRow(
@@ -252,11 +253,11 @@ def _array_why(row: AnyRecord) -> str:
     return plain(short_why({"state": "pending", "why_pending": row.get("why_pending", "")}))
 
 
-def progress(row: AnyRecord) -> tuple[float | None, str]:
+def progress(row: AnyRecord, *, is_silent: bool = False) -> tuple[float | None, str]:
     """(fraction done or None, progress text). Uses the leader's interpretation of the job's JSON if there is one."""
     far = table(row.get("how_far"))
     share, left = number(far.get("share")), number(far.get("seconds_left"))
     if share is not None and 0 <= share <= 1:
-        return share, plain(far.get("says"), 60) + (f", {time_left(left)}" if left else "")
+        return share, plain(far.get("says"), 60) + (f", {time_left(left)}" if left and not is_silent else "")
     reported = row.get("progress")
     return None, "" if reported is None else plain(json.dumps(reported, ensure_ascii=False), 60)

@@ -645,6 +645,14 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         "a node runs on this machine: process 7",
         "--port 9000",
     ),
+    "a dead node beside a running one": (
+        machine(processes=(NodeProcess(pid=7, command="python p2p_orchestrator.py --port 9000"),)),
+        gone(Outcome.REFUSED),
+        "port",
+        PROBLEM,
+        "nothing listens",
+        "p2pctl node start",
+    ),
     "a node that does not listen there": (
         machine(data_dirs=(DataDir(path="data/n1", node="n1", held=True, pid=7),)),
         gone(Outcome.REFUSED),

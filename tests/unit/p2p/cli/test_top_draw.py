@@ -255,7 +255,7 @@ SWEEP = {
 def test_an_array_is_one_row_with_a_bar_and_its_figures() -> None:
     found = picture.jobs({"jobs": [SWEEP, {**SWEEP, "id": "b", "why_pending": "no node is free"}]}, 100.0)
     wide = text(shown(cluster(jobs=found, by_state={"pending": 254, "running": 28}), View(focus=JOBS), width=160))
-    assert "[==>....x] 312 of 900 done, 4 failed, 30 running, 2 h left" in wide
+    assert "[==x.....] 312 of 900 done, 4 failed, 30 running, 2 h left" in wide
     assert "done, 4 failed" in wide
     assert "unfinished jobs (2, by" in wide, "no other jobs are left out"
     narrow = text(shown(cluster(jobs=found), View(focus=JOBS), width=80))
@@ -263,6 +263,13 @@ def test_an_array_is_one_row_with_a_bar_and_its_figures() -> None:
     view = View(focus=JOBS)
     press(view, ["c"], cluster(jobs=found))
     assert "cancel a with all its 900 runs? y: yes" in shown(cluster(jobs=found), view)[-1].plain
+
+
+@pytest.mark.parametrize(("state", "says"), [("alive", "50%, 46 s left"), ("suspect", "50%"), ("dead", "50%")])
+def test_job_on_a_silent_node_has_no_time_left(state: str, says: str) -> None:
+    nodes = picture.of_status({"node_id": "n1", "peers": {"n2": {"state": state}}}, NOW, {}, {}).nodes
+    row = {"id": "j", "state": "running", "worker": "n2", "how_far": {"share": 0.5, "says": "50%", "seconds_left": 46}}
+    assert picture.jobs({"jobs": [row]}, 100.0, nodes)[0].progress_text == says
 
 
 def test_a_thousand_nodes_and_a_page_of_jobs_are_drawn() -> None:

@@ -137,7 +137,7 @@ def test_array_is_one_row_with_progress_even_in_a_narrow_terminal() -> None:
     array = {"id": "a" * 21, "state": "running", "kind": "training", "count": 900, "to_come": 586, "counts": counts,
              "name": "a sweep of many seeds", "created_at": NOW - 60, "seconds_left": 7_200.0}  # fmt: skip
     table = show_jobs.table([array, job(how_far={"says": "step 1635 of 4000", "seconds_left": 720.0})], NOW)
-    assert table.rows[0][-1] == "[==>....x] 312 of 900 done, 1 failed, 1 running, 2 h left"
+    assert table.rows[0][-1] == "[==x.....] 312 of 900 done, 1 failed, 1 running, 2 h left"
     assert table.rows[1][-1] == "step 1635 of 4000, 12 min left"
     lines = terminal.aligned(table, room=80)
     assert "312 of 900 done" in lines[1]
@@ -223,6 +223,28 @@ def test_job_shows_that_an_interrupted_attempt_does_not_count() -> None:
 def test_files_missing_fails_while_the_list_is_incomplete(rows: list[dict[str, str]]) -> None:
     assert files.missing_answer({"missing": rows, "complete": False}).code == 1
     assert files.missing_answer({"missing": rows, "complete": True}).code == 0
+
+
+def test_running_runs_do_not_fill_the_bar() -> None:
+    assert show_jobs.details(job(count=2, counts={"running": 2})) == "[........] 0 of 2 done, 2 running"
+
+
+def test_running_array_points_to_its_runs() -> None:
+    assert show_jobs.next_step(job(count=2, counts={"running": 2})).endswith("p2pctl jobs --array j")
+
+
+@pytest.mark.parametrize(
+    "record",
+    [
+        job(how_far={"says": "step 1 of 2", "seconds_left": 46}),
+        job(count=2, to_come=0, counts={"running": 2}, seconds_left=46),
+    ],
+)
+@pytest.mark.parametrize("trouble", ["", "n1 is dead"])
+def test_time_left_is_hidden_while_the_node_is_silent(record: dict[str, Any], trouble: str) -> None:
+    rows = show_jobs.table([record], NOW, troubles={"j": trouble}).rows
+    for screen in (rows, show_jobs.job(record, NOW, trouble), show_jobs.why(record, NOW, trouble)):
+        assert ("46 s left" in str(screen)) == (not trouble)
 
 
 def test_array_names_its_runs_on_a_dead_node() -> None:
