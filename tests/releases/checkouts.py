@@ -25,7 +25,14 @@ from tests.support.platforms.builds import unpack
 from tests.support.repository import GIT, ROOT
 
 BUILD = ("p2p", "coordination", "config", "scripts", "app.py", "constraints.txt", "SECURITY.md")
-TEST_CODE = ("*.py", "support/**/*.py", "cluster/**/*.py", "runbook/*.py", "unit/**/file*/*.py")
+TEST_CODE = (
+    "*.py",
+    "support/**/*.py",
+    "cluster/**/*.py",
+    "runbook/*.py",
+    "unit/**/file*/*.py",
+    "unit/p2p/worker/**/*.py",
+)
 WHOLE_MESSAGES = ("-o", "truncation_limit_lines=0", "-o", "truncation_limit_chars=0")
 OPTIONS = ("-q", "--tb=short", "--no-summary", "--continue-on-collection-errors", *WHOLE_MESSAGES)
 PYTEST_SETTINGS = re.compile(r"^\[tool\.pytest\.ini_options\]\n.*?(?=^\[|\Z)", re.MULTILINE | re.DOTALL)
