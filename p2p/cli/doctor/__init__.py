@@ -52,8 +52,8 @@ def examine(call: Call, env: Mapping[str, str], *, say: Progress) -> JsonObject:
     findings = judged(machine, cluster)
     after_problems = sum(finding.level is Level.PROBLEM for finding in findings)
     findings[after_problems:after_problems] = [
-        warning("url", f"no node responds at {one.url}", f"Examine it with: p2pctl cluster doctor --url {one.url}")
-        for one in silent
+        warning("url", f"no node responds at {other.url}", f"Examine it with: p2pctl cluster doctor --url {other.url}")
+        for other in silent
     ]
     if target.context is not None and isinstance(cluster, Visit):
         says = f"{node.url} is from the context {target.context!r}"
