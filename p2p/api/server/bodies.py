@@ -45,10 +45,11 @@ def is_msgpack(request: web.Request) -> bool:
 def check_content_type(request: web.Request, byte_paths: tuple[str, ...]) -> None:
     """Rejects a write that is not JSON, msgpack or (below `byte_paths`) raw bytes. A cross-site form can send none of
     these."""
-    if request.path.startswith(byte_paths) and request.content_type == BYTES:
+    accepts_bytes = request.method != "DELETE" and request.path.startswith(byte_paths)
+    if accepts_bytes and request.content_type == BYTES:
         return
     if request.content_type != JSON_TYPE and not is_msgpack(request):
-        for_files = f", or for a file {BYTES}" if request.path.startswith(byte_paths) else ""
+        for_files = f", or for a file {BYTES}" if accepts_bytes else ""
         raise Problem(
             415,
             f"writes need Content-Type: {JSON_TYPE} (or msgpack); with curl add -H 'Content-Type: {JSON_TYPE}'"

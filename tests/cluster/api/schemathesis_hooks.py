@@ -3,7 +3,8 @@
 Long polls are shortened: claims, followed logs and waits for jobs that will never run. Schemathesis reuses one
 Idempotency-Key for many requests, which would all be rejected but the first, so each key is made unique. Most generated
 jobs refer to things that do not exist (a kind's params, other jobs, lists of indexes). Those fields are removed from
-half of the jobs, so that some jobs exist to be queried.
+half of the jobs, so that some jobs exist to be queried. A definition is only validated, because applying it would
+change the kinds that the document lists.
 """
 
 from __future__ import annotations
@@ -49,6 +50,8 @@ def before_call(context: Any, case: Any, kwargs: dict[str, Any]) -> None:
         case.query["follow"] = "0"
     if case.method == "POST" and case.path in ("/jobs", "/schedules") and is_positive(case):
         _make_possible(case.body)
+    if case.method == "POST" and case.path == "/definition" and is_positive(case):
+        case.query = {"dry_run": "1"}
     if is_positive(case) and KEY.fullmatch(str((case.headers or {}).get("Idempotency-Key", ""))):
         case.headers["Idempotency-Key"] += f"-{next(_keys)}"
 

@@ -346,3 +346,8 @@ def test_form_content_types_are_rejected(idle_node: NodeProcess, guarded: NodePr
         status, body, _ = ask(node.port, "POST", path, {**known, "Content-Type": kind})
         assert (status, json.loads(body)["field"]) == (415, "Content-Type"), path
     assert ask(node.port, "GET", "/ready", {})[0] == 200
+
+
+def test_deletion_needs_a_content_type_even_where_a_file_can_be_posted(idle_node: NodeProcess) -> None:
+    status, body, _ = ask(idle_node.port, "DELETE", "/definition", {})
+    assert (status, json.loads(body)["field"]) == (415, "Content-Type")
