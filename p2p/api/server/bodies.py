@@ -44,7 +44,7 @@ def is_msgpack(request: web.Request) -> bool:
 
 def check_content_type(request: web.Request, byte_paths: tuple[str, ...]) -> None:
     """Rejects a write that is not JSON, msgpack or (below `byte_paths`) raw bytes. A cross-site form can send none of
-    these."""
+    these. A DELETE never carries a file, although aiohttp reports a missing Content-Type as raw bytes."""
     accepts_bytes = request.method != "DELETE" and request.path.startswith(byte_paths)
     if accepts_bytes and request.content_type == BYTES:
         return

@@ -60,7 +60,8 @@ class Policy:
     # Where the audit log finds the objects of a write. None leaves the write out, as for each step of an upload.
     audit: Literal["request", "response"] | None = "request"
     held: bool = False  # a long poll or a transfer, whose duration says nothing about this node's latency
-    accepts_bytes: bool = False  # a body may be raw bytes, for every path that starts like this one up to its first {
+    # A body may be raw bytes, except in a DELETE, for every path that starts like this one up to its first {.
+    accepts_bytes: bool = False
     lenient_json: bool = False  # the body contains JSON that a job wrote, so duplicate keys are no error
     for_workers: bool = False  # an untrusted node may call it, so the handler must limit a caller via ``worker``
 
