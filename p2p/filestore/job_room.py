@@ -28,6 +28,7 @@ from p2p.filestore.keeper import Keeper, size_text
 from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.store import Missing, Store
 from p2p.system import disk_space
+from p2p.transfer.tree import MAX_BYTES
 
 log = logging.getLogger(__name__)
 
@@ -227,6 +228,7 @@ class JobRoom:
 def _is_at(addresses: Sequence[Address], root: str) -> bool:
     for address in addresses:
         with suppress(LinkBroken, LinkRefused), closing(Link(address)) as link, link.get(f"/trees/{root}") as response:
+            response.read(MAX_BYTES)  # the link treats an unread response as broken
             if response.getheader(NOT_KEPT) is None:
                 return True
     return False

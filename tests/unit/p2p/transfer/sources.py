@@ -45,6 +45,7 @@ class Source(ThreadingHTTPServer):
         self.released = threading.Event()
         self.arrival: Incoming | None = None  # the upload in progress
         self.refuses = ""  # if set, the reason for rejecting uploads
+        self.headers: dict[str, str] = {}  # of its responses, except those with parts
 
     @property
     def address(self) -> Address:
@@ -127,6 +128,8 @@ class _Handler(BaseHTTPRequestHandler):
     def _answer(self, body: bytes, status: int = 200) -> None:
         self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
+        for name, value in self.server.headers.items():
+            self.send_header(name, value)
         self.end_headers()
         self.wfile.write(body)
 
