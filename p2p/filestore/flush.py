@@ -9,7 +9,7 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 
 from p2p.system import syscalls
-from p2p.system.file_systems import LOCAL_DISKS, TMPFS
+from p2p.system.file_systems import is_local
 from p2p.transfer.durable import start_writing
 
 FEW = 16  # up to this many files are flushed one by one; for more, flushing their whole file system may be faster
@@ -54,11 +54,7 @@ def _is_syncfs_reliable(near: Path) -> bool:
     """It reports no write errors before Linux 5.8, and the server of a network volume may miss it."""
     if [int(number) for number in re.findall(r"\d+", platform.release())[:2]] < [5, 8]:
         return False
-    handle = os.open(near, os.O_RDONLY)
-    try:
-        return syscalls.file_system_type(handle) in (*LOCAL_DISKS, TMPFS)
-    finally:
-        os.close(handle)
+    return is_local(near)
 
 
 def unwritten_bytes() -> int:

@@ -21,6 +21,7 @@ from p2p.filestore.quota import probe
 from p2p.filestore.quota.ballast import Ballast
 from p2p.filestore.quota.changes import Changes, allowed_watches
 from p2p.filestore.quota.meter import Meter, Tally
+from p2p.system import file_systems
 from p2p.system.disk_space import Usage
 
 log = logging.getLogger(__name__)
@@ -49,6 +50,7 @@ class Quota:
         has_jobs: Callable[[], bool],
     ) -> None:
         self.device = scratch.stat().st_dev
+        self.is_local = file_systems.is_local(scratch)
         self.is_suspected = False
         self._has_jobs = has_jobs
         self.refused_at = -math.inf  # when a test last got EDQUOT

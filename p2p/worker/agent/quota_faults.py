@@ -35,6 +35,7 @@ LARGE_TEST_SHARE = 0.05  # the largest share of time for large tests that find n
 _FAILED_WRITE = re.compile(
     r"dis[kc] quota exceeded|EDQUOT|(errno|os error) 122|file write failed|unexpected pos \d", re.I
 )
+_EXCEPTION = re.compile(r"(Error|Exception)\b")
 
 
 class QuotaFaults:
@@ -52,7 +53,7 @@ class QuotaFaults:
         self._looked_at = -math.inf
         self._held: dict[Key, tuple[LocalJob, AttemptReport]] = {}
         self._added = asyncio.Event()
-        self._exited: set[Key] = set()  # whose exit the runner had not reported at the last look
+        self._exited: set[Key] = set()  # whose end was not yet recorded at the last look
         self._tested_at = -math.inf
         self._large_test_at = -math.inf  # the earliest time of the next
 
@@ -94,7 +95,7 @@ class QuotaFaults:
         self._disk.look()
         began = time.monotonic()
         unexplained = [report for _, report in held if not self._was_refused(report)]
-        is_hinted = any(map(_mentions_failed_write, unexplained))
+        is_hinted = any(_mentions_failed_write(report) or self._may_lack_its_message(report) for report in unexplained)
         is_large = is_hinted and began >= self._large_test_at and not self._has_other_jobs()
         size = max(self._largest_save(), LEAST_SAVE_BYTES) if is_large else FULL_BYTES
         self._count_outputs(list(self._jobs.values()))
@@ -104,14 +105,21 @@ class QuotaFaults:
             self._large_test_at = began + (time.monotonic() - began) / LARGE_TEST_SHARE
         self._tested_at = time.monotonic()
 
+    def _may_lack_its_message(self, report: AttemptReport) -> bool:
+        """A network volume frees a deleted file late, so it may have rejected the message and have room by now."""
+        is_silent = report.signal is None and _EXCEPTION.search(report.error or "") is None
+        return is_silent and self._largest_save() >= LARGE_BYTES and not self._quota.is_local
+
     def _has_other_jobs(self) -> bool:
         return any(not job.ended and job.key not in self._held for job in list(self._jobs.values()))
 
     def _look(self, running: Collection[LocalJob]) -> None:
-        """The runner reports an exit only once it has recorded it, which it cannot do on a full volume."""
+        """The runner reports an exit only once it has recorded it, which it cannot do on a full volume. Neither can
+        this node's journal record the result of an attempt whose preparation has filled the volume."""
         self._looked_at = time.monotonic()
         self._disk.look()
         exited = {job.key for job in running if job.pid is not None and read_stat(job.pid) is None}
+        exited |= {job.key for job in list(self._jobs.values()) if job.ended and job.started_ms is None}
         is_stuck = bool(exited & self._exited) and time.monotonic() - self._tested_at >= EXIT_SECONDS
         self._exited = exited
         if is_stuck or (running and self._quota.capacity is not None):

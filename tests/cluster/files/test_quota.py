@@ -31,8 +31,9 @@ for step in range(first, {SAVES} + 1):
         with path.open("wb") as file:
             file.write(b"%8d" % step + os.urandom(({SAVE_MB} << 20) - 8))
     except OSError:
-        if sys.argv[1] == "cleans up":
+        if sys.argv[1].startswith("cleans up"):
             path.unlink()
+        if sys.argv[1] == "cleans up":
             raise
         sys.exit(1)
     (out / f"step-{{step - 2}}.ckpt").unlink(missing_ok=True)
@@ -41,7 +42,7 @@ for step in range(first, {SAVES} + 1):
 
 @pytest.mark.campaign("crashes")
 @pytest.mark.parametrize("nodes", [1, 2])
-@pytest.mark.parametrize("case", ["declared", "silent", "cleans up"])
+@pytest.mark.parametrize("case", ["declared", "silent", "cleans up", "cleans up silently"])
 def test_program_completes_at_once_if_the_capacity_is_declared_and_otherwise_after_one_retry(tmp_path, case, nodes):
     project = tmp_path / "project"
     project.mkdir()

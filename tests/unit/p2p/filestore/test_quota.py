@@ -15,8 +15,9 @@ import pytest
 from config.settings import FileSettings
 from coordination.scheduling.fit import Offer
 from p2p.filestore.keeper import Keeper
-from p2p.filestore.loans import Loan, Loans
+from p2p.filestore.loans import LARGE_BYTES, Loan, Loans
 from p2p.filestore.quota import limit, probe
+from p2p.filestore.quota.ballast import BALLAST_BYTES
 from p2p.filestore.quota.limit import Quota
 from p2p.filestore.store import Store
 from p2p.runner.client import AttemptReport
@@ -28,6 +29,7 @@ from p2p.worker.agent.quota_faults import QuotaFaults
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.attempt.phases import Phase
 from p2p.worker.folders.job_folders import JobFolders
 from tests.support.patience import HUNG
 from tests.support.volumes import hidden_quota
@@ -154,14 +156,15 @@ def test_learned_limit_deletes_no_results(volume, monkeypatch):
 @pytest.mark.parametrize(
     ("size", "error", "is_quota"),
     [
-        (0, "exit code 1", True),
-        (SIZE, "exit code 1", False),
-        (SIZE, "SafetensorError: Disk quota exceeded (os error 122)", True),
-        (9 * SIZE, "OSError: [Errno 122] Disk quota exceeded: '/home/me/.cache'", False),
-        (SIZE, "ResourceExhausted: 429 Quota exceeded for requests per minute", False),
-        (SIZE, "Disk quota exceeded, beside another job", False),
+        pytest.param(0, "exit code 1", True, id="no room for a message"),
+        pytest.param(SIZE, "exit code 1", False, id="other failure"),
+        pytest.param(SIZE, "SafetensorError: Disk quota exceeded (os error 122)", True, id="partial file deleted"),
+        pytest.param(SIZE, "exit code 1: saving step 4", True, id="partial file deleted and message lost"),
+        pytest.param(SIZE, "exit code 1: saving step 4\nKeyError: 'loss'", False, id="bug after large saves"),
+        pytest.param(9 * SIZE, "OSError: [Errno 122] Disk quota exceeded: '/home/me/.cache'", False, id="other volume"),
+        pytest.param(SIZE, "ResourceExhausted: 429 Quota exceeded for requests per minute", False, id="rate limit"),
+        pytest.param(SIZE, "Disk quota exceeded, beside another job", False, id="not alone"),
     ],
-    ids=["no room for a message", "other failure", "partial file deleted", "other volume", "rate limit", "not alone"],
 )
 async def test_only_the_nodes_own_write_blames_the_quota(volume, size, error, is_quota):
     volume.set_quota(size)
@@ -171,7 +174,8 @@ async def test_only_the_nodes_own_write_blames_the_quota(volume, size, error, is
     if "beside" in error:
         jobs["b", 1] = replace(job, id="b")
     disk = FullDisk(Allocations("n", Offer(node="n"), volume.folder, 1), volume.quota.ballast)
-    faults = QuotaFaults(volume.quota, SimpleNamespace(tenants=()), jobs, lambda: True, disk)
+    tenants = [SimpleNamespace(save_bytes=LARGE_BYTES)] if "saving" in error else []
+    faults = QuotaFaults(volume.quota, SimpleNamespace(tenants=tenants), jobs, lambda: True, disk)
     assert not faults.holds(job, report._replace(exit_code=0))
     assert faults.holds(job, report)
     released = asyncio.Queue()
@@ -180,3 +184,17 @@ async def test_only_the_nodes_own_write_blames_the_quota(volume, size, error, is
     running.cancel()
     assert (job.outcome.exceeded_quota, disk_space.usage(volume.folder).is_learned) == (is_quota, is_quota)
     assert not list(volume.folder.iterdir())
+
+
+def test_ballast_is_released_if_preparing_an_attempt_has_filled_the_volume(volume):
+    volume.set_quota(2 * SIZE)
+    volume.quota.ballast.fill()
+    volume.fill()
+    job = LocalJob(id="a", attempt=1, spec=ClaimedSpec({}), directory=str(volume.folder / "a.1"))
+    job.enter(Phase.ENDED)
+    disk = FullDisk(Allocations("n", Offer(node="n"), volume.folder, 1), volume.quota.ballast)
+    faults = QuotaFaults(volume.quota, SimpleNamespace(tenants=()), {job.key: job}, lambda: True, disk)
+    faults._look([])
+    assert volume.quota.ballast.missing_bytes() == 0  # its result may be about to be recorded
+    faults._look([])
+    assert volume.quota.ballast.missing_bytes() == BALLAST_BYTES
