@@ -2334,7 +2334,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/filestore/store.py",
         "return root in self._held and root not in self._unflushed",
         "return root in self._held",
-        "tests/unit/p2p/filestore/test_adding.py",
+        "tests/unit/p2p/filestore/test_adding.py::test_tree_whose_name_could_not_be_flushed_is_not_reported_but_stays_whole",
     ),
     # Logs, upgrades
     "the log of a job that printed nothing is an error once its node is gone": Fault(
@@ -2587,7 +2587,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/runner/linux/processes.py",
         'name_of(stat.pid) != "uv"',
         "True",
-        "tests/cluster/cli/test_cancel_signal.py::test_model_that_is_saved_on_ctrl_c_comes_back[uv]",
+        "tests/cluster/cli/test_cancel_signal.py::test_model_that_is_saved_on_ctrl_c_comes_back",
     ),
     "a fresh run resumes from the checkpoint beside its base model": Fault(
         "3daf24d9",
@@ -3011,6 +3011,34 @@ FAULTS: dict[str, Fault] = {
         "VERSION = 2",
         "VERSION = 1",
         "tests/unit/p2p/transfer/sending/test_remembered.py::test_cache_of_a_release_that_trusted_mapped_files_is_ignored",
+    ),
+    "the definition is deleted without a content type": Fault(
+        "9edb1bb2",
+        "p2p/api/server/bodies.py",
+        'request.method != "DELETE" and ',
+        "",
+        "tests/cluster/api/test_auth.py::test_deletion_needs_a_content_type_even_where_a_file_can_be_posted",
+    ),
+    "no other node ever confirms its copy": Fault(
+        "5294e210",
+        "p2p/filestore/job_room.py",
+        "response.read(MAX_BYTES)",
+        "pass",
+        "tests/unit/p2p/filestore/test_job_room.py::test_tree_is_given_up_only_if_another_node_keeps_it",
+    ),
+    "a quota that has rejected the traceback is not found": Fault(
+        "cf0d1396",
+        "p2p/worker/agent/quota_faults.py",
+        " or self._may_lack_its_message(report)",
+        "",
+        "tests/unit/p2p/filestore/test_quota.py::test_only_the_nodes_own_write_blames_the_quota",
+    ),
+    "a restore that fills the quota blocks the journal": Fault(
+        "cf0d1396",
+        "p2p/worker/agent/quota_faults.py",
+        "if job.ended and job.started_ms is None",
+        "if False",
+        "tests/unit/p2p/filestore/test_quota.py::test_ballast_is_released_if_preparing_an_attempt_has_filled_the_volume",
     ),
 }
 

@@ -163,6 +163,7 @@ async def test_linked_file_of_a_job_is_never_shared(node):
     arrival = node.store.receive(source.tree)
     arrival.path_of(id).hardlink_to(of_job)  # as release 0.4.0 leaves it
     arrival.touched_at = 0
+    of_job.chmod(0o644)
     of_job.write_bytes(content("zz"))
     await node.fetch(node.source(renamed="ab"))
     assert of_job.read_bytes() == content("zz")

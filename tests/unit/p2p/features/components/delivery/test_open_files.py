@@ -177,8 +177,12 @@ def test_model_that_was_emptied_before_its_descriptor_shows_does_not_arrive(sour
         source.write("latest.pt", b"%d" % step)
         source.publish(2)
     follower.get(source.publish(5))
+    for name in "abcde":  # these postpone the next edition until its deadline, which overrides all doubts
+        source.write(f"{name}.pt", b"")
+        source.publish(10)
     source.write("latest.pt", b"")
-    assert follower.get(source.publish(15)) == {"latest.pt": b"7"}
+    received = follower.get(source.publish(18))
+    assert (received["latest.pt"], received["a.pt"]) == (b"7", b"")
 
 
 def test_open_file_outside_the_folder_delays_nothing(tmp_path):
