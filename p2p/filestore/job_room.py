@@ -6,7 +6,8 @@ something is seen to write, and the free space is near the reserve:
 
 1. Deleted files that are still lent, and copies of files that a job still has, which become `loans`.
 2. Large trees of which another node has a real copy. The leader repairs them elsewhere, so they also go before the
-   next save of a program that has saved repeatedly.
+   next save of a program that has saved repeatedly. A tree stays if it has arrived or been used since the oldest
+   attempt here began: that attempt may rely on it, or the leader may have found no other place for it.
 3. Below the reserve: spare snapshots, and the only copies of the running jobs' own. A learned quota may be wrong, so it
    takes an only copy only from a job that is being retried.
 """
@@ -32,7 +33,7 @@ from p2p.transfer.tree import MAX_BYTES
 
 log = logging.getLogger(__name__)
 
-NOT_KEPT = "X-P2P-Not-Kept"  # with the list of a tree that relies on loans, or is being given up
+KEPT = "X-P2P-Kept"  # with the list of a tree, unless it relies on loans or is being given up
 MARGIN_SHARE, MARGIN_BYTES = 0.05, 4 << 30  # the smaller is kept free for what a program writes while room is made
 BUSY_SECONDS, CALM_SECONDS = 0.1, 1.0  # between looks at the disk
 CALM_BYTES = 20 << 30  # with this much to spare, no program can fill the disk between two looks
@@ -71,7 +72,7 @@ class Finished(Protocol):
 
 class JobRoom:
     """`holders` lists the nodes that stay and may have a tree, other than the given ones. The worker sets `tenants`,
-    `finished`, and `lenders`, which are the folders of its attempts."""
+    `finished`, `jobs_since`, and `lenders`, which are the folders of its attempts."""
 
     def __init__(
         self, store: Store, keeper: Keeper, holders: Callable[[str, Collection[str]], Sequence[Address]], reserve: int
@@ -80,6 +81,7 @@ class JobRoom:
         self.tenants: Sequence[Tenant] = ()
         self.finished: Finished | None = None
         self.lenders: Collection[str] | None = None
+        self.jobs_since = 0.0  # unix seconds; none of the node's attempts began earlier
         self.gave_way_at = -math.inf  # when a loan was last ended for its space
         self._lock = threading.Lock()
         self._deleting_folders = threading.Lock()
@@ -165,8 +167,8 @@ class JobRoom:
             yield from lenders
             large = [held for held in self._store.held() if held.size >= LARGE_BYTES]
             for held in sorted(large, key=lambda held: held.used_at):
-                if self.has_own_files(held.root):
-                    yield partial(self.give_up, held.root)
+                if held.used_at < self.jobs_since and self.has_own_files(held.root):
+                    yield partial(self.give_up, held.root, unused_since=held.used_at)
 
         with self._lock:
             if (lacking := self._lacking(size)) > 0:
@@ -205,12 +207,12 @@ class JobRoom:
             return sum(own) >= LARGE_BYTES and not (self._store.folders / root).exists()
         return False
 
-    def give_up(self, root: str, apart_from: Collection[str] = ()) -> bool:
+    def give_up(self, root: str, apart_from: Collection[str] = (), unused_since: float = math.inf) -> bool:
         """Drops a tree if another node confirms that it has a real copy. Returns whether the tree is gone."""
         if (held := self._store.find(root)) is None:
             return True
         addresses = self._holders(root, apart_from)
-        if not addresses or not self._store.drop_if(root, partial(_is_at, addresses, root)):
+        if not addresses or not self._store.drop_if(root, partial(_is_at, addresses, root), unused_since):
             return False
         log.info("files %s (%s) are left to other nodes, to make room for jobs", root[:12], size_text(held.size))
         return True
@@ -229,6 +231,6 @@ def _is_at(addresses: Sequence[Address], root: str) -> bool:
     for address in addresses:
         with suppress(LinkBroken, LinkRefused), closing(Link(address)) as link, link.get(f"/trees/{root}") as response:
             response.read(MAX_BYTES)  # the link treats an unread response as broken
-            if response.getheader(NOT_KEPT) is None:
+            if response.getheader(KEPT) is not None:
                 return True
     return False

@@ -615,13 +615,13 @@ class Store:
             self._forget([root])
             return True
 
-    def drop_if(self, root: str, is_elsewhere: Callable[[], bool]) -> bool:
+    def drop_if(self, root: str, is_elsewhere: Callable[[], bool], unused_since: float = float("inf")) -> bool:
         """As `drop`, if another node `keeps` the tree. This node does not while it asks, so of two nodes that ask each
         other, at least one still has it afterwards."""
         with self._lock:
             self._leaving[root] += 1
         try:
-            return is_elsewhere() and self.drop(root)
+            return is_elsewhere() and self.drop(root, unused_since=unused_since)
         finally:
             with self._lock:
                 self._leaving -= Counter([root])

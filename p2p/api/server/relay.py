@@ -45,7 +45,7 @@ _HEADERS_PASSED_BACK = (
     "Content-Type", "Content-Length", "Content-Range", "Content-Disposition", "Accept-Ranges", "ETag",
     "X-Content-Type-Options", "Retry-After",
     "X-P2P-Attempt", "X-P2P-Node", "X-P2P-Log-Offset", "X-P2P-Log-Start", "X-P2P-Log-Size", "X-P2P-Term", "X-P2P-Index",
-    "X-P2P-Age-Seconds", "X-P2P-Consistency", "X-P2P-Log-Copied-At",
+    "X-P2P-Age-Seconds", "X-P2P-Consistency", "X-P2P-Log-Copied-At", "X-P2P-Kept",
 )  # fmt: skip
 
 

@@ -246,6 +246,7 @@ class JobSnapshots:
         if (room := self._files.room) is not None:
             room.tenants = [one.own for one in self._attempts.values() if one.own is not None and not one.job.ended]
             room.lenders = {job.directory for job in jobs}
+            room.jobs_since = min(((job.gpu_use.given_ms or 0) / 1000 for job in jobs), default=time.time())
 
     def has_files(self, job: LocalJob) -> bool:
         """Whether a job has something to keep. A member of a gang must also report having nothing. Blocks."""

@@ -1,4 +1,4 @@
-"""The advice of the alerts about space works: ``files usage`` finds the job, and ``rm`` frees its space."""
+"""Freeing space on real nodes: with ``files usage`` and ``rm``, as the alerts advise, and by a job's own host."""
 
 from __future__ import annotations
 
@@ -6,6 +6,9 @@ import os
 import shutil
 from pathlib import Path
 
+import pytest
+
+from p2p.filestore.loans import LARGE_BYTES
 from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 
@@ -44,3 +47,18 @@ def test_rm_frees_the_space_on_a_full_node_and_on_a_worker_behind_a_tunnel(tmp_p
             said = p2pctl(*words, via=leader)
             assert "deleted on " in said.out + said.err and "requested by ada" in said.out + said.err
         assert "were deleted" in leader.request("GET", f"/jobs/{job}/files")[1]["detail"]
+
+
+@pytest.mark.campaign("crashes")
+def test_host_leaves_its_older_snapshot_to_a_node_that_it_reaches_through_a_relay(tmp_path):
+    """The relay has no room for the copy."""
+    with ClusterProcesses(tmp_path, 1, flags=["--no-populate"], settings=QUICK) as cluster:
+        host, _ = (cluster.make(name, "--no-voter", "--advertise", "none", "--peers", cluster.peers()) for name in "ab")
+        cluster["n1"].settings = {**QUICK, "files": {"disk_share": SIZE / shutil.disk_usage(tmp_path).total}}
+        leader = cluster.start()["n1"]
+        wait_until(lambda: len(leader.request("GET", "/nodes")[1]["nodes"]) == 3)
+        script = f"while true; do head -c {LARGE_BYTES} /dev/urandom > outputs/model.ckpt; sleep 9; done"
+        job = leader.submit(command=["sh", "-c", script], requires={"node": "a"})
+        wait_until(lambda: "are left to other nodes" in host.log_text, seconds=300, every=1)
+        p2pctl("fetch", job, tmp_path / "fetched", via=leader)
+        assert [path.stat().st_size for path in tmp_path.glob("fetched/**/model.ckpt")] == [LARGE_BYTES]

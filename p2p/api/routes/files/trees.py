@@ -40,7 +40,7 @@ from p2p.cluster.releases import voters_below
 from p2p.filestore import bundles, handover, priorities
 from p2p.filestore.backup.archive import Archive
 from p2p.filestore.cache_entries import CacheEntry
-from p2p.filestore.job_room import NOT_KEPT
+from p2p.filestore.job_room import KEPT
 from p2p.filestore.store import Incoming, Missing, Store
 from p2p.system.tasks import in_thread
 from p2p.transfer.listing import WHOLE_BYTES, WHOLE_TREE, WITH_CONTENT
@@ -270,7 +270,7 @@ async def listing(request: web.Request) -> web.StreamResponse:
             return web.Response(body=tree.raw, content_type=BYTES)
 
         return await from_elsewhere(request, root, request.rel_url.raw_path_qs, from_archive)
-    headers = {} if files.store.keeps(root) else {NOT_KEPT: "1"}
+    headers = {KEPT: "1"} if files.store.keeps(root) else {}
     return web.Response(body=body, content_type=content_type, headers=headers)
 
 

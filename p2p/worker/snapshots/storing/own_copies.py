@@ -67,7 +67,8 @@ class OwnCopies:
         self.trim(coming=size)
 
     def trim(self, coming: int = 0, *, is_short: bool = False) -> None:
-        """The newest snapshot stays, unless the disk `is_short`, or `coming` bytes are to be copied for the next."""
+        """The newest snapshot may become the job's outputs, so it stays unless `coming` bytes are to be copied for the
+        next. A component's stays even then, because the next one refers to its pieces of followed files."""
         snapshots, has_dropped = self._held(), False
         if not any(one.large for one in snapshots) or (not coming and time.monotonic() < self._retry_at):
             return
@@ -76,7 +77,8 @@ class OwnCopies:
             self._store.sweep()
         deleted, limit = self._store.loans.deleted(), 0 if is_short else self._capture.saves.size * (1 + ALIKE)
         gang = self._job.spec.gang["members"] if self._job.spec.gang else ()  # whose loss makes a restore necessary
-        for at, oldest in enumerate(snapshots if coming or is_short else snapshots[:-1]):
+        replaces_newest = coming and not self._job.spec.component
+        for at, oldest in enumerate(snapshots if replaces_newest else snapshots[:-1]):
             sizes = {id: size for one in snapshots[at:] for id, size in one.large.items()}
             extra = sum(size for id, size in sizes.items() if id in deleted or self._store.content.size(id))
             if coming + extra <= limit:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from config.settings import FileSettings
-from p2p.filestore.job_room import NOT_KEPT, JobRoom
+from p2p.filestore.job_room import KEPT, JobRoom
 from p2p.filestore.keeper import Keeper
 from p2p.filestore.store import Store
 from tests.unit.p2p.transfer.sources import serving
@@ -14,7 +14,7 @@ from tests.unit.p2p.transfer.sources import serving
 @pytest.mark.parametrize("is_kept", [True, False])
 def test_tree_is_given_up_only_if_another_node_keeps_it(tmp_path, is_kept):
     with serving(tmp_path / "other", {"model": b"weights"}) as other:
-        other.headers = {} if is_kept else {NOT_KEPT: "1"}
+        other.headers = {KEPT: "1"} if is_kept else {}
         store = Store(tmp_path / "ours")
         store.add(other.tree, {other.tree.entries[0].object: b"weights"}, link=False)
         keeper = Keeper(store, FileSettings(), set, reserve_bytes=0)

@@ -13,6 +13,7 @@ from p2p.filestore.keeper import NoRoom
 from p2p.filestore.store import Store
 from p2p.system import disk_space
 from p2p.transfer.sending.scan import scan
+from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.restore import Restore, contents_of
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
@@ -187,12 +188,36 @@ def test_copies_of_other_jobs_leave_room_for_the_next_save(tmp_path, monkeypatch
     host = Host(tmp_path, monkeypatch, saves=4.2)
     replica, only = (add_tree(host.store, tmp_path / str(n), weights(n)) for n in (101, 102))
     copy_tree(host.store, host.other, replica)
+    host.room.jobs_since = time.time()
     for number in (1, 2, 3):
         host.rotate(number)
         host.snapshot()
     assert (host.store.has(replica), host.store.has(only)) == (False, True)
     with pytest.raises(NoRoom, match="running jobs need"):
         host.keeper.make_room(SAVE)
+
+
+def test_tree_that_a_running_job_has_used_is_not_left_to_another_node(tmp_path, monkeypatch):
+    host = Host(tmp_path, monkeypatch, saves=3)
+    roots = [add_tree(host.store, tmp_path / str(n), weights(n)) for n in (101, 102)]
+    for root in roots:
+        copy_tree(host.store, host.other, root)
+    host.room.jobs_since = time.time()
+    host.store.touch(roots[0])
+    assert not host.room.make(3 * SAVE, ())
+    assert [host.store.has(root) for root in roots] == [True, False]
+
+
+@pytest.mark.parametrize("component", [None, {"name": "learner"}])
+def test_newest_snapshot_makes_room_only_for_the_next_and_never_that_of_a_component(tmp_path, monkeypatch, component):
+    host = Host(tmp_path, monkeypatch)
+    host.write("last.bin", weights(1))
+    host.snapshot()
+    host.attempt.job.spec = ClaimedSpec({"output_paths": ["out"], "component": component})
+    host.own.trim(is_short=True)
+    assert not host.own.lacks_newest
+    host.own.trim(coming=SAVE)
+    assert host.own.lacks_newest == (component is None)
 
 
 def test_two_nodes_that_give_up_a_tree_together_do_not_lose_it(tmp_path):
