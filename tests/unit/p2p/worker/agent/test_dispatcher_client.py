@@ -388,7 +388,7 @@ def test_capacity_round_trips(room: WorkerCapacity) -> None:
     assert capacity_of(capacity_message(spark)) == spark
 
 
-@given(st.builds(WorkerCapacity, OFFERS, OFFERS, st.integers(0, 1 << 31)))
+@given(st.builds(WorkerCapacity, OFFERS, OFFERS, st.integers(0, 1 << 31), serial=st.integers(min_value=1)))
 def test_older_leader_can_read_a_capacity_with_exclusive_gpus(room: WorkerCapacity) -> None:
     """It knows neither `alone` nor a fourth element of `room`, and ignores other keys of the message."""
     divided = room._replace(
