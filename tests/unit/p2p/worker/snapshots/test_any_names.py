@@ -19,7 +19,9 @@ from tests.unit.p2p.worker.snapshots.test_guarantee import CHATTER, LOGS, PATTER
 
 pytestmark = pytest.mark.system
 
-SEEDS, DEFAULT_SEEDS = int(os.environ.get("P2P_SNAPSHOT_SEEDS", "140")), 14
+SEEDS = int(os.environ.get("P2P_SNAPSHOT_SEEDS", "140"))
+FOUND_FAULTS = (54,)
+DEFAULT_SEEDS = (*range(14), *FOUND_FAULTS)
 STEMS = (
     "new", "tmp", "temp-4", "part-1", "config", "results", "resnet-new", "tmp_resnet", "log", "lock", "wandb",
     "vocab_head", "tokenizer", "stats", "final", "rank", "модель", "模型", "a b",
@@ -31,7 +33,7 @@ CHECKPOINTS = "../../checkpoints/"  # seen from the folder `out`
 
 def seeds():
     more = pytest.mark.campaign("properties")
-    chosen = [pytest.param(seed, marks=() if seed < DEFAULT_SEEDS else more) for seed in range(SEEDS)]
+    chosen = [pytest.param(seed, marks=() if seed in DEFAULT_SEEDS else more) for seed in range(SEEDS)]
     return pytest.mark.parametrize("seed", chosen)
 
 
