@@ -96,6 +96,7 @@ def _operation(function):
 
 def _make_parent(path):
     os.makedirs(os.path.dirname(path) or ".", exist_ok=True)
+    tick()  # so that the order of the folders does not depend on the speed of the volume
 
 
 def _separate(path):
@@ -175,6 +176,7 @@ def hard_link(path, new):
     os.stat(path)
     _make_parent(new)
     os.link(os.path.realpath(path), new)
+    os.chown(path, -1, -1)  # FUSE would show the old number of links for a second
 
 
 @_operation
