@@ -146,13 +146,15 @@ def without_modes(state: State) -> State:
     return {path: entry._replace(mode="") for path, entry in state.items()}
 
 
-def no_mode_comes_back(here: State, after: State) -> Iterator[str]:
-    """For a node that stores none. A path with new content may have the mode of a new one, or of a renamed one."""
+def no_mode_comes_back(submitted: State, here: State, after: State) -> Iterator[str]:
+    """For a node that stores none. A path with new content may have the mode of a new one, of a renamed one, or the
+    one with which it was submitted."""
     for path, entry in after.items():
         allowed = {here[path].mode} if path in here else set()
         if path not in here or _content(here[path]) != _content(entry):
             allowed.add({FILE: "644", FOLDER: "755"}.get(entry.kind, ""))
             allowed.update(old.mode for old in here.values() if old.kind == entry.kind)
+            allowed.update(old.mode for old in submitted.values() if old.kind == entry.kind)
         if entry.mode not in allowed:
             yield f"{path!a} got the mode {entry.mode} from the node's volume"
 

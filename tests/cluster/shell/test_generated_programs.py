@@ -107,7 +107,7 @@ def test_no_content_is_lost_and_every_difference_is_named(node: NodeProcess, hom
             after = survey(user.top)
             if host is Host.FIXED_MODES:
                 assert replay.shown[".gitignore"].mode == "666"
-                user.check(rules.no_mode_comes_back(here, after))
+                user.check(rules.no_mode_comes_back(survey(submitted), here, after))
             given, shown, left, here, after = user.comparable(replay.given, replay.shown, replay.left, here, after)
             messages = Messages(outcome.err, job.program.start)
             all_messages = Messages(job.messages + outcome.err, job.program.start)
