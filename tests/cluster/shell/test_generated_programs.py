@@ -140,8 +140,10 @@ def test_crash_during_a_later_save_brings_back_the_last_complete_one(
     lines = [*program.lines, f"open({str(saved)!r}, 'w').close()", "save('last.pt', 'complete')"]
     user.run_locally(replace(program, lines=["save('last.pt', 'trial')"]))
     name = draw.random.choice(["last.pt", "last.pt", "last.pt.tmp", "next.pt"])
+    # A new name has no earlier version to compare with. Only its format shows that a file of torch.save is unfinished.
+    half = "PK\x03\x04half" if name == "next.pt" else "half"
     program = replace(
-        program, lines=[*lines, f"wait_for({str(go_on)!r})", f"save_half({name!r}, 'half')", draw.crash()]
+        program, lines=[*lines, f"wait_for({str(go_on)!r})", f"save_half({name!r}, {half!r})", draw.crash()]
     )
     user.store(program)
     here = survey(user.top)
