@@ -235,7 +235,7 @@ class FileCopiesLoop(Loop):
         if not self._has_source(root):
             host = live.host if live else None
             is_missing = host is None or host not in self._nodes.targets or self._lacking({host}, copies) > 0
-            if is_missing and self._confirm(root, copies, survey):
+            if is_missing and self._confirm(root, copies, survey) and not self._may_be_new(root, survey):
                 survey.missing[root] = self._absence(root, survey)
             return
         has = self._counted(root)
@@ -268,6 +268,20 @@ class FileCopiesLoop(Loop):
         if root not in self._live and (targets := survey.best_targets[key]):
             survey.targets[root] = targets[int(root[:8], 16) % len(targets)]
 
+    def _may_be_new(self, root: str, survey: _Survey) -> bool:
+        """Whether the queue may have named a tree just ahead of its node's report. A term's first survey cannot tell
+        new trees from old ones."""
+        holders = self._holders
+        if not holders.is_surveyed or root in holders.missing or holders.ever_had(root):
+            return False
+        return self._unclaimed_for(root, survey) < REPORT_SECONDS
+
+    def _unclaimed_for(self, root: str, survey: _Survey) -> float:
+        """Notes that no node has reported a needed tree, and returns for how many seconds that has been so."""
+        now = self._monotonic()
+        since = survey.unclaimed_since[root] = self._unclaimed_since.get(root, now)
+        return now - since
+
     def _absence(self, root: str, survey: _Survey) -> Absence:
         nodes, known = self._nodes, self._holders.missing.get(root)
         if self._holders.awaits_archive:
@@ -276,12 +290,11 @@ class FileCopiesLoop(Loop):
             return Absence(LOST if had <= nodes.given_up and not nodes.unheard else AWAY, tuple(sorted(had)))
         if known is not None and known.nodes and known.is_certain:  # they are forgotten, or back with an empty disk
             return known._replace(state=LOST)
-        now = self._monotonic()
-        since = survey.unclaimed_since[root] = self._unclaimed_since.get(root, now)
+        unclaimed_for = self._unclaimed_for(root, survey)
         suspects = nodes.away - self._holders.reported
         if may_return := suspects - nodes.given_up:
             return Absence(AWAY, tuple(sorted(may_return)), is_certain=False)
-        if (known is None or known.state != LOST) and (nodes.unheard or now - since < REPORT_SECONDS):
+        if (known is None or known.state != LOST) and (nodes.unheard or unclaimed_for < REPORT_SECONDS):
             return known or Absence(UNKNOWN)
         return Absence(LOST, tuple(sorted(suspects)), is_certain=False)
 

@@ -298,6 +298,20 @@ async def test_new_leader_reports_no_loss_before_it_has_heard_from_every_node(re
     assert replicator.absence(A) == "lost with node n3 (presumably)"
 
 
+@pytest.mark.parametrize("has_dead_node", [False, True])
+async def test_new_tree_is_missing_only_when_its_report_is_overdue(replicator: Replicator, has_dead_node: bool) -> None:
+    replicator.join("n1")
+    if has_dead_node:
+        replicator.cluster.put("n2", State.DEAD)
+    await replicator.turn()
+    replicator.name(A)
+    await replicator.turn()
+    assert replicator.leader.dispatcher.files.absence(A) is None
+    replicator.now += REPORT_SECONDS
+    await replicator.turn()
+    assert replicator.absence(A).startswith("unavailable: probably on node n2" if has_dead_node else "lost")
+
+
 async def test_repair_avoids_a_slow_node(replicator: Replicator) -> None:
     replicator.name(A)
     replicator.join("n1", A)
