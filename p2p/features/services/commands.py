@@ -216,7 +216,10 @@ def _run_command(command: Sequence[str], url: str) -> int:
         raise NotStarted(f"cannot start {command[0]}: {error.strerror}") from None
     for number in early:
         process.send_signal(number)
-    return as_shell(process.wait())
+    # An unlimited wait would never run `pass_on` for a signal that has reached another thread, or arrived just before.
+    while True:
+        with suppress(subprocess.TimeoutExpired):
+            return as_shell(process.wait(LOOK_SECONDS))
 
 
 def filled(command: Sequence[str], url: str) -> list[str]:

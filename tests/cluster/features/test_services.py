@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 import socket
+import subprocess
 import sys
 import urllib.request
 from collections.abc import Iterator
@@ -17,7 +18,7 @@ from p2p import Client
 from p2p.features.services.commands import filled
 from tests.support.cli import REFUSED, USAGE, begin, p2pctl
 from tests.support.inside import p2pctl as inside
-from tests.support.nodes import NodeProcess, node_offering, wait_until
+from tests.support.nodes import ROOT, NodeProcess, node_offering, wait_until
 from tests.support.patience import HUNG
 from tests.support.platforms.programs import needs
 from tests.support.sources.documents import Page, run
@@ -36,6 +37,20 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.wfile.write(f"{attempt} {os.path.exists('state')}".encode())
 
 http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler).serve_forever()
+"""
+SIGNALLED_THREAD = """
+import pathlib, signal, sys, threading, time
+from p2p.features.services.commands import _run_command
+
+def signal_myself():
+    main = pathlib.Path(f"/proc/self/task/{threading.main_thread().native_id}/stat")
+    frame = lambda: sys._current_frames()[threading.main_thread().ident]
+    while "wait" not in frame().f_code.co_name or main.read_text().rpartition(")")[2].split()[0] != "S":
+        time.sleep(0.01)
+    signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
+
+threading.Thread(target=signal_myself, daemon=True).start()
+sys.exit(_run_command(["sleep", "60"], "url"))
 """
 
 
@@ -81,13 +96,22 @@ def test_connection_waits_until_the_restarted_service_is_ready(node: NodeProcess
 
     script = "trap 'exit 7' TERM; echo $0 $P2P_FORWARD_URL; while sleep 0.05; do :; done"
     with begin("port-forward", "api", "--", "sh", "-c", script, "{url}", via=node) as wrapper:
-        in_argument, in_variable = wrapper.stdout.readline().split()
-        wrapper.send_signal(signal.SIGTERM)
-        assert (wrapper.wait(HUNG), in_argument) == (7, in_variable)
+        try:
+            in_argument, in_variable = wrapper.stdout.readline().split()
+            wrapper.send_signal(signal.SIGTERM)
+            assert (wrapper.wait(HUNG), in_argument) == (7, in_variable)
+        finally:
+            wrapper.kill()
     p2pctl("port-forward", "api", "--", "absent-program", via=node).refused(127, "cannot start absent-program")
     inside("port-forward", "api", "80", "curl", via=node).refused(USAGE, "put a command after --")
     inside("submit", "--depends-on=api", "true", via=node).refused(USAGE, "never completes")
     client.cancel(job)
+
+
+def test_signal_is_passed_on_although_it_does_not_interrupt_the_wait() -> None:
+    """The kernel may deliver a signal to any thread, or just before the main one starts to wait."""
+    result = subprocess.run([sys.executable, "-c", SIGNALLED_THREAD], cwd=ROOT, timeout=HUNG, check=False)
+    assert result.returncode == 128 + signal.SIGTERM
 
 
 def test_placeholder_belongs_to_the_nearest_forward() -> None:
