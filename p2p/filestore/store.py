@@ -627,8 +627,13 @@ class Store:
                 self._leaving -= Counter([root])
 
     def keeps(self, root: str) -> bool:
-        """Whether other nodes may count on this node's copy of a tree."""
-        return root not in self._leaving and not self.loans.of(root) and self.has(root)
+        """Whether other nodes may count on this node's copy of a tree. The tree then counts as used, so that an earlier
+        decision to delete it as surplus no longer applies."""
+        with self._lock:
+            if root in self._leaving or self.loans.of(root) or not self.has(root):
+                return False
+            self.touch(root)
+            return True
 
     def _forget(self, roots: Collection[str]) -> None:
         with self._lock:

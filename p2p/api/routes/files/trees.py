@@ -263,25 +263,25 @@ async def listing(request: web.Request) -> web.StreamResponse:
     check_query(request)
     files, root = context(request).files, root_of(request)
     try:
-        body, content_type = await files.run(_read_listing, files.store, root, WITH_CONTENT in request.headers)
+        body, headers = await files.run(_read_listing, files.store, root, WITH_CONTENT in request.headers)
     except Missing:
 
         async def from_archive(archive: Archive, tree: Tree) -> web.StreamResponse:
             return web.Response(body=tree.raw, content_type=BYTES)
 
         return await from_elsewhere(request, root, request.rel_url.raw_path_qs, from_archive)
-    headers = {KEPT: "1"} if files.store.keeps(root) else {}
-    return web.Response(body=body, content_type=content_type, headers=headers)
+    return web.Response(body=body, headers=headers)
 
 
-def _read_listing(store: Store, root: str, with_content: bool) -> tuple[bytes, str]:
-    """The body of the response, and its type. Raises Missing."""
+def _read_listing(store: Store, root: str, with_content: bool) -> tuple[bytes, dict[str, str]]:
+    """The body of the response, and its headers. Raises Missing."""
     tree = store.tree(root)
+    kept = {KEPT: "1"} if store.keeps(root) else {}
     if with_content and tree.size + len(tree.raw) <= WHOLE_BYTES:
         whole = bundles.pack_whole(store, tree)
         if whole is not None:
-            return whole, WHOLE_TREE
-    return tree.raw, BYTES
+            return whole, {"Content-Type": WHOLE_TREE, **kept}
+    return tree.raw, {"Content-Type": BYTES, **kept}
 
 
 @routes.get("/trees/{root}/parts", Policy(MEMBER, LOCAL, check=check_reads, held=True, for_workers=True))

@@ -227,6 +227,14 @@ def test_two_nodes_that_give_up_a_tree_together_do_not_lose_it(tmp_path):
     assert one.has(root) or other.has(root)
 
 
+def test_copy_that_another_node_has_counted_on_is_no_longer_deleted_as_surplus(tmp_path):
+    one, other = Store(tmp_path / "one"), Store(tmp_path / "other")
+    copy_tree(one, other, root := add_tree(one, tmp_path / "files", os.urandom(10)))
+    surplus = other.find(root)
+    assert one.drop_if(root, lambda: other.keeps(root))
+    assert not other.drop(root, unused_since=surplus.used_at)
+
+
 def test_loan_is_no_copy_that_another_node_may_count_on(tmp_path, monkeypatch):
     host = Host(tmp_path, monkeypatch).has_saved_before()
     host.write("last.bin", weights(1))
