@@ -53,6 +53,7 @@ class Growth:
         self._files: dict[bytes, _File] = {}
         self._first_seen: dict[bytes, float] = {}  # by series: the scan that first found it changed
         self._repeated: set[bytes] = set()
+        self._shortened: set[bytes] = set()  # the series of which a changed file has vanished
         self.overwritten: set[bytes] = set()  # files that may have done more than grow, since this set was cleared
 
     def is_log(self, path: bytes) -> bool:
@@ -66,6 +67,10 @@ class Growth:
     def is_repeated(self, path: bytes) -> bool:
         """Whether a later scan than the first found a file of its series rewritten, or another such file."""
         return names.series_of(path) in self._repeated
+
+    def is_rotated(self, path: bytes) -> bool:
+        """Whether its series is repeated, and an earlier file of it has vanished."""
+        return self.is_repeated(path) and names.series_of(path) in self._shortened
 
     def is_whole(self, path: bytes) -> bool | None:
         """See `formats.is_whole`."""
@@ -91,7 +96,8 @@ class Growth:
         self._files.setdefault(path, _File()).appends = APPENDS
 
     def forget(self, path: bytes) -> None:
-        self._files.pop(path, None)
+        if self._files.pop(path, None) is not None:
+            self._shortened.add(names.series_of(path))
 
     def note(self, path: bytes, before: Stamp | None, now: Stamp, scanned_at: float) -> bool:
         """Notes that a file has changed. Returns whether it is new or has only grown."""

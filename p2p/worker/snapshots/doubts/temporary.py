@@ -31,7 +31,7 @@ def drafts_in(evidence: Evidence) -> tuple[set[bytes], set[bytes]]:
         if has_target and (is_named or any(_is_unfinished(evidence, file) for file in files)):
             drafts.update(inside)
         elif is_named and _is_recent(evidence, inside) and _is_only_one(path, contents):
-            if names.is_numbered(path) and not _follows_its_like(evidence, path, files):
+            if names.is_numbered(path) and not _is_rotated_save(evidence, path, files):
                 drafts.update(inside)
             elif listing[path].is_directory:
                 uncertain.add(path)
@@ -80,10 +80,10 @@ def _is_recent(evidence: Evidence, paths: Collection[bytes]) -> bool:
     return evidence.now - max(map(evidence.rhythm.changed_at, paths)) < timing.LONGEST_QUIET_SECONDS
 
 
-def _follows_its_like(evidence: Evidence, path: bytes, files: Collection[bytes]) -> bool:
+def _is_rotated_save(evidence: Evidence, path: bytes, files: Collection[bytes]) -> bool:
     """Whether ``step-2.tmp`` has come after a ``step-1.tmp`` that was deleted, and never renamed to ``step-1``."""
     growth = evidence.growth
-    if not files or not all(growth.is_repeated(file) and not _is_unfinished(evidence, file) for file in files):
+    if not files or not all(growth.is_rotated(file) and not _is_unfinished(evidence, file) for file in files):
         return False
     written = growth.changed_series()
     return not names.beside_finished([path], [*written, *map(names.parent_of, written)])

@@ -112,6 +112,14 @@ def test_numbered_folder_with_several_saves_is_no_draft(job):
     assert len(read(job.next_attempt().out)) == 3
 
 
+def test_shards_of_a_first_draft_are_not_a_rotated_save(job):
+    for shard in (1, 2):
+        job.run(2)
+        job.write(f"step-1.tmp/model-0000{shard}-of-00003.pt", zipped())
+    job.end(was_killed=True)
+    assert read(job.next_attempt().out) == {}
+
+
 def test_numbered_parts_of_a_first_draft_are_not_several_saves(job):
     job.run(1)
     for layer in (0, 1):
