@@ -75,6 +75,7 @@ class _Survey:
     sufficient: set[tuple[frozenset[str], int]] = field(default_factory=set)  # holders and copies that need no action
     backlog: list[tuple[int, str, int]] = field(default_factory=list)
     missing: dict[str, Absence] = field(default_factory=dict)
+    may_be_new: set[str] = field(default_factory=set)
     surplus: dict[str, int] = field(default_factory=dict)
     unclaimed_since: dict[str, float] = field(default_factory=dict)
     short: set[str] = field(default_factory=set)
@@ -219,6 +220,7 @@ class FileCopiesLoop(Loop):
         self._bundled = {entry[1]: entry for entry in survey.backlog if entry[1] in self._bulk}
         self._backlog = deque(entry for entry in survey.backlog if entry[1] not in self._bundled)
         self._unclaimed_since = survey.unclaimed_since
+        self._holders.may_be_new = survey.may_be_new
         self._holders.note_survey(survey.missing, survey.short, survey.surplus)
         self._turns_to_skip = len(survey.unsettled) // TREES_PER_TURN
 
@@ -235,8 +237,10 @@ class FileCopiesLoop(Loop):
         if not self._has_source(root):
             host = live.host if live else None
             is_missing = host is None or host not in self._nodes.targets or self._lacking({host}, copies) > 0
-            if is_missing and self._confirm(root, copies, survey) and not self._may_be_new(root, survey):
+            if is_missing and self._confirm(root, copies, survey):
                 survey.missing[root] = self._absence(root, survey)
+                if self._may_be_new(root, survey):
+                    survey.may_be_new.add(root)
             return
         has = self._counted(root)
         if copies >= 0 and len(has) > (asked := copies or self._files.settings.copies):
@@ -272,7 +276,8 @@ class FileCopiesLoop(Loop):
         """Whether the queue may have named a tree just ahead of its node's report. A term's first survey cannot tell
         new trees from old ones."""
         holders = self._holders
-        if not holders.is_surveyed or root in holders.missing or holders.ever_had(root):
+        was_absent = root in holders.missing and root not in holders.may_be_new
+        if not holders.is_surveyed or was_absent or holders.ever_had(root):
             return False
         return self._unclaimed_for(root, survey) < REPORT_SECONDS
 

@@ -57,6 +57,7 @@ class FileHolders:
         self.free_bytes: dict[str, int] = {}  # for files, by node
         self.lacking_bytes: dict[str, int] = {}  # by node; see `file_expiry`
         self.missing: Mapping[str, Absence] = {}  # needed trees that no live node had in the last survey
+        self.may_be_new: Set[str] = frozenset()  # the missing trees whose node's report may still be on its way
         self.surplus: dict[str, int] = {}  # required number of copies, for trees that had more
         self.short: Set[str] = frozenset()  # trees that had too few copies
         self.is_surveyed = False
@@ -128,6 +129,10 @@ class FileHolders:
 
     def absence(self, root: str) -> Absence | None:
         """Why a needed tree cannot be read; None if it can, as far as is known."""
+        return None if root in self.may_be_new else self.possible_absence(root)
+
+    def possible_absence(self, root: str) -> Absence | None:
+        """As `absence`, but also for a tree that `may_be_new`, since its node may have died before reporting it."""
         absence = self.missing.get(root)
         return None if absence is None or self.holders(root) else absence
 

@@ -48,21 +48,22 @@ class MissingFiles(NamedTuple):
         return f"its {self.owner.subject} are {self.absence}{advice if self.absence.state == LOST else ''}"
 
 
-def _missing(holders: FileHolders, owners: Iterable[Owner]) -> list[MissingFiles]:
-    return [MissingFiles(owner, absence) for owner in owners if (absence := holders.absence(owner.root)) is not None]
+def _missing(absence_of: Callable[[str], Absence | None], owners: Iterable[Owner]) -> list[MissingFiles]:
+    return [MissingFiles(owner, absence) for owner in owners if (absence := absence_of(owner.root)) is not None]
 
 
 async def all_missing(leader: Leader) -> list[MissingFiles]:
     """The trees that were missing in the last survey, are still missing, and still have an owner."""
     roots = list(leader.files.missing)
-    return _missing(leader.files, await leader.ask(lambda reader: reader.files.owners.of_trees(roots)) if roots else ())
+    owners = await leader.ask(lambda reader: reader.files.owners.of_trees(roots)) if roots else []
+    return _missing(leader.files.possible_absence, owners)
 
 
 async def missing_of_job(leader: Leader, id: str) -> list[MissingFiles]:
-    """The same for one job or array. Costs nothing while no tree is missing."""
+    """The same for one job or array, without the trees that may be new. Costs nothing while no tree is missing."""
     if not leader.files.missing:
         return []
-    return _missing(leader.files, await leader.ask(lambda reader: reader.files.owners.of_job(id)))
+    return _missing(leader.files.absence, await leader.ask(lambda reader: reader.files.owners.of_job(id)))
 
 
 async def single_log_copies(leader: Leader, record: JobRecord | ArrayRecord, now_ms: int) -> list[JobWarning]:

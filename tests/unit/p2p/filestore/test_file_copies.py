@@ -13,7 +13,7 @@ import pytest
 from coordination.errors import Refused
 from coordination.leader import survey_scope
 from coordination.leader.files.holders import FilesReport
-from coordination.leader.files.reports import surplus_on
+from coordination.leader.files.reports import all_missing, surplus_on
 from coordination.queue import commands as c
 from coordination.queue.tables import changed_roots
 from p2p.cluster.membership.link_report import LinkReport
@@ -299,7 +299,8 @@ async def test_new_leader_reports_no_loss_before_it_has_heard_from_every_node(re
 
 
 @pytest.mark.parametrize("has_dead_node", [False, True])
-async def test_new_tree_is_missing_only_when_its_report_is_overdue(replicator: Replicator, has_dead_node: bool) -> None:
+async def test_new_tree_is_absent_only_when_its_report_is_overdue(replicator: Replicator, has_dead_node: bool) -> None:
+    """The list of all missing trees has it earlier, because the removal of a node relies on that list."""
     replicator.join("n1")
     if has_dead_node:
         replicator.cluster.put("n2", State.DEAD)
@@ -307,6 +308,7 @@ async def test_new_tree_is_missing_only_when_its_report_is_overdue(replicator: R
     replicator.name(A)
     await replicator.turn()
     assert replicator.leader.dispatcher.files.absence(A) is None
+    assert [one.owner.root for one in await all_missing(replicator.leader.dispatcher)] == [A]
     replicator.now += REPORT_SECONDS
     await replicator.turn()
     assert replicator.absence(A).startswith("unavailable: probably on node n2" if has_dead_node else "lost")
