@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import socket
 import subprocess
 import sys
+import threading
 import urllib.request
 from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -19,7 +22,7 @@ from p2p.features.services.commands import filled
 from tests.support.cli import REFUSED, USAGE, begin, p2pctl
 from tests.support.inside import p2pctl as inside
 from tests.support.nodes import ROOT, NodeProcess, node_offering, wait_until
-from tests.support.patience import HUNG
+from tests.support.patience import HUNG, patient
 from tests.support.platforms.programs import needs
 from tests.support.sources.documents import Page, run
 
@@ -45,7 +48,7 @@ from p2p.features.services.commands import _run_command
 def signal_myself():
     main = pathlib.Path(f"/proc/self/task/{threading.main_thread().native_id}/stat")
     frame = lambda: sys._current_frames()[threading.main_thread().ident]
-    while "wait" not in frame().f_code.co_name or main.read_text().rpartition(")")[2].split()[0] != "S":
+    while frame().f_code.co_name not in ("_wait", "_try_wait") or main.read_text().rpartition(")")[2].split()[0] != "S":
         time.sleep(0.01)
     signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
 
@@ -58,6 +61,24 @@ sys.exit(_run_command(["sleep", "60"], "url"))
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     with node_offering(tmp_path_factory.mktemp("services"), {"cpus": 8, "memory_mb": 8_000, "gpus": []}) as started:
         yield started
+
+
+@contextmanager
+def forwarding(node: NodeProcess, *words: str) -> Iterator[subprocess.Popen[bytes]]:
+    """``port-forward`` waits for its service without a limit, so a timer kills it to end the test's reads."""
+    with begin("port-forward", *words, via=node, start_new_session=True) as process:
+
+        def kill() -> None:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+
+        timer = threading.Timer(patient(HUNG) * 3, kill)
+        timer.start()
+        try:
+            yield process
+        finally:
+            timer.cancel()
+            kill()
 
 
 def test_guide_runs_as_written(node: NodeProcess, tmp_path: Path) -> None:
@@ -75,33 +96,27 @@ def test_connection_waits_until_the_restarted_service_is_ready(node: NodeProcess
     job = client.submit(command, service=True, name="api", ready_path="/up", retry_backoff_seconds=0, outputs="state")
     with pytest.raises(Refused, match=f"the service api already exists as job {job.id}"):
         client.submit(command, service=True, name="api")
-    with begin("port-forward", "api", via=node) as forward:
-        try:
-            assert any(b"is not ready: GET /up returned 503; waiting" in line for line in forward.stderr)
-            (tmp_path / "1").touch()
-            url = forward.stdout.readline().decode().split()[0]
-            assert urllib.request.urlopen(url, timeout=HUNG).read() == b"1 False"
-            assert "ready on port" in inside("jobs", via=node).out
-            with pytest.raises(ConnectionError):
-                urllib.request.urlopen(f"{url}/exit", timeout=HUNG)
-            wait_until(lambda: (now := node.job(job.id))["attempt"] == 2 and "503" in now["why_not_ready"])
-            with socket.create_connection(("127.0.0.1", urlsplit(url).port), HUNG) as waiting:
-                waiting.sendall(b"GET / HTTP/1.0\r\n\r\n")
-                assert any(b"returned 503; waiting" in line for line in forward.stderr)
-                (tmp_path / "2").touch()
-                response = waiting.makefile("rb").read()
-            assert response.startswith(b"HTTP/1.0 200") and response.endswith(b"2 True")
-        finally:
-            forward.kill()
+    with forwarding(node, "api") as forward:
+        assert any(b"is not ready: GET /up returned 503; waiting" in line for line in forward.stderr)
+        (tmp_path / "1").touch()
+        url = forward.stdout.readline().decode().split()[0]
+        assert urllib.request.urlopen(url, timeout=HUNG).read() == b"1 False"
+        assert "ready on port" in inside("jobs", via=node).out
+        with pytest.raises(ConnectionError):
+            urllib.request.urlopen(f"{url}/exit", timeout=HUNG)
+        wait_until(lambda: (now := node.job(job.id))["attempt"] == 2 and "503" in now["why_not_ready"])
+        with socket.create_connection(("127.0.0.1", urlsplit(url).port), HUNG) as waiting:
+            waiting.sendall(b"GET / HTTP/1.0\r\n\r\n")
+            assert any(b"returned 503; waiting" in line for line in forward.stderr)
+            (tmp_path / "2").touch()
+            response = waiting.makefile("rb").read()
+        assert response.startswith(b"HTTP/1.0 200") and response.endswith(b"2 True")
 
     script = "trap 'exit 7' TERM; echo $0 $P2P_FORWARD_URL; while sleep 0.05; do :; done"
-    with begin("port-forward", "api", "--", "sh", "-c", script, "{url}", via=node) as wrapper:
-        try:
-            in_argument, in_variable = wrapper.stdout.readline().split()
-            wrapper.send_signal(signal.SIGTERM)
-            assert (wrapper.wait(HUNG), in_argument) == (7, in_variable)
-        finally:
-            wrapper.kill()
+    with forwarding(node, "api", "--", "sh", "-c", script, "{url}") as wrapper:
+        in_argument, in_variable = wrapper.stdout.readline().split()
+        wrapper.send_signal(signal.SIGTERM)
+        assert (wrapper.wait(HUNG), in_argument) == (7, in_variable)
     p2pctl("port-forward", "api", "--", "absent-program", via=node).refused(127, "cannot start absent-program")
     inside("port-forward", "api", "80", "curl", via=node).refused(USAGE, "put a command after --")
     inside("submit", "--depends-on=api", "true", via=node).refused(USAGE, "never completes")
