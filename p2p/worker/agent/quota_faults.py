@@ -1,9 +1,9 @@
 """Decides whether an attempt failed because the node's volume had reached a disk quota.
 
 The program's message proves nothing: `torch.save` hides the error number, a full volume takes no log, and the quota may
-be another volume's. So the node writes to its own volume after a failure. The message only chooses how much it writes,
-because some programs delete their partial file. A large test may fill the volume, so it never runs beside another job.
-The same loop runs `full_disk`, which handles a volume that is really full.
+be another volume's. So the node writes to its own volume after a failure. The message, or its absence, only chooses how
+much it writes, because some programs delete their partial file. A large test may fill the volume, so it never runs
+beside another job. The same loop runs `full_disk`, which handles a volume that is really full.
 """
 
 from __future__ import annotations
