@@ -886,8 +886,8 @@ FAULTS: dict[str, Fault] = {
     "a loan counts as another node's copy": Fault(
         "f995a3b2",
         "p2p/filestore/store.py",
-        " and not self.loans.of(root) and ",
-        " and ",
+        " or self.loans.of(root) or ",
+        " or ",
         "tests/unit/p2p/worker/snapshots/test_disk_use.py::test_loan_is_no_copy_that_another_node_may_count_on",
     ),
     "a first save is lent, and then rewritten": Fault(
@@ -3039,6 +3039,48 @@ FAULTS: dict[str, Fault] = {
         "if job.ended and job.started_ms is None",
         "if False",
         "tests/unit/p2p/filestore/test_quota.py::test_ballast_is_released_if_preparing_an_attempt_has_filled_the_volume",
+    ),
+    "a full node gives up a running job's tree": Fault(
+        "d2a3eed1",
+        "p2p/filestore/job_room.py",
+        "held.used_at < self.jobs_since and ",
+        "",
+        "tests/unit/p2p/worker/snapshots/test_disk_use.py::test_tree_that_a_running_job_has_used_is_not_left_to_another_node",
+    ),
+    "a confirmed copy is deleted as surplus": Fault(
+        "38989665",
+        "p2p/filestore/store.py",
+        "self.touch(root)\n            return True",
+        "return True",
+        "tests/unit/p2p/worker/snapshots/test_disk_use.py::test_copy_that_another_node_has_counted_on_is_no_longer_deleted_as_surplus",
+    ),
+    "a rotated save is a draft": Fault(
+        "7afb417d",
+        "p2p/worker/snapshots/doubts/temporary.py",
+        " and not _is_rotated_save(evidence, path, files)",
+        "",
+        "tests/unit/p2p/worker/snapshots/test_any_names.py::test_next_attempt_gets_a_complete_save_that_is_as_recent",
+    ),
+    "the shards of a draft are a rotated save": Fault(
+        "d6226f68",
+        "p2p/worker/snapshots/doubts/temporary.py",
+        "growth.is_rotated(file)",
+        "growth.is_repeated(file)",
+        "tests/unit/p2p/worker/snapshots/test_drafts.py::test_shards_of_a_first_draft_are_not_a_rotated_save",
+    ),
+    "a job's new outputs are missing": Fault(
+        "5bf25c1c",
+        "p2p/loops/file_copies.py",
+        "survey.may_be_new.add(root)",
+        "pass",
+        "tests/unit/p2p/filestore/test_file_copies.py::test_new_tree_is_absent_only_when_its_report_is_overdue",
+    ),
+    "port-forward misses a signal": Fault(
+        "d21a9c19",
+        "p2p/features/services/commands.py",
+        "process.wait(LOOK_SECONDS)",
+        "process.wait()",
+        "tests/cluster/features/test_services.py::test_signal_is_passed_on_although_it_does_not_interrupt_the_wait",
     ),
 }
 
