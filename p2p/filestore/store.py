@@ -197,9 +197,9 @@ class Store:
         with self._lock, suppress(OSError, KeyError):
             held = self._held[root]
             now = time.time()
+            self._held[root] = Held(held.root, held.size, held.files, now)
             if now // TOUCH_SECONDS != held.used_at // TOUCH_SECONDS:
                 os.utime(self._file_of(held))
-            self._held[root] = Held(held.root, held.size, held.files, now)
 
     def _file_of(self, held: Held) -> str:
         return f"{self._trees}/{held.root}.{held.size}.{held.files}"
