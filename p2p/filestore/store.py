@@ -627,8 +627,8 @@ class Store:
                 self._leaving -= Counter([root])
 
     def keeps(self, root: str) -> bool:
-        """Whether other nodes may count on this node's copy of a tree. The tree then counts as used, so that an earlier
-        decision to delete it as surplus no longer applies."""
+        """Whether other nodes may count on this node's copy of a tree. A yes marks the tree as used, which cancels a
+        pending deletion of it as surplus."""
         with self._lock:
             if root in self._leaving or self.loans.of(root) or not self.has(root):
                 return False

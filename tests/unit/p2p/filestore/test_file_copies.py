@@ -308,7 +308,8 @@ async def test_new_tree_is_absent_only_when_its_report_is_overdue(replicator: Re
     replicator.name(A)
     await replicator.turn()
     assert replicator.leader.dispatcher.files.absence(A) is None
-    assert [one.owner.root for one in await all_missing(replicator.leader.dispatcher)] == [A]
+    listed = await all_missing(replicator.leader.dispatcher)
+    assert [missing.owner.root for missing in listed] == [A]
     replicator.now += REPORT_SECONDS
     await replicator.turn()
     assert replicator.absence(A).startswith("unavailable: probably on node n2" if has_dead_node else "lost")
