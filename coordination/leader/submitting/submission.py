@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterable, Mapping
-from functools import cached_property
+from functools import cached_property, partial
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
@@ -89,6 +89,8 @@ class Submission:
         self._now_ms = now_ms
         self._batch = batch
         self._jobs: list[NewJob] = []
+        # A method would form a cycle with `steps`, and keep the jobs in memory until a full garbage collection.
+        self._prefix = partial(_field_of_job, batch=batch)
         self.steps = Steps(self._jobs, self._prefix, publisher)
         self._named: dict[tuple[str, ...], tuple[str, ...]] = {}  # one shared copy of each list of dependencies
         self._ids_ahead: list[str] = []
@@ -185,9 +187,6 @@ class Submission:
         elif spec.rerun_of and self._jobs[-1].unique_key is None:
             self.reruns.add(n)
         self._pattern = pattern_of(body, spec, self._jobs[-1])
-
-    def _prefix(self, n: int) -> str:
-        return join("jobs", n) if self._batch else ""
 
     def _warn(self, warnings: list[str]) -> None:
         for warning in warnings:
@@ -403,6 +402,10 @@ class Submission:
         if int(digits) > n:
             raise InvalidInput(field, f"{dep} comes after job #{n}; name earlier jobs only, which keeps cycles out")
         return int(digits)
+
+
+def _field_of_job(n: int, *, batch: bool) -> str:
+    return join("jobs", n) if batch else ""
 
 
 def _given_retry_fields(spec: JobSpec, kind: Kind) -> list[str]:

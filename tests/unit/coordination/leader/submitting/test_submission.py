@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import weakref
 from typing import Any
 
 import pytest
@@ -326,3 +327,13 @@ def test_overflowing_size_is_rejected(size: str) -> None:
     with pytest.raises(InvalidInput, match="must be a size such as") as refused:
         submission.add({"command": ["x"], "requires": {"memory_mb": size}})
     assert refused.value.field == "requires.memory_mb"
+
+
+def test_submission_is_freed_without_the_garbage_collector() -> None:
+    """A node seldom looks for cycles, so one would keep the jobs of many large batches in memory."""
+    submission = Submission(KINDS, NOW, batch=True)
+    submission.add_all([{"command": ["a"]}, {"command": ["b"], "depends_on": ["#0"]}])
+    submission.finish()
+    reference = weakref.ref(submission)
+    del submission
+    assert reference() is None
