@@ -44,6 +44,16 @@ class Plan(NamedTuple):
     lent: Collection[bytes] = ()
 
 
+class _Range(NamedTuple):
+    """The arguments of `Staging._copy_range`."""
+
+    path: bytes
+    source: int
+    number: int
+    offset: int
+    end: int
+
+
 class Staging:
     """Fills in `files` for the `paths`. Create it and call `link` as the node, and the other methods on the job's
     behalf. They raise Changed and OSError."""
@@ -60,7 +70,7 @@ class Staging:
         is_small = len(paths) <= MEMORY_FILES and sum(files.listing[path].size for path in paths) <= MEMORY_BYTES
         self.folder: Path | None = None if is_small else files.staging
         self._pinned: dict[bytes, int | None] = {}
-        self._rest: list[Callable[[], None]] = []
+        self._rest: list[bytes | _Range] = []  # bound methods would form a cycle that keeps the listing in memory
         self._old_digests: dict[bytes, bytes] = {}  # from the second chunk on, because a header often changes
 
     def copy_urgent(self, paths: Sequence[bytes], urgent: Collection[bytes], previous: Mapping[bytes, Entry]) -> None:
@@ -71,11 +81,14 @@ class Staging:
             if path in urgent or (path in self._pinned and self._files.listing[path].size < LARGE_BYTES):
                 self._copy(path, previous.get(path) if path in self._pinned else None)
             else:
-                self._rest.append(partial(self._copy, path))
+                self._rest.append(path)
 
     def copy_rest(self) -> None:
-        for copy in self._rest:
-            copy()
+        for part in self._rest:
+            if isinstance(part, _Range):
+                self._copy_range(*part)
+            else:
+                self._copy(part)
 
     def copy_all(self, paths: Iterable[bytes]) -> None:
         for path in paths:
@@ -112,12 +125,13 @@ class Staging:
 
     def _copy_to_folder(self, path: bytes, source: int, previous: Entry | None) -> None:
         size, old_chunks = self._files.listing[path].size, previous.size // CHUNK_BYTES if previous else 0
-        copy = partial(self._copy_range, path, source, len(self._files.staged))
+        number = len(self._files.staged)
+        copy = partial(self._copy_range, path, source, number)
         self._files.staged.append(path)
         if previous is not None and old_chunks > 1:
             copy(0, CHUNK_BYTES)
             copy(old_chunks * CHUNK_BYTES, size)
-            self._rest.append(partial(copy, CHUNK_BYTES, old_chunks * CHUNK_BYTES))
+            self._rest.append(_Range(path, source, number, CHUNK_BYTES, old_chunks * CHUNK_BYTES))
             self._old_digests[path] = previous.content[DIGEST_BYTES : old_chunks * DIGEST_BYTES]
         else:
             copy(0, size)

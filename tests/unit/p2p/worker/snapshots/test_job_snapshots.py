@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import math
+import threading
+import weakref
 from types import SimpleNamespace
 
 import pytest
@@ -26,6 +28,7 @@ from p2p.worker.attempt.phases import Phase
 from p2p.worker.snapshots import job_snapshots
 from p2p.worker.snapshots.doubts import rhythm
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
+from tests.support.patience import HUNG
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.agent.parts import new_job_files
 from tests.unit.p2p.worker.snapshots.attempt import read
@@ -331,3 +334,16 @@ async def test_other_trees_of_a_snapshot_follow_the_whole_one_together(node):
     (job.outputs_folder / "model").write_text("model")
     await node.end(job, reason="drained")
     assert together[:3] == [1, 3, 3]
+
+
+async def test_watcher_of_a_reported_attempt_is_freed_without_the_garbage_collector(node):
+    job = node.add("a")
+    (job.checkpoints_folder / "last").write_text("last")
+    job.phase, job.started_ms = Phase.RUNNING, 5
+    await node.snapshots.turn([job])
+    await asyncio.sleep(0)  # the watch task starts
+    is_freed = threading.Event()
+    weakref.finalize(node.snapshots._attempts[job.key].watcher, is_freed.set)
+    await node.end(job)
+    node.snapshots.reported(job)
+    assert await asyncio.to_thread(is_freed.wait, HUNG)

@@ -9,6 +9,7 @@ import mmap
 import os
 import pickle
 import stat
+import weakref
 import zipfile
 
 import pytest
@@ -536,3 +537,15 @@ def test_outputs_have_a_write_that_changed_no_timestamp(job, ending):
         table[:] = b"step 3"
     (entry,) = job.end(ending).outputs.entries
     assert job.store.object_path(entry.object).read_bytes() == b"step 3"
+
+
+def test_listing_of_a_snapshot_is_freed_without_the_garbage_collector(job, monkeypatch):
+    stagings, copy_rest = [], staging.Staging.copy_rest
+
+    def note_and_copy(self):
+        stagings.append(weakref.ref(self))
+        copy_rest(self)
+
+    monkeypatch.setattr(staging.Staging, "copy_rest", note_and_copy)
+    saved(job, **{f"game-{n}": b"moves" for n in range(staging.PINNED + 1)})
+    assert [reference() for reference in stagings] == [None]
