@@ -3068,6 +3068,27 @@ FAULTS: dict[str, Fault] = {
         "growth.is_repeated(file)",
         "tests/unit/p2p/worker/snapshots/test_drafts.py::test_shards_of_a_first_draft_are_not_a_rotated_save",
     ),
+    "a submission is a reference cycle": Fault(
+        "bf2ae35e",
+        "coordination/leader/submitting/submission.py",
+        "partial(_field_of_job, batch=batch)",
+        "lambda n: _field_of_job(n, batch=self._batch)",
+        "tests/unit/coordination/leader/submitting/test_submission.py::test_submission_is_freed_without_the_garbage_collector",
+    ),
+    "a snapshot's staging is a reference cycle": Fault(
+        "af80754c",
+        "p2p/worker/snapshots/storing/staging.py",
+        "        for part in self._rest:",
+        "        self._cycle = self\n        for part in self._rest:",
+        "tests/unit/p2p/worker/snapshots/test_watcher.py::test_listing_of_a_snapshot_is_freed_without_the_garbage_collector",
+    ),
+    "a reported attempt is a reference cycle": Fault(
+        "af80754c",
+        "p2p/worker/snapshots/job_snapshots.py",
+        "attempt.watching = attempt.copying = None",
+        "pass",
+        "tests/unit/p2p/worker/snapshots/test_job_snapshots.py::test_watcher_of_a_reported_attempt_is_freed_without_the_garbage_collector",
+    ),
     "a job's new outputs are missing": Fault(
         "5bf25c1c",
         "p2p/loops/file_copies.py",
