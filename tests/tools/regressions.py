@@ -3071,8 +3071,8 @@ FAULTS: dict[str, Fault] = {
     "a submission is a reference cycle": Fault(
         "bf2ae35e",
         "coordination/leader/submitting/submission.py",
-        "partial(_field_of_job, batch=batch)",
-        "lambda n: _field_of_job(n, batch=self._batch)",
+        "partial(_field_prefix, batch=batch)",
+        "lambda n: _field_prefix(n, batch=self._batch)",
         "tests/unit/coordination/leader/submitting/test_submission.py::test_submission_is_freed_without_the_garbage_collector",
     ),
     "a snapshot's staging is a reference cycle": Fault(
@@ -3080,7 +3080,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/snapshots/storing/staging.py",
         "        for part in self._rest:",
         "        self._cycle = self\n        for part in self._rest:",
-        "tests/unit/p2p/worker/snapshots/test_watcher.py::test_listing_of_a_snapshot_is_freed_without_the_garbage_collector",
+        "tests/unit/p2p/worker/snapshots/test_watcher.py::test_staging_of_a_snapshot_is_freed_without_the_garbage_collector",
     ),
     "a reported attempt is a reference cycle": Fault(
         "af80754c",

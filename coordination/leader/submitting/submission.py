@@ -90,7 +90,7 @@ class Submission:
         self._batch = batch
         self._jobs: list[NewJob] = []
         # A method would form a cycle with `steps`, and keep the jobs in memory until a full garbage collection.
-        self._prefix = partial(_field_of_job, batch=batch)
+        self._prefix = partial(_field_prefix, batch=batch)
         self.steps = Steps(self._jobs, self._prefix, publisher)
         self._named: dict[tuple[str, ...], tuple[str, ...]] = {}  # one shared copy of each list of dependencies
         self._ids_ahead: list[str] = []
@@ -404,7 +404,7 @@ class Submission:
         return int(digits)
 
 
-def _field_of_job(n: int, *, batch: bool) -> str:
+def _field_prefix(n: int, *, batch: bool) -> str:
     return join("jobs", n) if batch else ""
 
 

@@ -14,10 +14,9 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import Future
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 from p2p.runner.confinement import kernel, landlock
 from p2p.system.job_user import JobUser, acting, as_node
@@ -31,6 +30,29 @@ class _Thread(threading.local):
     reach: Reach | None = None  # to which it is restricted
     for_node: SimpleQueue[Callable[[], None] | None] | None = None
     delegated_seconds = 0.0  # the CPU time of the restricted threads for which it has waited
+
+
+class _Outcome(Generic[T]):
+    """Passes a result or an error to another thread. A `Future` would keep the error, whose traceback refers to it.
+    That cycle would keep the objects of all frames in memory until a garbage collection."""
+
+    def __init__(self) -> None:
+        self._queue: SimpleQueue[tuple[T] | BaseException] = SimpleQueue()
+
+    def settle(self, work: Callable[..., T], *arguments: Any) -> None:
+        try:
+            self._queue.put((work(*arguments),))
+        except BaseException as error:
+            self._queue.put(error)
+
+    def take(self) -> T:
+        outcome = self._queue.get()
+        if not isinstance(outcome, BaseException):
+            return outcome[0]
+        try:
+            raise outcome
+        finally:
+            del outcome
 
 
 _thread = _Thread()
@@ -54,9 +76,9 @@ def by_node(work: Callable[..., T], *arguments: Any) -> T:
     if _thread.for_node is None:
         with as_node():
             return work(*arguments)
-    result = Future[T]()
-    _thread.for_node.put(partial(_settle, result, work, *arguments))
-    return result.result()
+    outcome = _Outcome[T]()
+    _thread.for_node.put(partial(outcome.settle, work, *arguments))
+    return outcome.take()
 
 
 def restrict(reach: Reach, *, keeps_capabilities: bool = False) -> None:
@@ -77,7 +99,7 @@ def thread_time() -> float:
 
 
 def _in_new_thread(user: JobUser | None, reach: Reach, work: Callable[[], T]) -> T:
-    result, seconds = Future[T](), list[float]()
+    outcome, seconds = _Outcome[T](), list[float]()
     for_node: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
 
     def restricted() -> T:
@@ -86,7 +108,7 @@ def _in_new_thread(user: JobUser | None, reach: Reach, work: Callable[[], T]) ->
         return work()
 
     def main() -> None:
-        _settle(result, restricted)
+        outcome.settle(restricted)
         seconds.append(time.thread_time())
         for_node.put(None)
 
@@ -94,11 +116,4 @@ def _in_new_thread(user: JobUser | None, reach: Reach, work: Callable[[], T]) ->
     while (step := for_node.get()) is not None:
         step()
     _thread.delegated_seconds += sum(seconds)
-    return result.result()
-
-
-def _settle(result: Future[T], work: Callable[..., T], *arguments: Any) -> None:
-    try:
-        result.set_result(work(*arguments))
-    except BaseException as error:
-        result.set_exception(error)
+    return outcome.take()

@@ -513,7 +513,7 @@ class JobSnapshots:
     def reported(self, job: LocalJob) -> None:
         """Cleans up after the leader has accepted the result."""
         if (attempt := self._attempts.pop(job.key, None)) is not None:
-            attempt.watching = attempt.copying = None  # a cancelled task's traceback refers to the attempt
+            attempt.watching = attempt.copying = None  # a cancelled task's traceback would keep the attempt alive
             attempt.new_work.close()
             if attempt.copies.has_trees:
                 self._spawn(attempt.copies.discard_old(is_over=True), job)

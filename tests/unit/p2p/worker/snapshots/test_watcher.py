@@ -539,7 +539,7 @@ def test_outputs_have_a_write_that_changed_no_timestamp(job, ending):
     assert job.store.object_path(entry.object).read_bytes() == b"step 3"
 
 
-def test_listing_of_a_snapshot_is_freed_without_the_garbage_collector(job, monkeypatch):
+def test_staging_of_a_snapshot_is_freed_without_the_garbage_collector(job, monkeypatch):
     stagings, copy_rest = [], staging.Staging.copy_rest
 
     def note_and_copy(self):
