@@ -3089,6 +3089,13 @@ FAULTS: dict[str, Fault] = {
         "pass",
         "tests/unit/p2p/worker/snapshots/test_job_snapshots.py::test_watcher_of_a_reported_attempt_is_freed_without_the_garbage_collector",
     ),
+    "an error on a job's behalf is a reference cycle": Fault(
+        "ae39b861",
+        "p2p/runner/confinement/behalf.py",
+        "del outcome",
+        "pass",
+        "tests/unit/p2p/worker/behalf/test_errors.py::test_frames_of_failed_work_are_freed_without_the_garbage_collector",
+    ),
     "a job's new outputs are missing": Fault(
         "5bf25c1c",
         "p2p/loops/file_copies.py",
