@@ -14,7 +14,8 @@ from tests.support import forked_shell
 from tests.support.nodes import NEVER
 
 ONE_NODE = ("no-such-memory", "silent-job", "forgotten-job")
-THREE_NODES = ("two-of-three-dead", "wrong-clock", "frozen-leader")  # each has its own cluster, and waits for timeouts
+# Each has its own cluster, and waits for timeouts.
+THREE_NODES = ("full-disk", "two-of-three-dead", "wrong-clock", "frozen-leader")
 
 
 @pytest.fixture(autouse=True)

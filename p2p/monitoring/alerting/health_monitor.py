@@ -76,10 +76,10 @@ class HealthMonitorLoop(Loop):
         self._dispatcher.submitter.disk_low = free_mb < self._min_free_disk_mb
         low = (
             f"the disk of {self._node} is nearly full: {free_mb} MB are free under {self._data_dir}, and below "
-            f"{self._min_free_disk_mb} MB jobs are rejected. p2pctl files usage shows the outputs that use the space, "
-            "and p2pctl jobs rm JOB deletes them. "
-            f"p2pctl nodes clean {self._node} deletes the folders of finished jobs, and "
-            f"du -shD {self._data_dir}/* shows the rest"
+            f"{self._min_free_disk_mb} MB jobs are rejected. Look with p2pctl files usage, or with "
+            f"du -shD {self._data_dir}/* on the node. "
+            f"Delete the folders of finished jobs: p2pctl nodes clean {self._node}; "
+            "or delete a job with its outputs: p2pctl jobs rm JOB"
         )
         self._alerts.reconcile(
             DISK_LOW.source, {DISK_LOW.name: low} if self._dispatcher.submitter.disk_low else {}, now_ms
