@@ -511,6 +511,7 @@ def job_reaper(d: Deployment) -> Steps:
         wait_until(lambda job=job: d.job(job)["failed_attempts"] == 1)  # type: ignore[misc]
     for job in ghost:
         assert d.wait_for(job, "pending")["failed_attempts"] == 0, "it never ran"
+    wait_until(lambda: loops(d)["JobReaperLoop"]["stats"]["jobs_reaped"] == 4)  # counted after their notes are stored
     done = yield RELEASED
     assert "running: True" in done.output
     reaped = loops(d)["JobReaperLoop"]["stats"]
