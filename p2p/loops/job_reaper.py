@@ -74,17 +74,18 @@ class JobReaperLoop(Loop):
         verdicts = self.verdicts()
         batch = verdicts[: self.config.max_jobs_to_reap_per_cycle]
         silent = [verdict for verdict in batch if verdict.cause == "no_sign_of_life"]
-        reaped = await self._dispatcher.attempts.expire([verdict for verdict in batch if verdict not in silent])
+        await self._expire([verdict for verdict in batch if verdict not in silent])
         if silent:
             await self._look(silent)
             still = {(verdict.lease.job, verdict.lease.attempt) for verdict in self.verdicts()}
-            silent = [verdict for verdict in silent if (verdict.lease.job, verdict.lease.attempt) in still]
-            reaped += await self._dispatcher.attempts.expire(silent)
-        self.stats["jobs_reaped"] += reaped
-        for verdict in batch:
-            self.stats[verdict.cause] += 1
+            await self._expire([verdict for verdict in silent if (verdict.lease.job, verdict.lease.attempt) in still])
         if len(verdicts) > len(batch):
             self.poke()  # the rest need not wait a whole interval
+
+    async def _expire(self, verdicts: list[Verdict]) -> None:
+        reaped = await self._dispatcher.attempts.expire(verdicts)
+        self.stats["jobs_reaped"] += reaped
+        self.stats.update(verdict.cause for verdict in verdicts)
 
     def _set_alarm(self) -> None:
         """Starts a turn when the next lease lapses, so that its job does not wait for the rest of an interval."""

@@ -84,6 +84,7 @@ async def test_inactive_attempt_is_inspected_before_it_is_reaped(monkeypatch: py
     await loop.run_once()
     assert looked == [("silent", []), ("unreachable", []), ("wakes", [])]
     assert dispatcher.expired == ["silent", "unreachable"]
+    assert loop.stats == {"jobs_reaped": 2, "no_sign_of_life": 2}
 
 
 async def test_a_node_that_was_frozen_does_not_reap_its_healthy_jobs_when_it_wakes() -> None:
