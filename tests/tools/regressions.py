@@ -2294,6 +2294,13 @@ FAULTS: dict[str, Fault] = {
         "",
         "tests/unit/p2p/loops/test_reaper.py::test_inactive_job_with_a_time_limit_is_not_reaped",
     ),
+    "a spared attempt is counted as reaped": Fault(
+        "a79c510f",
+        "p2p/loops/job_reaper.py",
+        "            await self._look(silent)\n",
+        "            await self._look(silent)\n            self.stats.update(verdict.cause for verdict in silent)\n",
+        "tests/unit/p2p/loops/test_reaper_loop.py::test_inactive_attempt_is_inspected_before_it_is_reaped",
+    ),
     "a gang loses the checkpoint of its first member": Fault(
         "c62d368",
         "coordination/queue/state_machine.py",
