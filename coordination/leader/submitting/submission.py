@@ -142,7 +142,7 @@ class Submission:
         for n, inputs in self._inputs.items():
             for path, name in inputs.items():
                 if "://" not in name and path not in self.steps.awaited.get(n, ()):
-                    found.setdefault(name, join(*(("jobs", n) if self._batch else ()), "inputs", path))
+                    found.setdefault(name, join(self._prefix(n), "inputs", path))
         return found
 
     @property
@@ -391,7 +391,7 @@ class Submission:
 
     def _earlier(self, n: int, at: int, dep: str) -> int:
         """The number in ``"#3"``. Raises InvalidInput unless that is an earlier job of this batch."""
-        field = join(*(("jobs", n) if self._batch else ()), "depends_on", at)
+        field = join(self._prefix(n), "depends_on", at)
         if not self._batch:
             raise InvalidInput(field, '"#n" names another job of the same batch; this is a single job')
         digits = dep[1:]
