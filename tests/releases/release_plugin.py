@@ -60,14 +60,17 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> Generator[None]:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call() -> Generator[None]:
-    """An old test may wait without a limit for something that this build never does."""
+def _limit_time() -> Generator[None]:
+    """An old test or fixture may wait without a limit for something that this build never does."""
     signal.signal(signal.SIGALRM, lambda *_: pytest.fail("the test hangs"))
     signal.alarm(HUNG_SECONDS)
     try:
         return (yield)
     finally:
         signal.alarm(0)
+
+
+pytest_runtest_setup = pytest_runtest_call = pytest_runtest_teardown = _limit_time
 
 
 def pytest_collectreport(report: pytest.CollectReport) -> None:

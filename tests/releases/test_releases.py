@@ -21,7 +21,7 @@ PARTS = {"75a3d704": "releases-75a3d704", "cbc1c88c": "releases-cbc1c88c", "0afa
     "commit", [pytest.param(commit, marks=pytest.mark.campaign(PARTS.get(commit, "releases"))) for commit in COMMITS]
 )
 def test_suite_of_a_release_passes(commit: str, tmp_path: Path) -> None:
-    faulthandler.cancel_dump_traceback_later()  # the limit is for one test; `release_plugin` limits each of these
+    faulthandler.cancel_dump_traceback_later()  # `release_plugin` limits each test of the release instead
     workers = len(os.sched_getaffinity(0)) + 1
     options = shlex.split(os.environ.get("P2P_RELEASE_OPTIONS", ""))
     results = run_release(commit, tmp_path, [f"-n{workers}", "--dist=loadfile", *options])
