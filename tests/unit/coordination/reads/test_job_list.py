@@ -128,7 +128,10 @@ def test_invalid_cursor_is_rejected(cursor: str) -> None:
         place_of(cursor)
 
 
-def test_jobs_and_arrays_are_selected_by_their_owner(queue: Queue, look: Look, tmp_path: Path) -> None:
+def test_jobs_and_arrays_are_selected_by_their_owner(
+    queue: Queue, look: Look, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("coordination.reads.reader.SEARCH_SECONDS", float("inf"))  # load must not end the search
     ann, bob = b'{"command":["true"],"user":"ann"}', b'{"command":["true"],"params":{"user":"ann"},"user":"bob"}'
     queue.submit(new_job("a", spec=ann), new_job("b", spec=bob), new_job("unowned"))
     queue.submit(new_job("as", spec=ann, array="1-9%1"), new_job("bs", spec=bob, array="1-2"))
