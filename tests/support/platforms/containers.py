@@ -48,7 +48,8 @@ def engine(name: str) -> Iterator[Engine]:
                     with suppress(subprocess.CalledProcessError):  # the engine may be removing them already
                         found.run("rm", "--force", *left)
     finally:
-        subprocess.run(["umount", "--quiet", folder / "storage/overlay"], check=False, capture_output=True)
+        for mount in ("storage/overlay", "run/netns/default", "data"):  # Podman's, and Docker's two
+            subprocess.run(["umount", "--quiet", folder / mount], check=False, capture_output=True)
         shutil.rmtree(folder, ignore_errors=True)
 
 
