@@ -127,6 +127,12 @@ SUPERSEDED = {
 
 # Replacements in the source of a test or page that would otherwise wait forever, or stop before its other checks.
 EDITS = {
+    "2fa1dd11": {
+        # A voter that is new, or has stalled, adds a warning until it has caught up.
+        'lines = p2pctl("status", via=three["n4"]).out.splitlines()\n    assert len(lines) == 7': (
+            'lines = wait_until(lambda: len(got := p2pctl("status", via=three["n4"]).out.splitlines()) == 7 and got)'
+        ),
+    },
     "75a3d704": {
         # Since 2fa1dd11, a GPU on which a foreign process computes is not given out whole.
         '{"gpus": 1, "gpu_memory_mb": 70_000,': '{"gpus": 1, "gpu_share": 0.9, "gpu_memory_mb": 70_000,',
