@@ -35,7 +35,7 @@ PARTS = {
     "libraries": "third-party libraries and engines on one machine, and all scripts recorded under Slurm",
     "faults": "every fault of tests/tools/regressions.py is reintroduced and must be found",
     "versions": "the lowest dependency versions",
-    "releases": "the black-box tests and documented examples of the two latest releases, against this build",
+    "releases": "the black-box tests and documented examples of the three latest releases, against this build",
     "releases-75a3d704": "the same for the release 75a3d704",
     "releases-cbc1c88c": "the same for the release cbc1c88c",
     "releases-0afae84": "the same for the release 0afae84",

@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.support.sources.documents import FENCE
 
 # The last commit that users received of each release, newest first.
-COMMITS = ("93d43de6", "2fa1dd11", "75a3d704", "cbc1c88c", "0afae84")
+COMMITS = ("ec71545f", "93d43de6", "2fa1dd11", "75a3d704", "cbc1c88c", "0afae84")
 FOLDERS = ("tests/cluster", "tests/runbook")
 PAGES = ("README.md", "docs/**/*.md", "p2p/**/*.md", "tests/runbook/*.md")
 PACKAGES = ("p2p", "coordination", "config", "scripts", "app")

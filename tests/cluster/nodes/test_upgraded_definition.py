@@ -9,9 +9,9 @@ import pytest
 
 from tests.cluster.nodes.test_upgrade import lead, upgrade
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, queue_of, wait_until
-from tests.support.platforms.builds import RELEASES, node_prefix
+from tests.support.platforms.builds import FIFTH_RELEASE, node_prefix
 
-BEFORE_DEFINITIONS = RELEASES[4]
+BEFORE_DEFINITIONS = FIFTH_RELEASE
 JOBS = """
 kinds:
   selfplay:

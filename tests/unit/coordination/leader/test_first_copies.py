@@ -16,7 +16,7 @@ from coordination.leader.submitting.submission import Submission
 from coordination.queue import commands as c
 from coordination.queue import origins
 from coordination.reads import notifications
-from tests.support.platforms.builds import LATEST_RELEASE, unpack
+from tests.support.platforms.builds import FIFTH_RELEASE, unpack
 from tests.support.repository import ROOT
 from tests.unit.coordination.drive import Queue
 from tests.unit.coordination.leader import test_following as following
@@ -227,7 +227,7 @@ async def test_release_agrees_on_its_own_jobs_and_its_queue_takes_copies_after_t
     commands += [c.Cancel(now, (clients,), "by hand"), *retries]
     entries = [(index, 1, c.encode(command, c.RANKING - 1)) for index, command in enumerate(commands, 1)]
     path = str(tmp_path / "state.db")
-    results, tables = written_by_release(unpack(LATEST_RELEASE, tmp_path / "build"), path, entries)
+    results, tables = written_by_release(unpack(FIFTH_RELEASE, tmp_path / "build"), path, entries)
     our_results, our_tables = applied(ROOT, entries, at_once=3)
     assert results == tuple((answer.replace(", needs_own_hub_cache=0", ""), events) for answer, events in our_results)
     assert tables.items() <= our_tables.items()

@@ -15,7 +15,7 @@ from coordination.queue.state_machine import QueueState
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshot_ranking import MAX_KEPT, Ranked, first_of, with_new
 from coordination.queue.tables.snapshots import COMPLETED, MAX_DOUBT_CHARS, STOPPED, Snapshot, recorded
-from tests.support.platforms.builds import LATEST_RELEASE, unpack
+from tests.support.platforms.builds import FIFTH_RELEASE, unpack
 from tests.support.repository import ROOT
 from tests.unit.coordination.drive import Queue, connection, new_job
 from tests.unit.coordination.queue.test_earlier_builds import APPLY, applied
@@ -127,7 +127,7 @@ def test_release_agrees_below_the_level_and_its_queue_is_ranked_after_the_upgrad
         done = c.AttemptDone("a", attempt, "w1", False, None, None, 1, True, 1, "exit")
         return c.Finish(now, (done,), rulings=(c.Ruling("a", attempt, "w1", at_once=True, switches_snapshot=True),))
 
-    now, path, release = Queue().now, str(tmp_path / "state.db"), unpack(LATEST_RELEASE, tmp_path / "build")
+    now, path, release = Queue().now, str(tmp_path / "state.db"), unpack(FIFTH_RELEASE, tmp_path / "build")
     claim = c.Claim(now, "w1", (c.Pick(1, None),))
     saves = [keeping(now, 1, snapshot) for snapshot in (state(A, 1), state(B, 2), state(C, 3, **OVERDUE))]
     before = [c.Submit(now, (new_job("a"),), "", ""), claim, *saves, failure(1), claim]

@@ -6,7 +6,7 @@ import pytest
 
 from p2p.runner.linux import inherited
 from p2p.runner.protocol import ProtocolError
-from tests.support.platforms.builds import LATEST_RELEASE
+from tests.support.platforms.builds import FIFTH_RELEASE
 from tests.unit.p2p.runner.test_confinement import policy_of
 
 OWN = inherited.own()
@@ -45,8 +45,8 @@ async def test_limits_that_could_kill_the_runner_and_groups_wait_for_its_replace
     assert (await running.run("job", "echo written")).exit_code == 0
 
 
-async def test_runner_of_the_last_release_gets_the_limits_and_its_umask_is_reported(node, restart):
-    await node.connect_to_build(LATEST_RELEASE)
+async def test_runner_of_0_4_0_gets_the_limits_and_its_umask_is_reported(node, restart):
+    await node.connect_to_build(FIFTH_RELEASE)
     await restart(0o037, nofile=(500, HARD))
     assert await seen_by(node, "job") == ["500", f"{OWN.umask:04o}"]
     assert node.client.differences == [f"umask {OWN.umask:04o} instead of 0037"]
