@@ -23,7 +23,7 @@ def with_token(folder, name, *flags):
     return node
 
 
-def test_pool_of_the_last_release_keeps_its_machine_and_is_switched_for_new_ones(tmp_path, cache):
+def test_pool_of_an_older_release_keeps_its_machine_and_is_switched_for_new_ones(tmp_path, cache):
     own, released = with_token(tmp_path, "n1"), builds.node_prefix(builds.THIRD_RELEASE, tmp_path / "released")
     own.prefix = released
     with own, ManualPool(tmp_path / "pool", own, cache, P2P_TOKEN=TOKEN) as pool:

@@ -317,7 +317,7 @@ async def test_files_and_traffic_equal_those_of_snapshot_download(hub, nodes, tm
 
 
 @campaign
-async def test_urls_of_the_previous_release_give_the_same_files_and_marks(hub, nodes, tmp_path):
+async def test_urls_of_0_4_0_give_the_same_files_and_marks(hub, nodes, tmp_path):
     files = {"a1": b"1", "a[1]": b"2", "in/b@c": b"3", "in/{x,y}/d": b"4", "inner": b"5", "in/*": b"6"}
     commit = hub.push("org/model", files)
     for revision in ("refs/pr/1", "feature/x"):
