@@ -48,7 +48,7 @@ def engine(name: str) -> Iterator[Engine]:
                     with suppress(subprocess.CalledProcessError):  # the engine may be removing them already
                         found.run("rm", "--force", *left)
     finally:
-        for mount in ("storage/overlay", "run/netns/default", "data"):  # Podman's, and Docker's two
+        for mount in ("storage/overlay", "run/netns/default", "data"):  # Podman makes the first, Docker the others
             subprocess.run(["umount", "--quiet", folder / mount], check=False, capture_output=True)
         shutil.rmtree(folder, ignore_errors=True)
 

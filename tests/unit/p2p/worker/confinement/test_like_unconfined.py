@@ -193,11 +193,13 @@ def test_rsync_copies_the_files_of_other_users(new_worker, abi):
 
 @pytest.mark.parametrize("abi", [1, 4, sys.maxsize])
 def test_program_finds_its_home_its_devices_and_every_disk(new_worker, abi):
-    """The job's own ``/tmp`` covers the disks in the host's, where other tests' container engines mount theirs."""
+    """Container engines of other tests mount disks below the temporary folders. The job's own folders hide those."""
     script = """
 import os, pwd, psutil
 assert pwd.getpwuid(os.getuid()).pw_dir == os.environ["HOME"] and "null" in os.listdir("/dev")
-[psutil.disk_usage(disk.mountpoint) for disk in psutil.disk_partitions() if not disk.mountpoint.startswith("/tmp/")]
+for disk in psutil.disk_partitions():
+    if not disk.mountpoint.startswith(("/tmp/", "/var/tmp/", "/dev/shm/")):
+        psutil.disk_usage(disk.mountpoint)
 os.mkdir("tmp")
 """
     done = confined(new_worker(abi=abi), sys.executable, "-c", script)
