@@ -16,10 +16,9 @@ from p2p.cli.doctor import asking
 from tests.support.inside import p2pctl
 from tests.support.nodes import ROOT, NodeProcess, wait_until
 from tests.support.patience import HUNG
-from tests.support.platforms.builds import FIFTH_RELEASE, RELEASES, unpack
+from tests.support.platforms.builds import RELEASES, unpack
 
 OLD = [pytest.param(release, marks=pytest.mark.campaign("crashes")) for release in RELEASES]
-WITHOUT_START_RECORD = RELEASES[: RELEASES.index(FIFTH_RELEASE) + 1]
 
 
 def start(node, checkout, folder):
@@ -37,15 +36,18 @@ def test_killed_node_returns_to_its_checkout_from_the_home(tmp_path, release):
     (checkout / "config/cluster.yaml").write_text("node_id: n1")
     home.mkdir()
     link.symlink_to(checkout)
-    node, records_start = NodeProcess(checkout), release not in WITHOUT_START_RECORD
+    node = NodeProcess(checkout)
     try:
         start(node, unpack(release, tmp_path / "old") if release else checkout, checkout)
         job = node.submit(command=["true"])
-        wait_until((node.data / ("last_start.json" if records_start else "members.json")).exists)
+        wait_until((node.data / ("members.json" if release else "last_start.json")).exists)
         node.kill()
+        first_log = node.log_text
         start(node, link, home)
         assert node.job(job)["state"] == "pending"
-        assert f"starting in {checkout}" in node.log_text and node.log_text.count("is a new cluster") == records_start
+        second_log = node.log_text.removeprefix(first_log)
+        assert f"starting in {checkout}" in second_log and "is a new cluster" not in second_log
+        assert release or first_log.count("is a new cluster") == 1
         stop = [sys.executable, "-m", "p2p", "node", "stop", "--port", str(node.port)]
         subprocess.run(stop, cwd=home, env=os.environ | {"PYTHONPATH": str(link)}, check=True)
         assert not node.running and not list(home.iterdir())
