@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import Browser, Page, Request, ViewportSize, expect, sync_playwright
+from playwright.sync_api import Browser, ConsoleMessage, Page, Request, ViewportSize, expect, sync_playwright
 
 from tests.support.nodes import NodeProcess, node_offering, wait_until
 from tests.support.patience import HUNG
@@ -47,6 +47,8 @@ Element.prototype.remove = function () {
 # so those errors are allowed. A 4xx may be the page's fault, so a test that expects one must allow it.
 NO_ANSWER = re.compile(r"Failed to load resource: (net::ERR_|the server responded with a status of 50[34])")
 REFUSED = re.compile(r"Failed to load resource: the server responded with a status of 4\d\d")
+# A job's page polls this route while the job runs. It returns 409 if the job has finished since the page last read it.
+PORTS = re.compile(r"/jobs/[^/]+/ports(\?|$)")
 
 expect.set_options(timeout=HUNG * 1000)
 
@@ -62,13 +64,16 @@ class Watched:
     asking: set[Request] = field(default_factory=set)  # requests in flight
 
     def __post_init__(self) -> None:
-        self.page.on(
-            "console", lambda said: self.complaints.append(said.text) if said.type in ("error", "warning") else None
-        )
+        self.page.on("console", self._record)
         self.page.on("pageerror", lambda error: self.complaints.append(f"{error.name}: {error.stack}"))
         self.page.on("request", self.asking.add)
         for end in ("requestfinished", "requestfailed"):
             self.page.on(end, self.asking.discard)
+
+    def _record(self, message: ConsoleMessage) -> None:
+        job_has_finished = "status of 409" in message.text and PORTS.search(message.location["url"])
+        if message.type in ("error", "warning") and not job_has_finished:
+            self.complaints.append(message.text)
 
     def go(self, where: str, *, allowed: re.Pattern[str] | None = None) -> Page:
         """Navigates to a hash of the dashboard. Console errors that match `allowed` are ignored from now on."""

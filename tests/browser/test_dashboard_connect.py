@@ -24,3 +24,15 @@ def test_job_page_shows_commands_and_no_link_to_a_port(tab: Watched, node: NodeP
     assert serious(page) == []
     node.request("POST", f"/jobs/{job}/cancel")
     expect(card).to_be_hidden()
+
+
+def test_job_page_shows_why_it_lists_no_ports_until_the_job_has_finished(tab: Watched, node: NodeProcess) -> None:
+    job = node.submit(command=["sleep", "600"], requires={"cpus": 0})
+    node.wait_for(job, "running")
+    tab.page.route("**/ports", lambda route: route.fulfill(status=409, json={"detail": "it does not run now"}))
+
+    card = tab.go(f"#/jobs/{job}?tab=processes").get_by_role("region", name="Connect", exact=True)
+
+    expect(card).to_contain_text("it does not run now")
+    node.request("POST", f"/jobs/{job}/cancel")
+    expect(card).to_be_hidden()
