@@ -288,6 +288,17 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bootstrapper, "AGREED_SECONDS", 0.0)
 
 
+@pytest.fixture(autouse=True)
+def without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Runs a blocking call in the next loop iteration. On a busy machine, a thread can take any number of them."""
+
+    async def in_next_iteration(function: Callable[..., Any], *arguments: Any) -> Any:
+        await asyncio.sleep(0)
+        return function(*arguments)
+
+    monkeypatch.setattr(asyncio, "to_thread", in_next_iteration)
+
+
 def sinks(lists: dict[str, list[str]]) -> list[frozenset[str]]:
     """Returns the groups of nodes that list each other and no other node."""
     reach = {name: _closure(lists, name) for name in lists}
