@@ -36,6 +36,7 @@ TRAINERS = (
     *("torch==2.14.1", "torchvision==0.29.1"),  # PyPI's torchvision does not work with a CPU build of PyTorch
     *(*HUGGING_FACE, "trl==1.20.0", "rl_zoo3==2.9.2", "ultralytics==8.4.190", "optuna==5.1.0"),
     *("jax==0.10.2", "keras==3.16.0", "orbax-checkpoint==0.12.13"),
+    "pillow<12",  # rl_zoo3 brings moviepy, which has this limit. pip gives up before it finds that out.
 )
 OPTUNA_OVER_GRPC = ("optuna==5.1.0", "grpcio", "protobuf")
 FLOWER = ("flwr==1.42.0",)
