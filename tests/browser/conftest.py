@@ -47,7 +47,7 @@ Element.prototype.remove = function () {
 # so those errors are allowed. A 4xx may be the page's fault, so a test that expects one must allow it.
 NO_ANSWER = re.compile(r"Failed to load resource: (net::ERR_|the server responded with a status of 50[34])")
 REFUSED = re.compile(r"Failed to load resource: the server responded with a status of 4\d\d")
-# A job's page polls this route while the job runs. It returns 409 if the job has finished since the page last read it.
+# A job's page polls this route until it learns that the job has stopped. Every test allows the 409 of a late poll.
 PORTS = re.compile(r"/jobs/[^/]+/ports(\?|$)")
 
 expect.set_options(timeout=HUNG * 1000)
@@ -71,8 +71,8 @@ class Watched:
             self.page.on(end, self.asking.discard)
 
     def _record(self, message: ConsoleMessage) -> None:
-        job_has_finished = "status of 409" in message.text and PORTS.search(message.location["url"])
-        if message.type in ("error", "warning") and not job_has_finished:
+        job_is_not_running = "status of 409" in message.text and PORTS.search(message.location["url"])
+        if message.type in ("error", "warning") and not job_is_not_running:
             self.complaints.append(message.text)
 
     def go(self, where: str, *, allowed: re.Pattern[str] | None = None) -> Page:

@@ -26,7 +26,7 @@ def test_job_page_shows_commands_and_no_link_to_a_port(tab: Watched, node: NodeP
     expect(card).to_be_hidden()
 
 
-def test_job_page_shows_why_it_lists_no_ports_until_the_job_has_finished(tab: Watched, node: NodeProcess) -> None:
+def test_card_shows_an_error_of_the_ports_and_is_hidden_when_the_job_finishes(tab: Watched, node: NodeProcess) -> None:
     job = node.submit(command=["sleep", "600"], requires={"cpus": 0})
     node.wait_for(job, "running")
     tab.page.route("**/ports", lambda route: route.fulfill(status=409, json={"detail": "it does not run now"}))
@@ -36,3 +36,17 @@ def test_job_page_shows_why_it_lists_no_ports_until_the_job_has_finished(tab: Wa
     expect(card).to_contain_text("it does not run now")
     node.request("POST", f"/jobs/{job}/cancel")
     expect(card).to_be_hidden()
+
+
+def test_page_of_a_finished_job_does_not_request_its_ports(tab: Watched, node: NodeProcess) -> None:
+    job = node.submit(command=["true"], requires={"cpus": 0})
+    node.wait_for(job, "completed")
+    requested = []
+    tab.page.on("request", lambda request: requested.append(request.url))
+
+    page = tab.go(f"#/jobs/{job}?tab=processes")
+
+    expect(page.get_by_text("completed").first).to_be_visible()
+    with page.expect_request("**/status?marker"):  # it follows every request that the page has made
+        page.evaluate("void fetch('/status?marker')")
+    assert [url for url in requested if "/ports" in url] == []
