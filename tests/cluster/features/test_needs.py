@@ -18,13 +18,14 @@ from tests.support.ports import free_port
 from tests.support.secured import log_of, secured_node
 from tests.support.untrusted_nodes import as_worker, untrusted_node
 
-# Listens once the file exists, and responds to each connection with the size of all that it received.
+# Responds to each connection with the size of all that it received. If it is late, it first waits for a connection
+# to its other port. A file could not signal that, because a confined server may not see the test's folder.
 SERVER = """
-import os, socket, sys, threading, time
-host, port, go = sys.argv[1:]
+import socket, sys, threading
+host, port, is_late = sys.argv[1:]
 other = socket.create_server(("127.0.0.1", 0))
-while not os.path.exists(go):
-    time.sleep(0.02)
+if is_late == "True":
+    other.accept()
 listener = socket.create_server((host, int(port)))
 def serve(connection):
     with connection:
@@ -57,13 +58,13 @@ def nodes(tmp_path_factory):
 
 
 @pytest.fixture
-def submit(nodes, tmp_path):
+def submit(nodes):
     """Submits a server and a client, and returns their ids."""
     own, firsts = nodes["n1"], []
 
-    def submit(port, server_node, client_node, host="127.0.0.2", *, reconnects=False):
+    def submit(port, server_node, client_node, host="127.0.0.2", *, reconnects=False, is_late=False):
         server = {
-            "command": [sys.executable, "-c", SERVER, host, str(port), str(tmp_path / "go")],
+            "command": [sys.executable, "-c", SERVER, host, str(port), str(is_late)],
             "component": {"name": "server", "ports": [port]},
             "requires": {"node": server_node, "cpus": 0},
         }
@@ -91,13 +92,13 @@ def has_result(node, job, attempt):
     return node.job(job)["attempt"] == attempt and log_of(node, job).strip() == "3000000"
 
 
-def test_untrusted_client_waits_for_the_port_and_reaches_only_that(nodes, submit, tmp_path):
+def test_untrusted_client_waits_for_the_port_and_reaches_only_that(nodes, submit):
     own, port = nodes["n1"], free_port()
-    server, client = submit(port, "n1", "guest")
+    server, client = submit(port, "n1", "guest", is_late=True)
     wait_until(lambda: waits(own, client).startswith(f"waiting for server to listen on port {port} (it listens on "))
-    (tmp_path / "go").touch()
+    (other,) = {one["port"] for one in own.request("GET", f"/jobs/{server}/ports")[1]["ports"]}
+    socket.create_connection(("127.0.0.1", other)).close()
     wait_until(lambda: has_result(own, client, 1))
-    (other,) = {one["port"] for one in own.request("GET", f"/jobs/{server}/ports")[1]["ports"]} - {port}
     statuses = [
         own.request("GET", f"/peer/needed/n1/{server}/1/{one}", headers=as_worker(nodes["guest"].token))[0]
         for one in (port, other)
@@ -108,9 +109,8 @@ def test_untrusted_client_waits_for_the_port_and_reaches_only_that(nodes, submit
 @pytest.mark.parametrize(
     "restarted", ["guest", pytest.param("n1", marks=pytest.mark.campaign("crashes"))], ids=["server", "client"]
 )
-def test_client_restarts_for_free_when_a_node_breaks_its_connection(nodes, submit, tmp_path, restarted):
+def test_client_restarts_for_free_when_a_node_breaks_its_connection(nodes, submit, restarted):
     own = nodes["n1"]
-    (tmp_path / "go").touch()
     server, client = submit(free_port(), "guest", "n1")
     wait_until(lambda: has_result(own, client, 1))
     nodes[restarted].kill(signal.SIGKILL)
@@ -120,9 +120,8 @@ def test_client_restarts_for_free_when_a_node_breaks_its_connection(nodes, submi
 
 
 @pytest.mark.campaign("crashes")
-def test_client_of_a_server_on_loopback_needs_no_forward_and_outlives_its_node(nodes, submit, tmp_path):
+def test_client_of_a_server_on_loopback_needs_no_forward_and_outlives_its_node(nodes, submit):
     own, port = nodes["n1"], free_port()
-    (tmp_path / "go").touch()
     _, client = submit(port, "n1", "guest", "127.0.0.1")
     wait_until(lambda: has_result(own, client, 1))
     nodes["guest"].kill(signal.SIGKILL)
@@ -133,10 +132,9 @@ def test_client_of_a_server_on_loopback_needs_no_forward_and_outlives_its_node(n
 
 
 @pytest.mark.campaign("crashes")
-def test_forward_returns_for_an_adopted_client_that_reconnects(nodes, submit, tmp_path):
+def test_forward_returns_for_an_adopted_client_that_reconnects(nodes, submit):
     """Both ends are on the untrusted node, so its anchor relays."""
     own, port = nodes["n1"], free_port()
-    (tmp_path / "go").touch()
     _, client = submit(port, "guest", "guest", reconnects=True)
     wait_until(lambda: has_result(own, client, 1))
     nodes["guest"].kill(signal.SIGKILL)
