@@ -6,7 +6,7 @@ import sys
 
 from playwright.sync_api import expect
 
-from tests.browser.conftest import Watched, serious
+from tests.browser.conftest import Watched, quiet, serious
 from tests.support.nodes import NodeProcess, wait_until
 
 
@@ -47,6 +47,5 @@ def test_page_of_a_finished_job_does_not_request_its_ports(tab: Watched, node: N
     page = tab.go(f"#/jobs/{job}?tab=processes")
 
     expect(page.get_by_text("completed").first).to_be_visible()
-    with page.expect_request("**/status?marker"):  # it follows every request that the page has made
-        page.evaluate("void fetch('/status?marker')")
+    quiet(tab)
     assert [url for url in requested if "/ports" in url] == []

@@ -96,7 +96,8 @@ def test_untrusted_client_waits_for_the_port_and_reaches_only_that(nodes, submit
     own, port = nodes["n1"], free_port()
     server, client = submit(port, "n1", "guest", is_late=True)
     wait_until(lambda: waits(own, client).startswith(f"waiting for server to listen on port {port} (it listens on "))
-    (other,) = {one["port"] for one in own.request("GET", f"/jobs/{server}/ports")[1]["ports"]}
+    _, listening = own.request("GET", f"/jobs/{server}/ports")
+    (other,) = {one["port"] for one in listening["ports"]}
     socket.create_connection(("127.0.0.1", other)).close()
     wait_until(lambda: has_result(own, client, 1))
     statuses = [
