@@ -198,6 +198,7 @@ class LocalJob:
     outside: Outside = field(default_factory=Outside)
     pace: Pace | None = None  # once its metrics have been read
     outcome: Outcome = field(default_factory=Outcome)
+    paused_at: float = -math.inf  # monotonic; when the last pause of any of its processes ended
     pausing: threading.Lock = field(default_factory=threading.Lock, compare=False)  # see `JobWriters`
     # Cached, because they are read whenever any job starts or finishes.
     key: Key = field(init=False)
