@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 import stat
 from collections import defaultdict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -21,13 +21,18 @@ from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots import manifest
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.names import parent_of
-from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, HISTORY, OUTPUTS, RECEIVED, Listing
+from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, HISTORY, OUTPUTS, RECEIVED, Listing, user_path
 
 _EMPTY = tree_of(())
+UNREADABLE = "could not be read"
 
 
 class Changed(Exception):
-    """A file has changed since it was listed."""
+    """A file has changed since it was listed. `paths` are those of the listing that are known to have changed."""
+
+    def __init__(self, message: str = "", paths: Iterable[bytes] = ()) -> None:
+        super().__init__(message)
+        self.paths = tuple(paths)
 
 
 class StagingFolder:
@@ -48,7 +53,10 @@ class StagingFolder:
 @dataclass
 class Files:
     """The contents of a listing. `skipped` has a message for each path that a tree cannot hold. `earlier` has the last
-    snapshot's version of the files that cannot be read now, because a snapshot loses only what the job has deleted."""
+    snapshot's version of the files that cannot be read now, because a snapshot loses only what the job has deleted.
+
+    `flaws` has a phrase for each path that was not captured as listed, to follow its name in a warning. Such a path has
+    an unproven entry, an `earlier` version, or neither."""
 
     listing: Listing
     folder: StagingFolder
@@ -57,6 +65,7 @@ class Files:
     outside_links: dict[bytes, bytes] = field(default_factory=dict)
     skipped: dict[bytes, str] = field(default_factory=dict)
     earlier: dict[bytes, tuple[Stamp, Entry]] = field(default_factory=dict)
+    flaws: dict[bytes, str] = field(default_factory=dict)
     grown: set[bytes] = field(default_factory=set)  # logs that are longer by now
     staged: list[bytes] = field(default_factory=list)  # each is in `staging` under its index
     lent: dict[bytes, int] = field(default_factory=dict)  # descriptors, which `opened` closes
@@ -74,16 +83,30 @@ class Files:
     def staging(self) -> Path:
         return self.folder.path()
 
-    def before(self, drafts: Collection[bytes], listing: Listing) -> Files:
-        """The contents of the earlier `listing`, which lacks the `drafts` and may have shorter logs."""
+    def flawed(self) -> dict[bytes, str]:
+        """The `flaws`, and the files and directories that could not be read."""
+        stamps = ((path, self.listing[path]) for path in self.skipped)
+        unreadable = [path for path, stamp in stamps if stamp.is_file or stamp.is_directory]
+        return dict.fromkeys([*unreadable, *self.earlier], UNREADABLE) | self.flaws
+
+    def before(
+        self, drafts: Collection[bytes], listing: Listing, contents: Mapping[bytes, bytes] | None = None
+    ) -> Files:
+        """The contents of the earlier `listing`, which lacks the `drafts` and may have shorter files. Raises Changed
+        unless each file that is cut back then has the chunk digests in `contents`."""
         entries = {path: entry for path, entry in self.entries.items() if path in listing or path in self.returned}
         sizes = {path: entry.size for path, entry in entries.items() if path in listing and entry.is_file}
         longer = [path for path, size in sizes.items() if size > listing[path].size]
         for number, path in enumerate(longer):
             entries[path] = self._shortened(entries[path], listing[path].size, f"shortened-{number}")
+        if contents is not None and (
+            edited := [path for path in longer if entries[path].content != contents.get(path)]
+        ):
+            raise Changed(f"{user_path(edited[0])} did not only grow", edited)
         skipped = {path: text for path, text in self.skipped.items() if path in listing}
+        flaws = {path: phrase for path, phrase in self.flaws.items() if path in listing}
         grown = {*self.grown, *longer}
-        return replace(self, listing=listing, entries=entries, skipped=skipped, grown=grown, drafts=drafts)
+        return replace(self, listing=listing, entries=entries, skipped=skipped, flaws=flaws, grown=grown, drafts=drafts)
 
     def _shortened(self, entry: Entry, size: int, name: str) -> Entry:
         if entry.object in self.contents:
@@ -137,7 +160,8 @@ class Files:
         times = {path: self._time_of(path, stamp) for path, stamp in self.listing.items()}
         links = {path: target for path, target in self.outside_links.items() if path in times}
         times |= {path: stamp.mtime_ns for path, (stamp, _) in self.earlier.items()}
-        lacking = {*self.drafts, *self.skipped} - links.keys() - self.earlier.keys()
+        lacking = {*self.drafts, *self.skipped, *(self.flaws.keys() - self.entries.keys())}
+        lacking -= links.keys() | self.earlier.keys()
         left_out = [path for path in lacking if parent_of(path) not in lacking]
         added = {
             manifest.PATH: Manifest(times, links, self.seen_paths(), left_out, self._hard_links(), self.open).packed(),
