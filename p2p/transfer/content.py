@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from itertools import groupby, repeat
 from pathlib import Path
 
 from blake3 import blake3
 
 from p2p.system.portable import READ_NO_FOLLOW, pread
+from p2p.transfer.holes import data_ranges, may_have_holes, zero_digest
 
 CHUNK_BYTES = 4 << 20
 DIGEST_BYTES = 32
@@ -65,13 +67,42 @@ def read_start(path: Path | bytes, length: int) -> bytes:
 
 
 def read_chunks(handle: int) -> Iterator[tuple[int, bytes]]:
-    """(size, digest) of each chunk of an open file, as it is read."""
+    """(size, digest) of each chunk of an open file, as it is read. Holes after the first chunk are not read."""
     offset = 0
     while data := read_fully(handle, CHUNK_BYTES, offset):
         yield len(data), digest_of(data)
         offset += len(data)
         if len(data) < CHUNK_BYTES:
             break
+        if offset == CHUNK_BYTES and may_have_holes(status := os.fstat(handle)):
+            for digest in _sparse_digests(handle, offset, status.st_size - status.st_size % CHUNK_BYTES):
+                yield CHUNK_BYTES, digest
+                offset += CHUNK_BYTES
+
+
+def _sparse_digests(handle: int, start: int, end: int) -> Iterator[bytes]:
+    """The digests of the whole chunks between two offsets. Stops early if the file shrinks."""
+    zeros = zero_digest(CHUNK_BYTES)
+    number = start // CHUNK_BYTES
+    for found, pieces in groupby(_chunk_pieces(handle, start, end), key=lambda piece: piece[0] // CHUNK_BYTES):
+        chunk = bytearray(CHUNK_BYTES)
+        for offset, length in pieces:
+            if len(data := read_fully(handle, length, offset)) < length:
+                return
+            chunk[offset % CHUNK_BYTES : offset % CHUNK_BYTES + length] = data
+        yield from repeat(zeros, found - number)
+        yield digest_of(chunk)
+        number = found + 1
+    yield from repeat(zeros, min(end, os.fstat(handle).st_size) // CHUNK_BYTES - number)
+
+
+def _chunk_pieces(handle: int, start: int, end: int) -> Iterator[tuple[int, int]]:
+    """(offset, length) of a file's data, split at the boundaries of chunks."""
+    for offset, stop in data_ranges(handle, start, end):
+        while offset < stop:
+            length = min(stop - offset, CHUNK_BYTES - offset % CHUNK_BYTES)
+            yield offset, length
+            offset += length
 
 
 def hash_file(handle: int) -> tuple[int, bytes]:
