@@ -28,6 +28,7 @@ EXEC_LOOKS, EXEC_SECONDS = 20, 0.002  # together far longer than an exec takes
 HOST_FOLDER = "P2P_HOST_JOB_DIR"  # an attempt's folder, if the job sees it at another path than the host does
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _PR_SET_NAME, _PR_SET_CHILD_SUBREAPER = 15, 36  # <linux/prctl.h>
+_PF_EXITING = 4  # <linux/sched.h>
 _CREDENTIALS = struct.Struct("iII")  # pid, uid, gid
 
 
@@ -143,6 +144,39 @@ def children(of: int | None = None) -> set[int]:
         return {int(pid) for pid in _children_file(parent).read_bytes().split()}
     except OSError:  # a kernel without CONFIG_PROC_CHILDREN
         return {stat.pid for stat in scan() if stat.parent == parent}
+
+
+def children_of_thread(pid: int, thread: int) -> list[int]:
+    """Oldest first. Empty if the kernel does not list them."""
+    try:
+        return list(map(int, Path(f"/proc/{pid}/task/{thread}/children").read_bytes().split()))
+    except OSError:
+        return []
+
+
+def live_threads(pid: int) -> set[int]:
+    """The threads of a process that have not exited. Its main thread may exit before the others."""
+    try:
+        names = os.listdir(f"/proc/{pid}/task")  # noqa: PTH208
+    except OSError:
+        return set()
+    return {int(name) for name in names if (stat := read_stat(f"{pid}/task/{name}")) is not None and stat.alive}
+
+
+def tracer_of(pid: int | str) -> int:
+    """The thread that traces a process, or 0."""
+    try:
+        return int(Path(f"/proc/{pid}/status").read_bytes().partition(b"\nTracerPid:")[2].split()[0])
+    except (OSError, IndexError):
+        return 0
+
+
+def is_exiting(thread: int) -> bool:
+    """Whether a thread is gone or has begun to exit. It releases its tracees only after that has become true."""
+    try:
+        return bool(int(Path(f"/proc/{thread}/stat").read_bytes().rpartition(b")")[2].split()[6]) & _PF_EXITING)
+    except (OSError, IndexError):
+        return True
 
 
 def _environment(pid: int, looks: int) -> bytes:

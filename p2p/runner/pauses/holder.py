@@ -1,0 +1,125 @@
+"""Holds one pause for the other end of a connection, on threads that do not depend on the rest of this process.
+
+The node sends a `Request` and receives a `Response`, each as a line of JSON. The pause ends when the node closes its
+side, or at its limit. The holder sends an empty string before any process resumes, and closes its side afterwards.
+"""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from p2p.runner.containers.channel import Channel
+from p2p.runner.linux import processes
+from p2p.runner.pauses import alarm, restarts
+from p2p.runner.pauses.tracer import Tracer
+from p2p.system import job_user
+from p2p.system.syscalls import first_ready
+
+REQUEST_SECONDS = 5.0
+REAP_SECONDS = 0.05  # between two checks for dead tracees
+EXIT_CHECK_SECONDS = 0.0005
+THREAD_NAME = "p2p-pause"
+
+
+class Request(NamedTuple):
+    job: str
+    attempt: int
+    processes: Sequence[Sequence[int]]  # pids with their start times
+    stop_seconds: float  # for the processes to stop
+    limit_seconds: float  # of the whole pause
+    quiet_seconds: float  # since the job's previous pause
+    frozen: Sequence[int] = ()  # of these processes; they are traced only for `restarts`
+    user: Sequence[int] = ()  # the uid and gid of the job, if they are not the node's
+
+
+class Response(NamedTuple):
+    paused: Sequence[int] = ()
+    obstacles: Sequence[tuple[int, str]] = ()  # by pid
+    tracer: int = 0  # the thread; 0 if it has not touched any process
+
+
+class Holder:
+    """`has_reaper` means that this process calls ``wait4(-1)``, which passes dead tracees on to their parents."""
+
+    def __init__(self, connection: socket.socket, *, has_reaper: bool) -> None:
+        self._connection, self._has_reaper = connection, has_reaper
+        self.request: Request | None = None
+        self.is_done = False
+
+    def start(self) -> None:
+        try:
+            threading.Thread(target=self._serve, name="pause", daemon=True).start()
+        except RuntimeError:  # at a limit on threads
+            self._close()
+
+    def end(self) -> None:
+        """Ends the pause early. Does not block."""
+        with suppress(OSError):
+            self._connection.shutdown(socket.SHUT_RD)
+
+    def _serve(self) -> None:
+        try:
+            self._connection.settimeout(REQUEST_SECONDS)
+            node = Channel(self._connection)
+            message = node.receive()
+            self.request = Request(**{name: message[name] for name in Request._fields if name in message})
+        except (OSError, TypeError, ValueError):
+            pass
+        else:
+            self._supervise(node, self.request)
+        finally:
+            self._close()
+
+    def _supervise(self, node: Channel, request: Request) -> None:
+        user = (request.user[0], request.user[1]) if request.user else None
+        tracer = Tracer(user, request.quiet_seconds)
+        thread = threading.Thread(target=self._trace, args=(node, request, tracer), name="tracer", daemon=True)
+        with alarm.waking_after(request.limit_seconds):
+            thread.start()
+            thread.join(REAP_SECONDS)
+            while thread.is_alive():
+                tracer.release_dead(also_processes=not self._has_reaper)
+                thread.join(REAP_SECONDS)
+            while processes.read_stat(f"self/task/{thread.native_id}") is not None:  # `join` returns before its exit
+                time.sleep(EXIT_CHECK_SECONDS)
+
+    def _trace(self, node: Channel, request: Request, tracer: Tracer) -> None:
+        began, connection = time.monotonic(), self._connection.fileno()
+        if first_ready([connection], 0.0) is not None:  # the node has stopped waiting
+            return
+        processes.set_name(THREAD_NAME)
+        user = job_user.JobUser("", request.user[0], request.user[1], (), "") if request.user else None
+        try:
+            with job_user.acting(user):
+                tracer.stop(_to_trace(request), began + request.stop_seconds)
+            thread = threading.get_native_id() if tracer.seized else 0
+            node.send(Response(sorted(tracer.paused), list(tracer.obstacles.items()), thread)._asdict())
+            if tracer.paused:
+                first_ready([connection], max(began + request.limit_seconds - time.monotonic(), 0.0))
+        finally:
+            node.send("")
+            tracer.resume()
+
+    def _close(self) -> None:
+        with self._connection, suppress(OSError):
+            self._connection.shutdown(socket.SHUT_RDWR)
+        self.is_done = True
+
+
+def is_holding(pid: int) -> bool:
+    """Whether a pause has stopped this process, and not a debugger."""
+    tracer = processes.tracer_of(pid)
+    return bool(tracer) and processes.name_of(tracer) == THREAD_NAME
+
+
+def _to_trace(request: Request) -> list[tuple[int, int]]:
+    return [
+        (pid, start)
+        for pid, start in request.processes
+        if pid not in request.frozen or any(restarts.is_needed(pid, thread) for thread in processes.live_threads(pid))
+    ]

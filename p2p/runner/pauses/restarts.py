@@ -1,0 +1,54 @@
+"""Has the kernel repeat a system call that a pause has interrupted.
+
+Linux repeats most calls after a stop, but those below fail with EINTR (signal(7)). A repeated call starts its timeout
+again. It is therefore repeated only if it began after the previous pause, so that pauses cannot postpone it forever.
+
+This works only on x86-64. On Arm, the result has already overwritten the call's first argument.
+"""
+
+from __future__ import annotations
+
+import errno
+import platform
+from contextlib import suppress
+from pathlib import Path
+
+from p2p.runner.pauses import ptrace
+
+_IS_SUPPORTED = platform.machine() == "x86_64"
+_R10, _RAX, _RDX, _ORIG_RAX, _CS = 7, 10, 12, 15, 17  # in `user_regs_struct`
+_CS_64_BIT = 0x33
+_ERESTARTNOHAND = 514  # the kernel repeats the call, or returns EINTR if a signal handler runs first
+_SEMOP = 65
+_MILLISECONDS = {232: _R10, 281: _R10}  # the timeouts of epoll_wait and epoll_pwait
+_TIMESPEC = {128: _RDX, 220: _R10, 441: _R10}  # those of rt_sigtimedwait, semtimedop and epoll_pwait2
+_CALLS = {_SEMOP, *_MILLISECONDS, *_TIMESPEC}
+
+
+def arrange(thread: int, quiet_seconds: float) -> None:
+    """Takes a stopped tracee, and the time since the end of its previous pause."""
+    if not _IS_SUPPORTED:
+        return
+    with suppress(OSError):  # it was killed
+        registers = ptrace.registers(thread)
+        is_interrupted = registers[_RAX] == -errno.EINTR and registers[_ORIG_RAX] in _CALLS
+        if is_interrupted and registers[_CS] == _CS_64_BIT and _timeout_seconds(thread, registers) < quiet_seconds:
+            ptrace.set_register(thread, _RAX, -_ERESTARTNOHAND)
+
+
+def is_needed(pid: int, thread: int) -> bool:
+    """Whether a frozen thread was in one of these calls."""
+    with suppress(OSError, ValueError):
+        return _IS_SUPPORTED and int(Path(f"/proc/{pid}/task/{thread}/syscall").read_text().split()[0]) in _CALLS
+    return False
+
+
+def _timeout_seconds(thread: int, registers: list[int]) -> float:
+    """Negative if the call has no timeout."""
+    call = registers[_ORIG_RAX]
+    if call in _MILLISECONDS:
+        milliseconds = registers[_MILLISECONDS[call]] & 0xFFFFFFFF
+        return -1.0 if milliseconds >> 31 else milliseconds / 1000
+    if call in _TIMESPEC and (address := registers[_TIMESPEC[call]]):
+        return ptrace.read_word(thread, address) + ptrace.read_word(thread, address + 8) / 1e9
+    return -1.0
