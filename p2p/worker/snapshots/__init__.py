@@ -10,7 +10,7 @@ first paragraph must stay true if every guess is wrong.
 Read `watcher` first, which takes the snapshots of one attempt:
 
 - It observes the files with `activity`, which uses `places`, `growth` and `writers`.
-- `instant` and `drafts` establish that a listing is a real state.
+- `instant` captures a real state, if necessary with `pausing`. `drafts` finds an earlier one.
 - `storing` puts that state into the store, and `trees` describes it for the queue.
 - `new_work` finds the saved work in it.
 

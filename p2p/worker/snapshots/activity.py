@@ -11,11 +11,12 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Set
 from dataclasses import dataclass
 
+from p2p.transfer.tree import Entry
 from p2p.worker.snapshots import formats, names
 from p2p.worker.snapshots.doubts.evidence import End, Evidence, Stop
 from p2p.worker.snapshots.doubts.open_files import Opened, OpenFiles
 from p2p.worker.snapshots.doubts.rhythm import Change, Rhythm
-from p2p.worker.snapshots.drafts import EarlierState
+from p2p.worker.snapshots.drafts import Earlier, EarlierState
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.names import is_weights
 from p2p.worker.snapshots.places import Listing, Places
@@ -67,14 +68,14 @@ class Activity:
         self.checked_at = -math.inf  # `looked` at that check
         self.open_files = OpenFiles()
         self.mapped: set[bytes] = set()  # for writing since the last snapshot, so that their stamps prove nothing
-        self._mapped_now: set[bytes] = set()
+        self.mappers: dict[bytes, set[int]] = {}  # the pids that had each file mapped at the last check
         self._temporary: set[bytes] = set()
         self._stop: Stop | None = None
 
-    def accept_present(self) -> None:
+    def accept_present(self, restored: Mapping[bytes, Entry] = {}) -> None:
         """Lists the files without judging them: before the job starts, or when it has completed."""
         self.listing = self._base = self.list_files()
-        self._earlier.remember(self.listing)
+        self._earlier.remember(self.listing, restored)
 
     def list_files(self) -> Listing:
         listing = self.places.list()
@@ -151,10 +152,11 @@ class Activity:
         self._checked, self.checked_at = self.listing, self.looked
         writers = self._writers.at_present()
         found = writers.open_files(self.places)
-        self._mapped_now = set(filter(self._may_be_written, writers.mapped_files(self.listing)))
-        self.mapped |= self._mapped_now
+        mappers = writers.mapped_files(self.listing)
+        self.mappers = {path: pids for path, pids in mappers.items() if self._may_be_written(path)}
+        self.mapped.update(self.mappers)
         self.open = {path: found[path] for path in found if path in self.listing and self.listing[path].is_file}
-        self.open |= dict.fromkeys(self._mapped_now, False)
+        self.open |= dict.fromkeys(self.mappers, False)
         for path, appends in self.open.items():
             if appends and not is_weights(path):
                 self.growth.note_appending(path)
@@ -172,11 +174,11 @@ class Activity:
 
     def forget_unmapped(self) -> None:
         """The last snapshot has what the mapped files held at the last check."""
-        self.mapped = set(self._mapped_now)
+        self.mapped = set(self.mappers)
 
     def _opened(self, path: bytes) -> Opened:
         stays_open = formats.stays_open(self.places.locate(path))
-        return Opened(self.listing[path].size, path in self._mapped_now, stays_open)
+        return Opened(self.listing[path].size, path in self.mappers, stays_open)
 
     def before_stop(self) -> None:
         self.look()
@@ -206,7 +208,7 @@ class Activity:
         files = ((path, stamp) for path, stamp in self.listing.items() if stamp.is_file)
         return {path: stamp for path, stamp in files if self._base.get(path) != stamp or path in self.mapped}
 
-    def before_drafts(self, drafts: Set[bytes]) -> Listing | None:
+    def before_drafts(self, drafts: Set[bytes]) -> Earlier | None:
         """See `EarlierState.before`. Nothing shows whether a mapped file has changed since, but SQLite's index
         of its write-ahead log does not matter, because it is rebuilt."""
         indexes = {path for path in self.mapped if path.endswith(b"-shm") and path[:-4] + b"-wal" in self.listing}
@@ -214,9 +216,13 @@ class Activity:
             return None
         return self._earlier.before(drafts, self.listing, self._tops)
 
-    def taken(self, listing: Listing, *, is_doubtful: bool) -> Period:
+    def forget_earlier(self) -> None:
+        """The files no longer hold the state that `before_drafts` has returned."""
+        self._earlier.forget()
+
+    def taken(self, listing: Listing, *, is_doubtful: bool, entries: Mapping[bytes, Entry] | None = None) -> Period:
         """Notes that a state has become a snapshot, and returns the period in which it is current. The next scan finds
-        any drafts again, so one that stays gets into a later snapshot."""
+        any drafts again, so one that stays gets into a later snapshot. Only a proven state has `entries`."""
         for path in self.listing.keys() - listing.keys():
             self.rhythm.forget(path)
         self._note_steady([path for path in self.rhythm.paths() if path in listing])
@@ -226,7 +232,8 @@ class Activity:
             saves = self.rhythm.pending_saves(self.open_files.streams)
             self.period = Period(max((series.settles_at for series in saves), default=self.looked), self.looked)
         self.listing = self._base = listing
-        self._earlier.remember(listing)
+        if entries is not None:
+            self._earlier.remember(listing, entries)
         self.has_minor_changes = False
         self.forget_unmapped()
         self.open_files.note_snapshot(self.rhythm.changed)

@@ -3,23 +3,30 @@
 Some programs fail on the leftover of an interrupted save. Simply leaving it out could invent a state, such as a counter
 without the rows that it counts. So `doubts` only proposes drafts, and this module needs one of two proofs:
 
-- An earlier scan found the same files without the draft. Logs may have grown since, and are cut back.
+- An earlier scan found the same files without the draft. Logs may have grown since. They are cut back, and must then
+  have the digests that they had at that scan.
 - The file system records that the draft was created after every other change.
 """
 
 from __future__ import annotations
 
+import os
 import time
-from collections.abc import Set
+from collections.abc import Mapping, Set
+from contextlib import suppress
+from typing import NamedTuple
 
 from p2p.system.syscalls import birth_time_ns
-from p2p.worker.folders.folder_scan import Stamp
+from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES, digest_of, read_fully
+from p2p.transfer.tree import Entry
+from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import timing
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Listing, Places
 
 SECOND_NS = 1_000_000_000
+MOST_READ_BYTES = 64 << 20  # of one log, by one scan
 
 
 def tick_ns(timestamp_ns: int) -> int:
@@ -28,44 +35,78 @@ def tick_ns(timestamp_ns: int) -> int:
     return rounding_ns + round(2 * timing.TICK_SECONDS * SECOND_NS)
 
 
+class Earlier(NamedTuple):
+    """A real state. `contents` has the chunk digests of the files that may be cut back to it."""
+
+    listing: Listing
+    contents: Mapping[bytes, bytes] = {}
+
+
 class EarlierState:
     """The last state without a new draft that one attempt's folder is known to have had."""
 
     def __init__(self, places: Places, growth: Growth) -> None:
         self._places, self._growth = places, growth
-        self._listing: Listing | None = None
+        self._state: Earlier | None = None
 
-    def remember(self, listing: Listing) -> None:
-        """The `listing` is known to be a real state."""
-        self._listing = listing
-        self._growth.overwritten.clear()
+    def remember(self, listing: Listing, entries: Mapping[bytes, Entry]) -> None:
+        """The `listing` is known to be a real state, in which some files had these `entries`."""
+        self._state = Earlier(listing, {path: entry.content for path, entry in entries.items() if entry.is_file})
+
+    def forget(self) -> None:
+        self._state = None
 
     def note_scan(self, listing: Listing, tops: Listing, began_ns: int) -> None:
         """A scan shows a real state if nothing has changed since shortly before it began."""
-        if listing != self._listing:
-            newest_ns = max((stamp.ctime_ns for stamp in (*listing.values(), *tops.values())), default=0)
-            if newest_ns + tick_ns(newest_ns) < began_ns:
-                self.remember(listing)
+        before = self._state or Earlier({})
+        if self._state is not None and listing == before.listing:
+            return
+        newest_ns = max((stamp.ctime_ns for stamp in (*listing.values(), *tops.values())), default=0)
+        if newest_ns + tick_ns(newest_ns) >= began_ns:
+            return
+        contents = {path: old for path, old in before.contents.items() if listing.get(path) == before.listing.get(path)}
+        changed = ((path, stamp) for path, stamp in listing.items() if stamp != before.listing.get(path))
+        if logs := {path: stamp for path, stamp in changed if stamp.is_file and self._growth.is_log(path)}:
+            contents |= self._places.job.act(self._contents_of, logs, before)
+        self._state = Earlier(listing, contents)
 
-    def before(self, drafts: Set[bytes], listing: Listing, tops: Listing) -> Listing | None:
-        """The state before the `drafts` were created, or None if the present files do not provably hold it."""
+    def _contents_of(self, logs: Listing, before: Earlier) -> dict[bytes, bytes]:
+        """Assumes that each log has only grown. If it has not, its digests are wrong, and no copy will match them."""
+        contents = {}
+        for path, stamp in logs.items():
+            old = before.listing.get(path)
+            has_grown = old is not None and path in before.contents and old.size < stamp.size
+            chunks = old.size // CHUNK_BYTES if old is not None and has_grown else 0
+            if stamp.size - chunks * CHUNK_BYTES > MOST_READ_BYTES:
+                continue
+            with suppress(OSError), open_quietly(self._places.locate(path)) as handle:
+                offsets = range(chunks * CHUNK_BYTES, stamp.size, CHUNK_BYTES)
+                new = b"".join(digest_of(read_fully(handle, min(CHUNK_BYTES, stamp.size - at), at)) for at in offsets)
+                if Stamp.of(os.fstat(handle)) == stamp:
+                    contents[path] = before.contents.get(path, b"")[: chunks * DIGEST_BYTES] + new
+        return contents
+
+    def before(self, drafts: Set[bytes], listing: Listing, tops: Listing) -> Earlier | None:
+        """The state before the `drafts` were created, or None if the present files cannot hold it."""
         rest = {path: stamp for path, stamp in listing.items() if path not in drafts}
-        earlier = self._listing or {}
-        if not earlier.keys() <= rest.keys() or any(parent_of(path) in drafts for path in rest):
+        earlier = self._state or Earlier({})
+        if not earlier.listing.keys() <= rest.keys() or any(parent_of(path) in drafts for path in rest):
             return None
         if self._is_created_last(drafts, tops | rest):
-            return rest
-        if self._listing is not None and all(self._is_kept(path, earlier.get(path), rest[path]) for path in rest):
+            return Earlier(rest)
+        if self._state is not None and all(self._is_kept(path, earlier, rest[path]) for path in rest):
             return earlier
         return None
 
-    def _is_kept(self, path: bytes, before: Stamp | None, now: Stamp) -> bool:
-        """Whether the earlier version can be recovered, and only lines of a log are lost by that."""
+    def _is_kept(self, path: bytes, earlier: Earlier, now: Stamp) -> bool:
+        """Whether the earlier version may be recovered, and only lines of a log are lost by that."""
+        before = earlier.listing.get(path)
         if before is None:
             return now.is_directory or self._growth.is_log(path)
         if before == now or (before.is_directory and now.is_directory):
             return True
-        return now.is_file and self._growth.is_log(path) and path not in self._growth.overwritten
+        has_grown = now.is_file and now.size > before.size
+        return has_grown and self._growth.is_log(path) and path in earlier.contents
 
     def _is_created_last(self, drafts: Set[bytes], others: Listing) -> bool:
         """Equal times prove no order. One exception is a draft's directory, which its creation has changed. The other

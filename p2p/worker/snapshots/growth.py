@@ -1,7 +1,7 @@
 """Observes how each file changes: a log only grows, and a save is written again.
 
-A snapshot does not wait for a log, and takes it up to its current length. A name such as ``train.log`` counts until
-the file behaves like a save. A file of any name is a log once it has been seen to behave like one.
+A snapshot does not wait for a log. A name such as ``train.log`` counts until the file behaves like a save. A file of
+any name is a log once it has been seen to behave like one. These are guesses, on which no snapshot's content depends.
 """
 
 from __future__ import annotations
@@ -54,7 +54,6 @@ class Growth:
         self._first_seen: dict[bytes, float] = {}  # by series: the scan that first found it changed
         self._repeated: set[bytes] = set()
         self._shortened: set[bytes] = set()  # the series of which a changed file has vanished
-        self.overwritten: set[bytes] = set()  # files that may have done more than grow, since this set was cleared
 
     def is_log(self, path: bytes) -> bool:
         known = self._files.get(path)
@@ -87,10 +86,6 @@ class Growth:
     def tail(self, path: bytes) -> bytes:
         return self._files[path].tail if path in self._files else b""
 
-    def mark(self, path: bytes) -> Mark | None:
-        """Of the version that was noted last."""
-        return self._files[path].mark if path in self._files else None
-
     def note_appending(self, path: bytes) -> None:
         """A process has the file open for appending."""
         self._files.setdefault(path, _File()).appends = APPENDS
@@ -102,10 +97,8 @@ class Growth:
     def note(self, path: bytes, before: Stamp | None, now: Stamp, scanned_at: float) -> bool:
         """Notes that a file has changed. Returns whether it is new or has only grown."""
         is_first, known = path not in self._files, self._files.setdefault(path, _File())
-        had_mark, is_kept = known.mark is not None, self._read(path, known, now.size)
+        is_kept = self._read(path, known, now.size)
         has_grown = before is not None and is_kept and before.inode == now.inode and now.size > before.size
-        if not (has_grown and had_mark):
-            self.overwritten.add(path)
         if before is not None and not (is_first or has_grown) and before.mtime_ns != now.mtime_ns:
             known.is_rewritten = True
         series = names.series_of(path)

@@ -36,12 +36,14 @@ from p2p.worker.folders.folder_layout import CHECKPOINTS, OUTPUTS
 from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.inspection import processes as job_processes
 from p2p.worker.leader_errors import NO_ANSWER
-from p2p.worker.snapshots import formats, names
+from p2p.worker.snapshots import formats, names, timing
 from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.doubts.evidence import End
 from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.new_work import NewWork
+from p2p.worker.snapshots.pausing import Pauser
 from p2p.worker.snapshots.places import OneFolder, Places
+from p2p.worker.snapshots.possible_writers import possible_writers
 from p2p.worker.snapshots.received import NOTHING, Received
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring import resuming, same_path, snapshot_restore
@@ -52,7 +54,7 @@ from p2p.worker.snapshots.storing.capture import STAGING, Capture
 from p2p.worker.snapshots.storing.own_copies import OwnCopies
 from p2p.worker.snapshots.taken import Final, Taken, large_objects
 from p2p.worker.snapshots.watcher import Watcher
-from p2p.worker.snapshots.writers import JobWriters, SessionWriters
+from p2p.worker.snapshots.writers import JobWriters
 
 log = logging.getLogger(__name__)
 
@@ -88,6 +90,8 @@ class _Attempt:
     held_until: float = -math.inf  # by the leader, for the other members of its gang
     signalled_at: float = math.inf  # when it was signalled to stop
     copy_problem: str = ""
+    lacks_room_since: float = math.inf  # on the other nodes
+    accepted: Collection[str] = ()  # the large objects of the last snapshot that one of them has taken
     is_futile: bool = False  # its gang has lost a member, so that its newer files are in no snapshot
     results: set[str] = field(default_factory=set)  # trees that its result is about to publish
 
@@ -148,7 +152,7 @@ class JobSnapshots:
     async def _activity(self, places: Places) -> tuple[Activity, JobWriters]:
         job = places.job
         borrowed = await self._files.run(snapshot_restore.read_borrowed, job) if job.nodes > 1 else {}
-        writers = (SessionWriters if job.spec.interactive else JobWriters)(lambda: self.processes(job), job.pausing)
+        writers = self.writers(job)
         started = time.monotonic() if job.started_ms is None else _monotonic(job.started_ms)
         is_adopted = started < self._created_at
         return Activity(places, writers, started=started, borrowed=borrowed, is_adopted=is_adopted), writers
@@ -159,10 +163,17 @@ class JobSnapshots:
             own.before_copy(size)
         self._files.make_room(size)
 
-    def processes(self, job: LocalJob) -> list[Stat]:
-        if job.pid is None or job.ended:
-            return []
-        return [stat for stat, _ in job_processes.members({job.pid: job.key}, self._runner_pid())]
+    def writers(self, job: LocalJob) -> JobWriters:
+        return JobWriters(lambda: possible_writers(job, self._running, self._runner_pid()), Pauser(job), job.user)
+
+    def members(self, job: LocalJob) -> JobWriters:
+        """Only the processes that are known to be the job's, because a delivery pauses all of them."""
+
+        def find() -> list[Stat]:
+            roots = {} if job.pid is None or job.ended else {job.pid: job.key}
+            return [process for process, _ in job_processes.members(roots, self._runner_pid())]
+
+        return JobWriters(find, Pauser(job), job.user)
 
     def _spawn(self, work: Coroutine[Any, Any, None], job: LocalJob) -> asyncio.Task[None]:
         def ended(task: asyncio.Task[None]) -> None:
@@ -266,7 +277,7 @@ class JobSnapshots:
     def is_saving(self, job: LocalJob) -> bool:
         """Whether the job has one of the files that it keeps open for writing, other than a log. Blocks."""
         places = Places(job)
-        written = JobWriters(lambda: self.processes(job)).open_files(places)
+        written = self.writers(job).open_files(places)
         saves = (path for path, appends in written.items() if names.is_weights(path) or not appends)
         saves = (path for path in saves if places.is_for_resuming(path) or not names.is_log(path))
         return any(not job.act(formats.stays_open, places.locate(path)) for path in saves)
@@ -317,12 +328,16 @@ class JobSnapshots:
         try:
             await attempt.copies.add(taken)
             attempt.copy_problem = attempt.job.protection.short_of_disk = ""
+            attempt.lacks_room_since, attempt.accepted = math.inf, taken.large.keys()
+            attempt.watcher.capture.rejected = frozenset()
         except Withdrawn:
             attempt.watcher.is_wanted = True
             if self._files.room is not None and self._files.room.gave_way_at >= taken.at:
                 attempt.job.protection.short_of_disk = "its host has no room to keep a save until it is sent"
         except Unavailable as error:
             attempt.copy_problem, attempt.watcher.is_wanted = f"the newest snapshot is not kept: {error}", True
+            if NO_ROOM in str(error):
+                await self._files.run(_leave_out_largest, attempt, taken)
         if attempt.watcher.is_wanted or attempt.job.nodes > 1:  # it may be long until a snapshot is recorded
             self._spawn(attempt.copies.discard_old(), attempt.job)
 
@@ -525,6 +540,13 @@ class JobSnapshots:
         await cancel_all(self._tasks)
         await asyncio.to_thread(self.resume_checks.forget, self.resume_checks.attempts)
         await asyncio.to_thread(self._reads.close_if_unused)
+
+
+def _leave_out_largest(attempt: _Attempt, taken: Taken) -> None:
+    """If the other nodes have had no room until the deadline, the next snapshot does without a new large file."""
+    attempt.lacks_room_since = min(attempt.lacks_room_since, taken.at)
+    if taken.at - attempt.lacks_room_since >= timing.DEADLINE_SECONDS:
+        attempt.watcher.capture.reject_largest(taken.large.keys() - attempt.accepted)
 
 
 def _end_of(attempt: _Attempt, report: AttemptReport) -> End:

@@ -1,15 +1,15 @@
-"""How the folders that a job follows take part in its snapshots. These methods do nothing, and block in a subclass."""
+"""How the folders that a job follows take part in its snapshots."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Set
 
 from p2p.transfer.tree import Entry
-from p2p.worker.snapshots.storing.files import Files
+from p2p.worker.snapshots.instant.subject import Pieces
 
 
-class Received:
-    """Belongs to one attempt. New contents are staged in a `scratch` capture, which lasts until they are stored."""
+class Received(Pieces):
+    """The followed folders of one attempt. This base class has none. The methods of a subclass may block."""
 
     def has_consumed(self) -> bool:
         """Whether the job has deleted, moved or changed a file that was there at the last snapshot."""
@@ -18,15 +18,8 @@ class Received:
     def finish_delivery(self) -> None:
         """Returns when the folders of a job that has exited change no more."""
 
-    def look(self, scratch: Files) -> None:
-        """Notes the state of the folders at the snapshot's instant. Raises Changed and OSError."""
-
-    def entries(self, scratch: Files) -> list[Entry]:
-        """That state. Raises Changed and OSError."""
-        return []
-
     def note_stored(self) -> None:
-        """That state is now the last snapshot."""
+        """The state that was read last is now that of the last snapshot."""
 
     def restore(self, entries: Mapping[bytes, Entry]) -> None:
         """Raises BadTree, Missing and OSError."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Callable, Iterator, Mapping, Set
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Mapping, Set
+from contextlib import suppress
 from time import monotonic
 from typing import NamedTuple
 
@@ -16,11 +16,14 @@ from p2p.filestore.additions import Addition
 from p2p.filestore.store import BadPart
 from p2p.runner.confinement.behalf import thread_time
 from p2p.transfer.tree import BadTree
-from p2p.worker.snapshots import followed, instant, names, timing, trees
+from p2p.worker.folders.folder_scan import UNKNOWN, Stamp
+from p2p.worker.snapshots import followed, names, timing, trees
 from p2p.worker.snapshots.activity import Activity, Period
 from p2p.worker.snapshots.doubts import judge
 from p2p.worker.snapshots.doubts.evidence import Doubt, End
-from p2p.worker.snapshots.growth import Mark
+from p2p.worker.snapshots.drafts import Earlier
+from p2p.worker.snapshots.instant.subject import Postponed, Subject
+from p2p.worker.snapshots.instant.tries import Instants
 from p2p.worker.snapshots.metrics import Metrics
 from p2p.worker.snapshots.new_work import Work
 from p2p.worker.snapshots.pace import BUSY_SECONDS, BUSY_SHARE, IDLE_SECONDS, Budget, ScanPace
@@ -30,16 +33,13 @@ from p2p.worker.snapshots.received import NOTHING, Received
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.storing.capture import Capture
 from p2p.worker.snapshots.storing.files import Changed, Files
-from p2p.worker.snapshots.storing.staging import Plan
 from p2p.worker.snapshots.taken import Final, Taken, large_objects
 from p2p.worker.snapshots.trees import FindWork, SnapshotTrees
 from p2p.worker.snapshots.writers import JobWriters
 
 LOGS_SECONDS = 10.0  # the least interval between snapshots of logs and mapped files alone
 LOGS_SHARE = 0.03
-PAUSE_AGAIN_SECONDS = 0.2
 PAUSE_SHARE = 0.05
-TRIES_UNPAUSED = 2
 ERROR_SECONDS = 10.0
 CHEAP_BYTES = 16 << 20  # of the changed files of a snapshot
 CHEAP_FILES = 5_000  # of all its files
@@ -53,15 +53,11 @@ class Step(NamedTuple):
 
 
 class _State(NamedTuple):
-    """The present state of the files, or the one before some `drafts` were created."""
+    """The present state of the files, or the `earlier` one before some `drafts` were created."""
 
-    listing: Listing
     doubt: Doubt | None = None
     drafts: Set[bytes] = frozenset()
-
-
-class _Postponed(Exception):
-    """No snapshot is taken now, for this reason."""
+    earlier: Earlier | None = None
 
 
 class Watcher:
@@ -86,17 +82,17 @@ class Watcher:
         self._consumption = Budget(LOGS_SHARE, LOGS_SECONDS)
         self.wanted_from = -math.inf  # take a snapshot unless one is from this time or later
         self._taken_at = -math.inf
-        self._activity, self.capture, self._writers, self._clock = activity, capture, writers, clock
+        self._activity, self.capture, self._clock = activity, capture, clock
         self._job, self._on_exit, self._lock = activity.places.job, on_exit, threading.Lock()
         self._trees = SnapshotTrees(self._job, capture, metrics, work)
         self._pace = ScanPace(activity, clock)
         self._logs = Budget(LOGS_SHARE, LOGS_SECONDS)
-        self._pauses = Budget(PAUSE_SHARE, PAUSE_AGAIN_SECONDS)
+        self._instants = Instants(activity, capture, writers, clock, PAUSE_SHARE)
+        self._state = _State()  # that the current try captures
         self._in_gang = self.is_wanted = in_gang  # `is_wanted`: take a snapshot even if nothing has changed
         self._is_as_restored = False  # the restored snapshot is still the newest
-        self.error = self._obstacle = self._unreadable = ""  # `error`: why the last try could not store a snapshot
+        self.error = self._obstacle = self._flaws = ""  # `error`: why the last try could not store a snapshot
         self.saved_at = -math.inf  # the last change that may be part of a save
-        self._failures = 0  # tries since the last snapshot in which a file changed
         self._waits_since = math.inf
         self._was_overdue = False  # the last snapshot was taken despite a doubt
         self._withheld: set[bytes] = set()  # from the followers of that snapshot
@@ -104,7 +100,7 @@ class Watcher:
     @property
     def problem(self) -> str:
         """Why there are files that no snapshot has, or ""."""
-        return self.error or self._obstacle or self._unreadable
+        return self.error or self._obstacle or self._flaws
 
     @property
     def starts_with_files(self) -> bool:
@@ -112,7 +108,7 @@ class Watcher:
 
     def start_from(self, contents: Contents) -> None:
         """The job is about to start, with these contents restored."""
-        self._activity.accept_present()
+        self._activity.accept_present(contents.entries)
         self._is_as_restored = bool(contents.entries) and not self._in_gang
         listing = self._activity.at_start = self._activity.listing
         self._trees.given = {} if contents.entries else listing
@@ -120,7 +116,7 @@ class Watcher:
         self.is_wanted |= any(map(self._is_followed, self._trees.given))  # such as an initial model
         if self._job.spec.followed and contents.newest:
             followed.Inherited.of(self._job, contents, listing).write(self._job)
-        self.capture.saves.start_from(listing, is_restored=bool(contents.entries))
+        self.capture.saves.start_from(self.capture.sizes.without_holes(listing), is_restored=bool(contents.entries))
         restored = (entry for path, entry in contents.entries.items() if entry.is_file and path in listing)
         self.capture.known = {
             entry.path: (listing[entry.path], entry._replace(mode=listing[entry.path].mode))
@@ -137,7 +133,7 @@ class Watcher:
         return len(activity.listing) <= CHEAP_FILES and self._changed_bytes() <= CHEAP_BYTES
 
     def _changed_bytes(self) -> int:
-        return sum(stamp.size for stamp in self._activity.changed_files().values())
+        return self.capture.sizes.total(self._activity.changed_files())
 
     def note_new_metrics(self) -> None:
         """Asks for a snapshot, as rarely as for a log that has grown."""
@@ -160,6 +156,7 @@ class Watcher:
             cpu = thread_time()
             self._observe(is_due=due_in <= 0)
             now = self._activity.looked
+            self._instants.tidy()
             if not self._has_news():
                 self._waits_since, self._obstacle, self.error = math.inf, "", ""
                 return Step(self._pace.idle())
@@ -170,16 +167,15 @@ class Watcher:
                 taken = self._try()
             except (BadTree, BadPart, OSError) as error:
                 self.error = f"no snapshot can be taken: {error}"
+                self._instants.start_over()
                 return Step(max(ERROR_SECONDS, (self._clock() - now) / BUSY_SHARE))
-            except (_Postponed, Changed) as obstacle:
-                if isinstance(obstacle, Changed):
-                    self._failures += 1
-                else:
+            except (Postponed, Changed) as obstacle:
+                if isinstance(obstacle, Postponed):
                     self._pace.correct_scan(thread_time() - cpu)
                 if now - self._waits_since >= 2 * timing.DEADLINE_SECONDS and not self._obstacle:
                     self._obstacle = f"the newest files are in no snapshot yet, because {obstacle}"
                 return Step(self._pace.waiting())
-            self._waits_since, self._failures, self._obstacle, self.error = math.inf, 0, "", ""
+            self._waits_since, self._obstacle, self.error = math.inf, "", ""
             self.is_wanted = self._is_as_restored = False
             self._taken_at = taken.at
             return Step(self._pace.idle(), taken)
@@ -191,10 +187,11 @@ class Watcher:
         if has_changed:
             self.saved_at = max((series.last for series in activity.rhythm.saves()), default=-math.inf)
         is_over = self.saved_at > saves.saved_at and activity.rhythm.is_settled(activity.looked)
-        if is_over:
-            saves.note_save(activity.listing, self.saved_at, activity.growth.is_log, activity.open.__contains__)
         if is_over or has_changed:
-            saves.note_progress(activity.listing)
+            listing = self.capture.sizes.without_holes(activity.listing)
+            if is_over:
+                saves.note_save(listing, self.saved_at, activity.growth.is_log, activity.open.__contains__)
+            saves.note_progress(listing)
         self._pace.note_scan(thread_time() - cpu)
         interval = IDLE_SECONDS if activity.changed_at > activity.checked_at else LOGS_SECONDS
         if activity.listing and activity.looked - activity.checked_at >= interval:
@@ -224,38 +221,16 @@ class Watcher:
         return waited >= timing.DEADLINE_SECONDS and waited >= self._deadline_seconds()
 
     def _try(self) -> Taken:
-        """Raises _Postponed, and the errors of `Capture.copy`."""
+        """Raises the errors of `Instants.captured`."""
         activity, began = self._activity, self._activity.looked
-        state = self._choose()
-        pauses = self._needs_pause()
-        if pauses and began < self._pauses.next_at:
-            raise _Postponed("its files change faster than they can be copied")
-        self._compare_mapped()
-        lent = self.capture.reserve(state.listing, lambda path: path in activity.open or activity.growth.is_log(path))
-        with self.capture.of({}) as scratch, ExitStack() as pause:
-            if pauses:
-                pause.enter_context(self._paused())
-                state = self._choose()
-                self._compare_mapped()
-            listing = {path: stamp for path, stamp in activity.listing.items() if path not in state.drafts}
-            plan = self._plan(listing, lent)
-            self._received.look(scratch)
-            if self._is_last_resort:
-                instant.outlast_tick(listing, ())
-            else:
-                listing = instant.confirmed(activity, listing, plan.growing, state.drafts)
-            with self.capture.of(listing) as files:
-                self.capture.copy(files, plan, resume=pause.close)
-                self._add_received(files, scratch)
-                self._note_open(files, activity.open)
-                deadline_seconds, taken = self._deadline_seconds(), self._store_running(files, state)
+        subject = Subject(self._choose, self._may_advance, lambda path, now: path in self._state.drafts, self._received)
+        accepts_flaws = began - self._waits_since >= timing.DEADLINE_SECONDS
+        with self._instants.captured(subject, accepts_flaws=accepts_flaws) as files:
+            self._note_open(files, activity.open)
+            deadline_seconds, taken = self._deadline_seconds(), self._store_running(files, self._state)
         self._received.note_stored()
         self._logs.spend(began, self._clock(), deadline_seconds)
         return taken
-
-    def _add_received(self, files: Files, scratch: Files) -> None:
-        files.received = self._received.entries(scratch)
-        files.sources |= scratch.sources
 
     def _note_open(self, files: Files, open: Mapping[bytes, bool]) -> None:
         """The next attempt must not give followers a file that this one was writing."""
@@ -266,84 +241,63 @@ class Watcher:
                 path: appends for path, appends in open.items() if self._is_followed(path) and not is_whole(path)
             }
 
-    @property
-    def _is_last_resort(self) -> bool:
-        """A try has failed despite a pause, so the job now stays paused until all is copied. Whatever changes even then
-        has a writer that the node cannot pause, and each file can only be checked separately."""
-        return self._failures > TRIES_UNPAUSED
+    def _may_advance(self, path: bytes, now: Stamp) -> bool:
+        """A change to any other file may be the start of a save, which has not been judged."""
+        activity = self._activity
+        has_grown = now.size > activity.listing[path].size
+        return activity.open_files.is_stream(path) or (has_grown and activity.growth.is_log(path))
 
-    def _compare_mapped(self) -> None:
-        """A mapped file that has not changed needs no new copy. None may be lent."""
-        mapped = self._activity.mapped
-        self.capture.distrust(self.capture.differing(mapped))
-        for path in mapped - self.capture.saves.rewritten:
-            self.capture.saves.note_rewritten(path)
+    def _choose(self) -> Listing:
+        self._state = state = self._judge()
+        return {path: stamp for path, stamp in self._activity.listing.items() if path not in state.drafts}
 
-    def _choose(self) -> _State:
-        """The state to capture, for which the job's open files have been checked. Raises _Postponed."""
+    def _judge(self) -> _State:
+        """The state to capture, for which the job's open files have been checked. Raises Postponed."""
         activity, scan_seconds = self._activity, self._pace.least()
         is_overdue = self._is_overdue(activity.looked)
         if all(series.never_rests(scan_seconds) for series in activity.rhythm.unsettled(activity.looked)):
             activity.check_writers()  # this is costly, and files that still change are in doubt anyway
         doubt = judge.doubt_about(activity.evidence(scan_seconds))
         if doubt is not None and not (is_overdue or doubt.drafts):
-            raise _Postponed(doubt.reason)
+            raise Postponed(doubt.reason)
         activity.check_writers()
         if doubt is None or is_overdue:
-            return _State(activity.listing, doubt)
+            return _State(doubt)
         earlier = activity.before_drafts(doubt.drafts)
-        if earlier is None or earlier.keys().isdisjoint(activity.rhythm.paths()):
-            raise _Postponed(doubt.reason)
-        return _State(earlier, drafts=doubt.drafts)
+        if earlier is None or earlier.listing.keys().isdisjoint(activity.rhythm.paths()):
+            raise Postponed(doubt.reason)
+        return _State(drafts=doubt.drafts, earlier=earlier)
 
-    def _needs_pause(self) -> bool:
-        """Stamps do not show a write through a memory map, nor the progress of a single write in place."""
-        activity = self._activity
-        if self._failures >= TRIES_UNPAUSED or activity.mapped or activity.rhythm.unsettled(activity.looked):
-            return True
-        in_place = {path for path, appends in activity.open.items() if not (appends or activity.growth.is_log(path))}
-        return not in_place.isdisjoint(activity.changed_files())
-
-    @contextmanager
-    def _paused(self) -> Iterator[None]:
-        """Pauses the job, and scans its files again."""
-        began = self._clock()
+    def _cut_back(self, files: Files, state: _State) -> Files:
+        """The files of the state. Raises Changed if they no longer hold an earlier one."""
+        if state.earlier is None:
+            return files
+        listing, contents = state.earlier
         try:
-            with self._writers.paused():
-                self._activity.look()
-                yield
-        finally:
-            self._pauses.spend(began, self._clock(), self._deadline_seconds())
-
-    def _plan(self, listing: Listing, lent: set[bytes]) -> Plan:
-        activity, growth = self._activity, self._activity.growth
-        changed = activity.changed_files().keys() & listing.keys()
-        logs = set(filter(growth.is_log, changed))
-        appended = {path for path in changed if not growth.is_rewritten(path)}
-        busy = changed & {*activity.open, *activity.mapped, *logs}
-        if self._is_last_resort:
-            return Plan(self._marks(logs | appended), urgent=listing, lent=lent - busy)
-        return Plan(self._marks(logs), urgent=busy, extended=(busy & appended) - activity.mapped, lent=lent - busy)
-
-    def _marks(self, paths: Set[bytes]) -> dict[bytes, Mark]:
-        marks = {path: self._activity.growth.mark(path) for path in paths}
-        return {path: mark for path, mark in marks.items() if mark is not None and mark.size}
+            for path, then in listing.items():
+                now = files.listing.get(path, UNKNOWN)
+                if then.is_file and (path in files.flaws or (now != then and now.size <= then.size)):
+                    raise Changed(f"{user_path(path)} keeps changing")
+            return files.before(state.drafts, listing, contents)
+        except Changed:
+            self._activity.forget_earlier()
+            raise
 
     def _store_running(self, files: Files, state: _State) -> Taken:
         activity = self._activity
-        if state.drafts:
-            files = files.before(state.drafts, state.listing)
+        files = self._cut_back(files, state)
         self._withheld = self._to_withhold(state.doubt)
-        unfinished = {*activity.open, *self._withheld}
+        unfinished = {*activity.open, *self._withheld, *files.flaws}
         snapshot = self._trees.store(files, RUNNING, state.doubt, is_overdue=True, unfinished=unfinished)
-        unreadable = [text for path, text in files.skipped.items() if files.listing[path].is_file]
-        self._unreadable = f"left out of its snapshots: {first_of(unreadable)}" if unreadable else ""
+        flaws = [f"{user_path(path)} {phrase}" for path, phrase in sorted(files.flawed().items())]
+        self._flaws = f"its newest snapshot is incomplete: {first_of(flaws)}" if flaws else ""
         if self._in_gang:
             self._pace.note_gang_snapshot()
         self._was_overdue = state.doubt is not None
-        period = activity.taken(files.listing, is_doubtful=self._was_overdue)
+        entries = None if files.flaws else files.entries
+        period = activity.taken(files.listing, is_doubtful=self._was_overdue, entries=entries)
         # Closing a file changes no timestamp, but may end a doubt or let followers have the file.
-        activity.has_minor_changes |= self._was_overdue or bool(self._job.spec.followed and unfinished)
+        activity.has_minor_changes |= self._was_overdue or bool(files.flaws or (self._job.spec.followed and unfinished))
         return Taken(snapshot, activity.looked, period, self.saved_at, large_objects(files.entries.values()))
 
     def _to_withhold(self, doubt: Doubt | None) -> set[bytes]:
@@ -363,7 +317,7 @@ class Watcher:
             activity, had_state = self._activity, self._trees.has_state
             ran_to_end = ending == COMPLETED and not end.was_asked  # a job that is stopped early also completes
             self._look_last(end, is_judged=self._in_gang or not ran_to_end)
-            state = _State(activity.listing) if ran_to_end else self._last_state(end, ending)
+            state = _State() if ran_to_end else self._last_state(end, ending)
             damage = "" if ran_to_end else self._damage(end)
             returned = {} if end.is_preempted else self._returned()
             with self.capture.of({}) as scratch, self.capture.of(activity.listing | returned) as files:
@@ -372,6 +326,7 @@ class Watcher:
                 self._link_last(files, returned)
                 if files.project is not None:
                     self._job.act(note_linking, self._job)
+                state = self._provable(files, state, end)
                 self._note_open(files, self._left_open(end, None if ending == COMPLETED else state.doubt))
                 is_stored = self._needs_last_snapshot(files, ending) and (ending == COMPLETED or not damage)
                 taken = self._store_last(files, state, end, ending) if is_stored else None
@@ -402,20 +357,19 @@ class Watcher:
         return self._job.act(places.list_of, places.returned)
 
     def _link_last(self, files: Files, returned: Listing) -> None:
-        activity = self._activity
-        marks = self._marks(activity.listing.keys())
-        self.capture.link(files, {path: mark for path, mark in marks.items() if activity.growth.is_log(path)})
-        files.listing = activity.listing
+        self.capture.link(files)
+        files.listing = self._activity.listing
         files.returned = returned
 
     def _add_last_received(self, files: Files, scratch: Files) -> str:
         """Returns why the files must not become a snapshot, or "". The job's outputs do not depend on this."""
         try:
-            self._received.look(scratch)
-            self._add_received(files, scratch)
-        except (Changed, OSError) as error:
+            with self._received.reading(scratch):
+                changed = self._received.changed()
+            self._received.add_to(files, scratch)
+        except OSError as error:
             return f"a folder that it follows cannot be copied: {error}"
-        return ""
+        return f"{user_path(max(changed))}, in a folder that it follows, keeps changing" if changed else ""
 
     def _look_last(self, end: End, *, is_judged: bool) -> None:
         activity = self._activity
@@ -433,9 +387,16 @@ class Watcher:
         activity = self._activity
         doubt = judge.doubt_about(activity.evidence(end=end))
         if doubt is None or ending == COMPLETED or self._is_overdue(end.at):
-            return _State(activity.listing, doubt)
+            return _State(doubt)
         earlier = activity.before_drafts(doubt.drafts)
-        return _State(activity.listing, doubt) if earlier is None else _State(earlier, drafts=doubt.drafts)
+        return _State(doubt) if earlier is None else _State(drafts=doubt.drafts, earlier=earlier)
+
+    def _provable(self, files: Files, state: _State, end: End) -> _State:
+        """The `state`, or the present one if a log turns out to have done more than grow."""
+        with suppress(Changed):
+            self._cut_back(files, state)
+            return state
+        return _State(judge.doubt_about(self._activity.evidence(end=end)))
 
     def _damage(self, end: End) -> str:
         """Why the files may not be what the program meant to write, or ""."""
@@ -449,8 +410,7 @@ class Watcher:
 
     def _store_last(self, files: Files, state: _State, end: End, ending: str) -> Taken:
         activity, doubt = self._activity, None if ending == COMPLETED else state.doubt
-        if state.drafts:
-            files = files.before(state.drafts, state.listing)
+        files = self._cut_back(files, state)
         unfinished = set() if doubt is None else {doubt.path, *self._withheld, *activity.rhythm.paths()}
         if ending != COMPLETED and end.was_killed:
             unfinished.update(filter(activity.open_files.is_stream, {*activity.open, *activity.rhythm.paths()}))

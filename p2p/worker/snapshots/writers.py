@@ -1,151 +1,127 @@
-"""Finds the files that a job's processes have open or mapped for writing, and pauses those processes.
-
-A separate shell resumes them when its pipe from the node closes, so a node that dies leaves no job stopped.
-"""
+"""Finds the files that a job's processes have open or mapped for writing, and those processes. Blocks."""
 
 from __future__ import annotations
 
 import os
 import re
-import signal
 import stat
-import subprocess
-import threading
-import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
+from typing import NamedTuple
 
-from p2p.runner.linux import processes
 from p2p.runner.linux.processes import Stat
+from p2p.system.job_user import JobUser, acting
 from p2p.system.syscalls import file_system_type
 from p2p.worker.folders.folder_scan import open_quietly
 from p2p.worker.snapshots.names import name_of
+from p2p.worker.snapshots.pausing import Pause, Pauser
 from p2p.worker.snapshots.places import Listing, Places
 from p2p.worker.workspace.image_layout import MIRROR
 
-STOP_SECONDS = 5.0  # for processes to act on SIGSTOP
-STOP_CHECK_SECONDS = 0.001
-STOP_ROUNDS = 10
-# Resumes the processes when its input closes, even if the node has died.
-_CONTINUE = 'read line; kill -s CONT "$@"'
 _WRITABLE_MAP = re.compile(rb"w[-x]s \w+ \w+:\w+ (\d+) +(/.*)")  # man 5 proc_pid_maps
 _TIMES_ON_PAGE_FAULT = (0xEF53, 0x58465342, 0x9123683E, 0x794C7630)  # ext4, XFS, btrfs and overlayfs
 _ATTEMPT = re.compile(rb"\.[0-9]+(?=/)")  # the end of the name of an attempt's folder
 
 
-class JobWriters:
-    """`members` lists the processes of the job. Those of another user, or of a container daemon, are not seen.
-    Pauses with the same `lock` take turns, because the end of one would also end the other."""
+class Descriptor(NamedTuple):
+    """One that is open for writing. `link` is its path in /proc, and `shown` the path that its process has opened."""
 
-    def __init__(self, members: Callable[[], Sequence[Stat]], lock: threading.Lock | None = None) -> None:
-        self._members, self._lock = members, lock or threading.Lock()
+    link: str
+    shown: bytes
+    appends: bool
+
+
+class JobWriters:
+    """`members` lists the processes that may belong to the job, which runs as `user` if that is not the node's. Without
+    a `pauser`, nothing is paused."""
+
+    def __init__(
+        self, members: Callable[[], Sequence[Stat]], pauser: Pauser | None = None, user: JobUser | None = None
+    ) -> None:
+        self.processes = members
+        self._pauser = pauser
+        self._user = user
 
     def at_present(self) -> JobWriters:
         """The processes that exist now, for several queries. Finding them reads every process of the machine."""
-        members = self._members()
-        return JobWriters(lambda: members)
+        members = self.processes()
+        return JobWriters(lambda: members, self._pauser, self._user)
+
+    def inspecting(self, pid: int) -> AbstractContextManager[None]:
+        return inspecting(pid, self._user)
 
     def open_files(self, places: Places) -> dict[bytes, bool]:
         """The paths in these places that are open for writing, each with whether it is open for appending."""
         tops = [(os.fsencode(os.path.realpath(place.path)), place.prefix) for place in places.all]
         folder = os.fsencode(os.path.realpath(places.folder))
         found: dict[bytes, bool] = {}
-        for process in self._members():
-            for descriptor, shown in open_for_writing(process.pid):
-                location = _on_host(shown, f"/proc/{process.pid}/fd/{descriptor}", folder, places.is_in_image)
-                for top, prefix in tops:
-                    if location == top or location.startswith(top + b"/"):
-                        path = prefix + location[len(top) :]
-                        found[path] = found.get(path, True) and _appends(process.pid, descriptor)
+        for process in self.processes():
+            with self.inspecting(process.pid):
+                for link, shown, appends in open_for_writing(process.pid):
+                    location = _on_host(shown, link, folder, places.is_in_image)
+                    for top, prefix in tops:
+                        if location == top or location.startswith(top + b"/"):
+                            path = prefix + location[len(top) :]
+                            found[path] = found.get(path, True) and appends
         return found
 
     def has_open(self, file: os.stat_result) -> bool:
         """Whether a process has this file open, in any mode."""
-        for process in self._members():
-            with suppress(OSError), os.scandir(f"/proc/{process.pid}/fd") as entries:
+        for process in self.processes():
+            with self.inspecting(process.pid), suppress(OSError), os.scandir(f"/proc/{process.pid}/fd") as entries:
                 for entry in entries:
                     with suppress(OSError):
                         if os.path.samestat(entry.stat(), file):
                             return True
         return False
 
-    def mapped_files(self, listing: Listing) -> set[bytes]:
-        """The files of a listing that a process can write to through a shared memory map.
+    def mapped_files(self, listing: Listing) -> dict[bytes, set[int]]:
+        """The files of a listing that processes can write to through a shared memory map, each with their pids.
 
         A job may see its files at other paths than the node, so they are recognized by name and inode. On overlayfs
         the inodes may differ, and then the end of the path must do."""
-        by_name = defaultdict[bytes, dict[bytes, int]](dict)
-        for process in self._members():
-            for shown, inode in _writable_maps(process.pid):
-                by_name[name_of(shown)][shown] = inode
+        by_name = defaultdict[bytes, set[tuple[bytes, int, int]]](set)
+        for process in self.processes():
+            with self.inspecting(process.pid):
+                for shown, inode in _writable_maps(process.pid):
+                    by_name[name_of(shown)].add((shown, inode, process.pid))
         if not by_name:
-            return set()
-        inodes = set()
+            return {}
+        pids = defaultdict[int, set[int]](set)  # by inode
         for path, stamp in listing.items():
-            for shown, inode in by_name.get(name_of(path), {}).items():
+            for shown, inode, pid in by_name.get(name_of(path), ()):
                 if inode == stamp.inode or shown.endswith(b"/" + path.partition(b"/")[2]):
-                    inodes.add(stamp.inode)
-        return {path for path, stamp in listing.items() if stamp.is_file and stamp.inode in inodes}
+                    pids[stamp.inode].add(pid)
+        return {path: pids[stamp.inode] for path, stamp in listing.items() if stamp.is_file and stamp.inode in pids}
 
-    @contextmanager
-    def paused(self) -> Iterator[None]:
-        """Pauses the job's writes, as far as possible. Processes that were already stopped stay stopped."""
-        with self._lock, ExitStack() as resumers:
-            seen: set[int] = set()
-            for _ in range(STOP_ROUNDS):  # a process may have started another before it stopped
-                members = (process for process in self._members() if process.pid not in seen)
-                running = [process for process in members if process.alive and process.state not in "Tt"]
-                if not running:
-                    break
-                seen.update(process.pid for process in running)
-                resumers.enter_context(_resumer(running))
-                _stop(running)
-            yield
+    def holders(self, listing: Listing) -> set[int]:
+        """The pids that have any of these files open or mapped for writing."""
+        pids = set[int]().union(*self.mapped_files(listing).values())
+        inodes = {stamp.inode for stamp in listing.values()}
+        for process in self.processes():
+            with self.inspecting(process.pid):
+                for descriptor in open_for_writing(process.pid):
+                    with suppress(OSError):
+                        if Path(descriptor.link).stat().st_ino in inodes:
+                            pids.add(process.pid)
+        return pids
 
-
-class SessionWriters(JobWriters):
-    @contextmanager
-    def paused(self) -> Iterator[None]:
-        """Does nothing, because a shell would move a stopped command to the background."""
-        yield
+    def paused(self, processes: Sequence[Stat] | None = None) -> AbstractContextManager[Pause]:
+        """Pauses these processes, by default all, as far as that is possible without the job seeing it."""
+        if self._pauser is None:
+            return nullcontext(Pause())
+        return self._pauser.paused(self.processes() if processes is None else processes)
 
 
-def _resumer(stopped: Sequence[Stat]) -> subprocess.Popen[bytes]:
-    command = ["/bin/sh", "-c", _CONTINUE, "p2p-pause", *(str(process.pid) for process in reversed(stopped))]
-    quiet = subprocess.DEVNULL
-    return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=quiet, stderr=quiet, start_new_session=True)
-
-
-def _stop(running: Sequence[Stat]) -> None:
-    """Returns when every thread has finished its system call, which may be a write."""
-    signalled = []
-    for process in running:
-        with suppress(OSError):
-            processes.signal_exactly(process.pid, process.start, signal.SIGSTOP)
-            signalled.append(process.pid)
-    deadline = time.monotonic() + STOP_SECONDS
-    for pid in signalled:
-        while _runs(pid) and time.monotonic() < deadline:
-            time.sleep(STOP_CHECK_SECONDS)
-
-
-def _runs(pid: int) -> bool:
-    with suppress(OSError), os.scandir(f"/proc/{pid}/task") as threads:
-        for thread in threads:
-            now = processes.read_stat(f"{pid}/task/{thread.name}")
-            if now is not None and (now.state in "RS" or (now.state == "D" and not _is_in_vfork(thread.path))):
-                return True
-    return False
-
-
-def _is_in_vfork(thread: str) -> bool:
-    """Such a thread waits for its child, which may be stopped already."""
+def inspecting(pid: int, user: JobUser | None) -> AbstractContextManager[None]:
+    """Gives this thread the permissions to read the process's files in /proc. For those of the jobs' `user`, root
+    would need CAP_SYS_PTRACE, which a container lacks by default."""
     with suppress(OSError):
-        function = Path(thread, "wchan").read_text()
-        return "fork" in function or function == "kernel_clone"
-    return False
+        if user is not None and Path(f"/proc/{pid}/fd").stat().st_uid == user.uid:
+            return acting(user)
+    return nullcontext()
 
 
 def _writable_maps(pid: int) -> Iterator[tuple[bytes, int]]:
@@ -162,13 +138,17 @@ def shows_first_mapped_write(location: bytes) -> bool:
     return False
 
 
-def open_for_writing(pid: int) -> Iterator[tuple[str, bytes]]:
-    """The descriptors of a process that are open for writing, according to the link's mode, with their targets."""
+def open_for_writing(pid: int) -> Iterator[Descriptor]:
+    """The descriptors of files that a process has open for writing. The mode of a link rules most others out cheaply,
+    but gVisor shows every link as writable."""
     with suppress(OSError), os.scandir(f"/proc/{pid}/fd") as entries:
         for entry in entries:
             with suppress(OSError):
-                if entry.stat(follow_symlinks=False).st_mode & stat.S_IWUSR:
-                    yield entry.name, os.fsencode(Path(entry.path).readlink())
+                if not entry.stat(follow_symlinks=False).st_mode & stat.S_IWUSR:
+                    continue
+                shown = os.fsencode(Path(entry.path).readlink())
+                if shown.startswith(b"/") and (flags := _flags(pid, entry.name)) & os.O_ACCMODE != os.O_RDONLY:
+                    yield Descriptor(entry.path, shown, bool(flags & os.O_APPEND))
 
 
 def _on_host(shown: bytes, descriptor: str, folder: bytes, is_in_image: bool) -> bytes:
@@ -185,9 +165,9 @@ def _on_host(shown: bytes, descriptor: str, folder: bytes, is_in_image: bool) ->
     return shown
 
 
-def _appends(pid: int, descriptor: str) -> bool:
-    with suppress(OSError):
-        for line in Path(f"/proc/{pid}/fdinfo/{descriptor}").read_bytes().splitlines():
-            if line.startswith(b"flags:"):
-                return bool(int(line.split()[1], 8) & os.O_APPEND)
-    return False
+def _flags(pid: int, descriptor: str) -> int:
+    """Raises OSError."""
+    for line in Path(f"/proc/{pid}/fdinfo/{descriptor}").read_bytes().splitlines():
+        if line.startswith(b"flags:"):
+            return int(line.split()[1], 8)
+    return os.O_WRONLY

@@ -6,9 +6,7 @@ Borders are at fixed offsets, so a source that has resumed cuts its files into t
 from __future__ import annotations
 
 import os
-import random
 from collections.abc import Callable, Iterator, Sequence
-from pathlib import Path
 from typing import NamedTuple
 
 from p2p.features.components.delivery.editions import EMPTY, Piece, Read, Version
@@ -17,10 +15,9 @@ from p2p.filestore.store import Store
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.content import CHUNK_BYTES, digest_of, read_fully
 from p2p.worker.folders.folder_scan import Stamp
-from p2p.worker.snapshots.storing.files import Changed
+from p2p.worker.snapshots.storing.files import Changed, Files
 
 SMALL_BYTES = 64 << 10  # a piece of a database, or of the end of a growing file
-SAMPLED_PIECES = 3  # of the large pieces of a growing file, so many are read again for each edition
 TEXT_BYTES = 4_096  # at each end of a file
 
 
@@ -33,13 +30,13 @@ class Cut(NamedTuple):
 
 
 class Cutter:
-    """Stages pieces in a `folder` of the node, and lists them in `sources`. Raises Changed and OSError."""
+    """Stages pieces in the folder of a capture, and lists them in its `sources`. Raises Changed and OSError."""
 
-    def __init__(self, store: Store, folder: Path, make_room: Callable[[int], None]) -> None:
+    def __init__(self, store: Store, files: Files, make_room: Callable[[int], None]) -> None:
         self.store = store
-        self._folder = folder
+        self._folder = files.staging
         self._make_room = make_room
-        self.sources: dict[str, Path] = {}
+        self.sources = files.sources
 
     def stage(self, data: bytes, previous: Piece = EMPTY) -> Piece:
         """The `previous` piece at this place is known to be in the store."""
@@ -55,6 +52,11 @@ class Cutter:
             path = self._folder / piece.object
             path.write_bytes(data)
             self.sources[piece.object] = path
+
+    def has(self, version: Version) -> bool:
+        """Whether all of its pieces are staged or stored. Call it as the node."""
+        unstaged = tuple(piece for piece in version.pieces if piece.object not in self.sources)
+        return version._replace(pieces=unstaged).is_in(self.store)
 
     def file(self, handle: int, size: int, extended: Version | None, *, grows: bool) -> tuple[Piece, ...]:
         """The first `size` bytes of a file, which starts with the version that it has `extended`."""
@@ -105,17 +107,19 @@ def reader(handle: int) -> Read:
     return lambda offset, length: read_fully(handle, length, offset)
 
 
-def extends(handle: int, now: Stamp, previous: Cut, *, is_thorough: bool = False) -> bool:
-    """Whether a file still starts with its previous version. If it has grown, this checks only both ends and a
-    sample of the middle, unless it `is_thorough`."""
+def extends(handle: int, now: Stamp, previous: Cut) -> bool:
+    """Whether a file still starts with its previous version. It reads all of that."""
+    if not seems_to_extend(handle, now, previous):
+        return False
+    return all(piece.is_at(offset, reader(handle)) for offset, piece in previous.version.by_offset().items())
+
+
+def seems_to_extend(handle: int, now: Stamp, previous: Cut) -> bool:
+    """As `extends`, but it reads only the last piece."""
     if now.inode != previous.stamp.inode or now.size < previous.version.size:
         return False
-    pieces = previous.version.by_offset()
-    middle = [offset for offset, piece in pieces.items() if offset and piece.size == CHUNK_BYTES]
-    if not is_thorough and (now == previous.stamp or now.size > previous.stamp.size):
-        for offset in random.sample(middle, max(len(middle) - SAMPLED_PIECES, 0)):
-            del pieces[offset]
-    return all(piece.is_at(offset, reader(handle)) for offset, piece in pieces.items())
+    last = previous.version.pieces[-1]
+    return last.is_at(previous.version.size - last.size, reader(handle))
 
 
 def lacks_pages(state: Committed) -> bool:

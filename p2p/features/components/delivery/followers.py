@@ -28,7 +28,6 @@ from p2p.worker.hooks import AttemptHook
 from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from p2p.worker.snapshots.restoring import member_trees
-from p2p.worker.snapshots.writers import JobWriters
 
 log = logging.getLogger(__name__)
 
@@ -47,14 +46,16 @@ class Followers(AttemptHook):
         self._received = WeakValueDictionary[Key, ReceivedFolders]()
 
     def _folder(self, job: LocalJob, path: str) -> FollowedFolder:
-        return FollowedFolder(job, path, JobWriters(partial(self._snapshots.processes, job), job.pausing))
+        return FollowedFolder(job, path, self._snapshots.members(job))
 
     def received(self, job: LocalJob) -> ReceivedFolders:
         """Deliveries and snapshots share this object for as long as either lasts."""
         received = self._received.get(job.key)
         if received is None:
             folders = {path: self._folder(job, path) for path in job.spec.follows}
-            received = ReceivedFolders(job, folders, self._files.store, self._files.make_room)
+            received = ReceivedFolders(
+                job, folders, self._files.store, self._files.make_room, self._snapshots.writers(job)
+            )
             self._received[job.key] = received
         return received
 

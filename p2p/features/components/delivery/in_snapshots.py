@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Collection, Iterator, Mapping, Set
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, suppress
 from heapq import nlargest
 from typing import Any
 
@@ -21,7 +21,7 @@ from p2p.features.components.delivery.cutting import Cut, Cutter
 from p2p.features.components.delivery.editions import Content, Kind, Piece, Version
 from p2p.features.components.delivery.followed_folder import FollowedFolder
 from p2p.features.components.delivery.ledger import CORRUPT, HALF_PATCHED, Row, unpacked_rows, unpacked_serials
-from p2p.features.components.delivery.local_folder import mtime_of
+from p2p.features.components.delivery.local_folder import has_content, mtime_of
 from p2p.features.components.delivery.volumes import unpack
 from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.store import Store
@@ -31,10 +31,12 @@ from p2p.transfer.tree import BadTree, Entry, shown
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders import job_moves
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
-from p2p.worker.snapshots import instant
+from p2p.worker.snapshots.instant.reading import outlast_tick
+from p2p.worker.snapshots.places import RECEIVED
 from p2p.worker.snapshots.received import Received
 from p2p.worker.snapshots.storing.files import Changed, Files
-from p2p.worker.snapshots.storing.staging import is_as_listed
+from p2p.worker.snapshots.storing.sources import is_as_listed
+from p2p.worker.snapshots.writers import JobWriters
 
 FORMAT = 1
 INDEX = b"index"
@@ -44,13 +46,18 @@ MOST_ENDS = 100  # of appended files
 
 class ReceivedFolders(Received):
     def __init__(
-        self, job: LocalJob, folders: Mapping[str, FollowedFolder], store: Store, make_room: Callable[[int], None]
+        self,
+        job: LocalJob,
+        folders: Mapping[str, FollowedFolder],
+        store: Store,
+        make_room: Callable[[int], None],
+        writers: JobWriters,
     ) -> None:
         self._job = job
         self.folders = folders
         self._store = store
         self._make_room = make_room
-        self._states = {path: _State(folder, store) for path, folder in folders.items()}
+        self._states = {path: _State(folder, store, writers) for path, folder in folders.items()}
 
     def has_consumed(self) -> bool:
         return any(self._job.act(state.has_consumed) for state in self._states.values())
@@ -60,22 +67,40 @@ class ReceivedFolders(Received):
             with folder.changing:
                 pass
 
-    def look(self, scratch: Files) -> None:
-        cutter = Cutter(self._store, scratch.staging, self._make_room)
-        for state in self._states.values():
-            self._job.act(state.look, cutter)
-        scratch.sources |= cutter.sources
+    def prepare(self, scratch: Files) -> None:
+        with self.reading(scratch):
+            pass
 
-    def entries(self, scratch: Files) -> list[Entry]:
-        cutter = Cutter(self._store, scratch.staging, self._make_room)
-        cutter.sources = scratch.sources
+    @contextmanager
+    def reading(self, scratch: Files) -> Iterator[None]:
+        """Deliveries wait meanwhile."""
+        with ExitStack() as locks:
+            for folder in self.folders.values():
+                self._job.act(folder.catch_up)
+            for folder in self.folders.values():
+                locks.enter_context(folder.changing)
+            cutter = self._cutter(scratch)
+            for state in self._states.values():
+                self._job.act(state.look, cutter)
+            yield
+
+    def _cutter(self, scratch: Files) -> Cutter:
+        return Cutter(self._store, scratch, self._make_room)
+
+    def changed(self) -> set[bytes]:
+        names = ((path, name) for path, state in self._states.items() for name in self._job.act(state.changed))
+        return {RECEIVED + os.fsencode(path) + b"/" + name for path, name in names}
+
+    def add_to(self, files: Files, scratch: Files) -> None:
+        cutter = self._cutter(scratch)
         index = {}
         pieces = set[Piece]()
         for path, state in self._states.items():
             index[path] = state.packed()
             pieces.update(piece for piece in state.pieces() if piece.size)
         entries = [piece.entry(b"%d" % number) for number, piece in enumerate(sorted(pieces))]
-        return [*entries, cutter.stage(msgpack.packb([FORMAT, index])).entry(INDEX)]
+        files.received = [*entries, cutter.stage(msgpack.packb([FORMAT, index])).entry(INDEX)]
+        files.sources |= scratch.sources
 
     def note_stored(self) -> None:
         for state in self._states.values():
@@ -108,8 +133,9 @@ class ReceivedFolders(Received):
 class _State:
     """One folder at the instant of a snapshot. Call the methods that use the folder on the job's behalf."""
 
-    def __init__(self, folder: FollowedFolder, store: Store) -> None:
+    def __init__(self, folder: FollowedFolder, store: Store, writers: JobWriters) -> None:
         self._folder = folder
+        self._writers = writers
         self._local = folder.local
         self._store = store
         self._serials: Mapping[str, Any] = {}
@@ -117,6 +143,9 @@ class _State:
         self._delivered: dict[bytes, Stamp] = {}  # the files that are there as they were delivered
         self._stored: Collection[bytes] = ()  # those of the last snapshot
         self._cuts: dict[bytes, Cut] = {}  # the files that had to be read
+        self._listing: dict[bytes, Stamp] | None = None  # that was read; None for a shared folder
+        self._mapped: Collection[bytes] = ()  # those of its files whose stamps prove nothing
+        self._torn: set[bytes] = set()  # those that changed while they were read
         self.files: dict[bytes, Version] = {}
 
     def has_consumed(self) -> bool:
@@ -139,36 +168,56 @@ class _State:
     def look(self, cutter: Cutter) -> None:
         """Also reads the files that no source has as they are. A folder that others share keeps changing, so only
         its ledger and its list of files are taken."""
-        folder = self._folder
-        folder.catch_up()
-        with folder.changing:
-            if not folder.ledger.exists:
-                folder.ledger.refresh()
-            self._serials = dict(folder.ledger.serials)
-            self._rows = dict(folder.ledger.rows)
-            listing = self._list()
-            self._delivered = {name: stamp for name, stamp in listing.items() if self._is_delivered(name, listing)}
-            self.files = {}
-            if not self._is_shared():
-                self._read_own(listing, cutter)
-                if self._list() != listing:
-                    raise Changed(f"{self._local.name!r} keeps changing")
+        ledger = self._folder.ledger
+        if not ledger.exists:
+            ledger.refresh()
+        self._serials = dict(ledger.serials)
+        self._rows = dict(ledger.rows)
+        listing = self._list()
+        self._delivered = {name: stamp for name, stamp in listing.items() if self._is_delivered(name, listing)}
+        self.files = {}
+        self._listing = None if self._is_shared() else listing
+        if self._listing is not None:
+            self._read_own(listing, cutter)
+
+    def changed(self) -> set[bytes]:
+        """The files that are no longer as `look` has found them."""
+        if (before := self._listing) is None:
+            return set()
+        now = self._list()
+        changed = {name for name in before.keys() | now.keys() if before.get(name) != now.get(name)}
+        for name in self.files.keys() & self._mapped:
+            if not has_content(self._local.path(name), self.files[name]):
+                changed.add(name)
+        return changed | self._torn
 
     def _read_own(self, listing: Mapping[bytes, Stamp], cutter: Cutter) -> None:
         """The checkpoint matters more than a file that the job has created here and that cannot be copied."""
         own = {name: stamp for name, stamp in listing.items() if name not in self._delivered or self._may_differ(name)}
-        if own:
-            instant.outlast_tick(own, ())
-        self._cuts = {name: cut for name, cut in self._cuts.items() if name in own}
+        if any(name not in self._cuts or self._cuts[name].stamp != stamp for name, stamp in own.items()):
+            outlast_tick(own)
+        were_mapped = self._mapped
+        self._mapped = self._find_mapped(own)
+        reusable = (self._cuts.keys() & own.keys()).difference(were_mapped, self._mapped)
+        self._cuts = {name: self._cuts[name] for name in reusable}
+        self._torn = set()
         unprotected = set()
         for name, stamp in own.items():
             try:
                 self.files[name] = self._read(name, stamp, cutter)
+            except Changed:
+                self._torn.add(name)
             except OSError:
                 if name.removesuffix(b"-wal") in self._rows:
                     raise
                 unprotected.add(shown(name))
         self._local.unprotected = unprotected
+
+    def _find_mapped(self, own: Mapping[bytes, Stamp]) -> list[bytes]:
+        """A delivered file is as its ledger says until the job's first write, which changes its time."""
+        top = RECEIVED + os.fsencode(self._local.name) + b"/"
+        written = {top + name: stamp for name, stamp in own.items() if name not in self._delivered}
+        return [path.removeprefix(top) for path in by_node(self._writers.mapped_files, written)] if written else []
 
     def _may_differ(self, name: bytes) -> bool:
         """Whether a delivered file may have content that its source lacks, or lack lines that were consumed."""
@@ -202,7 +251,7 @@ class _State:
         path = self._local.path(name)
         grows = self._has_lines(name) and name in self._delivered
         previous = self._cuts.get(name)
-        if previous is not None and not by_node(previous.version.is_in, self._store):
+        if previous is not None and not by_node(cutter.has, previous.version):
             previous = None
         if previous is not None and previous.stamp == stamp:
             return previous.version
@@ -215,7 +264,7 @@ class _State:
                 if is_as_listed(handle, stamp, bytes(path)):
                     self._cuts[name] = Cut(stamp, Version(pieces, stamp.mode, stamp.mtime_ns))
                     return self._cuts[name].version
-        raise Changed(f"{shown(name)} in {self._local.name!r} changed while it was read")
+        raise Changed
 
     def packed(self) -> list[Any]:
         """Adds the other delivered files. It reads only the store."""

@@ -18,7 +18,7 @@ from p2p.features.components.delivery import cutting
 from p2p.features.components.delivery.cutting import Cut, Cutter
 from p2p.features.components.delivery.editions import Kind, Version
 from p2p.features.components.delivery.truncations import MOST_FILES, Truncations
-from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, Busy, committed, is_database
+from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, Busy, Locked, committed, is_database
 from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.store import Store
 from p2p.system.syscalls import birth_time_ns
@@ -28,8 +28,9 @@ from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import names, timing
 from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.followed import Inherited
-from p2p.worker.snapshots.places import user_path
 from p2p.worker.snapshots.storing.files import Changed
+
+CATCH_UP_ROUNDS = 20  # to reach the end of a growing file
 
 
 class _Seen(NamedTuple):
@@ -249,15 +250,17 @@ class SourceFiles:
             return True
         return any(cut.version.kind is Kind.LINES and cut.version.size < cut.stamp.size for cut in self.cuts.values())
 
-    # -- reading. These raise Changed and OSError ----------------------------------------------------------------------
+    # -- reading. These raise Changed, Locked and OSError --------------------------------------------------------------
 
     def read(self, path: bytes, cutter: Cutter, *, is_final: bool) -> Cut:
         try:
             if self.is_database(path):
                 return self._read_database(path, cutter)
             return self._read_growing(path, cutter, is_final=is_final)
-        except (Busy, Changed, FileNotFoundError, NotADirectoryError):
-            raise Changed(f"{user_path(path)} changed while it was read") from None
+        except Locked:
+            raise
+        except (Busy, FileNotFoundError, NotADirectoryError):
+            raise Changed from None
 
     def note_edition(self, cuts: dict[bytes, Cut]) -> None:
         self.cuts = cuts
@@ -294,23 +297,36 @@ class SourceFiles:
         if previous is not None and is_unchanged and (previous.version.size == stamp.size or not is_complete):
             return previous
         with open_quietly(self._activity.places.locate(path)) as handle:
-            extended = None
-            is_thorough = is_final or not seen.is_text
-            if previous is not None and cutting.extends(handle, stamp, previous, is_thorough=is_thorough):
-                extended = previous.version
-            is_appended = extended is not None and self._is_appended(path)
-            has_lines = path in self._open or (is_appended and seen.is_text and _had_lines(handle, self.cuts[path]))
+            if previous is not None and cutting.seems_to_extend(handle, stamp, previous):
+                with suppress(Changed):
+                    return self._read_to_end(path, handle, cutter, previous.version, is_complete=is_complete)
+            return self._read_to_end(path, handle, cutter, None, is_complete=is_complete)
+
+    def _read_to_end(
+        self, path: bytes, handle: int, cutter: Cutter, extended: Version | None, *, is_complete: bool
+    ) -> Cut:
+        """Assumes that the file starts with the version that it has `extended`. Once it has reached the file's end, it
+        reads all of it again. Equal readings prove that the file had this content at that length."""
+        seen = self._seen[path]
+        is_appended = extended is not None and self._is_appended(path)
+        has_lines = path in self._open or (is_appended and seen.is_text and _had_lines(handle, self.cuts[path]))
+        kind = Kind.LINES if has_lines else Kind.WHOLE
+        stamp = seen.stamp
+        for _ in range(CATCH_UP_ROUNDS):
             size = stamp.size
             if has_lines and not is_complete:
                 size = max(cutting.line_start(cutting.reader(handle), size), extended.size if extended else 0)
             pieces = cutter.file(handle, size, extended, grows=True)
-            kind = Kind.LINES if has_lines else Kind.WHOLE
-            version = Version(pieces, stamp.mode, stamp.mtime_ns, kind, identity=seen.identity, is_appended=is_appended)
-            cut = Cut(stamp, version)
+            extended = Version(
+                pieces, stamp.mode, stamp.mtime_ns, kind, identity=seen.identity, is_appended=is_appended
+            )
             now = Stamp.of(os.fstat(handle))
-            if now != stamp and not (has_lines and cutting.extends(handle, now, cut)):
-                raise Changed
-        return cut
+            if now == stamp and cutting.extends(handle, now, Cut(stamp, extended)):
+                return Cut(stamp, extended)
+            if now == stamp or not has_lines or now.inode != stamp.inode or now.size < stamp.size:
+                break
+            stamp = now
+        raise Changed
 
     def _is_appended(self, path: bytes) -> bool:
         """Whether the program has been seen to append to a file that starts with its last version."""

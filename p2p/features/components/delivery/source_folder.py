@@ -7,35 +7,37 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Set
-from contextlib import ExitStack
+from collections.abc import Callable, Collection, Iterable, Set
 from typing import NamedTuple
 
 from coordination.job_warnings import FOLLOWED_CONFLICT, JobWarning, first_of
 from coordination.leader.components.following import LATE_SECONDS
 from p2p.features.components.delivery.cutting import Cut, Cutter
 from p2p.features.components.delivery.editions import Kind, Notes, Piece, Version
-from p2p.features.components.delivery.source_files import SourceFiles
+from p2p.features.components.delivery.source_files import SourceFiles, Withheld
+from p2p.features.components.delivery.source_streams import Streams
 from p2p.features.components.delivery.volumes import Volumes
 from p2p.filestore.store import BadPart
 from p2p.runner.confinement.behalf import thread_time
 from p2p.transfer.tree import BadTree
-from p2p.worker.folders.folder_scan import UNKNOWN
-from p2p.worker.snapshots import followed, instant, names, timing
+from p2p.worker.folders.folder_scan import UNKNOWN, Stamp
+from p2p.worker.snapshots import followed, names, timing
 from p2p.worker.snapshots.activity import Activity, Period
 from p2p.worker.snapshots.doubts import judge, temporary
 from p2p.worker.snapshots.doubts.evidence import Doubt
 from p2p.worker.snapshots.doubts.open_files import is_model
-from p2p.worker.snapshots.pace import IDLE_SECONDS, Budget, ScanPace
+from p2p.worker.snapshots.instant.subject import Postponed, Subject
+from p2p.worker.snapshots.instant.tries import Instants
+from p2p.worker.snapshots.pace import IDLE_SECONDS, ScanPace
 from p2p.worker.snapshots.places import Listing, user_path
 from p2p.worker.snapshots.storing.capture import Capture
 from p2p.worker.snapshots.storing.files import Changed, Files
-from p2p.worker.snapshots.storing.staging import Plan
-from p2p.worker.snapshots.watcher import ERROR_SECONDS, PAUSE_AGAIN_SECONDS, TRIES_UNPAUSED
+from p2p.worker.snapshots.watcher import ERROR_SECONDS
 from p2p.worker.snapshots.writers import JobWriters
 
 SCAN_SHARE = 0.2  # of one core
 PAUSE_SHARE = 0.1
+LOCKED = "stays locked and has no journal, as with locking_mode=EXCLUSIVE and journal_mode=OFF or MEMORY"
 
 
 class Made(NamedTuple):
@@ -45,10 +47,6 @@ class Made(NamedTuple):
     at: float
     period: Period
     largest: str
-
-
-class _Postponed(Exception):
-    """No edition is made now, for this reason."""
 
 
 class SourceFolder:
@@ -65,7 +63,6 @@ class SourceFolder:
         self._folder = folder
         self._activity = activity
         self.capture = capture
-        self._writers = writers
         self._clock = clock
         self._job = job = activity.places.job
         self._top = followed.top_of(folder)
@@ -74,10 +71,13 @@ class SourceFolder:
         self._files = SourceFiles(activity, self._uploaded, self._inherited)
         self._volumes = Volumes()
         self._pace = ScanPace(activity, clock)
-        self._pauses = Budget(PAUSE_SHARE, PAUSE_AGAIN_SECONDS)
+        self._instants = Instants(activity, capture, writers, clock, PAUSE_SHARE)
+        self._streams = Streams(activity, self._files, capture)
         self._listing: Listing | None = None  # of the newest edition, unless that has left something for later
         self._drafts: dict[bytes, float] = {}  # since when each has been left out
-        self._failures = 0  # tries since the last edition in which a file changed
+        self._left_out: Set[bytes] = frozenset()  # the drafts that the current try leaves out
+        self._unchanged: dict[bytes, Cut] = {}  # the files that it need not read
+        self._unread: dict[bytes, Withheld] = {}  # the files that the newest edition could not capture
         self._waits_since = math.inf
         self._obstacle = ""
         self.newest: Made | None = None
@@ -88,7 +88,7 @@ class SourceFolder:
         limit = self._clock() - LATE_SECONDS
         if self._waits_since <= limit and self._obstacle:
             return self._obstacle
-        late = [(path, why) for path, why in self._files.withheld.items() if why.since <= limit]
+        late = [(path, why) for path, why in (self._files.withheld | self._unread).items() if why.since <= limit]
         return first_of([f"{user_path(path)} {why.reason}" for path, why in sorted(late) if self._is_awaited(path)])
 
     def warnings(self) -> list[JobWarning]:
@@ -114,6 +114,7 @@ class SourceFolder:
         self._pace.note_scan(thread_time() - cpu)
         idle = max(IDLE_SECONDS, self._pace.least(SCAN_SHARE))
         self._forget_lost()
+        self._instants.tidy()
         if self._activity.listing == self._listing and not self._activity.rhythm.changed:
             self.current_at = self._activity.looked
             self._waits_since = math.inf
@@ -123,23 +124,21 @@ class SourceFolder:
             return min(self._pace.waiting(due_in), idle)
         self._waits_since = min(self._waits_since, self._activity.looked)
         try:
-            self._try()
+            self._make(self._judge)
         except (BadTree, BadPart, OSError) as error:
+            self._instants.start_over()
             self._obstacle = f"its node cannot store the new files: {error}"
             return ERROR_SECONDS
-        except (_Postponed, Changed) as obstacle:
-            if isinstance(obstacle, Changed):
-                self._failures += 1
+        except (Postponed, Changed) as obstacle:
             self._obstacle = str(obstacle)
             return max(min(self._pace.waiting(), idle), min((thread_time() - cpu) / SCAN_SHARE, idle))
         self._waits_since = math.inf
-        self._failures = 0
         self._obstacle = ""
-        return max(idle, thread_time() - cpu)
+        return max(idle, (thread_time() - cpu) / SCAN_SHARE)
 
     def finish(self) -> bool:
         """Makes the last edition of a completed job, and returns True. If it has only whole files and no other
-        ranks, its last snapshot serves as well. Raises Changed, BadTree, BadPart and OSError."""
+        ranks, its last snapshot serves as well. Raises the errors of `Instants.captured`, and BadPart."""
         self._activity.look()
         self._forget_lost()
         self._examine(is_final=True)
@@ -147,30 +146,19 @@ class SourceFolder:
         has_pieces = self._job.act(any, map(self._files.is_read_in_pieces, self._activity.listing))
         if self._job.nodes == 1 and not (grows or has_pieces):
             return False
-        self._make(set(), resume=lambda: None, is_final=True)
+        self._instants.start_over()
+        self._streams.is_final = True
+        self._make(set)
         return True
 
     def _forget_lost(self) -> None:
         """The store drops a tree that is damaged, or whose lent file the program has rewritten."""
         store = self.capture.store
-        if self._failures or (self.newest is not None and not all(map(store.has, self.newest.roots))):
+        if self._instants.failures or (self.newest is not None and not all(map(store.has, self.newest.roots))):
             self._listing = None
             self._files.cuts = {path: cut for path, cut in self._files.cuts.items() if cut.version.is_in(store)}
 
     # -- choosing the moment -------------------------------------------------------------------------------------------
-
-    def _try(self) -> None:
-        left_out = self._judge()
-        with ExitStack() as pause:
-            if self._failures >= TRIES_UNPAUSED:
-                began = self._clock()
-                if began < self._pauses.next_at:
-                    raise _Postponed(self._obstacle)
-                pause.callback(lambda: self._pauses.spend(began, self._clock(), LATE_SECONDS))
-                pause.enter_context(self._writers.paused())
-                self._activity.look()
-                left_out = self._judge()
-            self._make(left_out, resume=pause.close)
 
     def _examine(self, *, is_final: bool = False) -> None:
         self._activity.check_writers()
@@ -184,7 +172,7 @@ class SourceFolder:
             activity.open_files.saving.pop(path, None)
 
     def _judge(self) -> set[bytes]:
-        """Returns the drafts to leave out. Raises _Postponed."""
+        """Returns the drafts to leave out. Raises Postponed."""
         activity = self._activity
         self._examine()
         evidence = activity.evidence(self._pace.least())
@@ -194,7 +182,7 @@ class SourceFolder:
         elif doubt.drafts:
             self._note_drafts(doubt.drafts)
         elif self._must_wait(doubt):
-            raise _Postponed(doubt.reason)
+            raise Postponed(doubt.reason)
         else:
             activity.open_files.streams.update(map(names.series_of, activity.open_files.saving))
             self._note_drafts(temporary.drafts_in(evidence)[0])
@@ -210,7 +198,7 @@ class SourceFolder:
             return activity.looked - self._waits_since < timing.SHORT_SAVE_SECONDS
         if any(is_model(path) or names.is_shard(path) for path in activity.open_files.saving):
             return True
-        deadline = timing.deadline_seconds(sum(stamp.size for stamp in activity.changed_files().values()))
+        deadline = timing.deadline_seconds(self.capture.sizes.total(activity.changed_files()))
         return activity.looked - self._waits_since < (2 * deadline if doubt.is_certain else deadline)
 
     def _adds_games(self) -> bool:
@@ -224,57 +212,52 @@ class SourceFolder:
 
     # -- making an edition ---------------------------------------------------------------------------------------------
 
-    def _make(self, drafts: Set[bytes], resume: Callable[[], None], *, is_final: bool = False) -> None:
-        activity = self._activity
-        capture = self.capture
-        unchanged = self._files.unchanged() | self._files.uploaded(capture.store)
-        omitted = {*drafts, *unchanged, *self._files.withheld, *filter(self._files.is_side_file, activity.listing)}
-        listing = {path: stamp for path, stamp in activity.listing.items() if path not in omitted}
-        instant.outlast_tick(listing, ())
-        with capture.of({}) as scratch:
-            cutter = Cutter(capture.store, scratch.staging, capture.make_room)
-            cuts = self._job.act(self._read_pieces, listing, cutter, is_final)
-            whole = {path: stamp for path, stamp in listing.items() if path not in cuts}
-            if self._failures <= TRIES_UNPAUSED:  # otherwise the node cannot pause the writer
-                self._confirm([*whole, *unchanged], cuts)
-            capture.distrust(activity.mapped)
-            lent = capture.reserve(whole, lambda path: path in activity.open)
-            with capture.of(whole) as files:
-                capture.copy(files, Plan(lent=lent), resume)
-                cuts |= unchanged | self._whole_files(files)
-                roots = self._store(files, cuts, cutter)
-        self._note_made(roots, cuts, drafts)
+    def _make(self, judge: Callable[[], Set[bytes]]) -> None:
+        """`judge` returns the drafts to leave out. A file that cannot be captured keeps its previous version."""
+        subject = Subject(lambda: self._choose(judge()), lambda path, now: False, self._ignores, self._streams)
+        is_late = self._activity.looked - self._waits_since >= timing.FOLLOWED_QUIET_SECONDS
+        with self._instants.captured(subject, accepts_flaws=is_late and not self._streams.is_final) as files:
+            unread = files.flaws | dict.fromkeys(self._streams.locked, LOCKED)
+            unread = {path: reason for path, reason in unread.items() if path in self._activity.listing}
+            cuts = self._unchanged | self._streams.cuts | self._whole_files(files)
+            cuts = {path: cut for path, cut in cuts.items() if path not in unread}
+            roots = self._store(files, cuts, unread.keys())
+        since = {path: why.since for path, why in self._unread.items()}
+        self._unread = {path: Withheld(since.get(path, self._waits_since), reason) for path, reason in unread.items()}
+        self._note_made(roots, cuts, self._left_out)
 
-    def _store(self, files: Files, cuts: dict[bytes, Cut], cutter: Cutter) -> list[str]:
+    def _choose(self, drafts: Set[bytes]) -> Listing:
+        """Returns the files to copy whole."""
+        listing = self._activity.listing
+        self._left_out = drafts
+        self._unchanged = self._files.unchanged() | self._files.uploaded(self.capture.store)
+        omitted = {*drafts, *self._unchanged, *self._files.withheld, *filter(self._files.is_side_file, listing)}
+        omitted.update(self._streams.choose([path for path in listing if path not in omitted]))
+        return {path: stamp for path, stamp in listing.items() if path not in omitted}
+
+    def _ignores(self, path: bytes, now: Stamp) -> bool:
+        """Files that were added since the listing do not matter, unless a database may already name them, because it
+        was read later."""
+        if self._files.is_side_file(path):
+            return True
+        if (listed := self._activity.listing.get(path)) is None:
+            return not self._streams.has_new_rows and now.ctime_ns > self._streams.listed_ns
+        is_apart = path in self._streams.paths or path in self._files.withheld or path in self._left_out
+        return listed.is_directory or (is_apart and path not in self._unchanged)
+
+    def _store(self, files: Files, cuts: dict[bytes, Cut], unread: Set[bytes]) -> list[str]:
         """Adds the previous versions of unfinished files to `cuts`, and returns the roots of the edition."""
-        unreadable = [path for path, stamp in files.listing.items() if not (path in cuts or stamp.is_directory)]
-        unfinished = {*unreadable, *self._files.withheld}
+        lacking = files.listing.keys() - cuts.keys() - unread
+        unreadable = [path for path in lacking if not files.listing[path].is_directory]
+        unfinished = {*unreadable, *unread, *self._files.withheld}
         cuts |= {path: self._files.cuts[path] for path in unfinished if self._files.keeps_previous(path)}
         versions = {self._name(path): cut.version for path, cut in cuts.items()}
         if not followed.passes_on_uploads(self._job):
             versions = {name: version for name, version in versions.items() if not version.is_uploaded}
+        cutter = Cutter(self.capture.store, files, self.capture.make_room)
         roots, trees = self._volumes.pack(versions, self._notes(unfinished, unreadable), cutter.store, cutter.stage)
-        files.sources |= cutter.sources
         self.capture.keep(files, trees)
         return roots
-
-    def _read_pieces(self, listing: Listing, cutter: Cutter, is_final: bool) -> dict[bytes, Cut]:
-        paths = filter(self._files.is_read_in_pieces, listing)
-        return {path: self._files.read(path, cutter, is_final=is_final) for path in paths}
-
-    def _confirm(self, whole: Collection[bytes], cuts: Mapping[bytes, Cut]) -> None:
-        """Raises Changed unless the folder had these files at one instant. Files that were added since do not matter,
-        unless a database may already name them, because it was read later."""
-        listed = self._activity.listing
-        again = self._activity.list_files()
-        for path in whole:
-            if again.get(path) != listed[path] and not listed[path].is_directory:
-                raise Changed(f"{user_path(path)} keeps changing")
-        has_new_rows = any(self._files.is_database(path) and cuts[path] != self._files.cuts.get(path) for path in cuts)
-        newest_ns = max((stamp.ctime_ns for stamp in listed.values() if not stamp.is_directory), default=0)
-        for path in again.keys() - listed.keys():
-            if (has_new_rows or again[path].ctime_ns <= newest_ns) and not self._files.is_side_file(path):
-                raise Changed(f"{user_path(path)} keeps changing")
 
     def _whole_files(self, files: Files) -> dict[bytes, Cut]:
         cuts = {}
@@ -315,7 +298,7 @@ class SourceFolder:
         period = activity.taken(listing, is_doubtful=False)
         largest = user_path(max(sizes, key=sizes.__getitem__, default=self._top))
         self.newest = Made(roots, activity.looked, period, largest)
-        self._listing = None if known.may_change_unseen() else listing
+        self._listing = None if known.may_change_unseen() or self._unread else listing
         # A file that is withheld briefly may have existed for some time before it was first examined.
         awaited = [why.since - timing.LONGEST_QUIET_SECONDS for why in known.withheld.values() if why.is_brief]
         self.current_at = min([activity.looked, *awaited])

@@ -29,6 +29,10 @@ class Busy(Exception):
     """The database cannot be used at the moment. Try again later."""
 
 
+class Locked(Busy):
+    """A writer keeps the whole database locked, and has no journal from which its committed state could be read."""
+
+
 def is_database(start: bytes) -> bool:
     return start.startswith(_MAGIC)
 
@@ -106,7 +110,7 @@ def _find_overlay(stack: ExitStack, location: bytes, handle: int) -> Overlay | N
         wal = files.open_if_present(stack, location + b"-wal")
         return side_files.of_wal(wal, files.open_if_present(stack, location + b"-shm"))
     if journal is None and files.held_lock(handle, files.SHARED) == fcntl.F_WRLCK:
-        raise Busy("a writer has locked the database, and has no journal on disk")
+        raise Locked("a writer has locked the database, and has no journal on disk")
     return None
 
 

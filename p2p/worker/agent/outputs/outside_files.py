@@ -30,7 +30,7 @@ from p2p.worker.confinement.site import TMP
 from p2p.worker.inspection.processes import members
 from p2p.worker.reports.small_files import write_new
 from p2p.worker.snapshots.names import is_weights
-from p2p.worker.snapshots.writers import open_for_writing
+from p2p.worker.snapshots.writers import inspecting, open_for_writing
 
 log = logging.getLogger(__name__)
 
@@ -67,8 +67,10 @@ class OutsideFiles:
         cpu_before, by_key = time.thread_time(), {job.key: job for job in jobs}
         for process, key in members({job.pid: job.key for job in jobs if job.pid}, self._runner_pid()):
             job = by_key[key]
-            for _, shown in open_for_writing(process.pid):
-                if shown.startswith(b"/") and not is_within(path := os.fsdecode(shown), (job.directory, "/dev")):
+            with inspecting(process.pid, job.user):
+                descriptors = list(open_for_writing(process.pid))
+            for descriptor in descriptors:
+                if not is_within(path := os.fsdecode(descriptor.shown), (job.directory, "/dev")):
                     job.outside.opened.pop(path, None)
                     job.outside.opened[path] = None
             job.outside.opened = dict.fromkeys(list(job.outside.opened)[-MOST_OPENED:])
@@ -128,7 +130,7 @@ class OutsideFiles:
         """The files that other programs have open for writing, or that other jobs had."""
         own = members({job.pid: job.key}, self._runner_pid()) if job.pid and not job.ended else []
         pids = {process.pid for process in processes.scan()} - {process.pid for process, _ in own}
-        paths = {os.fsdecode(shown) for pid in pids for _, shown in open_for_writing(pid)}
+        paths = {os.fsdecode(descriptor.shown) for pid in pids for descriptor in open_for_writing(pid)}
         paths.update(*(list(other.outside.opened) for other in self._jobs() if other is not job))
         return paths.difference(list(job.outside.opened))
 

@@ -1,7 +1,8 @@
-"""Copies the files of a listing into the node's store, exactly as they were listed.
+"""Gets the files of a listing into the node's store.
 
 Only changed files are read. They are staged first, so that a job that is paused for the copy does not wait for hashing.
 Large files are lent instead (`lending`) if the program is seen to leave its saves alone, or if a copy does not fit.
+`p2p.worker.snapshots.instant` directs the copying for a running job.
 """
 
 from __future__ import annotations
@@ -13,28 +14,41 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
-from itertools import zip_longest
+from itertools import filterfalse, zip_longest
+from pathlib import Path
+from typing import NamedTuple
 
 from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.store import Missing, Store
 from p2p.system import disk_space
 from p2p.transfer.content import digests_of, read_chunks
 from p2p.transfer.durable import delete
+from p2p.transfer.holes import data_bytes
 from p2p.transfer.sending.scan import THREADS, scan
 from p2p.transfer.tree import BadTree, Entry, Tree
 from p2p.worker.folders import job_folders
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
-from p2p.worker.snapshots.growth import Mark
 from p2p.worker.snapshots.places import Listing, Place, Places, user_path
 from p2p.worker.snapshots.project_manifest import describe
-from p2p.worker.snapshots.storing import lending
+from p2p.worker.snapshots.storing import lending, staging
+from p2p.worker.snapshots.storing.data_sizes import DataSizes
 from p2p.worker.snapshots.storing.files import Changed, Files, StagingFolder
+from p2p.worker.snapshots.storing.mirror import Copier, Mirror
 from p2p.worker.snapshots.storing.saves import Saves
-from p2p.worker.snapshots.storing.staging import Plan, Staging, is_as_listed
+from p2p.worker.snapshots.storing.sources import Sources, is_as_listed
 from p2p.worker.snapshots.volume import Volume
 
 STAGING = "staging"  # in the store's folder
 DISTRUSTED = -1  # in place of a ctime, so that no listing matches the stamp
+NO_ROOM_HERE = "did not fit on its host's disk"
+NO_ROOM_ELSEWHERE = "did not fit on any other node's disk"
+
+
+class Reservation(NamedTuple):
+    """The files that are not copied. Each that is `left_out` has a phrase for `Files.flaws`."""
+
+    lent: set[bytes]
+    left_out: dict[bytes, str]
 
 
 class Capture:
@@ -48,7 +62,9 @@ class Capture:
         self.known: dict[bytes, tuple[Stamp, Entry]] = {}  # files whose content is in the store
         self.reusable: Iterable[Entry] = ()  # those of them that the next snapshot will have too
         self.saves = saves or Saves(places.job.protection.note_save)
-        self._in_place: set[bytes] = set()  # files whose old part has changed
+        self.mirror = Mirror(f"{store.folder}/{STAGING}")
+        self.sizes = DataSizes(places)
+        self.rejected: frozenset[bytes] = frozenset()  # files for which those nodes have no room
         self.other_nodes = 0
         self.is_aborted = False
 
@@ -62,7 +78,7 @@ class Capture:
 
     @contextmanager
     def of(self, listing: Listing) -> Iterator[Files]:
-        """Within it, call `copy` or `link`, and then `keep` for each tree."""
+        """Within it, call `collect` or `link`, and then `keep` for each tree."""
         files = Files(listing, StagingFolder(f"{self.store.folder}/{STAGING}"), self._places.job.seen_paths)
         try:
             yield files
@@ -72,42 +88,65 @@ class Capture:
             raise
         finally:
             files.opened.close()
-            if (staging := files.folder.created) is not None:
-                self.store.loans.release([staging.name])
-                delete(staging)
+            if (folder := files.folder.created) is not None:
+                self.store.loans.release([folder.name])
+                delete(folder)
 
-    def _unknown(self, files: Files) -> list[bytes]:
+    def sources(self, files: Files) -> Sources:
+        return Sources(self._places, files, lambda: self.is_aborted)
+
+    def unknown(self, listing: Listing) -> list[bytes]:
         """The files that have to be read, the newest first."""
-        unknown = []
-        for path, stamp in files.listing.items():
-            if (known := self.known.get(path)) is not None and known[0] == stamp:
-                files.entries[path] = known[1]
-            elif stamp.is_file:
-                unknown.append(path)
-        return sorted(unknown, key=lambda path: -files.listing[path].ctime_ns)
+        unknown = [path for path, stamp in listing.items() if stamp.is_file and not self._is_known(path, stamp)]
+        return sorted(unknown, key=lambda path: -listing[path].ctime_ns)
 
-    def reserve(self, listing: Listing, is_busy: Callable[[bytes], bool]) -> set[bytes]:
-        """Returns the files to lend. Raises OSError if there is no space for the other changed ones. A file `is_busy`
-        if it is open or grows. May query the leader."""
+    def _is_known(self, path: bytes, stamp: Stamp) -> bool:
+        return path in self.known and self.known[path][0] == stamp
+
+    def reserve(self, listing: Listing, is_busy: Callable[[bytes], bool], *, may_leave_out: bool) -> Reservation:
+        """Makes room for the changed files, except for those that are lent. A file `is_busy` if it is open or grows.
+        Raises OSError if there is no room. May query the leader."""
         self._forget_recalled()
-        unchanged = {path: entry for path, (stamp, entry) in self.known.items() if listing.get(path) == stamp}
-        changed = {path: stamp for path, stamp in listing.items() if stamp.is_file and path not in unchanged}
+        self.sizes.keep_only(listing)
+        left_out = dict.fromkeys(self.rejected & listing.keys(), NO_ROOM_ELSEWHERE)
+        if left_out:
+            self.known = {path: version for path, version in self.known.items() if path not in left_out}
+        changed = {path: listing[path] for path in self.unknown(listing) if path not in left_out}
+        changed = self.sizes.without_holes(changed)
         lendable = lending.lendable(self._places, changed, self.store.loans, is_busy)
         lasting = lendable - self.saves.rewritten
         has_keeper = self.other_nodes >= self._places.job.nodes  # outside its gang
         lent = lending.on_local_disks(self._places, lasting) if has_keeper and self.saves.is_repeated else set()
-        self.reusable = unchanged.values()
-        return self._make_room_for(changed, lent, lendable if self.other_nodes else lasting)
+        lent_if_full = lendable if self.other_nodes else lasting
+        self.reusable = [entry for path, (stamp, entry) in self.known.items() if listing.get(path) == stamp]
+        while True:
+            try:
+                return Reservation(self._make_room_for(changed, lent, lent_if_full), left_out)
+            except OSError:
+                largest = max(changed.keys() - lent_if_full, key=lambda path: changed[path].size, default=None)
+                if not may_leave_out or largest is None or changed[largest].size < LARGE_BYTES:
+                    raise
+                left_out[largest] = NO_ROOM_HERE
+                del changed[largest]
 
     def _make_room_for(self, listing: Listing, lent: set[bytes], lent_if_full: set[bytes]) -> set[bytes]:
         """Returns the files to lend."""
+        staged = {path: copy.size for path, copy in self.mirror.copies.items()}
+        missing = (max(stamp.size - staged.get(path, 0), 0) for path, stamp in listing.items() if path not in lent)
         try:
-            self.make_room(sum(stamp.size for path, stamp in listing.items() if path not in lent))
+            self.make_room(sum(missing))
         except OSError:
             if lent == lent_if_full:
                 raise
             return self._make_room_for(listing, lent_if_full, lent_if_full)
         return lent
+
+    def reject_largest(self, objects: Collection[str]) -> None:
+        """Of the files that have one of these contents."""
+        large = {path: version for path, version in self.known.copy().items() if version[1].size >= LARGE_BYTES}
+        files = {path: stamp for path, (stamp, entry) in large.items() if entry.object in objects}
+        if files := self.sizes.without_holes(files):
+            self.rejected |= {max(files, key=lambda path: files[path].size)}
 
     def _forget_recalled(self) -> None:
         large = ((path, entry) for path, (_, entry) in self.known.items() if entry.size >= LARGE_BYTES)
@@ -146,50 +185,30 @@ class Capture:
         copied = [(stamp, entry) for stamp, entry in large if store.content.size(entry.object)]
         return bool(copied) and self._places.job.act(lending.lend, self._places, store, copied, roots, by_path)
 
-    def copy(self, files: Files, plan: Plan, resume: Callable[[], None] = lambda: None) -> None:
-        """Reads the files of a running job. Calls `resume` as soon as a paused job can continue. Raises Changed,
-        BadTree and OSError."""
-        job, unknown = self._places.job, self._unknown(files)
-        staging = Staging(self._places, files, unknown, plan.growing, lambda: self.is_aborted)
-        lent = {path for path in unknown if path in plan.lent and files.listing[path].size >= LARGE_BYTES}
-        previous = {path: self.known[path][1] for path in plan.extended if self._may_extend(path, files.listing[path])}
-        if lent:
-            job.act(staging.open_lent, lent)
-        copied = [path for path in unknown if path not in lent]
-        job.act(staging.copy_urgent, copied, plan.urgent, previous, writes=staging.folder)
-        resume()
-        job.act(staging.copy_rest, writes=staging.folder)
-        self._read(files)
-        if changed := staging.changed_in_place():
-            self._in_place.update(changed)
-            raise Changed(f"{user_path(changed[0])} changed while it was read")
-
-    def _may_extend(self, path: bytes, now: Stamp) -> bool:
-        if path not in self.known or path in self._in_place:
-            return False
-        stamp, entry = self.known[path]
-        return stamp.inode == now.inode and entry.size < now.size
-
-    def link(self, files: Files, logs: Mapping[bytes, Mark]) -> None:
+    def link(self, files: Files) -> None:
         """Reads the files of a finished job. Those in its own folder are hard-linked and become read-only, unless they
-        are few and small. The others are copied, or lent if they do not fit. Raises Changed for a concurrent write
-        other than an append to a log, OSError, and BadTree if there is no space for files that stay on the host
-        anyway."""
+        are few and small. The others are copied, or lent if they do not fit. Raises Changed for concurrent writes other
+        than appends, OSError, and BadTree if there is no space for files that stay on the host anyway."""
         self._forget_recalled()
+        self.mirror.discard()
+        files.opened.callback(self.mirror.discard)
         if loans := self.store.loans:
             self.known = {path: one for path, one in self.known.items() if one[1].object not in loans}
-        unknown = self._unknown(files)
-        staging = Staging(self._places, files, unknown, logs, lambda: self.is_aborted)
-        self._places.job.act(staging.read_links)
+        job, unknown, sources = self._places.job, self.unknown(files.listing), self.sources(files)
+        _raise_if_any(job.act(sources.read_links))
         written = (place for place in self._places.all if any(map(place.holds, unknown)))
         shared = [place for place in written if not self._places.is_private(place)]
-        others = [path for path in unknown if any(place.holds(path) for place in shared) or not staging.link(path)]
+        if staging.fits_in_memory(files, unknown):
+            others = job.act(list[bytes], filterfalse(partial(staging.read_into_memory, files, sources), unknown))
+        else:
+            link = partial(staging.link, self._places, files, sources)
+            others = [path for path in unknown if any(place.holds(path) for place in shared) or not link(path)]
         if others:
-            self._copy_finished(files, staging, others, shared)
-        self._read(files)
+            self._copy_finished(files, sources, others, shared)
+        self.collect(files)
 
-    def _copy_finished(self, files: Files, staging: Staging, others: list[bytes], shared: list[Place]) -> None:
-        copied = {path: files.listing[path] for path in others}
+    def _copy_finished(self, files: Files, sources: Sources, others: list[bytes], shared: list[Place]) -> None:
+        job, copied = self._places.job, self.sizes.without_holes({path: files.listing[path] for path in others})
         try:
             lendable = lending.lendable(self._places, copied, self.store.loans, lambda path: not self.other_nodes)
             lent = self._make_room_for(copied, set(), lending.on_local_disks(self._places, lendable))
@@ -199,16 +218,24 @@ class Capture:
             raise
         if lent:
             job_folders.protect(self._places.folder)
-            self._places.job.act(staging.open_lent, lent)
-        self._places.job.act(staging.copy_all, [path for path in others if path not in lent], writes=staging.folder)
+            _raise_if_any(job.act(sources.open_lent, lent))
+        copier = Copier(self.mirror, sources)
+        job.act(copier.copy_unpaused, [path for path in others if path not in lent], writes=self.mirror.folder.path())
+        _raise_if_any(copier.changed)
+        files.grown |= copier.grown
 
-    def _read(self, files: Files) -> None:
-        """Hashes what is staged or lent. Raises BadTree and Changed."""
+    def collect(self, files: Files) -> None:
+        """Finds the entries of the files that are known, staged, in the mirror or lent. Raises BadTree and Changed."""
+        known = ((path, stamp) for path, stamp in files.listing.items() if self._is_known(path, stamp))
+        files.entries |= {path: self.known[path][1] for path, _ in known}
         if files.lent:
             with ThreadPoolExecutor(THREADS, thread_name_prefix="hash") as pool:
                 files.entries |= zip(files.lent, pool.map(partial(self._lend, files), files.lent), strict=True)
         if files.staged:
-            self._hash_staged(files)
+            self._hash(files, files.staging, {b"%d" % number: path for number, path in enumerate(files.staged)})
+        copies = ((path, copy) for path, copy in self.mirror.copies.items() if path not in files.skipped)
+        if mirrored := {os.fsencode(copy.location.name): path for path, copy in copies}:
+            self._hash(files, self.mirror.folder.path(), mirrored)
         if absent := self.known.keys() - files.entries.keys():
             unreadable = self._places.job.act(
                 list[bytes], (path for path in absent if self._is_unreadable(files, path))
@@ -217,11 +244,12 @@ class Capture:
         if self._places.job.spec.project:
             self._places.job.act(self._describe, files)
 
-    def _hash_staged(self, files: Files) -> None:
-        scanned = scan(files.staging)
+    def _hash(self, files: Files, folder: Path, paths: Mapping[bytes, bytes]) -> None:
+        """`paths` has those of the listing, by the names of their copies in the folder."""
+        scanned = scan(folder, paths)
         files.sources |= scanned.files
         for entry in scanned.tree.entries:
-            path = files.staged[int(entry.path)]
+            path = paths[entry.path]
             files.entries[path] = entry._replace(path=path, mode=stat.S_IFREG | (files.listing[path].mode & 0o777))
             if entry.size >= LARGE_BYTES and entry.object in self.store.loans:
                 self.store.own(entry, scanned.files[entry.object])
@@ -245,10 +273,10 @@ class Capture:
         if entry.size != stamp.size or not is_as_listed(handle, stamp, self._places.locate(path)):
             if os.fstat(handle).st_ino == stamp.inode:
                 self.saves.note_rewritten(path)
-            raise Changed(f"{user_path(path)} changed while it was read")
+            raise Changed(f"{user_path(path)} changed while it was read", [path])
         loan = lending.loan_of(self._places, entry, stamp, handle)
         if not (self.store.content.size(entry.object) or self.store.loans.add(loan, files.staging.name)):
-            self.make_room(entry.size)
+            self.make_room(data_bytes(handle, entry.size))
             with suppress(Missing):  # the next try lends this job's file
                 self.store.own(entry)
         return entry
@@ -281,3 +309,8 @@ class Capture:
             raise Changed("an earlier snapshot is not on this node any more") from None
         stored = {path: entry for path, entry in files.entries.items() if entry.is_file and path in files.listing}
         self.known = {path: (files.listing[path], entry) for path, entry in stored.items()} | files.earlier
+
+
+def _raise_if_any(changed: Collection[bytes]) -> None:
+    if changed:
+        raise Changed(f"{user_path(min(changed))} changed while it was read", changed)

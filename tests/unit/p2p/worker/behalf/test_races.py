@@ -29,7 +29,7 @@ from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents, Restore
 from p2p.worker.snapshots.restoring import same_path, snapshot_restore
 from p2p.worker.snapshots.storing.capture import Capture
-from p2p.worker.snapshots.storing.staging import Plan
+from p2p.worker.snapshots.storing.mirror import Copier
 from p2p.worker.workspace import input_notes
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.behalf.host import TOKEN
@@ -68,8 +68,12 @@ def test_snapshot_reads_nothing_through_a_link_that_appeared_during_the_scan(
     listing = {b"outputs/sub/token": Stamp.of(status)}  # as a scan during a swap finds it
     capture = Capture(places, Store(host.folder / "node/store"), lambda size: None)
     with capture.of(listing) as files:
-        capture.link(files, {}) if has_ended else capture.copy(files, Plan())
-        staged = [path.read_bytes() for path in files.staging.iterdir()]
+        mirror = capture.mirror
+        if has_ended:
+            capture.link(files)
+        else:
+            job.act(Copier(mirror, capture.sources(files)).copy_resting, listing, writes=mirror.folder.path())
+        staged = [path.read_bytes() for path in (*files.staging.iterdir(), *mirror.folder.path().iterdir())]
         assert [*staged, *files.contents.values()] == [TOKEN] * (not host.confines)
         assert bool(files.skipped) == host.confines
 

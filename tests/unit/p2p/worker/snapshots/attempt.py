@@ -14,6 +14,7 @@ from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.doubts.evidence import End
 from p2p.worker.snapshots.new_work import NewWork
+from p2p.worker.snapshots.pausing import Pause
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Restore, contents_of
 from p2p.worker.snapshots.resume_check.first_access import FirstAccess
@@ -22,6 +23,7 @@ from p2p.worker.snapshots.watcher import Watcher
 
 START = 4e9  # later than any real timestamp, so the times that `Attempt` gives its files count
 SLOT_SECONDS = 8.0
+PID = 1  # of the only process
 READS = FirstAccess()  # one for all attempts, as on a node
 
 
@@ -59,6 +61,7 @@ class Attempt:
             path.mkdir(parents=True)
         self.folder, self.out, self.store = folder, self.job.cwd / "out", store or Store(folder / "store")
         self.now, self.opened, self.is_paused, self.pauses = start, set(), False, 0
+        self.mapped, self.pause_obstacle = set(), ""
         self.places, self.job.started_ms, self._start = Places(self.job), 1, start
         self.watch()
         self.snapshots = []
@@ -88,13 +91,22 @@ class Attempt:
         return {b"declared/out/" + name.encode(): False for name in self.opened}
 
     def mapped_files(self, listing):
+        return {b"declared/out/" + name.encode(): {PID} for name in self.mapped}
+
+    def processes(self):
+        return []
+
+    def holders(self, listing):
         return set()
 
     @contextmanager
-    def paused(self):
+    def paused(self, processes=None):
+        if self.pause_obstacle:
+            yield Pause(obstacle=self.pause_obstacle)
+            return
         self.is_paused, self.pauses = True, self.pauses + 1
         try:
-            yield
+            yield Pause(frozenset([PID]), checks=[lambda: self.is_paused])
         finally:
             self.is_paused = False
 

@@ -149,7 +149,7 @@ def test_outputs_of_a_finished_job_outlast_its_folder(tmp_path, monkeypatch):
     assert Store(host.store.folder).verify(final.outputs.root)
 
 
-@pytest.mark.usefixtures("copier")
+@pytest.mark.usefixtures("either_staging")
 def test_outputs_that_cannot_be_linked_or_copied_are_lent_until_there_is_room(tmp_path, monkeypatch):
     host = Host(tmp_path, monkeypatch, saves=1.5)
     monkeypatch.setattr(LocalJob, "is_restricted", True)

@@ -12,7 +12,7 @@ import pytest
 from coordination.queue.tables.snapshots import STOPPED
 from p2p.system.syscalls import birth_time_ns
 from p2p.worker.snapshots.manifest import Manifest
-from p2p.worker.snapshots.storing import staging
+from p2p.worker.snapshots.storing import sources
 from p2p.worker.snapshots.timing import DEADLINE_SECONDS
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick, read
 from tests.unit.p2p.worker.snapshots.test_watcher import zipped
@@ -195,8 +195,8 @@ def test_log_loses_the_lines_about_a_draft_that_is_left_out(job, has_ended):
 
 
 @pytest.mark.parametrize(("mapped", "is_left_out"), [("counter", False), ("games-shm", True)])
-def test_draft_stays_beside_a_mapped_file_other_than_the_index_of_a_database(job, monkeypatch, mapped, is_left_out):
-    monkeypatch.setattr(job, "mapped_files", lambda listing: {b"declared/out/" + mapped.encode()})
+def test_draft_stays_beside_a_mapped_file_other_than_the_index_of_a_database(job, mapped, is_left_out):
+    job.mapped.add(mapped)
     for name in ("shard-1", "games-wal", mapped):
         job.write(name, b"1")
     job.run(1)
@@ -242,14 +242,14 @@ def test_program_that_is_always_writing_a_draft_gets_snapshots(job):
 def test_checkpoint_that_becomes_unreadable_stays_in_the_snapshots(job, monkeypatch, has_ended):
     job.write("last.pt", b"1")
     job.run(30)
-    open_quietly = staging.open_quietly
+    open_quietly = sources.open_quietly
 
     def deny(location):
         if location.endswith((b"last.pt", b"secret")):
             raise PermissionError(13, "Permission denied")
         return open_quietly(location)
 
-    monkeypatch.setattr(staging, "open_quietly", deny)
+    monkeypatch.setattr(sources, "open_quietly", deny)
     monkeypatch.setattr(os, "access", lambda path, mode: False)
     job.write("last.pt", b"2")
     job.write("secret", b"2")

@@ -6,13 +6,12 @@ The next attempt sees the folder as it was between two saves, at most two saves 
 from __future__ import annotations
 
 import os
-from functools import partial
 from random import Random
 
 import pytest
 
 from coordination.queue.tables.snapshots import STOPPED
-from p2p.worker.snapshots.storing import staging
+from p2p.worker.snapshots.storing import file_copy
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 
 pytestmark = pytest.mark.system
@@ -111,13 +110,15 @@ def trained(tmp_path, monkeypatch, pattern, seed):
     program = Program(attempt, dice, pattern)
     copy_seconds = dice.choice((0, 0, 0.2))
 
-    def copy_slowly(copy, *arguments):
-        attempt.advance(copy_seconds)
-        return copy(*arguments)
+    def slowly(read):
+        def read_slowly(*arguments, **options):
+            attempt.advance(copy_seconds)
+            return read(*arguments, **options)
 
-    for name in ("copy_range", "read_fully"):
-        monkeypatch.setattr(staging, name, partial(copy_slowly, getattr(staging, name)))
-    monkeypatch.setattr(staging, "MEMORY_FILES", 2)  # so that both kinds of staging occur
+        return read_slowly
+
+    monkeypatch.setattr(file_copy, "copy_range", slowly(file_copy.copy_range))
+    monkeypatch.setattr(file_copy.FileCopy, "update", slowly(file_copy.FileCopy.update))
     attempt.start(program.run())
     attempt.run(program.startup + max(3 * program.period, 45))
     copy_seconds = 0

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import itertools
 import mmap
 import os
+from contextlib import contextmanager
 
 import pytest
 
-from p2p.transfer.content import CHUNK_BYTES
+from p2p.filestore.loans import LARGE_BYTES
+from p2p.transfer.content import CHUNK_BYTES, read_fully
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.storing import staging
-from p2p.worker.snapshots.writers import shows_first_mapped_write
-from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick, read
+from p2p.worker.snapshots.storing import file_copy, mirror
+from p2p.worker.snapshots.storing.capture import STAGING
+from p2p.worker.snapshots.timing import DEADLINE_SECONDS
+from tests.unit.p2p.worker.snapshots.attempt import PID, Attempt, next_tick, read
 from tests.unit.p2p.worker.snapshots.test_watcher import during_the_next_copy
 
 pytestmark = pytest.mark.system
@@ -51,26 +55,24 @@ def test_write_that_sets_the_time_back_spoils_the_copy(job, monkeypatch):
         os.utime(job.out / "model", ns=(before.st_atime_ns, before.st_mtime_ns))
 
     job.write("model", b"1" * (CHUNK_BYTES + 1))
-    during_the_next_copy(monkeypatch, "copy_range", overwrite)
+    during_the_next_copy(monkeypatch, overwrite)
     job.run(10)
     assert set(read(job.next_attempt(job.snapshots[0]).out)["model"]) == set(b"2")
 
 
-def test_mapped_file_pauses_the_job_only_when_its_content_has_changed(job, monkeypatch):
-    monkeypatch.setattr(job, "mapped_files", lambda listing: {b"declared/out/table"})
+def test_mapped_file_that_changes_only_at_saves_needs_no_pause(job):
+    job.mapped.add("table")
     job.write("table", b"step 1")
     with (job.out / "table").open("r+b") as file, mmap.mmap(file.fileno(), 0) as table:
-        table[:] = b"step 2"
-        job.run(60)
-        assert job.pauses == 1
-        table[:] = b"step 3"
-        job.run(60)
-    assert (job.pauses, read(job.next_attempt().out)) == (2, {"table": b"step 3"})
+        for step in (b"step 2", b"step 3"):
+            table[:] = step
+            job.run(60)
+    assert (job.pauses, len(job.snapshots), read(job.next_attempt().out)) == (0, 2, {"table": b"step 3"})
 
 
 @pytest.mark.parametrize("is_uploaded", [False, True])
-def test_mapped_data_set_that_is_only_read_is_copied_once(job, monkeypatch, is_uploaded):
-    monkeypatch.setattr(job, "mapped_files", lambda listing: {b"declared/out/data"})
+def test_mapped_data_set_that_is_only_read_is_copied_once(job, is_uploaded):
+    job.mapped.add("data")
     job.write("data", bytes(1_000))
     if is_uploaded:
         job.watcher.start_from(Contents())
@@ -80,10 +82,148 @@ def test_mapped_data_set_that_is_only_read_is_copied_once(job, monkeypatch, is_u
         job.write("train.log", b"1\n", "ab")
         job.run(30)
     assert reserved == [1_002, 4, 6]
-    assert (job.pauses == 0) == (is_uploaded and shows_first_mapped_write(os.fsencode(job.out / "data")))
+    assert job.pauses == 0
 
 
-def test_scan_is_confirmed_even_in_a_pause_which_may_miss_a_writer(job, monkeypatch):
+def before_each_read(monkeypatch, job, write):
+    """Let the program `write` whenever the node is about to compare a file with its copy, unless it is paused."""
+
+    def write_and_read(handle, length, offset):
+        if not job.is_paused and os.readlink(f"/proc/self/fd/{handle}").startswith(str(job.out)):  # noqa: PTH115
+            job.now += 0.001
+            write()
+        return read_fully(handle, length, offset)
+
+    monkeypatch.setattr(file_copy, "read_fully", write_and_read)
+
+
+def overwrite(job, name, offset, data):
+    with (job.out / name).open("r+b") as file:
+        file.seek(offset)
+        file.write(data)
+    job._touch(job.out / name)
+
+
+@pytest.fixture
+def table(job, monkeypatch):
+    """A mapped file whose program always counts in its second and its third chunk, without changing its stamp."""
+    job.mapped.add("table")
+    job.write("table", b"1" * (8 * CHUNK_BYTES))
+    steps = itertools.count()
+    with (job.out / "table").open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+
+        def count():
+            mapped[CHUNK_BYTES : CHUNK_BYTES + 8] = mapped[2 * CHUNK_BYTES : 2 * CHUNK_BYTES + 8] = b"%8d" % next(steps)
+
+        count()
+        before_each_read(monkeypatch, job, count)
+        yield mapped
+
+
+def counters(job, taken=None):
+    data = read(job.next_attempt(taken).out)["table"]
+    return {data[at : at + 8] for at in (CHUNK_BYTES, 2 * CHUNK_BYTES)}
+
+
+def test_job_is_paused_only_for_the_chunks_that_change(job, table, monkeypatch):
+    read_in_pause, update = set(), file_copy.FileCopy.update
+
+    def note_and_update(copy, source, number, **options):
+        read_in_pause.update([number] * job.is_paused)
+        return update(copy, source, number, **options)
+
+    monkeypatch.setattr(file_copy.FileCopy, "update", note_and_update)
+    job.run(12)
+    assert (len(job.snapshots), job.pauses, read_in_pause) == (1, 1, {0, 1, 2})
+    assert len(counters(job)) == 1
+
+
+def test_write_to_another_chunk_after_the_pause_leads_to_a_longer_one(job, table, monkeypatch):
+    paused = job.paused
+
+    @contextmanager
+    def write_afterwards(processes):
+        with paused(processes) as pause:
+            yield pause
+        if not job.snapshots:
+            table[(job.pauses + 4) * CHUNK_BYTES] = ord("2")
+
+    monkeypatch.setattr(job, "paused", write_afterwards)
+    job.run(14)
+    data = read(job.next_attempt(job.snapshots[0]).out)["table"]
+    assert (data[5 * CHUNK_BYTES], data[6 * CHUNK_BYTES]) == (ord("2"), ord("1"))
+
+
+def test_map_of_a_process_that_the_pause_has_missed_is_not_trusted(job, table, monkeypatch):
+    monkeypatch.setattr(job, "mapped_files", lambda listing: {b"declared/out/table": {PID, PID + 1}})
+    job.run(DEADLINE_SECONDS / 2)
+    assert job.pauses
+    assert not job.snapshots
+
+
+def test_job_that_cannot_be_paused_gets_an_unproven_snapshot_at_the_deadline(job, table):
+    job.pause_obstacle = "it runs under a debugger"
+    job.write("model.pt", b"weights")
+    job.run(DEADLINE_SECONDS - 1)
+    assert not job.snapshots
+    job.run(10)
+    assert read(job.next_attempt().out)["model.pt"] == b"weights"
+    assert "'out/table' kept changing" in job.watcher.problem
+    assert "debugger" in job.watcher.problem
+
+
+def test_growing_text_that_is_edited_in_its_middle_is_captured_at_one_instant(job, monkeypatch):
+    tasks, done = 3 * CHUNK_BYTES // 2, itertools.count(CHUNK_BYTES + 20_000)
+
+    def finish_a_task():
+        job.write("tasks.log", b"r\n", "ab")
+        overwrite(job, "tasks.log", next(done), b"x")
+
+    job.opened.add("tasks.log")
+    job.write("tasks.log", b" " * tasks + b"\n")
+    before_each_read(monkeypatch, job, finish_a_task)
+    job.run(10)
+    restored = read(job.next_attempt().out)["tasks.log"]
+    assert restored.count(b"x") == restored.count(b"r") > 0
+
+
+def test_flag_in_the_header_of_a_growing_file_belongs_to_its_length(job, monkeypatch):
+    """The flag is clear whenever the node compares the file, but not when it takes the length."""
+    catch_up, is_first = mirror.Copier.catch_up, [True]
+
+    def catch_half_a_record(copier, paths):
+        if not is_first:
+            return catch_up(copier, paths)
+        overwrite(job, "games.log", 0, b"1")
+        job.write("games.log", b"half", "ab")
+        stamps = catch_up(copier, paths)
+        job.write("games.log", b" and the rest\n", "ab")
+        overwrite(job, "games.log", 0, b"0")
+        is_first.clear()
+        return stamps
+
+    job.write("games.log", b"0\n")
+    monkeypatch.setattr(mirror.Copier, "catch_up", catch_half_a_record)
+    job.run(5)
+    assert read(job.next_attempt(job.snapshots[0]).out) == {"games.log": b"0\nhalf and the rest\n"}
+
+
+def test_open_file_that_only_grows_needs_no_pause(job, monkeypatch):
+    job.opened.add("games")
+    job.write("games", b"\1" * (2 * CHUNK_BYTES))
+    job.run(30)
+    job.write("games", b"\1", "ab")
+    update = file_copy.FileCopy.update
+    monkeypatch.setattr(
+        file_copy.FileCopy,
+        "update",
+        lambda *args, **options: job.write("games", b"\1", "ab") or update(*args, **options),
+    )
+    job.run(30)
+    assert (job.pauses, len(job.snapshots) > 1) == (0, True)
+
+
+def test_scan_is_confirmed_even_in_a_pause_which_may_miss_a_writer(job, table, monkeypatch):
     list_files = job.places.list
 
     def miss_a_moving_file():
@@ -92,49 +232,46 @@ def test_scan_is_confirmed_even_in_a_pause_which_may_miss_a_writer(job, monkeypa
             job.rename("todo", "done")
         return listing
 
-    job.opened.add("games.db")
-    job.write("games.db", b"SQLite format 3\0")
     job.write("todo", b"1")
     monkeypatch.setattr(job.places, "list", miss_a_moving_file)
+    job.run(20)
+    assert set(read(job.next_attempt(job.snapshots[0]).out)) == {"table", "done"}
+
+
+def test_sparse_file_takes_only_the_space_of_its_data(job):
+    reserved = []
+    job.watcher.capture.make_room = reserved.append
+    job.opened.add("data.mdb")
+    job.write("data.mdb", b"first")
+    os.truncate(job.out / "data.mdb", 1 << 36)
+    overwrite(job, "data.mdb", 1 << 35, b"second")
     job.run(30)
-    assert set(read(job.next_attempt(job.snapshots[0]).out)) == {"games.db", "done"}
+    [entry] = job.store.tree(job.snapshots[-1].snapshot.outputs.root).entries
+    with job.store.object_path(entry.object).open("rb") as stored:
+        assert os.pread(stored.fileno(), 6, 1 << 35) == b"second"
+        assert max(os.fstat(stored.fileno()).st_blocks * 512, *reserved, job.watcher.capture.saves.size) < CHUNK_BYTES
 
 
-@pytest.fixture
-def archive(job):
-    """A large open file, which has grown since its snapshot."""
-    job.opened.add("games")
-    job.write("games", bytes(3 * CHUNK_BYTES))
-    job.run(30)
-    job.write("games", bytes(10), "ab")
-    return job.out / "games"
+def test_file_that_does_not_fit_is_left_out_at_the_deadline_until_it_fits(job):
+    def make_room(size):
+        if size >= LARGE_BYTES:
+            raise OSError("there is no room")
+
+    job.watcher.capture.make_room = make_room
+    job.opened.add("replay")
+    job.write("replay", b"1" * LARGE_BYTES)
+    job.write("model.pt", b"weights")
+    job.run(2 * DEADLINE_SECONDS)
+    assert set(read(job.next_attempt().out)) == {"model.pt"}
+    assert "'out/replay' did not fit" in job.watcher.problem or "no room" in job.watcher.problem
+    job.watcher.capture.make_room = lambda size: None
+    job.run(DEADLINE_SECONDS)
+    assert (set(read(job.next_attempt().out)), job.watcher.problem) == ({"model.pt", "replay"}, "")
 
 
-def test_job_is_not_paused_for_the_old_part_of_a_growing_file(job, archive, monkeypatch):
-    copied, copy_range = {True: 0, False: 0}, staging.copy_range
-
-    def count(source, target, offset, length):
-        copied[job.is_paused] += length
-        return copy_range(source, target, offset, length)
-
-    monkeypatch.setattr(staging, "copy_range", count)
-    job.run(30)
-    assert copied == {True: CHUNK_BYTES + 10, False: 2 * CHUNK_BYTES}
-    assert read(job.next_attempt().out) == read(job.out)
-
-
-def test_write_to_the_old_part_after_the_pause_is_noticed(job, archive, monkeypatch):
-    copy_range = staging.copy_range
-
-    def append_and_index(*arguments):
-        if not job.is_paused:
-            monkeypatch.setattr(staging, "copy_range", copy_range)
-            job.write("games", b"\0game", "ab")
-            with archive.open("r+b") as file:
-                file.seek(2 * CHUNK_BYTES)
-                file.write(b"index")
-        return copy_range(*arguments)
-
-    monkeypatch.setattr(staging, "copy_range", append_and_index)
-    job.run(60)
-    assert read(job.next_attempt(job.snapshots[1]).out) == read(job.out)
+def test_failed_tries_leave_no_copies_behind(job, table):
+    job.pause_obstacle = "it runs under a debugger"
+    job.run(10)
+    assert any((job.store.folder / STAGING).iterdir())
+    job.end()
+    assert not any((job.store.folder / STAGING).iterdir())

@@ -11,6 +11,7 @@ import pickle
 import stat
 import weakref
 import zipfile
+from functools import partial
 
 import pytest
 
@@ -19,8 +20,9 @@ from p2p.transfer.tree import Entry
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.snapshots.doubts.rhythm import Change, Rhythm
 from p2p.worker.snapshots.formats import is_whole
+from p2p.worker.snapshots.instant import reading
 from p2p.worker.snapshots.restore import ASIDE, Contents
-from p2p.worker.snapshots.storing import staging
+from p2p.worker.snapshots.storing import data_sizes, file_copy, staging
 from p2p.worker.snapshots.storing.files import Changed
 from p2p.worker.snapshots.timing import DEADLINE_SECONDS
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick, read
@@ -55,8 +57,10 @@ def safetensors():
 
 def test_an_unchanged_folder_gets_no_further_snapshot_and_only_changed_files_are_read(job, monkeypatch):
     saved(job, large=b"x" * 1_000, small=b"1")
-    copied, read_fully = [], staging.read_fully
-    monkeypatch.setattr(staging, "read_fully", lambda *arguments: copied.append(arguments[1]) or read_fully(*arguments))
+    copied, copy_range = [], file_copy.copy_range
+    monkeypatch.setattr(
+        file_copy, "copy_range", lambda *arguments: copied.append(arguments[3]) or copy_range(*arguments)
+    )
     saved(job, small=b"22")
     job.run(60)
     assert (len(job.snapshots), copied) == (2, [2])
@@ -106,7 +110,8 @@ def test_followers_get_no_part_of_a_save_that_outlasts_the_deadline(tmp_path, mo
     assert (set(delivered[:-1]), delivered[-1]) == ({0}, 2)
 
 
-def test_large_save_gets_more_time_and_the_wait_is_reported(job):
+def test_large_save_gets_more_time_and_the_wait_is_reported(job, monkeypatch):
+    monkeypatch.setattr(data_sizes, "data_bytes", lambda handle, size: size)
     job.opened.add("model.pt")
     job.write("model.pt", b"")
     os.truncate(job.out / "model.pt", 10**9)
@@ -164,7 +169,7 @@ def test_a_file_that_is_always_open_does_not_prevent_snapshots(job):
     assert len(job.snapshots) == 1
 
 
-def test_a_folder_without_pauses_gets_snapshots_by_pausing_the_job(job):
+def test_folder_that_never_rests_gets_snapshots(job):
     def hurry():
         for step in itertools.count():
             job.write("model.pt", b"%08d" % step)
@@ -172,7 +177,6 @@ def test_a_folder_without_pauses_gets_snapshots_by_pausing_the_job(job):
 
     job.start(hurry())
     job.run(10)
-    assert job.pauses
     assert job.snapshots
 
 
@@ -406,7 +410,7 @@ def test_a_restore_in_a_directory_of_the_host_deletes_nothing(tmp_path):
     assert (job.out / "same.pt").stat().st_ino == inode
 
 
-@pytest.mark.usefixtures("copier")
+@pytest.mark.usefixtures("either_staging")
 def test_files_in_a_directory_of_the_host_stay_writable(tmp_path):
     job = Attempt(tmp_path, cwd=str(tmp_path))
     job.write("model.pt", b"weights")
@@ -414,7 +418,7 @@ def test_files_in_a_directory_of_the_host_stay_writable(tmp_path):
     assert ((status := (job.out / "model.pt").stat()).st_nlink, status.st_mode & stat.S_IWUSR) == (1, stat.S_IWUSR)
 
 
-@pytest.mark.usefixtures("copier")
+@pytest.mark.usefixtures("either_staging")
 def test_a_hard_link_to_a_file_of_the_user_does_not_put_that_file_into_the_store(job, tmp_path):
     (mine := tmp_path / "mine.pt").write_bytes(b"weights")
     (job.job.outputs_folder / "model.pt").hardlink_to(mine)
@@ -442,40 +446,43 @@ def test_no_file_of_one_member_is_restored_below_a_link_of_another(order):
     assert (list(contents.entries), contents.conflicts) == ([entries[0].path], {entries[1].path})
 
 
-def during_the_next_copy(monkeypatch, copier, action):
-    copy = getattr(staging, copier)
+def during_the_next_copy(monkeypatch, action):
+    """Act after the node has read the next part of a file, in either way."""
+    actions = [action]
 
-    def copy_and_act(*arguments):
-        monkeypatch.setattr(staging, copier, copy)
+    def copy_and_act(copy, *arguments):
         result = copy(*arguments)
-        action()
+        if actions:
+            actions.pop()()
         return result
 
-    monkeypatch.setattr(staging, copier, copy_and_act)
+    monkeypatch.setattr(staging, "read_fully", partial(copy_and_act, staging.read_fully))
+    monkeypatch.setattr(file_copy, "copy_range", partial(copy_and_act, file_copy.copy_range))
 
 
-@pytest.mark.parametrize(
-    ("name", "new"), [("model.pt", b"new weights"), ("model.pt", b"new, longer weights"), ("train.log", b"new weights")]
-)
-def test_a_host_file_that_is_rewritten_during_the_final_copy_is_read_again(tmp_path, monkeypatch, copier, name, new):
+@pytest.mark.usefixtures("either_staging")
+@pytest.mark.parametrize("new", [b"new weights", b"new, longer weights", b"old weights, and more"])
+def test_a_host_file_that_changes_during_the_final_copy_is_read_again(tmp_path, monkeypatch, new):
     job = Attempt(tmp_path, cwd=str(tmp_path))
-    job.write(name, b"old weights")
+    job.write("model.pt", b"old weights")
     job.advance(1)
-    during_the_next_copy(monkeypatch, copier, lambda: job.write(name, new, "r+b"))
-    with pytest.raises(Changed, match=name):
-        job.end(COMPLETED)
+    during_the_next_copy(monkeypatch, lambda: job.write("model.pt", new, "r+b"))
     (entry,) = job.end(COMPLETED).outputs.entries
     assert job.store.object_path(entry.object).read_bytes() == new
 
 
-def test_a_host_log_may_grow_during_the_final_copy(tmp_path, monkeypatch, copier):
-    job = Attempt(tmp_path, cwd=str(tmp_path))
-    job.write("train.log", b"one\n")
-    job.run(2)
-    job.write("train.log", b"two\n", "ab")
-    during_the_next_copy(monkeypatch, copier, lambda: job.write("train.log", b"three\n", "ab"))
-    (entry,) = job.end(COMPLETED).outputs.entries
-    assert job.store.object_path(entry.object).read_bytes() == b"one\ntwo\n"
+def test_a_host_file_that_never_stops_changing_fails_the_final_copy(tmp_path, monkeypatch):
+    job, numbers, read_fully = Attempt(tmp_path, cwd=str(tmp_path)), itertools.count(), file_copy.read_fully
+
+    def rewrite():
+        job.advance(1)
+        job.write("model.pt", b"%8d" % next(numbers))
+
+    rewrite()
+    during_the_next_copy(monkeypatch, rewrite)
+    monkeypatch.setattr(file_copy, "read_fully", lambda *arguments: rewrite() or read_fully(*arguments))
+    with pytest.raises(Changed, match=r"model\.pt"):
+        job.end(COMPLETED)
 
 
 @pytest.mark.parametrize("name", ["best.pt", "best.h5", "best_score.json"])
@@ -540,12 +547,12 @@ def test_outputs_have_a_write_that_changed_no_timestamp(job, ending):
 
 
 def test_staging_of_a_snapshot_is_freed_without_the_garbage_collector(job, monkeypatch):
-    stagings, copy_rest = [], staging.Staging.copy_rest
+    readings, copy_rest = [], reading.Reading.copy_rest
 
     def note_and_copy(self):
-        stagings.append(weakref.ref(self))
+        readings.append(weakref.ref(self))
         copy_rest(self)
 
-    monkeypatch.setattr(staging.Staging, "copy_rest", note_and_copy)
-    saved(job, **{f"game-{n}": b"moves" for n in range(staging.PINNED + 1)})
-    assert [reference() for reference in stagings] == [None]
+    monkeypatch.setattr(reading.Reading, "copy_rest", note_and_copy)
+    saved(job, **{f"game-{n}": b"moves" for n in range(reading.PINNED + 1)})
+    assert [reference() for reference in readings] == [None]

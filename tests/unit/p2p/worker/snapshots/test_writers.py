@@ -1,15 +1,24 @@
-"""Open files and pauses, with real processes."""
+"""Which files a job writes to, and which of its processes do, with real processes."""
 
 from __future__ import annotations
 
+import json
 import mmap
 import os
 import subprocess
 import sys
+from contextlib import ExitStack
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
-from p2p.runner.linux.processes import read_stat
+from p2p.runner.linux.processes import mark_of, name_of, read_stat
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.snapshots import writers
+from p2p.worker.snapshots.instant.pause_choice import PauseChoice
+from p2p.worker.snapshots.possible_writers import possible_writers
 from p2p.worker.snapshots.writers import JobWriters
 from tests.support.nodes import wait_until
 from tests.unit.p2p.worker.snapshots.attempt import Attempt
@@ -19,13 +28,26 @@ files = [open(name, mode) for name, mode in (("model.pt", "wb"), ("notes", "a"),
 print(flush=True)
 input()
 """
-PAUSES = """
-import sys
-from p2p.runner.linux.processes import read_stat
-from p2p.worker.snapshots.writers import JobWriters
-with JobWriters(lambda: [read_stat(sys.argv[1])]).paused():
+WRITES_WHEN_ASKED = """
+import os
+print(flush=True)
+while input():
+    with open("model.pt", "wb") as file:
+        file.write(b"1")
+        os.fsync(file.fileno())
     print(flush=True)
-    input()
+"""
+RUNS_WHEN_ASKED = "while print(flush=True) or input(): pass"
+# Becomes a subreaper as the runner does, and starts a job whose daemons have these variables.
+RUNNER = """
+import json, subprocess, sys
+from p2p.runner.linux.processes import adopt_orphans
+adopt_orphans()
+job = subprocess.Popen(["cat"], start_new_session=True)
+daemon = ["/bin/sh", "-c", "exec 3<&0; /bin/cat <&3 >/dev/null & echo $!"]
+pids = [int(subprocess.check_output(daemon, env=env, start_new_session=True)) for env in json.loads(sys.argv[1])]
+print(job.pid, *pids, flush=True)
+job.wait()
 """
 
 
@@ -58,12 +80,48 @@ def test_file_counts_as_mapped_if_writes_reach_it(tmp_path, access):
         attempt.write(name, b"1")
     with (attempt.out / "a b\nc").open("r+b") as file, mmap.mmap(file.fileno(), 0, access=access):
         found = JobWriters(lambda: [read_stat(os.getpid())]).mapped_files(attempt.places.list())
-    assert found == ({b"declared/out/a b\nc"} if access == mmap.ACCESS_WRITE else set())
+    assert found == ({b"declared/out/a b\nc": {os.getpid()}} if access == mmap.ACCESS_WRITE else {})
 
 
-def test_a_paused_job_continues_when_its_node_dies(job):
-    _, process = job
-    with started(PAUSES, str(process.pid)) as node:
-        wait_until(lambda: read_stat(process.pid).state == "T")
-        node.kill()
-    wait_until(lambda: read_stat(process.pid).state != "T")
+def test_file_that_is_only_read_is_not_open_for_writing_where_every_link_is_writable(job, monkeypatch):
+    """As in gVisor."""
+    attempt, process = job
+    monkeypatch.setattr(writers, "stat", SimpleNamespace(S_IWUSR=0o777))
+    assert b"declared/out/config" not in JobWriters(lambda: [read_stat(process.pid)]).open_files(attempt.places)
+
+
+def test_pauses_widen_from_the_holders_of_the_files_and_never_reach_a_process_that_waits(job):
+    attempt, holder = job
+    programs = (WRITES_WHEN_ASKED, RUNS_WHEN_ASKED, RUNS_WHEN_ASKED)
+    with ExitStack() as stack:
+        writer, runner, waiter = (stack.enter_context(started(program, cwd=attempt.out)) for program in programs)
+        for process in (writer, runner, waiter):
+            stack.callback(process.kill)
+        wait_until(lambda: "pipe" in Path(f"/proc/{waiter.pid}/wchan").read_text())
+        choice = PauseChoice(JobWriters(lambda: [read_stat(one.pid) for one in (holder, writer, runner, waiter)]))
+        choice.start_observing()
+        for process in (writer, runner):
+            process.stdin.write(b"1\n")
+            process.stdin.flush()
+            process.stdout.readline()
+        wait_until(lambda: "pipe" in Path(f"/proc/{runner.pid}/wchan").read_text())
+        chosen = []
+        for _ in range(4):
+            chosen.append({process.pid for process in choice.processes(attempt.places.list())})
+            choice.widen()
+    assert chosen[0] == {holder.pid}
+    assert chosen[1] <= {holder.pid, writer.pid}  # tmpfs counts no written bytes
+    assert chosen[2] == chosen[3] >= {holder.pid, writer.pid, runner.pid}
+    assert waiter.pid not in chosen[3]
+
+
+def test_daemon_is_a_possible_writer_unless_it_names_another_running_job(tmp_path):
+    job, other = (LocalJob(id=name, attempt=1, spec=ClaimedSpec({}), directory=str(tmp_path)) for name in "ab")
+    variables = [{}, *({"P2P_JOB_ID": name, "P2P_ATTEMPT": "1", "P2P_JOB_DIR": "/"} for name in "cb")]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "-c", RUNNER, json.dumps(variables)], **pipes) as runner:
+        job.pid, without_variables, with_wrong_ones, of_other_job = map(int, runner.stdout.readline().split())
+        other.pid = os.getpid()
+        wait_until(lambda: name_of(of_other_job) == "cat" and mark_of(of_other_job))
+        found = {process.pid for process in possible_writers(job, [job, other], runner.pid)}
+    assert found == {job.pid, without_variables, with_wrong_ones}

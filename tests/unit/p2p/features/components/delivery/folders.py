@@ -116,7 +116,7 @@ class Follower(Attempt):
 
     def watch(self, is_adopted=False):
         self.followed = FollowedFolder(self.job, "out", self._writers)
-        self.received = ReceivedFolders(self.job, {"out": self.followed}, self.store, int)
+        self.received = ReceivedFolders(self.job, {"out": self.followed}, self.store, int, self)
         super().watch(is_adopted)
 
     restart_node = watch

@@ -25,8 +25,10 @@ from p2p.system.reach import Reach
 from p2p.transfer.tree import BadTree, Entry
 from p2p.worker.agent.outputs import changes
 from p2p.worker.folders import job_moves
+from p2p.worker.snapshots.pausing import Pauser
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import contents_of
+from p2p.worker.snapshots.storing.files import Files, StagingFolder
 from p2p.worker.snapshots.writers import JobWriters
 from tests.unit.p2p.features.components.delivery.folders import Follower, Source, uploaded
 from tests.unit.p2p.worker.snapshots.attempt import read
@@ -96,9 +98,8 @@ while not select.select([0], [], [], 0)[0]:
 
 def test_running_reader_never_sees_two_saves_mixed(tmp_path, source):
     processes = []
-    follower = Follower(
-        tmp_path, source.store, paused=JobWriters(lambda: [read_stat(one.pid) for one in processes]).paused
-    )
+    writers = JobWriters(lambda: [read_stat(process.pid) for process in processes], Pauser(source.job))
+    follower = Follower(tmp_path, source.store, paused=writers.paused)
     saves = [source.saved({str(name): b"%d" % step for name in range(8)}) for step in range(15)]
     follower.get(saves[0])
     with subprocess.Popen(
@@ -305,7 +306,7 @@ def test_links_of_the_follower_are_not_followed(tmp_path, source, follower, is_c
 
 @pytest.mark.parametrize("entry", [Entry(b"../a", 0o100644, 0, b""), Entry(b"a", 0o120777, 0, b"..")])
 def test_edition_that_leads_out_of_the_folder_is_rejected(tmp_path, source, entry):
-    cutter = Cutter(source.store, tmp_path, int)
+    cutter = Cutter(source.store, Files({}, StagingFolder(str(tmp_path))), int)
     roots, trees = Volumes().pack({entry.path: Version.of(entry, 0)}, Notes(), source.store, cutter.stage)
     for tree in trees:
         source.store.add(tree, cutter.sources, link=False)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 from types import SimpleNamespace
 
 import pytest
@@ -14,7 +13,7 @@ from p2p.filestore.keeper import NoRoom
 from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.download import Unavailable
 from p2p.worker.attempt.phases import Phase
-from tests.unit.p2p.features.components.delivery.folders import Follower
+from p2p.worker.snapshots.writers import JobWriters
 from tests.unit.p2p.worker.snapshots.attempt import read
 
 pytestmark = pytest.mark.system
@@ -54,7 +53,9 @@ class Node:
         return News(new, must_wait=self.must_wait)
 
     def start(self):
-        hook = followers.Followers(self, self, SimpleNamespace(processes=lambda job: []))
+        hook = followers.Followers(
+            self, self, SimpleNamespace(members=lambda job: JobWriters(list), writers=lambda job: JobWriters(list))
+        )
         return self.spawn(hook.before_start(self._follower.job), "start")
 
     async def state(self):
@@ -115,19 +116,3 @@ async def test_start_waits_for_the_edition_that_the_leader_calls_current(node, o
     assert not starting.done()
     await starting
     assert await node.state() == (b"2", "")
-
-
-def test_pauses_of_one_job_take_turns(tmp_path):
-    """The end of one would resume the job in the middle of the other."""
-    job, entered = Follower(tmp_path, None).job, threading.Event()
-    hook = followers.Followers(None, None, SimpleNamespace(processes=lambda job: []))
-
-    def pause():
-        with hook._folder(job, "other")._writers.paused():
-            entered.set()
-
-    with hook._folder(job, "out")._writers.paused():
-        (second := threading.Thread(target=pause)).start()
-        is_concurrent = entered.wait(0.3)
-    second.join()
-    assert (is_concurrent, entered.is_set()) == (False, True)

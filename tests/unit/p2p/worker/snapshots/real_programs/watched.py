@@ -21,6 +21,7 @@ from p2p.worker.snapshots import timing
 from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.doubts.evidence import End
 from p2p.worker.snapshots.new_work import NewWork
+from p2p.worker.snapshots.pausing import Pauser
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents, Restore, contents_of
 from p2p.worker.snapshots.storing.capture import Capture
@@ -66,7 +67,7 @@ class WatchedAttempt:
         self._seen = 0  # no later operation can be in a snapshot
         self._most_bytes = 0
         self._places, contents = restored(program.notes / f"a.{number}", store, snapshot)
-        writers = JobWriters(self._members)
+        writers = JobWriters(self._members, Pauser(self._places.job))
         self._activity = Activity(self._places, writers, started=0.0, borrowed={}, clock=lambda: self.now)
         capture = Capture(self._places, store, lambda size: None)
         self._work = NewWork(self._places.job, self._activity, READS)

@@ -1,0 +1,114 @@
+"""A copy of one file, with its holes. An update rewrites only the blocks that differ. Blocks."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from itertools import groupby
+from pathlib import Path
+
+from p2p.system.job_user import as_node
+from p2p.system.syscalls import copy_range
+from p2p.transfer.content import CHUNK_BYTES, count_chunks, read_fully
+from p2p.transfer.durable import write_behind
+from p2p.transfer.holes import BLOCK_BYTES, data_ranges
+from p2p.worker.folders.folder_scan import Stamp
+from p2p.worker.snapshots.storing.files import Changed
+
+
+class FileCopy:
+    """Each method reads the file from the descriptor `source`, and raises Changed if it has become too short.
+    Finding its holes waits for a write in progress, so no method sees a part of one."""
+
+    def __init__(self, location: Path, inode: int) -> None:
+        self.location = location
+        self.inode = inode
+        self.size = 0
+        self.exact: Stamp | None = None  # with which the file is known to have the content of this copy
+        self.is_steady = False  # the last two readings were equal
+        self.rewritten: set[int] = set()  # the numbers of the chunks in which a reading has found a difference
+
+    def resize(self, source: int, size: int, check: Callable[[], None]) -> None:
+        """Copies the file from the end of this copy up to `size`, or cuts the copy. Calls `check` after each chunk."""
+        self.exact = None
+        with self._target() as target:
+            try:
+                for offset, end in data_ranges(source, self.size, size):
+                    self._append(source, target, offset, end, check)
+                self.size = size
+            finally:
+                os.ftruncate(target, self.size)
+
+    def _append(self, source: int, target: int, offset: int, end: int, check: Callable[[], None]) -> None:
+        while offset < end:
+            length = copy_range(source, target, offset, min(CHUNK_BYTES, end - offset))
+            if not length:
+                raise Changed
+            write_behind(target, offset, length)
+            self.size = offset = offset + length
+            check()
+
+    def copy_header(self, source: int) -> None:
+        with self._target() as target:
+            _write(target, memoryview(read_fully(source, min(self.size, BLOCK_BYTES), 0)), 0)
+
+    def chunks(self, source: int) -> set[int]:
+        """The numbers of the chunks in which the file or the copy has data."""
+        with self._target() as target:
+            ranges = [*data_ranges(source, 0, self.size), *data_ranges(target, 0, self.size)]
+        return {number for start, end in ranges for number in range(start // CHUNK_BYTES, count_chunks(end))}
+
+    def hot_chunks(self) -> set[int]:
+        """Those that are likely to change again. A program that rewrites a file usually rewrites its header too."""
+        return {number for number in (0, *self.rewritten) if number * CHUNK_BYTES < self.size}
+
+    def update(self, source: int, number: int, *, is_hurried: bool = False) -> bool:
+        """Makes one chunk equal to the file's, and returns whether it differed. Waits for the disk unless
+        `is_hurried`."""
+        offset = number * CHUNK_BYTES
+        length = min(CHUNK_BYTES, self.size - offset)
+        next(data_ranges(source, offset, offset + 1), None)
+        new = read_fully(source, length, offset)
+        if len(new) < length:
+            raise Changed
+        with self._target() as target:
+            old = read_fully(target, length, offset)
+            if new == old:
+                return False
+            self.exact = None
+            self.rewritten.add(number)
+            for start, end in _differences(old, new):
+                _write(target, memoryview(new)[start:end], offset + start)
+                if not is_hurried:
+                    write_behind(target, offset + start, end - start)
+        return True
+
+    @contextmanager
+    def _target(self) -> Iterator[int]:
+        with as_node():
+            target = os.open(self.location, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        try:
+            yield target
+        finally:
+            os.close(target)
+
+
+def _write(target: int, data: memoryview, offset: int) -> None:
+    while data:
+        length = os.pwrite(target, data, offset)
+        data = data[length:]
+        offset += length
+
+
+def _differences(old: bytes, new: bytes) -> Iterator[tuple[int, int]]:
+    """The start and the end of each run of blocks that differ."""
+    view = memoryview(new)
+
+    def is_equal(offset: int) -> bool:
+        return old.startswith(view[offset : offset + BLOCK_BYTES], offset)
+
+    for are_equal, run in groupby(range(0, len(new), BLOCK_BYTES), is_equal):
+        if not are_equal:
+            offsets = list(run)
+            yield offsets[0], min(offsets[-1] + BLOCK_BYTES, len(new))
