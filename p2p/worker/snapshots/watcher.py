@@ -100,7 +100,7 @@ class Watcher:
     @property
     def problem(self) -> str:
         """Why there are files that no snapshot has, or ""."""
-        return self.error or self._obstacle or self._flaws
+        return "; ".join(filter(None, [self.error or self._obstacle, self._flaws]))
 
     @property
     def starts_with_files(self) -> bool:

@@ -194,6 +194,21 @@ def test_log_loses_the_lines_about_a_draft_that_is_left_out(job, has_ended):
     assert read(job.next_attempt().out) == before
 
 
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_log_that_was_also_edited_is_not_cut_back(job, has_ended):
+    job.write("shard-1", b"rows")
+    job.write("tasks.log", b"-\n" * 50_000)
+    job.run(1)
+    before = read(job.out)
+    job.write("shard-2.part", b"rows")
+    with (job.out / "tasks.log").open("r+b") as file:
+        file.seek(50_000)
+        file.write(b"x")
+    job.write("tasks.log", b"done\n", "ab")
+    job.end() if has_ended else job.run(DEADLINE_SECONDS + 10)
+    assert read(job.next_attempt().out) in (before, read(job.out))
+
+
 @pytest.mark.parametrize(("mapped", "is_left_out"), [("counter", False), ("games-shm", True)])
 def test_draft_stays_beside_a_mapped_file_other_than_the_index_of_a_database(job, mapped, is_left_out):
     job.mapped.add(mapped)

@@ -263,7 +263,7 @@ def test_file_that_does_not_fit_is_left_out_at_the_deadline_until_it_fits(job):
     job.write("model.pt", b"weights")
     job.run(2 * DEADLINE_SECONDS)
     assert set(read(job.next_attempt().out)) == {"model.pt"}
-    assert "'out/replay' did not fit" in job.watcher.problem or "no room" in job.watcher.problem
+    assert "'out/replay' did not fit" in job.watcher.problem
     job.watcher.capture.make_room = lambda size: None
     job.run(DEADLINE_SECONDS)
     assert (set(read(job.next_attempt().out)), job.watcher.problem) == ({"model.pt", "replay"}, "")

@@ -17,6 +17,8 @@ from coordination.queue.tables.snapshots import Recorded, Snapshot
 from coordination.scheduling.fit import Offer
 from p2p.filestore.additions import Additions
 from p2p.filestore.copy_targets import Copies
+from p2p.filestore.keeper import NO_ROOM
+from p2p.filestore.loans import LARGE_BYTES
 from p2p.filestore.store import Store
 from p2p.runner.client import AttemptReport
 from p2p.transfer.download import Unavailable
@@ -347,3 +349,20 @@ async def test_watcher_of_a_reported_attempt_is_freed_without_the_garbage_collec
     await node.end(job)
     node.snapshots.reported(job)
     assert await asyncio.to_thread(is_freed.wait, HUNG)
+
+
+async def test_file_for_which_no_other_node_has_room_is_left_out_after_the_deadline(node, monkeypatch):
+    async def replicate(root, *arguments, **options):
+        fits = node.store.tree(root).size < LARGE_BYTES
+        return Copies(["n1", "n2"], 2, []) if fits else Copies(["n1"], 2, [f"n2: {NO_ROOM} 8 MB of files"])
+
+    monkeypatch.setattr(node, "replicate", replicate)
+    monkeypatch.setattr(job_snapshots, "timing", SimpleNamespace(DEADLINE_SECONDS=0.0))
+    job = node.add("a")
+    (job.checkpoints_folder / "replay").write_bytes(b"1" * LARGE_BYTES)
+    for name in ("first", "second"):
+        await node.save(job, name=name)
+    await node.turn()
+    (snapshot,) = node.recorded
+    assert {entry.path for entry in node.store.tree(snapshot.checkpoints.root).entries} == {b"first", b"second"}
+    assert "replay' did not fit on any other node" in job.heartbeat.snapshot_problem

@@ -38,6 +38,13 @@ while input():
     print(flush=True)
 """
 RUNS_WHEN_ASKED = "while print(flush=True) or input(): pass"
+INSPECTS_ANOTHER_USER = """
+import sys
+from p2p.system.job_user import JobUser
+from p2p.worker.snapshots.writers import inspecting, open_for_writing
+with inspecting(int(sys.argv[1]), JobUser("nobody", 65534, 65534, (), "/")):
+    print(*(descriptor.shown.decode() for descriptor in open_for_writing(int(sys.argv[1]))))
+"""
 # Becomes a subreaper as the runner does, and starts a job whose daemons have these variables.
 RUNNER = """
 import json, subprocess, sys
@@ -88,6 +95,19 @@ def test_file_that_is_only_read_is_not_open_for_writing_where_every_link_is_writ
     attempt, process = job
     monkeypatch.setattr(writers, "stat", SimpleNamespace(S_IWUSR=0o777))
     assert b"declared/out/config" not in JobWriters(lambda: [read_stat(process.pid)]).open_files(attempt.places)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can run a process as another user")
+def test_root_without_the_capability_to_trace_sees_the_files_of_its_jobs_user(tmp_path):
+    """As in a container."""
+    with (tmp_path / "model.pt").open("wb") as file:
+        as_nobody = {"user": 65534, "group": 65534, "cwd": "/", "pass_fds": [file.fileno()]}
+        with subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, **as_nobody) as process:
+            process.stdin.write(b"\n")
+            process.stdin.flush()
+            process.stdout.readline()
+            command = ["setpriv", "--bounding-set", "-sys_ptrace", sys.executable, "-c", INSPECTS_ANOTHER_USER]
+            assert file.name in subprocess.check_output([*command, str(process.pid)], text=True).split()
 
 
 def test_pauses_widen_from_the_holders_of_the_files_and_never_reach_a_process_that_waits(job):

@@ -1,0 +1,104 @@
+"""Editions and a follower's snapshots show one instant, and one file that has none holds up no other."""
+
+from __future__ import annotations
+
+import itertools
+import mmap
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+
+import pytest
+
+from p2p.features.components.delivery import cutting
+from p2p.transfer.content import CHUNK_BYTES
+from p2p.worker.snapshots.storing import mirror
+from tests.unit.p2p.worker.snapshots.attempt import PID, read
+
+pytestmark = pytest.mark.system
+
+LOCKS_ITS_DATABASE = """
+import sqlite3, sys
+database = sqlite3.connect(sys.argv[1], isolation_level=None)
+database.executescript("pragma locking_mode=exclusive; pragma journal_mode=off; create table games(moves)")
+print(flush=True)
+sys.stdin.read()
+"""
+
+
+def test_game_that_is_consumed_during_a_snapshot_is_not_both_in_the_folder_and_in_the_log(
+    source, follower, monkeypatch
+):
+    follower.get(source.saved({"1": b"1", "2": b"2"}))
+    follower.write("../checkpoint/used.log", b"0\n")
+    games, catch_up = ["1"], mirror.Copier.catch_up
+
+    def consume_and_catch_up(copier, paths):
+        while games:
+            follower.delete(games.pop())
+            follower.write("../checkpoint/used.log", b"1\n", "ab")
+        return catch_up(copier, paths)
+
+    monkeypatch.setattr(mirror.Copier, "catch_up", consume_and_catch_up)
+    follower.run(30)
+    del follower.snapshots[1:]
+    resumed = follower.resumed()
+    assert (read(resumed.out), read(resumed.out / "../checkpoint")) == ({"2": b"2"}, {"used.log": b"0\n1\n"})
+
+
+def test_followers_own_map_in_the_folder_is_read_although_its_stamp_is_unchanged(follower, monkeypatch):
+    monkeypatch.setattr(
+        follower,
+        "mapped_files",
+        lambda listing: {b"received/out/seen": {PID}} if b"received/out/seen" in listing else {},
+    )
+    follower.write("seen", b"1")
+    with (follower.out / "seen").open("r+b") as file, mmap.mmap(file.fileno(), 0) as seen:
+        for step in (b"2", b"3"):
+            seen[:] = step
+            follower.checkpoint(step)
+    assert read(follower.resumed().out) == {"seen": b"3"}
+
+
+def test_edit_in_the_middle_of_a_large_growing_text_arrives(source, follower):
+    source.appending.add("tasks")
+    follower.get(source.appended("tasks", b"-\n" * (10 * CHUNK_BYTES)))
+    for chunk in (3, 7, 11):
+        with (source.out / "tasks").open("r+b") as file:
+            file.seek(chunk * CHUNK_BYTES)
+            file.write(b"x")
+        assert follower.get(source.appended("tasks", b"done\n"))["tasks"] == (source.out / "tasks").read_bytes()
+
+
+def test_database_that_stays_locked_is_withheld_alone_and_its_setting_is_named(source, follower):
+    source.out.mkdir()
+    source.opened.add("games.db")
+    command = [sys.executable, "-c", LOCKS_ITS_DATABASE, source.out / "games.db"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as player:
+        player.stdout.readline()
+        source.publish(10)
+        assert follower.get(source.saved({"model.pt": b"1"})) == {"model.pt": b"1"}
+        assert "locking_mode=EXCLUSIVE" in source.out_folder.lateness()
+    source.opened.clear()
+    follower.get(source.publish(10))
+    with closing(sqlite3.connect(follower.out / "games.db")) as database:
+        assert database.execute("select count(*) from games").fetchall() == [(0,)]
+    assert (source.pauses, source.out_folder.lateness()) == (0, "")
+
+
+def test_file_that_no_try_can_capture_holds_up_no_other(source, follower, monkeypatch):
+    source.appending.add("tasks")
+    follower.get(source.appended("tasks", b"0000\n"))
+    numbers, extends = itertools.count(1), cutting.extends
+
+    def edit_and_compare(*arguments):
+        source.write("tasks", b"%04d" % next(numbers), "r+b")
+        return extends(*arguments)
+
+    source.pause_obstacle = "it runs under a debugger"
+    source.write("tasks", b"more\n", "ab")
+    monkeypatch.setattr(cutting, "extends", edit_and_compare)
+    assert follower.get(source.saved({"model.pt": b"1"})) == {"tasks": b"0000\n", "model.pt": b"1"}
+    source.publish()
+    assert "'out/tasks' kept changing" in source.out_folder.lateness()
