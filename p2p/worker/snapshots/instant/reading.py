@@ -51,10 +51,11 @@ class Reading:
         return self._copier.unsettled
 
     def _sort_files(self) -> None:
-        """Each list has the newest file first."""
+        """Each list has the newest file first. A mapped file is busy whatever the guess, because its stamp proves
+        nothing."""
         listing, left_out = self._files.listing, self._reservation.left_out
         unknown = [path for path in self._capture.unknown(listing) if path not in left_out]
-        self._busy = list(filter(self._is_busy, unknown))
+        self._busy = [path for path in unknown if path in self._activity.mapped or self._is_busy(path)]
         lent = self._reservation.lent.difference(self._busy)
         self._lent = [path for path in unknown if path in lent and listing[path].size >= LARGE_BYTES]
         elsewhere = {*self._busy, *self._lent}
