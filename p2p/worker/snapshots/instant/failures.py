@@ -23,7 +23,6 @@ class Failures:
         self.count = 0
         self.changing: set[bytes] = set()
         self.is_thorough = False  # a pause must last until the `changing` files are read completely
-        self.last_at = -math.inf
         self._first_at = math.inf
         self._last_changed = b""
         self._pauses = 0
@@ -31,7 +30,7 @@ class Failures:
 
     @property
     def is_exhausted(self) -> bool:
-        return self._pauses >= TRIES_PAUSED
+        return self._pauses >= TRIES_PAUSED or bool(self._why_not_paused)
 
     @property
     def phrase(self) -> str:
@@ -51,16 +50,14 @@ class Failures:
             self._first_at = now
             self.choice.start_observing()
         self.count += 1
-        self.last_at = now
         self.changing |= paths
         self._last_changed = max(paths, default=b"")  # a file comes after its directory
 
     def note_pause(self, pause: Pause, *, has_helped: bool) -> None:
         """Call it just before the pause ends. If the try then fails, the pause was too short."""
         self._pauses += 1
-        self._why_not_paused = pause.obstacle
+        self._why_not_paused = "" if has_helped else pause.obstacle
         if pause.pids and not pause.is_on():
-            self._pauses = TRIES_PAUSED
             self._why_not_paused = f"the copy takes over {LIMIT_SECONDS:g} s"
         elif has_helped:
             self.is_thorough = True

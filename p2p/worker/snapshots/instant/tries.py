@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator, Set
 from contextlib import ExitStack, contextmanager
 
@@ -33,6 +34,7 @@ class Instants:
         self._clock = clock
         self._pauses = Budget(pause_share, PAUSE_AGAIN_SECONDS)
         self._failures = Failures(writers)
+        self._tried_at = -math.inf
 
     @property
     def failures(self) -> int:
@@ -46,7 +48,7 @@ class Instants:
 
     def tidy(self) -> None:
         """Call it after each scan."""
-        if self._clock() - self._failures.last_at > KEEP_SECONDS:
+        if self._clock() - self._tried_at > KEEP_SECONDS:
             self._capture.mirror.discard()
 
     @contextmanager
@@ -63,7 +65,10 @@ class Instants:
         reservation = self._reserve(listing, accepts_flaws=accepts_flaws)
         with capture.of({}) as scratch, capture.of(listing) as files:
             reading = Reading(self._activity, capture, subject, files, reservation, self._is_busy)
-            self._read(reading, scratch, pauses=pauses, must_prove=not (accepts_flaws and failures.is_exhausted))
+            try:
+                self._read(reading, scratch, pauses=pauses, must_prove=not (accepts_flaws and failures.is_exhausted))
+            finally:
+                self._tried_at = self._clock()
             try:
                 reading.collect(failures.phrase)
                 subject.pieces.add_to(files, scratch)
@@ -98,6 +103,8 @@ class Instants:
         if must_prove and reading.changed:
             if pauses:
                 reading.refresh()
+            if pauses and not reading.pause.pids:  # such tries are rarely better than the last, and may be costly
+                self._pauses.spend(began, self._clock(), timing.LONGEST_QUIET_SECONDS)
             failures.note(reading.changed, self._clock())
             raise Changed(failures.obstacle, reading.changed)
 
