@@ -109,6 +109,9 @@ SPLIT_AT = tuple(CATALOGUE.values())
 
 # A new kind goes here. If workers report it, it borrows a prefix, by which earlier releases find it in an error.
 FILES_LEFT_OUT = _kind("files_left_out", SNAPSHOT_RESTORED.prefix, "`attempt` did not get `paths`.", Trait.URGENT)
+FILES_INEXACT = _kind(
+    "files_inexact", SNAPSHOT_RESTORED.prefix, "`attempt` got an earlier or unproven version of `paths`.", Trait.URGENT
+)
 OLDER_SNAPSHOT = _kind(
     "older_snapshot",
     SNAPSHOT_RESTORED.prefix,

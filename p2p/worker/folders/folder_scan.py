@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import stat
+import sys
 from collections.abc import Callable, Iterator, Set
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -20,21 +21,31 @@ from p2p.worker.reports.small_files import opened
 MOST_MANIFEST_BYTES = 64 << 20
 ENVIRONMENT_MARKS = frozenset(map(os.fsencode, MARKS))  # any of them shows an environment or a tagged cache
 NODE_MARKS = frozenset(map(os.fsencode, OF_A_NODE))  # all of them show a node's data folder
+_LIST = os.O_RDONLY | os.O_DIRECTORY
+_ENCODING = sys.getfilesystemencoding()
 _GONE = (FileNotFoundError, NotADirectoryError)
 
 
-class Stamp(NamedTuple):
-    """Identifies one version of a file, link or directory. Manifests store `last_change` or `last_write`."""
-
+class _Version(NamedTuple):
     mode: int
     size: int
     mtime_ns: int
     ctime_ns: int
     inode: int
 
+
+class Stamp(_Version):
+    """Identifies one version of a file, link or directory. Manifests store `last_change` or `last_write`.
+
+    A read makes no new version, so `atime_ns` is not a field: it is neither compared, packed nor kept by `_replace`."""
+
+    atime_ns: int | None = None
+
     @classmethod
     def of(cls, status: os.stat_result) -> Stamp:
-        return cls(status.st_mode, status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino)
+        stamp = cls(status.st_mode, status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino)
+        stamp.atime_ns = status.st_atime_ns
+        return stamp
 
     @property
     def is_file(self) -> bool:
@@ -76,30 +87,45 @@ def walk(
     waiting = [(b"", UNKNOWN, os.fsencode(top))]
     while waiting:
         folder, folder_stamp, location = waiting.pop()
-        try:
-            with os.scandir(location) as listed:
-                entries = {entry.name: entry for entry in listed if not NFS_PLACEHOLDER.match(entry.name)}
-        except OSError as error:
-            if folder:
-                yield Found(folder, folder_stamp, is_unreadable=not isinstance(error, _GONE))
-            continue
-        if folder:
-            if is_foreign(folder, entries.keys()):
-                continue
-            yield Found(folder, folder_stamp)
-        for name, entry in entries.items():
-            if skips(path := folder + b"/" + name if folder else name, name):
-                continue
+        with ExitStack() as stack:
             try:
-                stamp = Stamp.of(entry.stat(follow_symlinks=False))
-            except _GONE:
+                entries = stack.enter_context(list_quietly(location))
+            except OSError as error:
+                if folder:
+                    yield Found(folder, folder_stamp, is_unreadable=not isinstance(error, _GONE))
                 continue
-            except OSError:
-                stamp = UNKNOWN
-            if stamp.is_directory:
-                waiting.append((path, stamp, entry.path))
-            else:
-                yield Found(path, stamp)
+            if folder:
+                if is_foreign(folder, entries.keys()):
+                    continue
+                yield Found(folder, folder_stamp)
+            for name, entry in entries.items():
+                if skips(path := folder + b"/" + name if folder else name, name):
+                    continue
+                try:
+                    stamp = Stamp.of(entry.stat(follow_symlinks=False))
+                except _GONE:
+                    continue
+                except OSError:
+                    stamp = UNKNOWN
+                if stamp.is_directory:
+                    waiting.append((path, stamp, location + b"/" + name))
+                else:
+                    yield Found(path, stamp)
+
+
+@contextmanager
+def list_quietly(location: bytes) -> Iterator[dict[bytes, os.DirEntry[str]]]:
+    """The entries of a directory by name, which leaves its access time to the job's own reads. Raises OSError."""
+    try:
+        handle = os.open(location, _LIST | os.O_NOATIME)
+    except PermissionError:  # only the directory's owner may use the flag
+        handle = os.open(location, _LIST)
+    try:
+        with os.scandir(handle) as listed:
+            entries = {entry.name.encode(_ENCODING, "surrogateescape"): entry for entry in listed}
+        yield {name: entry for name, entry in entries.items() if not NFS_PLACEHOLDER.match(name)}
+    finally:
+        os.close(handle)
 
 
 def read_manifest(path: str | Path, most_bytes: int = MOST_MANIFEST_BYTES) -> Any:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from coordination.job_warnings import NOT_FINITE, JobWarning
 from coordination.jobs.validation import MAX_DEPTH, nested_deeper
+from p2p.system.disk import open_unnoticed
 from p2p.system.portable import READ_NO_FOLLOW
 
 MAX_RESULT_BYTES = 1 << 20
@@ -21,9 +22,9 @@ MAX_CHECKPOINT_BYTES = 64 << 10
 
 @contextmanager
 def opened(path: str | Path) -> Iterator[int | None]:
-    """A descriptor of the file; None unless it is a regular file that can be read."""
+    """A descriptor of the file; None unless it is a regular file that can be read. Reads leave its access time."""
     try:
-        handle = os.open(path, READ_NO_FOLLOW)
+        handle = open_unnoticed(os.fsencode(path))
     except OSError:
         yield None
         return

@@ -1,10 +1,11 @@
-"""A snapshot's metadata: modification times, links that point outside their directory, its folder's paths, the
-files that it leaves out, hard links, and the open files in folders that others follow.
+"""A snapshot's metadata: times and modes, links that point outside their directory, its folder's paths, the files that
+it leaves out or could not capture, hard links, and the open files in folders that others follow.
 
-Programs find their newest checkpoint by its modification time, so that must be restored.
+Programs find their newest checkpoint by its times, and mark finished files by their modes, so those must be restored.
 
-The format is the msgpack array ``[1, times, links, paths, left_out, hard_links, open]``. Older releases write and read
-only the first three to five items.
+The format is the msgpack array ``[1, times, links, paths, left_out, hard_links, open, statuses, flaws, omitted]``.
+`statuses` has a `Status` or nil for each item of `times`. Older releases write and read only the first three to seven
+items.
 """
 
 from __future__ import annotations
@@ -20,10 +21,27 @@ from p2p.worker.folders import folder_paths
 
 PATH = b"manifest"  # in the tree of a snapshot
 VERSION = 1
+MOST_PHRASE_BYTES = 300
+
+
+class Status(NamedTuple):
+    """`mode` has the permissions and the special bits, and not the kind."""
+
+    mode: int
+    ctime_ns: int
+    atime_ns: int
+
+
+class Flaw(NamedTuple):
+    """Why a path was not captured, to follow its name. With `is_earlier`, its entry is from an earlier snapshot."""
+
+    phrase: str
+    is_earlier: bool
 
 
 class Manifest(NamedTuple):
-    """`times`, in nanoseconds, and `links` are keyed by the paths of a listing. For `paths`, see `folder_paths`."""
+    """All keys are the paths of a listing. `times` are of the last modification, in nanoseconds. For `paths`, see
+    `folder_paths`."""
 
     times: dict[bytes, int]
     links: dict[bytes, bytes]
@@ -31,24 +49,40 @@ class Manifest(NamedTuple):
     left_out: Sequence[bytes] = ()
     hard_links: Sequence[Sequence[bytes]] = ()  # the paths of each file that has several
     open: Mapping[bytes, bool] = {}  # each with whether only for appending
+    statuses: Mapping[bytes, Status] = {}
+    flaws: Mapping[bytes, Flaw] = {}
+    omitted: Sequence[bytes] = ()  # see `Omitted.changed`
 
     def packed(self) -> bytes:
-        paths = [*map(os.fsencode, self.paths)]
-        items = [VERSION, sorted(self.times.items()), sorted(self.links.items()), paths, sorted(self.left_out)]
-        return bytes(msgpack.packb([*items, self.hard_links, sorted(self.open.items())]))
+        times = sorted(self.times.items())
+        statuses = [self.statuses.get(path) for path, _ in times]
+        flaws = [(path, os.fsencode(flaw.phrase), flaw.is_earlier) for path, flaw in sorted(self.flaws.items())]
+        items = [VERSION, times, sorted(self.links.items()), [*map(os.fsencode, self.paths)], sorted(self.left_out)]
+        items += [self.hard_links, sorted(self.open.items()), statuses, flaws, sorted(self.omitted)]
+        return bytes(msgpack.packb(items))
 
     @classmethod
     def unpacked(cls, raw: bytes) -> Self:
         try:
             version, times, links, *later = msgpack.unpackb(raw)
             if version == VERSION:
-                paths = later[0] if later else ()
-                left_out = later[1] if len(later) > 1 else ()
-                groups = later[2] if len(later) > 2 else ()
-                hard_links = [[*map(os.fsencode, group)] for group in groups]
-                open = dict(later[3]) if len(later) > 3 else {}
-                left_out = [*map(os.fsencode, left_out)]
-                return cls(dict(times), dict(links), folder_paths.valid(paths), left_out, hard_links, open)
-        except (ValueError, TypeError, msgpack.UnpackException) as error:
+                paths, left_out, groups, open, statuses, flaws, omitted, *_ = *later, *[()] * 7
+                of_paths = ((path, status) for (path, _), status in zip(times, statuses, strict=False) if status)
+                return cls(
+                    dict(times),
+                    dict(links),
+                    folder_paths.valid(paths),
+                    [*map(os.fsencode, left_out)],
+                    [[*map(os.fsencode, group)] for group in groups],
+                    dict(open),
+                    {path: Status(*map(int, status)) for path, status in of_paths},
+                    {os.fsencode(path): _flaw(phrase, is_earlier) for path, phrase, is_earlier in flaws},
+                    [*map(os.fsencode, omitted)],
+                )
+        except (ValueError, TypeError, OverflowError, msgpack.UnpackException) as error:
             raise BadTree(f"the manifest of the snapshot is corrupt: {type(error).__name__}") from None
         raise BadTree(f"the snapshot has version {version}; this build reads {VERSION}")
+
+
+def _flaw(phrase: bytes, is_earlier: object) -> Flaw:
+    return Flaw(os.fsencode(phrase)[:MOST_PHRASE_BYTES].decode(errors="backslashreplace"), bool(is_earlier))

@@ -55,6 +55,7 @@ class NewWork:
         """Call this after the node's last read of the restored files. `is_read_by_node` gets a file's name. Blocks."""
         places = self._activity.places
         files = [entry for entry in contents.entries.values() if entry.is_file and places.of(entry.path)]
+        files = [entry for entry in files if self._may_count(entry.path, contents.unreturned)]
         files.sort(key=lambda entry: -contents.times.get(entry.path, 0))
         for entry in files:
             self._restored.setdefault(_kind(entry.path), set()).add(entry.content)
@@ -66,6 +67,10 @@ class NewWork:
         paths = [entry.path for entry in files if names.role_of(entry.path) < Role.ARRAYS]
         watched = [path for path in paths if not is_read_by_node(os.fsdecode(names.name_of(path)))][:MOST_WATCHED]
         self._watches = self._job.act(lambda: {path: self._events.watch(places.locate(path)) for path in watched})
+
+    def _may_count(self, path: bytes, unreturned: Collection[bytes]) -> bool:
+        """A program that fails at its start may still fill a cache, or clone a repository."""
+        return path not in unreturned or self._activity.places.is_for_resuming(path)
 
     def _read_kinds(self) -> set[bytes]:
         if self._read_before_exit is not None:
@@ -86,6 +91,7 @@ class NewWork:
             return Work()
         started_ns, read = self._job.started_ms * 1_000_000, self._read_kinds()
         kept = (path for path in files.listing if path in files.entries and path not in without)
+        kept = (path for path in kept if self._may_count(path, files.unreturned))
         written = [path for path in kept if self._is_written(path, files.listing[path], started_ns)]
         self._results.note_written(files.entries[path] for path in written)
         changed = [path for path in written if self._has_new_content(path, files)]

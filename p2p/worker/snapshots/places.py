@@ -7,27 +7,36 @@ outputs of a job with a `project` are its whole directory, the rest of the proje
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Set
 from contextlib import suppress
 from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple
 
+from coordination.job_warnings import first_of
 from coordination.jobs.values import ignored_files, resume_arguments
 from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.output_paths import WHOLE_DIRECTORY, contains, outermost
 from p2p.transfer.project_manifest import ABOVE
-from p2p.transfer.sending.choose import NEVER_SENT
+from p2p.transfer.sending.choose import MARKS, NEVER_SENT, OF_ENVIRONMENT
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_layout import FOLLOW
-from p2p.worker.folders.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, Stamp, walk
-from p2p.worker.snapshots.names import parent_of
+from p2p.worker.folders.folder_scan import NODE_MARKS, Stamp, walk
+from p2p.worker.snapshots.names import Role, is_checkpoint, name_of, parent_of, role_of
+from p2p.worker.snapshots.omitted import BYTECODE, WHY, Omitted, given_to
 from p2p.worker.workspace import ignored_copies, image_layout
 
 OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
 HISTORY = b"metrics"  # beside them in the tree of a snapshot: `p2p.features.experiments.metrics.history`
 RECEIVED = b"received/"  # likewise, the start of the paths of `received`
+UNRETURNED = b"unreturned/"  # likewise, before each of `Places.unreturned`, so that clients and older nodes ignore it
+REPOSITORIES = frozenset((b".git", b".hg", b".svn", b".jj", b".bzr"))
 _NOT_SOURCE = frozenset(map(os.fsencode, NEVER_SENT))
+_OF_NODE_LOGS = frozenset(name for name in _NOT_SOURCE if name.endswith(b".log.written"))
+_OF_ENVIRONMENT = frozenset(map(os.fsencode, OF_ENVIRONMENT))
+_CACHE_TAGS = frozenset(map(os.fsencode, MARKS - OF_ENVIRONMENT))
+_COMPILED = re.compile(rb".*\.pyc(\.\d+)?", re.DOTALL)  # Python writes each file under a numbered name first
 _FOLLOW = os.fsencode(FOLLOW)
 OF_VARIABLE = {
     resume_arguments.START: DECLARED,
@@ -39,14 +48,16 @@ Listing = dict[bytes, Stamp]
 
 class Place(NamedTuple):
     """A directory or file of a job. `skipped` are paths of the listing that belong to something else, such as inputs.
-    With `is_project`, environments and caches are skipped too. `of_image` returns the manifest of what the job's image
-    or `ignored_copies` has put there, by the path of the listing. Those files are skipped until they change."""
+    With `is_project`, bytecode, environments and the `given` folders are skipped too (see `omitted`). If those are
+    unknown, every repository and cache counts as given. `of_image` returns the manifest of what the job's image or
+    `ignored_copies` has put there, by the path of the listing. Those files are skipped until they change."""
 
     prefix: bytes
     path: Path
     skipped: Collection[bytes] = ()
     is_project: bool = False
     of_image: Callable[[], image_layout.Manifest] = dict
+    given: Callable[[], Set[bytes] | None] = lambda: None
 
     def holds(self, path: bytes) -> bool:
         return path == self.prefix or path.startswith(self.prefix + b"/")
@@ -57,6 +68,7 @@ class Places:
 
     def __init__(self, job: LocalJob) -> None:
         self.job, self.folder, self.is_in_image = job, job.folder, bool(job.spec.image_start)
+        self.omitted = Omitted(job)
         others = [job.folder.parent, *(job.work / path for path in (*job.spec.inputs, *job.spec.links))]
         others += [job.work / image_layout.USER_BASE] if job.spec.setup and follows_docker(job.spec.image_mode) else []
         paths = outermost(job.spec.output_paths)  # a placeholder may have nested them
@@ -111,8 +123,39 @@ class Places:
         listing: Listing = {}
         for place in places:
             if not self._denial(place):
-                listing |= list_place(place)
+                listing |= list_place(place, self.omitted.found)
         return listing
+
+    def unreturned(self, paths: Collection[bytes]) -> set[bytes]:
+        """Those of the paths that are in a project's repositories and caches. They are in snapshots, but they are no
+        outputs, and no sign of new work."""
+        starts = tuple(place.prefix + b"/" for place in self.all if place.is_project)
+        if not starts:
+            return set()
+        marked = [path for path in paths if name_of(path) in _NOT_SOURCE or name_of(path) in _CACHE_TAGS]
+        tops = {path if name_of(path) in _NOT_SOURCE else parent_of(path) for path in marked}
+        tops = {top for top in tops if top.startswith(starts) and not any(place.holds(top) for place in self.returned)}
+        return within(tops, paths)
+
+    def caches(self, listing: Listing) -> set[bytes]:
+        """The `unreturned` paths whose changes are probably no part of a save, so that they cause no doubt. A commit is
+        a save, and a program may keep its checkpoints in a cache."""
+        paths = (path for path in self.unreturned(listing) if REPOSITORIES.isdisjoint(path.split(b"/")))
+        paths = (path for path in paths if not self.is_for_resuming(path))
+        return {path for path in paths if not (is_checkpoint(name_of(path)) and role_of(path) >= Role.STATE)}
+
+    def about_omitted(self) -> str:
+        """The warning for a running job that has changed a folder which its snapshots leave out, or ""."""
+        changed = list(map(user_path, self.omitted.changed()))
+        return f"no snapshot covers its changes to {first_of(changed)}, because {WHY}" if changed else ""
+
+    def repositories_and_caches(self) -> set[bytes]:
+        """The outermost ones that are in the project now, and its environments. Call it on the job's behalf."""
+        found: dict[bytes, Path] = {}
+        for place in self.all:
+            if place.is_project and not self._denial(place):
+                list_place(place._replace(of_image=dict, given=lambda: None), found)
+        return set(found)
 
     def tops(self) -> Listing:
         """The directory of each place, which a listing may lack."""
@@ -181,7 +224,7 @@ def _place(job: LocalJob, prefix: bytes, place: Path, others: Iterable[Path], *,
     has_copies = ignored_files.VARIABLE in job.spec.env and place.is_relative_to(job.work)
     has_image = is_project and job.spec.image_start
     of_image = cache(partial(_of_image, job, prefix, place)) if has_image or has_copies else dict
-    return Place(prefix, place, skipped, is_project, of_image)
+    return Place(prefix, place, skipped, is_project, of_image, partial(given_to, job))
 
 
 def _of_image(job: LocalJob, prefix: bytes, place: Path) -> image_layout.Manifest:
@@ -190,9 +233,9 @@ def _of_image(job: LocalJob, prefix: bytes, place: Path) -> image_layout.Manifes
     return {prefix + b"/" + path[len(start) :]: change for path, change in files if path.startswith(start)}
 
 
-def list_place(place: Place) -> Listing:
+def list_place(place: Place, omitted: dict[bytes, Path] | None = None) -> Listing:
     """Everything in a place, with directories before their contents. The directories that the node creates for every
-    job, and a directory that is a whole project, are not listed themselves."""
+    job, and a directory that is a whole project, are not listed themselves. Adds to `omitted`; see `Omitted.found`."""
     listing: Listing = {}
     start = place.prefix + b"/"
     if place.prefix.startswith(DECLARED + b"/"):
@@ -201,16 +244,65 @@ def list_place(place: Place) -> Listing:
         except OSError:
             return {}
 
-    def skips(path: bytes, name: bytes) -> bool:
-        return start + path in place.skipped or name == _FOLLOW or (place.is_project and name in _NOT_SOURCE)
-
-    def is_foreign(path: bytes, names: Set[bytes]) -> bool:
-        is_environment = place.is_project and not ENVIRONMENT_MARKS.isdisjoint(names)
-        return place.prefix.startswith((DECLARED, ABOVE)) and (is_environment or names >= NODE_MARKS)
-
+    rules = _ProjectRules(place, {} if omitted is None else omitted) if place.is_project else _Rules(place)
     # An unreadable directory is reported when it is stored.
-    listing |= {start + one.path: one.stamp for one in walk(place.path, skips=skips, is_foreign=is_foreign)}
+    for found in walk(place.path, skips=rules.skips, is_foreign=rules.is_foreign):
+        listing[start + found.path] = found.stamp
     return _without(of_image, listing) if listing and (of_image := place.of_image()) else listing
+
+
+class _Rules:
+    """What `walk` leaves out of a place: the node's own files, and those of other places."""
+
+    def __init__(self, place: Place) -> None:
+        self._place = place
+        self._start = place.prefix + b"/"
+
+    def skips(self, path: bytes, name: bytes) -> bool:
+        return name == _FOLLOW or self._start + path in self._place.skipped
+
+    def is_foreign(self, path: bytes, names: Set[bytes]) -> bool:
+        return self._place.prefix.startswith((DECLARED, ABOVE)) and names >= NODE_MARKS
+
+
+class _ProjectRules(_Rules):
+    def __init__(self, place: Place, omitted: dict[bytes, Path]) -> None:
+        super().__init__(place)
+        self._given = place.given()
+        self._omitted = omitted
+
+    def skips(self, path: bytes, name: bytes) -> bool:
+        listed = self._start + path
+        if name == _FOLLOW or name in _OF_NODE_LOGS or listed in self._place.skipped:
+            return True
+        if name == BYTECODE:
+            return self._given is None
+        if name in _NOT_SOURCE if self._given is None else listed in self._given:
+            return self._omit(path)
+        return BYTECODE in path and name_of(parent_of(path)) == BYTECODE and _COMPILED.fullmatch(name) is not None
+
+    def is_foreign(self, path: bytes, names: Set[bytes]) -> bool:
+        if super().is_foreign(path, names):
+            return True
+        if not _OF_ENVIRONMENT.isdisjoint(names) or (self._given is None and not _CACHE_TAGS.isdisjoint(names)):
+            return self._omit(path)
+        return name_of(path) == BYTECODE and all(map(_COMPILED.fullmatch, names))
+
+    def _omit(self, path: bytes) -> bool:
+        self._omitted[self._start + path] = self._place.path / os.fsdecode(path)
+        return True
+
+
+def within(tops: Set[bytes], paths: Iterable[bytes]) -> set[bytes]:
+    """Those of the `paths` that are among the `tops`, or below one."""
+
+    @cache
+    def is_inside(folder: bytes) -> bool:
+        while folder and folder not in tops:
+            folder = parent_of(folder)
+        return bool(folder)
+
+    return {path for path in paths if path in tops or is_inside(parent_of(path))} if tops else set()
 
 
 def _without(of_image: image_layout.Manifest, listing: Listing) -> Listing:

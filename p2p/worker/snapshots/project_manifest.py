@@ -20,15 +20,17 @@ from p2p.transfer.project_manifest import ABOVE, USUAL_UMASK, ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import MAX_BYTES, BadTree, Tree
 from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders.file_times import Wanted
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.reports.small_files import opened, write_new
-from p2p.worker.snapshots.places import DECLARED, Listing, Places, keeps_project
+from p2p.worker.snapshots.places import DECLARED, REPOSITORIES, Listing, Places, keeps_project
+from p2p.worker.snapshots.restoring import statuses
 from p2p.worker.snapshots.volume import Given, Spellings, Volume
 
 FILE = "project.manifest"  # in the attempt's folder: that of the upload
 LINKED = "project.linked"  # likewise: the store may have linked the files, which makes them read-only
 _REPLACED = (FileNotFoundError, NotADirectoryError)  # by the job's setup or sources
-_REPOSITORIES = (b".git", b".hg", b".svn", b".jj", b".bzr")
+ORDER_SECONDS = 1.0  # every run may wait this long, so it is less than for a restore
 COARSEST_NS = 2_000_000_000  # a file system may round a time down by this much
 
 
@@ -42,12 +44,20 @@ def apply(job: LocalJob, tree: Tree, raw: bytes) -> None:
             with suppress(*_REPLACED):
                 if stat.S_ISDIR(os.lstat(top + path).st_mode):
                     os.chmod(top + path, mode)  # noqa: PTH101 - bytes
-    for path in entries.keys() & times.keys() - {b""}:
-        with suppress(OverflowError, *_REPLACED):
-            os.utime(top + path, ns=(times[path], times[path]), follow_symlinks=False)
+    _set_times(top, {path: times[path] for path in entries.keys() & times.keys() - {b""}}, manifest.brought)
     modes |= {entry.path: entry.mode & 0o777 for entry in tree.entries if entry.is_file}
     Volume(job).note({top + path: Given(modes.get(path), times.get(path)) for path in entries if path})
     write_new(job.folder / FILE, manifest.packed())
+
+
+def _set_times(top: bytes, times: Mapping[bytes, int], brought: Collection[bytes]) -> None:
+    """The ctimes follow the modification times. They are made to differ only for the files that earlier runs have
+    `brought`, among which a program may look for its newest checkpoint."""
+    for path in sorted(times, key=times.__getitem__):
+        with suppress(OverflowError, *_REPLACED):
+            os.utime(top + path, ns=(times[path], times[path]), follow_symlinks=False)
+    files = (Wanted(top + path, stat.S_IFREG, None, times[path], times[path]) for path in times.keys() & brought)
+    statuses.set_in_order(((file.mtime_ns, file) for file in files), ORDER_SECONDS)
 
 
 def _given_modes(job: LocalJob, uploaded: ProjectManifest) -> dict[bytes, int]:
@@ -74,6 +84,9 @@ def describe(
     if (uploaded := of(job)) is None:
         return None
     start = from_top(job, job.cwd)
+    if unreturned := places.unreturned(listing):
+        listing = {path: stamp for path, stamp in listing.items() if path not in unreturned}
+        outside_links = [path for path in outside_links if path not in unreturned]
     present = {in_project(path, start): stamp for path, stamp in listing.items() if path.startswith((DECLARED, ABOVE))}
     if start:
         with suppress(OSError):
@@ -150,7 +163,7 @@ def _deleted(
 
 
 def _skipped(job: LocalJob, folders: Collection[bytes], present: Collection[bytes]) -> Iterator[bytes]:
-    """What a listing leaves out of these changed directories, without the environments and caches of every project."""
+    """What the outputs leave out of these changed directories, without the environments and caches of every project."""
     top, since_ns = os.fsencode(job.work) + b"/", (job.started_ms or 0) * 1_000_000 - COARSEST_NS
     inputs = {os.fsencode(posixpath.normpath(path)) for path in job.spec.inputs}
     for folder in folders if keeps_project(job) else ():
@@ -161,7 +174,7 @@ def _skipped(job: LocalJob, folders: Collection[bytes], present: Collection[byte
                     continue
                 is_cache = os.path.lexists(entry.path + b"/CACHEDIR.TAG") and not entry.name.startswith(b".")
                 is_environment = os.path.lexists(entry.path + b"/pyvenv.cfg")
-                is_notable = entry.name in _REPOSITORIES or (is_cache and not is_environment)
+                is_notable = entry.name in REPOSITORIES or (is_cache and not is_environment)
                 if is_notable and entry.stat(follow_symlinks=False).st_ctime_ns >= since_ns:
                     yield path
 

@@ -10,8 +10,8 @@ import os
 import secrets
 import stat
 import tempfile
-from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -24,11 +24,13 @@ from p2p.transfer.content import hash_file
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Entry, Tree, check_entry
 from p2p.worker.folders import job_moves
-from p2p.worker.folders.folder_scan import Stamp
+from p2p.worker.folders.file_times import Wanted
+from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import manifest
-from p2p.worker.snapshots.manifest import Manifest
+from p2p.worker.snapshots.manifest import Flaw, Manifest, Status
 from p2p.worker.snapshots.names import parent_of
-from p2p.worker.snapshots.places import CHECKPOINTS, HISTORY, RECEIVED, Place, Places, list_place
+from p2p.worker.snapshots.places import CHECKPOINTS, HISTORY, RECEIVED, UNRETURNED, Place, Places, list_place
+from p2p.worker.snapshots.restoring import statuses
 from p2p.worker.snapshots.storing.lending import lend
 from p2p.worker.workspace.image_layout import DIRECTORY
 
@@ -55,6 +57,11 @@ class Contents:
     own_paths: list[str] = field(default_factory=list)  # at which this member has seen its folder
     other_paths: list[str] = field(default_factory=list)  # of the other members
     has_project: bool = False  # a node of an older release leaves out the place above the job's start
+    statuses: dict[bytes, Status] = field(default_factory=dict)  # a snapshot of an older release has none
+    order: dict[bytes, tuple[int, ...]] = field(default_factory=dict)  # of the ctimes; see `statuses.order_of`
+    flaws: dict[bytes, Flaw] = field(default_factory=dict)  # of all members, as each gets the files of the others
+    omitted: set[bytes] = field(default_factory=set)  # likewise; see `Omitted.changed`
+    unreturned: set[bytes] = field(default_factory=set)  # the entries among `Places.unreturned`
 
     def add(self, entry: Entry, mtime_ns: int | None) -> None:
         """Adds an entry unless it conflicts with an earlier one, so no path is ever below a link."""
@@ -90,24 +97,44 @@ def contents_of(trees: Mapping[int, Tree], rank: int, store: Store) -> Contents:
         listed = entries.pop(manifest.PATH, None)
         contents.has_project |= entries.pop(project_manifest.PATH, None) is not None
         described = Manifest.unpacked(read_object(listed, store)) if listed else Manifest({}, {})
-        times, links, paths, left_out, hard_links, open = described
         received = {path.removeprefix(RECEIVED): entries.pop(path) for path in [*entries] if path.startswith(RECEIVED)}
-        (contents.own_paths if member == rank else contents.other_paths).extend(paths)
+        (contents.own_paths if member == rank else contents.other_paths).extend(described.paths)
         if (history := entries.pop(HISTORY, None)) is not None and member == rank:
             contents.history = read_object(history, store)
-        for path, target in links.items():
+        for stored in [path for path in entries if path.startswith(UNRETURNED)]:
+            contents.unreturned.add(path := stored.removeprefix(UNRETURNED))
+            entries.setdefault(path, entries.pop(stored)._replace(path=path))
+        for path, target in described.links.items():
             check_entry(Entry(path, stat.S_IFDIR, 0, b""))  # the path, as that of any entry
             entries.setdefault(path, Entry(path, stat.S_IFLNK | 0o777, 0, target))
-        for path, entry in entries.items():
-            contents.add(entry, times.get(path))
-        for path in contents.directories & times.keys():
-            contents.times[path] = max(times[path], contents.times.get(path, times[path]))
+        _add_member(contents, member, entries, described)
         if member == rank:
-            contents.own, contents.left_out = entries.keys() | contents.directories, set(left_out)
-            contents.hard_links = hard_links
-            contents.open = open
+            contents.own, contents.left_out = entries.keys() | contents.directories, set(described.left_out)
+            contents.hard_links = described.hard_links
+            contents.open = described.open
             contents.received = received
     return contents
+
+
+def _add_member(contents: Contents, member: int, entries: Mapping[bytes, Entry], described: Manifest) -> None:
+    times = described.times
+    order = statuses.order_of(member, times, {path: status.ctime_ns for path, status in described.statuses.items()})
+    of_others = contents.entries.keys() & described.flaws.keys()
+    for path, entry in entries.items():
+        contents.add(entry, times.get(path))
+    for path, key in order.items():
+        if path in contents.directories:
+            contents.times[path] = max(times[path], contents.times.get(path, times[path]))
+        elif path not in entries or contents.entries.get(path) is not entries[path]:
+            continue
+        contents.order[path] = max(key, contents.order.get(path, key))
+        if path in described.statuses:
+            contents.statuses.setdefault(path, described.statuses[path])
+    for path in described.flaws.keys() - of_others:
+        check_entry(Entry(path, stat.S_IFDIR, 0, b""))
+        is_kept = path in contents.flaws and path not in entries
+        contents.flaws[path] = contents.flaws[path] if is_kept else described.flaws[path]
+    contents.omitted.update(described.omitted)
 
 
 def checkpoint_contents(tree: Tree, rank: int) -> Contents:
@@ -132,13 +159,15 @@ def _is_left_out(path: bytes, contents: Contents) -> bool:
 
 
 class Restore:
-    """Restores the places of one attempt. `name` identifies the attempt in `ASIDE`. If the disk has no `room` for two
-    copies of the snapshot, the files that are already restored take the place of the store's."""
+    """Restores the places of one attempt: call `place` for each, and then `set_statuses`. `name` identifies the attempt
+    in `ASIDE`. If the disk has no `room` for two copies of the snapshot, the files that are already restored take the
+    place of the store's."""
 
     def __init__(self, places: Places, store: Store, name: str, room: JobRoom | None = None) -> None:
         self._places, self._store, self._name, self._room = places, store, name, room
         self._large: list[Entry] = []  # restored, and not lent
         self._first_names: dict[tuple[bytes, bytes], bytes] = {}  # of the restored files that have hard links
+        self._restored: set[bytes] = set()
         self.moved_to: set[Path] = set()  # the directories in which files of the host were put aside
 
     def place(self, place: Place, contents: Contents, *, only_missing: bool = False) -> None:
@@ -160,14 +189,31 @@ class Restore:
         top.parent.mkdir(parents=True, exist_ok=True)
         for path in of_image.keys() & {*contents.entries, *directories} - present:  # an earlier attempt has replaced it
             if path in contents.entries or of_image[path] != DIRECTORY:
-                delete(self._path(path))
+                self._remove(self._path(path), top, None)
         for path in directories:
-            self._path(path).mkdir(exist_ok=True)
-        self._write_all(set(filter(place.holds, contents.entries.keys() - present)), contents, aside)
-        self._set_times([] if only_missing else directories, contents.times)
+            if path not in present:
+                with _writable(self._path(path).parent):
+                    self._path(path).mkdir(exist_ok=True)
+        paths = set(filter(place.holds, contents.entries))
+        self._write_all(paths - present, contents, aside)
+        self._restored |= paths.union(directories) - (present if only_missing else set())
         for leftover in (aside, aside.parent) if aside is not None else ():
             with suppress(OSError):
                 leftover.rmdir()
+
+    def set_statuses(self, contents: Contents) -> int:
+        """Gives the restored paths their modes and times. Returns the result of `statuses.set_in_order`."""
+        paths = self._restored & contents.times.keys()
+        keys = {path: contents.order.get(path, (contents.times[path],)) for path in paths}
+        return statuses.set_in_order((key, self._wanted(path, contents)) for path, key in keys.items())
+
+    def _wanted(self, path: bytes, contents: Contents) -> Wanted:
+        """In a snapshot of an older release, a file may be read-only only because the store had linked it."""
+        kind = stat.S_IFMT(contents.entries[path].mode) if path in contents.entries else stat.S_IFDIR
+        location, mtime_ns = self._places.locate(path), contents.times[path]
+        if (status := contents.statuses.get(path)) is None:
+            return Wanted(location, kind, None, mtime_ns, mtime_ns)
+        return Wanted(location, kind, statuses.permissions_of(kind, status.mode), status.atime_ns, mtime_ns)
 
     def _path(self, path: bytes) -> Path:
         return Path(os.fsdecode(self._places.locate(path)))
@@ -183,17 +229,20 @@ class Restore:
         has_other_mode = (entry.mode ^ stamp.mode) & ~stat.S_IWUSR & 0o777
         if has_other_mode or (entry.size, contents.times.get(path)) != (stamp.size, stamp.mtime_ns):
             return False
-        with suppress(OSError), self._path(path).open("rb") as file:  # a power cut can leave size and time, and no data
-            return hash_file(file.fileno()) == (entry.size, entry.content)
+        # A power cut can leave size and time, and no data.
+        with suppress(OSError), open_quietly(self._places.locate(path)) as handle:
+            return hash_file(handle) == (entry.size, entry.content)
         return False
 
     def _remove(self, path: Path, top: Path, aside: Path | None) -> None:
         if aside is None:
-            delete(path)
+            with _writable(path.parent):
+                delete(path)
             return
         target = aside / path.relative_to(top.parent)
         target.parent.mkdir(parents=True, exist_ok=True)
-        with suppress(FileNotFoundError):  # another member of a gang, on the same disk, was first
+        with suppress(FileNotFoundError), _writable(path.parent):  # another member of a gang may have been first
+            _make_writable(path)  # moving a directory changes its entry ``..``
             job_moves.move(path, Path(f"{target}.{secrets.token_hex(4)}") if os.path.lexists(target) else target)
             self.moved_to.add(aside)
 
@@ -209,7 +258,7 @@ class Restore:
             self._write(entry, contents.times.get(path), aside)
 
     def _link(self, existing: bytes, new: bytes) -> bool:
-        with suppress(OSError):
+        with suppress(OSError), _writable(self._path(new).parent):
             os.link(self._path(existing), self._path(new), follow_symlinks=False)
             return True
         return False
@@ -220,17 +269,19 @@ class Restore:
         if aside is not None:
             aside.mkdir(parents=True, exist_ok=True)
             draft = aside / secrets.token_hex(8)
-        if entry.is_link:
-            draft.symlink_to(os.fsdecode(entry.content))
-        else:
-            if self._room is not None and entry.size >= LARGE_BYTES and aside is None:
-                by_node(self._room.make, entry.size, [self._lend])
-                self._large.append(entry)
-            self._store.copy_object(entry._replace(mode=entry.mode | stat.S_IWUSR), draft)
+        elif self._room is not None and entry.size >= LARGE_BYTES:
+            by_node(self._room.make, entry.size, [self._lend])
+            self._large.append(entry)
+        with _writable(draft.parent):
+            if entry.is_link:
+                draft.symlink_to(os.fsdecode(entry.content))
+            else:
+                self._store.copy_object(entry._replace(mode=entry.mode | stat.S_IWUSR), draft)
         if mtime_ns is not None:
             os.utime(draft, ns=(mtime_ns, mtime_ns), follow_symlinks=False)
         if draft != target:
-            job_moves.move(draft, target)
+            with _writable(target.parent):
+                job_moves.move(draft, target)
 
     def _lend(self) -> bool:
         job, large, self._large = self._places.job, self._large, []
@@ -239,8 +290,23 @@ class Restore:
         files = ((Stamp.of(self._path(entry.path).lstat()), entry) for entry in large)
         return job.act(lend, self._places, self._store, files, roots)
 
-    def _set_times(self, directories: Collection[bytes], times: Mapping[bytes, int]) -> None:
-        for path in directories:
-            if path in times:
-                with suppress(PermissionError):  # a directory of the host may be another user's
-                    os.utime(self._path(path), ns=(times[path], times[path]))
+
+@contextmanager
+def _writable(folder: Path) -> Iterator[None]:
+    """An earlier attempt, or another member of a gang on the same disk, may have made a directory read-only."""
+    permissions = _make_writable(folder)
+    try:
+        yield
+    finally:
+        if permissions is not None:
+            folder.chmod(permissions)
+
+
+def _make_writable(folder: Path) -> int | None:
+    """Returns the previous permissions of a directory, if it has changed them."""
+    with suppress(OSError):
+        mode = folder.lstat().st_mode
+        if stat.S_ISDIR(mode) and ~mode & (stat.S_IWUSR | stat.S_IXUSR):
+            folder.chmod(stat.S_IMODE(mode) | stat.S_IWUSR | stat.S_IXUSR)
+            return stat.S_IMODE(mode)
+    return None

@@ -21,7 +21,7 @@ import msgpack
 from p2p.transfer.project_manifest import USUAL_UMASK
 from p2p.transfer.tree import MAX_BYTES, Tree, shown
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders.folder_scan import Stamp, open_quietly, read_manifest
+from p2p.worker.folders.folder_scan import Stamp, list_quietly, open_quietly, read_manifest
 from p2p.worker.reports.small_files import write_new
 from p2p.worker.snapshots.places import Listing, Places
 
@@ -161,7 +161,8 @@ class Spellings:
         folder, name = posixpath.split(location)
         if folder not in self._listed:
             try:
-                self._listed[folder] = set(os.listdir(folder))  # noqa: PTH208 - bytes
+                with list_quietly(folder) as entries:
+                    self._listed[folder] = set(entries)
             except OSError:
                 return False
         return name not in self._listed[folder] and os.path.lexists(location)

@@ -69,3 +69,4 @@ class Evidence:
     scan_seconds: float  # the least time between two scans
     stop: Stop | None
     end: End | None  # None while the job runs
+    caches: Set[bytes] = frozenset()  # see `Places.caches`

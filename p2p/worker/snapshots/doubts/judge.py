@@ -13,7 +13,7 @@ from p2p.worker.snapshots.places import user_path
 
 def doubt_about(evidence: Evidence) -> Doubt | None:
     """Why the job may be in the middle of a save, or may have exited during one."""
-    return next(_doubts(evidence), None)
+    return next((doubt for doubt in _doubts(evidence) if doubt.path not in evidence.caches), None)
 
 
 def _doubts(evidence: Evidence) -> Iterator[Doubt]:
@@ -21,9 +21,11 @@ def _doubts(evidence: Evidence) -> Iterator[Doubt]:
     if evidence.end is None:
         for series in evidence.rhythm.unsettled(evidence.now):
             if not series.never_rests(evidence.scan_seconds):
-                path = next(iter(series.paths))
+                path = min(series.paths, key=evidence.caches.__contains__)
                 yield Doubt(f"{user_path(path)} keeps changing", path)
     drafts, uncertain = temporary.drafts_in(evidence)
+    drafts -= evidence.caches
+    uncertain -= evidence.caches
     if evidence.end is None:
         yield from _while_running(evidence, drafts)
     else:

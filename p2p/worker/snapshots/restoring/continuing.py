@@ -16,8 +16,8 @@ from p2p.transfer.project_manifest import ABOVE, PATH, ProjectManifest
 from p2p.transfer.tree import BadTree, Tree
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_scan import Stamp
-from p2p.worker.snapshots import manifest, project_manifest
-from p2p.worker.snapshots.places import DECLARED, Places
+from p2p.worker.snapshots import manifest, omitted, project_manifest
+from p2p.worker.snapshots.places import DECLARED, Places, within
 from p2p.worker.snapshots.project_manifest import in_project
 from p2p.worker.snapshots.received import Received
 from p2p.worker.snapshots.restore import Contents, Restore, contents_of, read_object
@@ -50,8 +50,8 @@ def gets_own_files(job: LocalJob) -> bool:
 
 def lay_out(
     job: LocalJob, trees: Mapping[int, Tree], edited: Collection[bytes], store: Store, received: Received
-) -> Contents:
-    """Returns what it has restored. Raises BadTree, Missing and OSError."""
+) -> tuple[Contents, Restore]:
+    """Returns what it has restored, and the writer for `set_statuses`. Raises BadTree, Missing and OSError."""
     start = project_manifest.from_top(job, job.cwd)
     described = [_described(tree, store) for tree in trees.values()]
     if any(member.start != start for member in described):
@@ -62,16 +62,23 @@ def lay_out(
     edited = _with_database_files(edited)
     places = Places(job)
     contents = Contents(newest=earlier.newest)
+    changed = _with_database_files([path for member in described for path in (*member.times, *member.deleted)])
+    changed |= {in_project(path, start) for path in _unreturned(places, earlier)}
+    overlay = _Overlay(places, store, start, changed - edited)
     if gets_own_files(job):
-        changed = _with_database_files([path for member in described for path in (*member.times, *member.deleted)])
-        overlay = _Overlay(places, store, start, changed - edited)
         contents = overlay.part_of(earlier)
         for place in places.all:
             job.act(overlay.place, place, contents)
     if not job.rank:
         contents.own |= places.list().keys() - contents.entries.keys()
     received.take_over(earlier.received, {path: _inside(edited, start, path) for path in job.spec.follows})
-    return contents
+    return contents, overlay
+
+
+def _unreturned(places: Places, earlier: Contents) -> set[bytes]:
+    """The repositories and caches that the earlier run has created, unless this one is given them."""
+    paths = places.unreturned([*earlier.entries, *earlier.directories])
+    return paths - within(places.job.act(omitted.given_to, places.job) or set(), paths)
 
 
 def _described(tree: Tree, store: Store) -> ProjectManifest:
@@ -104,10 +111,17 @@ class _Overlay(Restore):
 
     def part_of(self, earlier: Contents) -> Contents:
         contents = Contents(newest=dict(earlier.newest), hard_links=earlier.hard_links)
-        for path in filter(self._covers, earlier.entries):
+        covered = set(filter(self._covers, [*earlier.entries, *earlier.directories]))
+        for path in covered & earlier.entries.keys():
             contents.add(earlier.entries[path], earlier.times.get(path))
-        for path in filter(self._covers, earlier.directories):
+        for path in covered & earlier.directories:
             contents.add_directory(path)
+        contents.times |= {path: earlier.times[path] for path in covered & earlier.times.keys()}
+        contents.statuses = {path: earlier.statuses[path] for path in covered & earlier.statuses.keys()}
+        contents.order = earlier.order
+        contents.flaws = {path: flaw for path, flaw in earlier.flaws.items() if self._covers(path)}
+        contents.omitted = earlier.omitted
+        contents.unreturned = earlier.unreturned & covered
         contents.own = earlier.own & {*contents.entries, *contents.directories}
         contents.open = {path: appends for path, appends in earlier.open.items() if path in contents.entries}
         return contents

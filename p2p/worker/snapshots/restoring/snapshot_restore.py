@@ -19,6 +19,7 @@ import msgpack
 from coordination import job_warnings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.job_warnings import JobWarning
+from coordination.jobs.values.output_paths import WHOLE_DIRECTORY
 from p2p.filestore.fetches import AGAIN_SECONDS, PATIENCE_SECONDS
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing
@@ -28,12 +29,13 @@ from p2p.transfer.project_manifest import ABOVE
 from p2p.transfer.tree import BadTree, Tree
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_scan import Stamp, read_manifest
+from p2p.worker.snapshots import omitted
 from p2p.worker.snapshots.activity import Borrowed
 from p2p.worker.snapshots.names import parent_of
-from p2p.worker.snapshots.places import Place, Places, plain_path, user_path
+from p2p.worker.snapshots.places import UNRETURNED, Place, Places, user_path
 from p2p.worker.snapshots.received import NOTHING, Received
 from p2p.worker.snapshots.restore import Contents, Restore, checkpoint_contents, contents_of
-from p2p.worker.snapshots.restoring import continuing, member_trees
+from p2p.worker.snapshots.restoring import continuing, member_trees, shortfalls
 from p2p.worker.snapshots.volume import Given, Volume, check, locations
 
 log = logging.getLogger(__name__)
@@ -65,6 +67,8 @@ async def restore(
     contents, sources = Contents(), list(_sources(job))
     if not job.spec.working_dir:  # otherwise they exist
         await files.run(_make_folders, job)
+    if WHOLE_DIRECTORY in job.spec.output_paths:
+        await files.run(job.act, _note_given, job)
     for n, source in enumerate(sources):
         own = None
         try:
@@ -95,6 +99,17 @@ async def restore(
     return contents
 
 
+def _note_given(job: LocalJob) -> None:
+    omitted.note_given(job, Places(job).repositories_and_caches())
+
+
+def _claim_for_job(job: LocalJob, contents: Contents) -> None:
+    """A folder that is in the snapshot is the job's, although an earlier attempt may have left it on this disk."""
+    given = omitted.given_to(job) or set()
+    if own := {path for path in given if path in contents.directories or path in contents.entries}:
+        omitted.note_given(job, given - own)
+
+
 async def _continue(files: NodeFiles, job: LocalJob, received: Received) -> Contents:
     """Raises Unavailable, as for an input, because the other copies continue."""
     earlier = await files.run(continuing.earlier_of, job)
@@ -111,20 +126,23 @@ async def _continue(files: NodeFiles, job: LocalJob, received: Received) -> Cont
 def _lay_out_earlier(files: NodeFiles, job: LocalJob, earlier: continuing.Earlier, received: Received) -> Contents:
     with ExitStack() as stack:
         trees = {rank: stack.enter_context(files.store.using(root)) for rank, root in earlier.roots.items()}
-        contents = continuing.lay_out(job, trees, earlier.edited, files.store, received)
-    _inherit_owners(Places(job), contents)
+        contents, writer = continuing.lay_out(job, trees, earlier.edited, files.store, received)
+    job.outcome.restore_warnings += _complete(Places(job), writer, contents)
     return contents
 
 
 def _read_back(job: LocalJob, contents: Contents) -> None:
-    """See `p2p.worker.snapshots.volume`. A restored file is writable, unless it was uploaded read-only."""
+    """See `p2p.worker.snapshots.volume`. A file of an older release's snapshot is writable, unless it was uploaded
+    read-only."""
     volume = Volume(job)
     written = {}
     links = set()
     for path, location in locations(Places(job), [*contents.directories, *contents.entries]).items():
         entry = contents.entries.get(path)
         permissions = volume.given_permissions(location, is_directory=entry is None)
-        if entry is not None and permissions != entry.mode & 0o777:
+        if path in contents.statuses:
+            permissions = contents.statuses[path].mode & 0o777
+        elif entry is not None and permissions != entry.mode & 0o777:
             permissions = entry.mode & 0o777 | stat.S_IWUSR
         if entry is not None and entry.is_link:
             links.add(location)
@@ -176,6 +194,7 @@ def _lay_out(
             if source.is_checkpoint
             else contents_of(trees, job.rank, files.store)
         )
+        job.act(_claim_for_job, job, contents)
         for place in places.all:
             if place.prefix == ABOVE and not contents.has_project:
                 continue
@@ -184,19 +203,18 @@ def _lay_out(
             if is_shared:
                 warnings.append(f"only where files were missing in {place.path}, which another job is using")
         received.restore(contents.received)
-    _inherit_owners(places, contents)
     warnings += [f"over other files, which were moved to {aside}" for aside in sorted(writer.moved_to)]
     if contents.conflicts:
         named = job_warnings.first_of([user_path(path) for path in sorted(contents.conflicts)])
         warnings.append(f"with each rank's own version of files that differ between ranks: {named}")
-    return contents, [*map(job_warnings.SNAPSHOT_RESTORED, warnings), *_about_left_out(contents, job.attempt)]
+    return contents, [*map(job_warnings.SNAPSHOT_RESTORED, warnings), *_complete(places, writer, contents)]
 
 
-def _about_left_out(contents: Contents, attempt: int) -> list[JobWarning]:
-    paths = sorted(contents.left_out)
-    named = job_warnings.first_of(list(map(user_path, paths)))
-    text = f"without what was unfinished, unreadable or not sent: {named}. Logs end where an unfinished save began"
-    return [job_warnings.FILES_LEFT_OUT(text, paths=list(map(plain_path, paths)), attempt=attempt)] if paths else []
+def _complete(places: Places, writer: Restore, contents: Contents) -> list[JobWarning]:
+    """A change of owner changes the ctime too, so the statuses come last."""
+    _inherit_owners(places, contents)
+    tied = places.job.act(writer.set_statuses, contents)
+    return places.job.act(shortfalls.warnings_about, places, contents, tied)
 
 
 def _inherit_owners(places: Places, contents: Contents) -> None:
@@ -247,7 +265,7 @@ async def paths_in(files: NodeFiles, roots: Collection[str]) -> set[bytes]:
 
 
 def _with_directories(trees: Collection[Tree]) -> set[bytes]:
-    paths = found = {entry.path for tree in trees for entry in tree.entries}
+    paths = found = {entry.path.removeprefix(UNRETURNED) for tree in trees for entry in tree.entries}
     while found := set(map(parent_of, found)) - paths:
         paths |= found
     return paths

@@ -68,11 +68,11 @@ def _named(job: LocalJob, paths: Sequence[str], files: Iterable[_File]) -> dict[
 
 
 def _restored(job: LocalJob, contents: Contents) -> Iterator[_File]:
-    """The newest first. Results are skipped, because a retry writes them again."""
+    """The newest first, and caches last. Results are skipped, because a retry writes them again."""
     places = Places(job)
     paths = [path for path in contents.entries if places.of(path) and not _is_record(path)]
     paths = [path for path in paths if names.role_of(path) is not names.Role.RESULT or places.is_for_resuming(path)]
-    for path in sorted(paths, key=lambda path: -contents.times.get(path, 0)):
+    for path in sorted(paths, key=lambda path: (path in contents.unreturned, -contents.times.get(path, 0))):
         if (entry := contents.entries[path]).is_link or entry.is_file:
             yield _File(user_path(path), places.locate(path), entry.size, entry.content if entry.is_link else None)
 

@@ -193,6 +193,8 @@ def _checkpoints(
         name, stamp = path.rpartition(b"/")[2], listing.get(path)
         if stamp is None or not (stamp.is_file and stamp.size) or (name, entry.content) in uploaded:
             continue
+        if path in contents.unreturned and not places.is_for_resuming(path):
+            continue
         may_be_checkpoint = role_of(path) > (Role.LOG if places.is_for_resuming(path) else Role.RECORD)
         if may_be_checkpoint and not metrics.is_metric_file(os.fsdecode(name)):
             found[path] = stamp

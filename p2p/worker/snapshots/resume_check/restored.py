@@ -8,14 +8,15 @@ A file without either kind of evidence makes the verdict unknown, because a fals
 from __future__ import annotations
 
 import os
+import tempfile
 from collections.abc import Collection, Iterable, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.growth import TAIL_BYTES
-from p2p.worker.snapshots.names import Role, role_of
+from p2p.worker.snapshots.names import Role, parent_of, role_of
 from p2p.worker.snapshots.places import Listing, Places
 from p2p.worker.snapshots.resume_check import roles
 from p2p.worker.snapshots.resume_check.first_access import Access, FirstAccess
@@ -68,13 +69,14 @@ class RestoredFiles:
         self._places, self._events = places, events
         self._files = {version.path: _File(version) for version in versions}  # newest first
         self._earlier, self._judged = roles.EarlierSaves(present), set(present)
+        self._records_reads: dict[int, bool] = {}  # by device
 
     @property
     def versions(self) -> list[Version]:
         return [file.version for file in self._files.values()]
 
     def observe(self, checkpoints: Listing, captured: Collection[bytes]) -> None:
-        """Starts to observe these files before the job starts, which changes their inodes' times. `captured` are the
+        """Starts to observe these files before the job starts, and changes none of their times. `captured` are the
         paths that the next snapshot need not read."""
         newest_first = sorted(checkpoints, key=lambda path: -checkpoints[path].mtime_ns)
         chosen = set(sorted(newest_first, key=role_of, reverse=True)[:MOST_FILES])
@@ -87,21 +89,30 @@ class RestoredFiles:
                     self._hold(file, path)
 
     def _try_out(self, path: bytes) -> tuple[Version, bool]:
-        """Reads the file to see what the file system reports. The first read fills the cache, as the restore has."""
+        """Reads the file to see whether inotify reports that. The first read fills the cache, as the restore has."""
         location, watch = self._places.locate(path), None
-        handle = os.open(location, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
         try:
-            offset = max(os.fstat(handle).st_size - TAIL_BYTES, 0)
-            os.pread(handle, TAIL_BYTES, offset)
-            atime_ns, watch = _reset_atime(handle), self._events.watch(location)
-            tail = os.pread(handle, TAIL_BYTES, offset)
-            self._events.collect()
-            has_atime = atime_ns not in (None, os.fstat(handle).st_atime_ns)
-            atime_ns = _reset_atime(handle) if has_atime else None
-            return Version(path, Stamp.of(os.fstat(handle)), tail, atime_ns), self._events.of(watch) is Access.READ
+            with open_quietly(location) as handle:
+                offset = max(os.fstat(handle).st_size - TAIL_BYTES, 0)
+                os.pread(handle, TAIL_BYTES, offset)
+                watch = self._events.watch(location)
+                tail = os.pread(handle, TAIL_BYTES, offset)
+                self._events.collect()
+                status = os.fstat(handle)
+                atime_ns = status.st_atime_ns if self._shows_read(handle, location) else None
+                return Version(path, Stamp.of(status), tail, atime_ns), self._events.of(watch) is Access.READ
         finally:
             self._events.forget(watch)
-            os.close(handle)
+
+    def _shows_read(self, handle: int, location: bytes) -> bool:
+        """With ``relatime``, a read changes only an access time that is not after the file's other times."""
+        status = os.fstat(handle)
+        if status.st_atime_ns >= max(status.st_ctime_ns, status.st_mtime_ns):
+            return False
+        if status.st_dev not in self._records_reads:
+            folders = (os.fsencode(self._places.folder), parent_of(location))
+            self._records_reads[status.st_dev] = _records_reads(status.st_dev, *folders)
+        return self._records_reads[status.st_dev] and not os.fstatvfs(handle).f_flag & os.ST_NOATIME
 
     def was_read(self) -> bool:
         """Whether inotify has reported a read. Unlike `look`, this lists no files."""
@@ -197,6 +208,8 @@ class RestoredFiles:
         """A new checkpoint that does not continue the restored ones, or nothing."""
         new = sorted(path for path in listing.keys() - self._judged if listing[path].is_file and listing[path].size)
         self._judged.update(new)
+        if new and (unreturned := self._places.unreturned(listing)):
+            new = [path for path in new if path not in unreturned]
         return max(filter(self._earlier.starts_again, new), key=role_of, default=b"")
 
     def close(self) -> None:
@@ -218,11 +231,18 @@ def _identity(stamp: Stamp) -> tuple[int, int]:
     return stamp.inode, stamp.mtime_ns
 
 
-def _reset_atime(handle: int) -> int | None:
-    """With ``relatime``, a read changes only an access time that is not after the modification time."""
-    try:
-        mtime_ns = os.fstat(handle).st_mtime_ns
-        os.utime(handle, ns=(mtime_ns - 1_000_000_000, mtime_ns))
-    except PermissionError:  # a file of the host may be another user's
-        return None
-    return os.fstat(handle).st_atime_ns
+def _records_reads(device: int, own_folder: bytes, folder: bytes) -> bool:
+    """Whether a read from the cache changes an access time on this device. Trying that with a restored file would
+    change its ctime. In the `folder` of such a file, only a probe without a name leaves the times as they are."""
+    with suppress(OSError), ExitStack() as stack:
+        if os.stat(own_folder).st_dev == device:  # noqa: PTH116 - bytes
+            probe = stack.enter_context(tempfile.TemporaryFile(dir=own_folder)).fileno()
+        else:
+            stack.callback(os.close, probe := os.open(folder, os.O_TMPFILE | os.O_RDWR, 0o600))
+        os.write(probe, b"probe")
+        os.pread(probe, 1, 0)
+        os.utime(probe, (0, os.fstat(probe).st_mtime))
+        before_ns = os.fstat(probe).st_atime_ns
+        os.pread(probe, 1, 0)
+        return os.fstat(probe).st_atime_ns != before_ns
+    return False

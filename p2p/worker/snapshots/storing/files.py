@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 import stat
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -19,9 +19,18 @@ from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots import manifest
-from p2p.worker.snapshots.manifest import Manifest
+from p2p.worker.snapshots.manifest import Flaw, Manifest, Status
 from p2p.worker.snapshots.names import parent_of
-from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, HISTORY, OUTPUTS, RECEIVED, Listing, user_path
+from p2p.worker.snapshots.places import (
+    CHECKPOINTS,
+    DECLARED,
+    HISTORY,
+    OUTPUTS,
+    RECEIVED,
+    UNRETURNED,
+    Listing,
+    user_path,
+)
 
 _EMPTY = tree_of(())
 UNREADABLE = "could not be read"
@@ -61,6 +70,8 @@ class Files:
     listing: Listing
     folder: StagingFolder
     seen_paths: Callable[[], Sequence[str]] = tuple  # of the attempt's folder, for the manifest
+    omitted: Callable[[], Sequence[bytes]] = tuple  # likewise; see `Omitted.changed`
+    find_unreturned: Callable[[Collection[bytes]], Set[bytes]] = lambda paths: set()  # see `Places.unreturned`
     entries: dict[bytes, Entry] = field(default_factory=dict)  # files and links
     outside_links: dict[bytes, bytes] = field(default_factory=dict)
     skipped: dict[bytes, str] = field(default_factory=dict)
@@ -78,14 +89,20 @@ class Files:
     received: Sequence[Entry] = ()  # see `Received`
     returned: Listing = field(default_factory=dict)  # only for `outputs`; see `places.returned_folders`
     corrected: Listing = field(default_factory=dict)  # see `Volume.corrections`
+    before_linking: Listing = field(default_factory=dict)  # see `BeforeLinking`
 
     @property
     def staging(self) -> Path:
         return self.folder.path()
 
+    @cached_property
+    def unreturned(self) -> Set[bytes]:
+        """The paths that only the tree of the `whole` snapshot has."""
+        return self.find_unreturned([*self.listing, *self.earlier])
+
     def flawed(self) -> dict[bytes, str]:
         """The `flaws`, and the files and directories that could not be read."""
-        stamps = ((path, self.listing[path]) for path in self.skipped)
+        stamps = ((path, self.listing[path]) for path in self.skipped if path in self.listing)
         unreadable = [path for path, stamp in stamps if stamp.is_file or stamp.is_directory]
         return dict.fromkeys([*unreadable, *self.earlier], UNREADABLE) | self.flaws
 
@@ -144,7 +161,7 @@ class Files:
     @cached_property
     def _declared(self) -> list[Entry]:
         files = replace(self, listing=self.listing | self.returned) if self.returned else self
-        return files.below(DECLARED)
+        return files.below(DECLARED, self.unreturned)
 
     def _packed(self, project: ProjectManifest) -> bytes:
         others = {entry.path for entry in self.outputs.entries} - {entry.path for entry in self._declared}
@@ -157,26 +174,51 @@ class Files:
 
     def whole(self, history: bytes = b"") -> Tree:
         """All places under their prefixes, the manifest, and the history of the job's metrics."""
-        times = {path: self._time_of(path, stamp) for path, stamp in self.listing.items()}
-        links = {path: target for path, target in self.outside_links.items() if path in times}
-        times |= {path: stamp.mtime_ns for path, (stamp, _) in self.earlier.items()}
-        lacking = {*self.drafts, *self.skipped, *(self.flaws.keys() - self.entries.keys())}
-        lacking -= links.keys() | self.earlier.keys()
-        left_out = [path for path in lacking if parent_of(path) not in lacking]
-        added = {
-            manifest.PATH: Manifest(times, links, self.seen_paths(), left_out, self._hard_links(), self.open).packed(),
-            HISTORY: history,
-        }
+        added = {manifest.PATH: self._manifest().packed(), HISTORY: history}
         added[project_manifest.PATH] = b"" if self.project is None else self._packed(self.project)
+        above_earlier = set(map(parent_of, self.earlier))
         entries = [entry for _, entry in self.earlier.values()]
-        entries += self.below(b"", set(map(parent_of, self.earlier)))
+        entries += self.below(b"", above_earlier)
+        if unreturned := self.unreturned:
+            apart = [entry._replace(path=UNRETURNED + entry.path) for entry in entries if entry.path in unreturned]
+            entries = [entry for path, (_, entry) in self.earlier.items() if path not in unreturned]
+            entries += [*self.below(b"", {*unreturned, *map(parent_of, self.earlier.keys() - unreturned)}), *apart]
         entries += [entry._replace(path=RECEIVED + entry.path) for entry in self.received]
         return tree_of([*entries, *(self.entry(path, data) for path, data in added.items() if data)])
 
-    def _time_of(self, path: bytes, stamp: Stamp) -> int:
+    def _manifest(self) -> Manifest:
+        stamps = self.listing | {path: stamp for path, (stamp, _) in self.earlier.items()}
+        times = {path: self._corrected(path, stamp).mtime_ns for path, stamp in stamps.items()}
+        links = {path: target for path, target in self.outside_links.items() if path in self.listing}
+        lacking = {*self.drafts, *self.skipped, *(self.flaws.keys() - self.entries.keys())}
+        lacking -= links.keys() | self.earlier.keys()
+        statuses = {path: self._status_of(path, stamp) for path, stamp in stamps.items()}
+        for path in _folders_above(self.earlier) & statuses.keys():  # or the next attempt's snapshots would lose them
+            statuses[path] = statuses[path]._replace(mode=statuses[path].mode | stat.S_IRUSR | stat.S_IXUSR)
+        return Manifest(
+            times,
+            links,
+            self.seen_paths(),
+            [path for path in lacking if parent_of(path) not in lacking],
+            self._hard_links(),
+            self.open,
+            statuses,
+            {path: Flaw(phrase, path in self.earlier) for path, phrase in self.flawed().items()},
+            self.omitted(),
+        )
+
+    def _corrected(self, path: bytes, stamp: Stamp) -> Stamp:
         """The listing may be older than the corrections: see `before`."""
         corrected = self.corrected.get(path, stamp)
-        return corrected.mtime_ns if corrected.last_change == stamp.last_change else stamp.mtime_ns
+        return corrected if corrected.last_change == stamp.last_change else stamp._replace(mode=corrected.mode)
+
+    def _status_of(self, path: bytes, stamp: Stamp) -> Status:
+        first = self.before_linking.get(path)
+        mode = self._corrected(path, stamp).mode if first is None or first.mode == stamp.mode else first.mode
+        if first is not None and first.last_write == stamp.last_write:
+            stamp = first
+        atime_ns = stamp.mtime_ns if stamp.atime_ns is None else stamp.atime_ns
+        return Status(stat.S_IMODE(mode), stamp.ctime_ns if stamp.ctime_ns > 0 else stamp.mtime_ns, atime_ns)
 
     def _hard_links(self) -> list[list[bytes]]:
         by_stamp = defaultdict[Stamp, list[bytes]](list)
@@ -189,7 +231,7 @@ class Files:
         """The project's manifest, and its files above the job's start that are not as they were `uploaded`."""
         assert self.project is not None
         described = self.entry(project_manifest.PATH, self._packed(self.project._replace(is_complete=is_complete)))
-        changed = (entry for entry in self.below(ABOVE) if entry not in uploaded)
+        changed = (entry for entry in self.below(ABOVE, self.unreturned) if entry not in uploaded)
         return tree_of([described, *(entry._replace(path=ABOVE + b"/" + entry.path) for entry in changed)])
 
     def entry(self, path: bytes, data: bytes, mode: int = 0o644) -> Entry:
@@ -203,6 +245,14 @@ class Files:
         scanned = scan(file)
         self.sources |= scanned.files
         return scanned.tree.entries[0]
+
+
+def _folders_above(paths: Iterable[bytes]) -> set[bytes]:
+    folders: set[bytes] = set()
+    for path in paths:
+        while (path := parent_of(path)) and path not in folders:
+            folders.add(path)
+    return folders
 
 
 def merged(first: Collection[Entry], second: Collection[Entry], name: bytes) -> Tree:

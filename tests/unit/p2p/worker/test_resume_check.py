@@ -152,7 +152,7 @@ def test_verdict_follows_from_the_reads_and_writes(start, atime, files, steps, e
 @pytest.mark.parametrize("lacking", ["atime", "inotify", "both"])
 def test_one_kind_of_evidence_is_enough(start, atime, monkeypatch, lacking, steps, expected):
     if lacking != "inotify":
-        monkeypatch.setattr(restored, "_reset_atime", lambda handle: None)
+        monkeypatch.setattr(restored, "_records_reads", lambda *arguments: False)
     if lacking != "atime":
         monkeypatch.setattr(FirstAccess, "watch", lambda self, location: None)
     attempt = start("last.pt")
