@@ -26,26 +26,18 @@ _ENCODING = sys.getfilesystemencoding()
 _GONE = (FileNotFoundError, NotADirectoryError)
 
 
-class _Version(NamedTuple):
+class Stamp(NamedTuple):
+    """Identifies one version of a file, link or directory. Manifests store `last_change` or `last_write`."""
+
     mode: int
     size: int
     mtime_ns: int
     ctime_ns: int
     inode: int
 
-
-class Stamp(_Version):
-    """Identifies one version of a file, link or directory. Manifests store `last_change` or `last_write`.
-
-    A read makes no new version, so `atime_ns` is not a field: it is neither compared, packed nor kept by `_replace`."""
-
-    atime_ns: int | None = None
-
     @classmethod
     def of(cls, status: os.stat_result) -> Stamp:
-        stamp = cls(status.st_mode, status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino)
-        stamp.atime_ns = status.st_atime_ns
-        return stamp
+        return cls(status.st_mode, status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino)
 
     @property
     def is_file(self) -> bool:
@@ -80,10 +72,15 @@ class Found(NamedTuple):
 
 
 def walk(
-    top: Path, *, skips: Callable[[bytes, bytes], bool], is_foreign: Callable[[bytes, Set[bytes]], bool]
+    top: Path,
+    *,
+    skips: Callable[[bytes, bytes], bool],
+    is_foreign: Callable[[bytes, Set[bytes]], bool],
+    atimes: dict[bytes, int] | None = None,
 ) -> Iterator[Found]:
     """Everything below `top`, with directories before their contents. No link below it is followed. An entry is left
-    out if it `skips` its path and name, and a directory also if it `is_foreign` by its path and the names in it."""
+    out if it `skips` its path and name, and a directory also if it `is_foreign` by its path and the names in it.
+    Adds the access times to `atimes`, because a read makes no new `Stamp`."""
     waiting = [(b"", UNKNOWN, os.fsencode(top))]
     while waiting:
         folder, folder_stamp, location = waiting.pop()
@@ -102,7 +99,9 @@ def walk(
                 if skips(path := folder + b"/" + name if folder else name, name):
                     continue
                 try:
-                    stamp = Stamp.of(entry.stat(follow_symlinks=False))
+                    stamp = Stamp.of(status := entry.stat(follow_symlinks=False))
+                    if atimes is not None:
+                        atimes[path] = status.st_atime_ns
                 except _GONE:
                     continue
                 except OSError:
@@ -123,7 +122,9 @@ def list_quietly(location: bytes) -> Iterator[dict[bytes, os.DirEntry[str]]]:
     try:
         with os.scandir(handle) as listed:
             entries = {entry.name.encode(_ENCODING, "surrogateescape"): entry for entry in listed}
-        yield {name: entry for name, entry in entries.items() if not NFS_PLACEHOLDER.match(name)}
+        for name in list(filter(NFS_PLACEHOLDER.match, entries)):
+            del entries[name]
+        yield entries
     finally:
         os.close(handle)
 

@@ -69,6 +69,7 @@ class Places:
     def __init__(self, job: LocalJob) -> None:
         self.job, self.folder, self.is_in_image = job, job.folder, bool(job.spec.image_start)
         self.omitted = Omitted(job)
+        self._atimes: dict[bytes, dict[bytes, int]] = {}  # by prefix, as in `list_place`
         others = [job.folder.parent, *(job.work / path for path in (*job.spec.inputs, *job.spec.links))]
         others += [job.work / image_layout.USER_BASE] if job.spec.setup and follows_docker(job.spec.image_mode) else []
         paths = outermost(job.spec.output_paths)  # a placeholder may have nested them
@@ -123,8 +124,17 @@ class Places:
         listing: Listing = {}
         for place in places:
             if not self._denial(place):
-                listing |= list_place(place, self.omitted.found)
+                atimes: dict[bytes, int] = {}
+                listing |= list_place(place, self.omitted.found, atimes)
+                self._atimes[place.prefix] = atimes
         return listing
+
+    def atimes(self) -> dict[bytes, int]:
+        """The access times at the last listing."""
+        by_place = self._atimes.copy().items()
+        return {
+            prefix + b"/" + path if path else prefix: at for prefix, atimes in by_place for path, at in atimes.items()
+        }
 
     def unreturned(self, paths: Collection[bytes]) -> set[bytes]:
         """Those of the paths that are in a project's repositories and caches. They are in snapshots, but they are no
@@ -233,20 +243,25 @@ def _of_image(job: LocalJob, prefix: bytes, place: Path) -> image_layout.Manifes
     return {prefix + b"/" + path[len(start) :]: change for path, change in files if path.startswith(start)}
 
 
-def list_place(place: Place, omitted: dict[bytes, Path] | None = None) -> Listing:
+def list_place(
+    place: Place, omitted: dict[bytes, Path] | None = None, atimes: dict[bytes, int] | None = None
+) -> Listing:
     """Everything in a place, with directories before their contents. The directories that the node creates for every
-    job, and a directory that is a whole project, are not listed themselves. Adds to `omitted`; see `Omitted.found`."""
+    job, and a directory that is a whole project, are not listed themselves. Adds to `omitted` (see
+    `Omitted.found`), and to `atimes` by the path inside the place."""
     listing: Listing = {}
     start = place.prefix + b"/"
     if place.prefix.startswith(DECLARED + b"/"):
         try:
-            listing[place.prefix] = Stamp.of(place.path.stat())
+            listing[place.prefix] = Stamp.of(status := place.path.stat())
         except OSError:
             return {}
+        if atimes is not None:
+            atimes[b""] = status.st_atime_ns
 
     rules = _ProjectRules(place, {} if omitted is None else omitted) if place.is_project else _Rules(place)
     # An unreadable directory is reported when it is stored.
-    for found in walk(place.path, skips=rules.skips, is_foreign=rules.is_foreign):
+    for found in walk(place.path, skips=rules.skips, is_foreign=rules.is_foreign, atimes=atimes):
         listing[start + found.path] = found.stamp
     return _without(of_image, listing) if listing and (of_image := place.of_image()) else listing
 

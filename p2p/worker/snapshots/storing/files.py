@@ -31,6 +31,7 @@ from p2p.worker.snapshots.places import (
     Listing,
     user_path,
 )
+from p2p.worker.snapshots.storing.before_linking import Unlinked
 
 _EMPTY = tree_of(())
 UNREADABLE = "could not be read"
@@ -71,6 +72,7 @@ class Files:
     folder: StagingFolder
     seen_paths: Callable[[], Sequence[str]] = tuple  # of the attempt's folder, for the manifest
     omitted: Callable[[], Sequence[bytes]] = tuple  # likewise; see `Omitted.changed`
+    atimes: Callable[[], Mapping[bytes, int]] = dict  # likewise
     find_unreturned: Callable[[Collection[bytes]], Set[bytes]] = lambda paths: set()  # see `Places.unreturned`
     entries: dict[bytes, Entry] = field(default_factory=dict)  # files and links
     outside_links: dict[bytes, bytes] = field(default_factory=dict)
@@ -89,7 +91,7 @@ class Files:
     received: Sequence[Entry] = ()  # see `Received`
     returned: Listing = field(default_factory=dict)  # only for `outputs`; see `places.returned_folders`
     corrected: Listing = field(default_factory=dict)  # see `Volume.corrections`
-    before_linking: Listing = field(default_factory=dict)  # see `BeforeLinking`
+    before_linking: Unlinked = field(default_factory=dict)
 
     @property
     def staging(self) -> Path:
@@ -192,7 +194,10 @@ class Files:
         links = {path: target for path, target in self.outside_links.items() if path in self.listing}
         lacking = {*self.drafts, *self.skipped, *(self.flaws.keys() - self.entries.keys())}
         lacking -= links.keys() | self.earlier.keys()
-        statuses = {path: self._status_of(path, stamp) for path, stamp in stamps.items()}
+        atimes = self.atimes()
+        statuses = {
+            path: self._status_of(path, stamp, atimes.get(path, stamp.mtime_ns)) for path, stamp in stamps.items()
+        }
         for path in _folders_above(self.earlier) & statuses.keys():  # or the next attempt's snapshots would lose them
             statuses[path] = statuses[path]._replace(mode=statuses[path].mode | stat.S_IRUSR | stat.S_IXUSR)
         return Manifest(
@@ -212,13 +217,10 @@ class Files:
         corrected = self.corrected.get(path, stamp)
         return corrected if corrected.last_change == stamp.last_change else stamp._replace(mode=corrected.mode)
 
-    def _status_of(self, path: bytes, stamp: Stamp) -> Status:
-        first = self.before_linking.get(path)
-        mode = self._corrected(path, stamp).mode if first is None or first.mode == stamp.mode else first.mode
-        if first is not None and first.last_write == stamp.last_write:
-            stamp = first
-        atime_ns = stamp.mtime_ns if stamp.atime_ns is None else stamp.atime_ns
-        return Status(stat.S_IMODE(mode), stamp.ctime_ns if stamp.ctime_ns > 0 else stamp.mtime_ns, atime_ns)
+    def _status_of(self, path: bytes, stamp: Stamp, atime_ns: int) -> Status:
+        first, atime_ns = self.before_linking.get(path, (stamp, atime_ns))
+        mode = self._corrected(path, stamp).mode if first.mode == stamp.mode else first.mode
+        return Status(stat.S_IMODE(mode), first.ctime_ns if first.ctime_ns > 0 else first.mtime_ns, atime_ns)
 
     def _hard_links(self) -> list[list[bytes]]:
         by_stamp = defaultdict[Stamp, list[bytes]](list)
