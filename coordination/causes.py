@@ -26,6 +26,9 @@ HUNG = "hung"  # the cause of an attempt that was stopped because it made no pro
 MEMBER_LOST = "member_lost"  # the cause of a gang whose member failed while another member's node was silent
 GPU_UUIDS = "gpu_uuids"  # a job with this cause in its history gets GPU indexes
 HUB_CACHE_MISS = "hub_cache_miss"  # after this cause, hf:// inputs do not set HF_HUB_CACHE
+NEEDS_LOG_FILES = "needs_log_files"  # after this cause, the job's logs are files instead of pipes
+AFTER_PAUSE = "after_pause"  # after this cause, the job is not paused for snapshots
+FINAL_AFTER_PAUSE = f"{AFTER_PAUSE}: its error would have been final"  # the same, where no other rule would retry it
 INPUT_NOT_FOUND = "input_not_found"  # the hub does not have an hf:// input, so the job is not retried
 PORT_TAKEN = "port_taken"  # the cause of a component's attempt whose node could not give it a port
 NEED_DOWN = "need_down"  # the cause of an attempt that failed while a component that it needs was not ready
@@ -33,6 +36,7 @@ COMPONENT_FAILED = "component_failed"  # the cause of a job whose other componen
 IDLE = "idle"  # the cause with which an unused interactive job is stopped
 # The causes of an attempt that was lost with its machine. The state machine decides by them.
 HOST_LOST = frozenset({"lease_lapsed", "lease_lost", "machine_restarted", "runner_lost", "runner_stopped"})
+REPEATED = frozenset({HUB_CACHE_MISS, NEEDS_LOG_FILES, AFTER_PAUSE})  # see `coordination.repetitions`
 # With these, the worker has reported the end of the attempt, and so would have reported its start. Or it never had it.
 _START_IS_KNOWN = frozenset({
     "files_missing", "secret_missing", "image_missing", "setup_failed", "spawn_failed", "preempted", "drained",
@@ -52,6 +56,8 @@ CAUSES = {
     "cuda_oom": "it ran out of GPU memory",
     GPU_UUIDS: "it needs GPU indexes instead of UUIDs",
     HUB_CACHE_MISS: "it did not find a file in the HF_HUB_CACHE of its inputs",
+    NEEDS_LOG_FILES: "its output must be a file instead of a pipe",
+    AFTER_PAUSE: "it failed just after a pause for a snapshot",
     "memory_limit": "it exceeded its memory limit",
     "out_of_memory": "its machine ran out of memory",
     "gpu_memory": "its GPU had too little free memory",
@@ -154,7 +160,7 @@ def ended_before_start(job: Mapping[str, Any], attempt: int) -> str | None:
 def not_counted(job: Mapping[str, Any], attempt: int) -> str:
     """A remark for the description of an attempt's end, or "" if the job's record shows no renewal by that attempt."""
     kept = "" if job.get("component") else "its saved work is kept, and "  # a component has other reasons too
-    if any(row["attempt"] == attempt and row["reason"] == RETRY + HUB_CACHE_MISS for row in job.get("history", ())):
+    if any(row["attempt"] == attempt and key_of(row["reason"]) in REPEATED for row in job.get("history", ())):
         kept = ""
     return f" ({kept}no attempt is used up)" if attempt in job.get("uncounted_attempts", ()) else ""
 
@@ -181,8 +187,8 @@ def in_words(reason: str) -> str:
     if reason.startswith(RELEASED) and key_of(reason) not in CAUSES:
         return f"it was put back in the queue: {lapse_in_words(request_in_words(reason.removeprefix(RELEASED)))}"
     cause, colon, more = reason.removeprefix(RETRY).removeprefix(RELEASED).partition(": ")
-    if cause == "setup_failed":
-        colon = more = ""  # a marker for the retry rules, which is the same for every failure
+    if cause in ("setup_failed", AFTER_PAUSE):
+        colon = more = ""  # a marker for the retry rules
     if hang := hang_in(reason):
         more = more.replace(f" at point {hang.point}", "")
     if is_marked_final(more):

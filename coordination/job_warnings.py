@@ -118,6 +118,9 @@ OLDER_SNAPSHOT = _kind(
 BEST_REPLACED = _kind("best_replaced", METRICS.prefix, "`path` may be worse than in `earlier_attempt`.", Trait.URGENT)
 FILES_OUTSIDE = _kind("files_outside", FILES_NOT_KEPT.prefix, "`paths` outside the project stay on `node`.", _FILES)
 HUB_CACHE_MISS = _kind("hub_cache_miss", INPUTS.prefix, "`HF_HUB_CACHE` may have hidden the program's cache.", _HINT)
+NEEDS_LOG_FILES = _kind("needs_log_files", ENVIRONMENT.prefix, "The program may need a file as its output.", _HINT)
+AFTER_PAUSE = _kind("after_pause", ENVIRONMENT.prefix, "A pause for a snapshot may have caused the failure.", _HINT)
+REPEATED = _kind("repeated", ENVIRONMENT.prefix, "After a failure, the job runs without pauses, or with log files.")
 MIXED_GANG = _kind("mixed_gang", ENVIRONMENT.prefix, "The nodes of a gang differ in architecture.")
 NOT_FINITE = _kind("not_finite", "", "A number in `result.json` or `checkpoint.json` was replaced with null.")
 OVER_MEMORY = _kind("over_memory", "", "The job used `used_mb`, which is more than its limit.")
@@ -178,6 +181,11 @@ MORE_MEMBERS = _kind("more_members", "", "More ranks or runs have warnings than 
 OTHER = _kind("other", "", "An earlier release reported a text that has no code.")
 LISTED_EXIT_CODE = _kind("listed_exit_code", "", "The exit code is final, by `rule`.", Trait.ENDS_RETRIES)
 NOT_RETRIED = _kind("not_retried", "not tried again: ", "The retry `rule` has failed the job.", Trait.ENDS_RETRIES)
+
+
+def after_pause(paused: str) -> JobWarning:
+    """`paused` names the job or a member of its gang."""
+    return AFTER_PAUSE(f"{paused} had just been paused for a snapshot, which can interrupt a call such as epoll_wait")
 
 
 def has(warning: JobWarning, trait: Trait) -> bool:

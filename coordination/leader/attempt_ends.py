@@ -6,6 +6,7 @@ import asyncio
 import json
 from collections.abc import Mapping, Sequence
 
+from coordination import job_warnings
 from coordination.causes import GPU_FAILED, MEMBER_LOST
 from coordination.leader.components.readiness import needed_is_down
 from coordination.leader.core import LeaderCore
@@ -13,6 +14,7 @@ from coordination.leader.failure_signs import signs_of, with_summary
 from coordination.leader.retry_decision import STOPPED_WORKING, Decision, Failure, decide
 from coordination.queue import commands as c
 from coordination.reads.saved_work import SavedWork, Standing
+from coordination.repetitions import pause_can_cause
 from coordination.scheduling.fit import need_of
 
 SILENT_SHARE = 0.4  # of a lease: a member that was silent for this long has missed two heartbeats
@@ -32,7 +34,8 @@ async def with_rulings(
     for n, done in enumerate(items):
         if done.ok or (job := jobs.get(done.id)) is None or job.attempt != done.attempt:
             continue
-        failure = failure_of(leader, done, job)._replace(is_lapse=are_lapses, need_down=down.get(done.id, ""))
+        failure = failure_of(leader, _with_pause_of_gang(leader, done), job)
+        failure = failure._replace(is_lapse=are_lapses, need_down=down.get(done.id, ""))
         if failure.missing:
             failure = failure._replace(has_untried_node=await _has_untried_node(leader, failure))
         elif failure.is_unexplained and has_rulings and not failure.need_down:
@@ -95,6 +98,19 @@ async def _has_untried_node(leader: LeaderCore, failure: Failure) -> bool:
     fitting = {name for name, node in candidates.nodes.items() if node.admits(need) is not None}
     untried = fitting.difference(failure.tried_nodes)
     return len(untried) >= need.nodes or not leader.knows_all_workers(row.worker for row in workers)
+
+
+def _with_pause_of_gang(leader: LeaderCore, done: c.AttemptDone) -> c.AttemptDone:
+    """A member that fails because of another one may report that first. This adds the warning of the paused one."""
+    if done.id not in leader.leases.gangs or not pause_can_cause(done.cause, done.exit_code):
+        return done
+    if done.details is None or any(map(job_warnings.AFTER_PAUSE.matches, done.details["warnings"])):
+        return done
+    for lease in leader.leases.members(done.id):
+        capacity = leader.rounds.capacities.get(lease.worker) if lease.worker != done.worker else None
+        if capacity is not None and (done.id, done.attempt) in capacity.just_paused:
+            return done.with_warning(job_warnings.after_pause(f"its rank on {lease.worker}"))
+    return done
 
 
 async def _with_fault_of_gang(leader: LeaderCore, failure: Failure) -> Failure:

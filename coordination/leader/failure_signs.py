@@ -14,6 +14,7 @@ from coordination.job_warnings import JobWarning
 from coordination.jobs import error_text
 from coordination.queue import commands as c
 from coordination.reads.error_groups import last_line
+from coordination.repetitions import REPETITIONS
 
 MAX_IMPORT_ERROR_CHARS = 120
 MAX_SUMMARY_CHARS = 2_000
@@ -30,7 +31,7 @@ class FailureSigns(NamedTuple):
     lacks_directory: bool = False  # its working directory does not exist on the node
     import_error: str = ""  # the program's last line, if it reports a failed import
     bug: str = ""  # the program's last exception, such as TypeError, if it suggests a mistake in the code
-    missed_hub_cache: bool = False  # the HF_HUB_CACHE of its inputs may have hidden the program's own cache
+    suspected: tuple[str, ...] = ()  # the causes of the `REPETITIONS` that may help
 
 
 def signs_of(done: c.AttemptDone) -> FailureSigns:
@@ -44,7 +45,7 @@ def signs_of(done: c.AttemptDone) -> FailureSigns:
         lacks_directory=details.get("lacks_directory", False),
         import_error=line[:MAX_IMPORT_ERROR_CHARS] if _IMPORT.match(line) else "",
         bug=bug[0] if bug else "",
-        missed_hub_cache=any(map(job_warnings.HUB_CACHE_MISS.matches, details["warnings"])),
+        suspected=tuple(known.cause for known in REPETITIONS if any(map(known.warning.matches, details["warnings"]))),
     )
 
 

@@ -13,19 +13,22 @@ from typing import NamedTuple
 
 from coordination.causes import (
     DISK_QUOTA,
+    FINAL_AFTER_PAUSE,
     GPU_FAILED,
     GPU_UUIDS,
     HOST_LOST,
-    HUB_CACHE_MISS,
     HUNG,
     MEMBER_LOST,
     NEED_DOWN,
     PORT_TAKEN,
+    REPEATED,
+    key_of,
 )
 from coordination.job_warnings import first_of
 from coordination.leader.failure_signs import FailureSigns
 from coordination.queue import commands as c
 from coordination.reads.saved_work import OWN_CODES, Policy, Standing
+from coordination.repetitions import KILLED, PAUSE, REPETITIONS, Repetition, pause_can_cause
 
 MAX_CRASHES, CRASH_WINDOW_MS = 20, 3_600_000  # the history of a job holds about 30 attempts
 MAX_RENEWED_ATTEMPTS = 1_000  # later attempts always count
@@ -38,7 +41,6 @@ MEMORY = frozenset({"memory_limit", "out_of_memory"})
 STOPPED_WORKING = frozenset({"exit", HUNG, "no_sign_of_life"})
 CRASHES = STOPPED_WORKING | MEMORY | {"cuda_oom", DISK_QUOTA}
 INTERRUPTIONS = LOST | c.UNSPENT | {GPU_FAILED}
-KILLED = frozenset({128 + signal.SIGKILL, 128 + signal.SIGTERM})  # by something other than the program
 _NODE_MAY_SUIT = STOPPED_WORKING | LOST | {GPU_FAILED, "timeout", "memory_limit"}
 
 
@@ -47,6 +49,7 @@ class Outcome(Enum):
     COUNTS = "It is retried if an attempt is left."
     RENEWS = "It is retried, and its attempts are renewed."
     IS_FREE = "It is retried, and the attempt does not count."
+    REPEATS = "It is repeated once, and the attempt does not count."
 
 
 class Rule(NamedTuple):
@@ -65,6 +68,11 @@ class Decision(NamedTuple):
     ruling: c.Ruling  # whether the attempts are renewed, the backoff, and the nodes to avoid
 
 
+def _rule_of(repetition: Repetition) -> Rule:
+    cause = repetition.cause
+    return Rule(cause, Outcome.REPEATS, repetition.description, lambda f: f.repetition is repetition, cause=cause)
+
+
 # fmt: off
 RULES = (
     Rule("not_started", Outcome.IS_FREE, "Its machine or GPU failed before the program started.",
@@ -75,14 +83,12 @@ RULES = (
          lambda f: f.done.cause == PORT_TAKEN and f.job.attempt < MAX_RENEWED_ATTEMPTS),
     Rule("need_down", Outcome.RENEWS, "It is a component, and one that it `needs` was down, or the first had exited.",
          lambda f: f.need_down and f.job.attempt < MAX_RENEWED_ATTEMPTS, cause=NEED_DOWN),
+    *map(_rule_of, REPETITIONS),
     Rule("listed_signal", Outcome.FAILS, "`--no-retry-on` lists its signal N as 128 + N, or its time limit as 143.",
          lambda f: f.signal_code in f.policy.listed_signals,
          ending=lambda f: _why_signal_is_final(f.done.cause, f.signal_code)),
     Rule("needs_indexes", Outcome.COUNTS, "It cannot parse the UUIDs of its GPUs. Later attempts get indexes.",
          lambda f: f.needs_indexes, cause=GPU_UUIDS),
-    Rule("hub_cache_miss", Outcome.RENEWS,
-         "It missed a file in the `HF_HUB_CACHE` that `PATH=hf://` inputs set. It is repeated once without that.",
-         lambda f: f.needs_own_hub_cache, cause=HUB_CACHE_MISS),
     Rule("listed_code", Outcome.FAILS, "`--no-retry-on` lists its exit code.",
          lambda f: f.is_listed and not f.is_own_error, cause="exit"),  # the only cause for which the queue reads codes
     Rule("interactive", Outcome.FAILS, "It is interactive, and has started.",
@@ -124,7 +130,9 @@ RULES = (
 
 
 def decide(failure: Failure) -> Decision:
-    rule = next(rule for rule in RULES if rule.applies(failure))
+    rule = _first_rule(failure)
+    if rule.outcome is Outcome.REPEATS:
+        return _repeat(failure, rule)
     counts = rule.outcome is Outcome.COUNTS
     # The queue checks for an attempt that is left, because a returning worker may lower the count in the meantime.
     ruling = _placement(failure)._replace(
@@ -138,12 +146,25 @@ def decide(failure: Failure) -> Decision:
     return Decision(rule.code, is_retried, rule.cause or failure.detailed_cause, ruling)
 
 
+def _first_rule(failure: Failure) -> Rule:
+    return next(rule for rule in RULES if rule.applies(failure))
+
+
+def _repeat(failure: Failure, rule: Rule) -> Decision:
+    """The job gets one more attempt than it would have got, from the same snapshot. It does not avoid the node, which
+    may have the only copy of a cache."""
+    done = failure.done
+    otherwise = _first_rule(failure._replace(signs=failure.signs._replace(suspected=()))).outcome
+    keeps_count = otherwise is not Outcome.RENEWS
+    ruling = c.Ruling(done.id, done.attempt, done.worker, True, at_once=True, spares=True, keeps_count=keeps_count)
+    is_final = failure.repetition is PAUSE and otherwise is Outcome.FAILS
+    return Decision(rule.code, True, FINAL_AFTER_PAUSE if is_final else rule.cause, ruling)
+
+
 def _placement(failure: Failure) -> c.Ruling:
     """When and where the next attempt may start. By default, it waits for its backoff and avoids the node."""
     done, has_saved = failure.done, failure.job.saved is not None
     ruling = c.Ruling(done.id, done.attempt, done.worker)
-    if failure.needs_own_hub_cache:  # which may be only on this node
-        return ruling._replace(at_once=True, spares=True)
     is_gpu, is_lost = done.cause == GPU_FAILED, done.cause in LOST
     gets_indexes = failure.needs_indexes and not failure.signs.node_lacks_indexes
     if failure.policy.is_service:
@@ -220,7 +241,6 @@ class Failure(NamedTuple):
         is_killed = self.done.cause == "exit" and (self.signal_code or self.exit_code) in KILLED
         is_lacking = self.signs.import_error or self.exit_code == NOT_FOUND
         is_explained = is_killed or is_lacking or self.needs_indexes or self.need_down or self.is_lapse
-        is_explained = is_explained or self.needs_own_hub_cache
         return (
             self.done.cause in STOPPED_WORKING and bool(self.done.started_ms) and not (is_explained or self.has_saved)
         )
@@ -228,8 +248,14 @@ class Failure(NamedTuple):
     @property
     def falls_back(self) -> bool:
         """The files of a long attempt may have work that was not recognized, which a fallback would discard."""
-        is_possible = self.job.can_fall_back and not self.job.is_fallback
+        is_possible = self.job.can_fall_back and not self.job.is_fallback and not self.confirms_own_error
         return is_possible and self.has_failed_before_saving and not self.may_have_advanced
+
+    @property
+    def confirms_own_error(self) -> bool:
+        """Whether the previous attempt's error was repeated only because of a pause, which was then not its cause."""
+        previous = (retry.cause for retry in self.job.retries if retry.attempt == self.job.attempt - 1)
+        return self.is_own_error and FINAL_AFTER_PAUSE in previous
 
     @property
     def may_renew(self) -> bool:
@@ -271,14 +297,24 @@ class Failure(NamedTuple):
         return self.done.cause == "exit" and self.signs.cannot_parse_uuids and is_allowed
 
     @property
-    def needs_own_hub_cache(self) -> bool:
-        """A second renewal must not erase the failure of the first repetition, or the job would never finish."""
-        if self.done.cause != "exit" or not self.signs.missed_hub_cache or self.policy.is_interactive:
+    def repetition(self) -> Repetition | None:
+        """The first of the `REPETITIONS` that may help, unless the user forbids a second run. The exit codes that
+        `run` and sbatch list stand for the program's own errors, which these are not."""
+        is_listed_by_user = self.is_listed and not (self.is_own_error or self.policy.is_batch)
+        if self.policy.max_attempts == 1 or self.policy.is_interactive or is_listed_by_user:
+            return None
+        if self.needs_indexes or self.job.attempt >= MAX_RENEWED_ATTEMPTS:
+            return None
+        return next(filter(self._may_help, REPETITIONS), None)
+
+    def _may_help(self, repetition: Repetition) -> bool:
+        """One that is not lasting applies again once the job's attempts have been renewed."""
+        was_tried = any(key_of(retry.cause) == repetition.cause for retry in self.job.retries)
+        if repetition.cause not in self.signs.suspected or (was_tried and (repetition.is_lasting or self.job.failures)):
             return False
-        if self.policy.max_attempts == 1 or (self.is_listed and not self.is_own_error):  # its user forbids a retry
-            return False
-        was_repeated = any(retry.cause == HUB_CACHE_MISS for retry in self.job.retries)
-        return not (was_repeated and self.job.failures) and self.job.attempt < MAX_RENEWED_ATTEMPTS
+        if repetition is PAUSE:
+            return pause_can_cause(self.done.cause, self.done.exit_code) and not self.missing
+        return self.done.cause == "exit"
 
     @property
     def missing(self) -> str:
@@ -310,13 +346,13 @@ class Failure(NamedTuple):
     @property
     def is_unexplained(self) -> bool:
         """Whether the program stopped working for an unknown reason, such as a fault of another member of its gang."""
-        is_known = self.is_listed or self.missing or self.needs_indexes or self.needs_own_hub_cache
+        is_known = self.is_listed or self.missing or self.needs_indexes or self.repetition not in (None, PAUSE)
         return self.done.cause in STOPPED_WORKING and self.done.retryable and not is_known
 
 
 def _why_not_renewed(failure: Failure) -> str:
     """Only a job whose attempts were renewed before needs an explanation."""
-    if all(retry.cause == HUB_CACHE_MISS for retry in failure.job.uncounted):
+    if all(key_of(retry.cause) in REPEATED for retry in failure.job.uncounted):
         return ""
     if failure.job.attempt >= MAX_RENEWED_ATTEMPTS:
         return f"after {MAX_RENEWED_ATTEMPTS:,} attempts, a new checkpoint earns no further ones"

@@ -23,6 +23,7 @@ from itertools import groupby
 from typing import Any, NamedTuple, cast
 
 from config import json_text
+from coordination import repetitions
 from coordination.causes import HUNG_UP
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.features import FEATURES, GANG_KEY, needed_by
@@ -30,7 +31,7 @@ from coordination.jobs.fields import ALWAYS_SENT, SENT
 from coordination.jobs.lane import ONE_CPU, Head, lane_key, with_features
 from coordination.leader import trust_rules
 from coordination.leader.endings import Endings
-from coordination.leader.leases import Exit, Lease, LeaseTable
+from coordination.leader.leases import AttemptId, Exit, Lease, LeaseTable
 from coordination.leader.proposals import entry_slices
 from coordination.leader.route_checks import RouteChecks
 from coordination.queue import commands as c
@@ -58,7 +59,8 @@ class WorkerCapacity(NamedTuple):
     for the rendezvous of gangs, and `host` is where the other members reach a worker that has no address.
     `leaves_in_ms` is the time from this report until the worker starts to leave (`work.ends_at`). `exits` are its
     attempts that only store their files. `disk_room` is the bytes that may fit on its disk, or 0 if that is full.
-    `serial` orders the reports of one `life` of the worker, which use several connections."""
+    `serial` orders the reports of one `life` of the worker, which use several connections. `just_paused` are its
+    members of gangs whose failure would now follow a pause."""
 
     free: Offer
     total: Offer | None
@@ -71,6 +73,7 @@ class WorkerCapacity(NamedTuple):
     disk_room: int | None = None
     life: int = 0
     serial: int = 0
+    just_paused: tuple[AttemptId, ...] = ()
 
     def is_older_than(self, other: WorkerCapacity | None) -> bool:
         return other is not None and self.life == other.life and self.serial < other.serial
@@ -800,8 +803,8 @@ def for_worker(job: Claimed, gpus: Iterable[str]) -> dict[str, Any]:
         sent["requires"] = {**sent["requires"], "cpus": 1.0}
     if job.needs_gpu_indexes and "cuda_devices" not in spec:
         sent |= {"cuda_devices": "index", "switched_to_indexes": True}
-    if job.needs_own_hub_cache:
-        sent["own_hub_cache"] = True
+    if job.repeated_for:
+        sent |= repetitions.fields_of(job.repeated_for)
     if job.saved:
         sent["checkpoints"] = [saved._asdict() for saved in job.saved]
     if job.snapshots:

@@ -40,7 +40,6 @@ class Claims(NamedTuple):
     waited_ms: Sequence[int]
     made_way: Sequence[int]
     needs_gpu_indexes: Sequence[int]
-    needs_own_hub_cache: Sequence[int]
     failures: Sequence[int]
     max_attempts: Sequence[int]
     backoff_ms: Sequence[int]

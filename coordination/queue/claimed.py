@@ -27,4 +27,4 @@ class Claimed(NamedTuple):
     snapshots: tuple[Recorded, ...] = ()  # to restore from, the best first
     array_seq: int = 0  # the number of its array, if it has one
     needs_gpu_indexes: bool = False  # an earlier attempt failed with `causes.GPU_UUIDS`
-    needs_own_hub_cache: bool = False  # from a `causes.HUB_CACHE_MISS` until the next failed exit or manual retry
+    repeated_for: tuple[str, ...] = ()  # see `repetitions.in_force`

@@ -60,8 +60,10 @@ PUSHED_TREES = 29  # no new entry, but a node of a lower level lacks ``POST /tre
 PAUSED_FILE_REPORTS = 29  # no new entry, but a leader of a lower level takes a late report of a tree for its loss
 QUOTA_FAULTS = 29  # no new entry, but a leader of a lower level applies ``--no-retry-on`` only to plain exits
 OPEN_HOSTS = 29  # `Release.untrusted_code`; a leader of a lower level would also place members' jobs on open hosts
+KEPT_COUNTS = 30  # `Ruling.keeps_count`
+FLAWS = 30  # `KeepSnapshots.knows_flaws`
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(OPEN_HOSTS, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(FLAWS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5, "untrusted_code": OPEN_HOSTS},
@@ -79,8 +81,8 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "PutFiles": {"user": TEAMS, "only_own": TEAMS},
     "DropFiles": {"user": TEAMS, "only_own": TEAMS},
     "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
-    "KeepSnapshots": {"by_attempt": RESUMING, "ranks": RANKING},
-    "Ruling": {"switches_snapshot": RANKING},
+    "KeepSnapshots": {"by_attempt": RESUMING, "ranks": RANKING, "knows_flaws": FLAWS},
+    "Ruling": {"switches_snapshot": RANKING, "keeps_count": KEPT_COUNTS},
     "NoteResume": {"details": WARNINGS},
     "NewJob": {"files": FILES},
     "AttemptDone": {"outputs": FILES, "saved": FILES, "metrics": METRICS, "details": WARNINGS},
@@ -271,6 +273,7 @@ class Ruling(NamedTuple):
     lost: str = ""  # a node that ranks last for the job
     ending: str = ""  # why the job is not tried again, for its error if it fails
     switches_snapshot: bool = False  # see `ranked_snapshots.switch`. Unless `is_last` is set, no exit code is final
+    keeps_count: bool = False  # with `renews`: its count of failures stays as it is
 
 
 @dataclass(frozen=True, slots=True)
@@ -390,12 +393,14 @@ class KeepSnapshots:
     attempt that was given up still has the newest files. With `by_attempt`, the last snapshot of an attempt outlasts
     those of later attempts (`attempt_snapshots`). The result lists the trees that the jobs have given up.
 
-    With `ranks`, `snapshot_ranking` decides which are kept. Otherwise they are the two newest."""
+    With `ranks`, `snapshot_ranking` decides which are kept. Otherwise they are the two newest. Without `knows_flaws`,
+    a flawed snapshot ranks as a doubtful one that is overdue."""
 
     at_ms: int
     items: tuple[JobSnapshot, ...]
     by_attempt: bool = False
     ranks: bool = False
+    knows_flaws: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -102,11 +102,11 @@ SELECT j.seq, j.id, kind, grp, shape, attempt + 1, timeout_ms, moves + 1, spec, 
        max(?2 - iif(moves = 1, created_ms, coalesce((SELECT at_ms FROM history h WHERE h.seq = j.seq AND h.n = j.moves), ?2)), 0),
        iif(attempt > 0, (SELECT count(*) FROM history h WHERE h.seq = j.seq AND h.reason = 'released: preempted'), 0),
        iif(attempt > 0, EXISTS (SELECT 1 FROM history h WHERE h.seq = j.seq AND h.reason IN ('gpu_uuids', 'retry: gpu_uuids')), 0),
-       iif(attempt > 0, 'retry: hub_cache_miss' IS (
-           SELECT h.reason FROM history h WHERE h.seq = j.seq
-           AND h.reason IN ('retry: hub_cache_miss', 'retry: exit', 'retried by hand') ORDER BY h.n DESC LIMIT 1), 0),
        failures, max_attempts, backoff_ms, ready_ms
 FROM json_each(?1) e CROSS JOIN jobs j ON j.seq = e.value WHERE j.state = 'pending'
+
+-- name: reasons | the reasons in a job's history, the oldest first
+SELECT reason FROM history WHERE seq = ? AND reason IS NOT NULL ORDER BY n
 
 -- name: claim_jobs | start an attempt of each job
 UPDATE jobs SET state = 'claimed', attempt = attempt + 1, token = ?, worker = ?, gpus = ?, claimed_ms = ?,

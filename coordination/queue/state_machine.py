@@ -21,7 +21,7 @@ from zlib import crc32
 
 import apsw
 
-from coordination import causes, job_warnings
+from coordination import causes, job_warnings, repetitions
 from coordination.causes import RELEASED, RETRY, SERVICE_EXITED, STOPPED_EARLY
 from coordination.errors import Refused
 from coordination.events import Event
@@ -949,13 +949,16 @@ class QueueState:
             self._snapshots.to_restore(seq, has_checkpoint=checkpoint is not None) if attempt > 1 else ()
             for seq, attempt, checkpoint in _rows(jobs.seq, jobs.attempt, jobs.checkpoint)
         ]
+        repeated_for = [
+            self._repeated_for(seq) if attempt > 1 else () for seq, attempt in _rows(jobs.seq, jobs.attempt)
+        ]
         arrays: Iterable[int] = repeat(0)
         if self._arrays:
             arrays = [array.seq if (array := self._arrays.of(seq)) else 0 for seq in jobs.seq]
         given = _rows(
             jobs.id, jobs.kind, jobs.attempt, repeat(index), jobs.timeout_ms, jobs.gpus, jobs.spec, requires,
             jobs.checkpoint, jobs.seq, jobs.priority, jobs.made_way, saved, snapshots, arrays, jobs.needs_gpu_indexes,
-            jobs.needs_own_hub_cache,
+            repeated_for,
         )  # fmt: skip
         claimed = rows_as(Claimed, given)
         if command.origins:
@@ -1011,6 +1014,9 @@ class QueueState:
                 self._files.save(row.seq, item.attempt, item.saved, self.now_ms)
         return returned
 
+    def _repeated_for(self, seq: int) -> tuple[str, ...]:
+        return repetitions.in_force(reason for (reason,) in self._run(self._q["reasons"], (seq,)).fetchall())
+
     def _on_keep_snapshots(self, index: int, command: c.KeepSnapshots) -> list[str]:
         given_up = set[str]()
         for item in command.items:
@@ -1018,7 +1024,7 @@ class QueueState:
             if row is None or row.attempt != item.attempt or row.state == S.COMPLETED:
                 continue
             if command.ranks:
-                given_up |= ranked_snapshots.add(self._run, row.seq, item)
+                given_up |= ranked_snapshots.add(self._run, row.seq, item, knows_flaws=command.knows_flaws)
             else:
                 given_up |= self._snapshots.add(row.seq, item, by_attempt=command.by_attempt)
         return sorted(given_up)
@@ -1269,7 +1275,7 @@ class QueueState:
             listed = f"exit code {exit_code} is one of no_retry_exit_codes"
             endings.append(job_warnings.LISTED_EXIT_CODE(listed, **decided))
             error = f"{error[: MAX_ERROR_CHARS - 200]} ({endings[-1]['message']})"
-        failures = 0 if ruling.renews else row.failures + 1
+        failures = (row.failures if ruling.keeps_count else 0) if ruling.renews else row.failures + 1
         may_retry = retryable and not ruling.is_last and failures < row.max_attempts
         if ruling.ending and not may_retry:
             endings.append(job_warnings.NOT_RETRIED(ruling.ending, **decided))

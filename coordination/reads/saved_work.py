@@ -52,6 +52,7 @@ class Policy(NamedTuple):
     is_component: bool = False
     has_ports: bool = False  # it is a component that may restart others
     is_replaceable: bool = False  # it is a component, but not the first
+    is_batch: bool = False  # it is a Slurm job, for which all exit codes are listed
 
 
 class SavedWork(NamedTuple):
@@ -154,7 +155,8 @@ def _policy(spec: StoredSpec, max_attempts: int, no_retry: str, requires: str) -
     restarts_crashes = renews and bool(spec.get("restart_crashes"))
     spans = no_retry.split(",") if no_retry else []
     # sbatch and the Python client list exit codes for errors that no retry could avoid, but indexes can.
-    is_wrapped = "slurm" in json.loads(requires).get("features", ()) or spec.get("command", [])[:1] == ["p2p-call"]
+    is_batch = "slurm" in json.loads(requires).get("features", ())
+    is_wrapped = is_batch or spec.get("command", [])[:1] == ["p2p-call"]
     part = spec.get("component")
     return Policy(
         max_attempts,
@@ -170,6 +172,7 @@ def _policy(spec: StoredSpec, max_attempts: int, no_retry: str, requires: str) -
         is_component=part is not None,
         has_ports=bool(part and part["ports"]),
         is_replaceable=bool(part and part["ids"][part["name"]] != part["job"]),
+        is_batch=is_batch,
     )
 
 

@@ -79,7 +79,8 @@ class HangWatchLoop(Loop):
             attempt.own_progress_at = max(printed_at, attempt.job.progress.saved_at, attempt.job.progress.measured_at)
             if self._turn_at - last_turn_at >= LATE_TURNS * max(turn_seconds, 1.0):
                 attempt.inquiry.excuse(now)
-            attempt.inquiry.note_progress(max(attempt.own_progress_at, attempt.gang_progress_at), now)
+            attempt.job.progress.last_at = max(attempt.own_progress_at, attempt.gang_progress_at)
+            attempt.inquiry.note_progress(attempt.job.progress.last_at, now)
         await self._sample([attempt for attempt in attempts if attempt.inquiry.wants_sample(now)])
         for attempt in sorted(attempts, key=lambda attempt: attempt.inquiry.probed_at):  # so that each gets its turn
             self._start_probe(attempt)

@@ -12,7 +12,7 @@ doubtful *mixture*.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -61,6 +61,16 @@ class Timed(NamedTuple):
     until: float
     is_doubtful: bool = False
     is_mixed: bool = False
+    is_flawed: bool = False
+
+
+# The kinds of common moments. A later moment does not keep one of a better kind from being recorded first.
+PREFERENCES: tuple[Callable[[Timed], bool], ...] = (
+    lambda candidate: not (candidate.is_doubtful or candidate.is_flawed),
+    lambda candidate: not candidate.is_flawed,
+    lambda candidate: not candidate.is_doubtful,
+    lambda candidate: True,
+)
 
 
 @dataclass(slots=True)
@@ -80,8 +90,8 @@ class SnapshotOffers:
         self._gangs: dict[AttemptId, _Gang] = {}
 
     def choose(self, offer: SnapshotOffer, now: int, *, may_mix: bool = True) -> Sequence[Timed]:
-        """The snapshots to record now, by rank; empty if there is nothing new. A gang's undoubted moment comes before
-        a later doubtful one, which the next call returns."""
+        """The snapshots to record now, by rank; empty if there is nothing new. A gang's moments come in the order of
+        `PREFERENCES`, one with each call."""
         timed = [_timed(candidate, now) for candidate in offer.candidates]
         if offer.nodes == 1:
             return timed[-1:]
@@ -97,8 +107,8 @@ class SnapshotOffers:
         if len(gang.members) < offer.nodes or (not offer.ended and now - gang.recorded_at < GANG_INTERVAL_MS):
             return ()
         members = [_since_recorded(gang, rank) for rank in range(offer.nodes)]
-        undoubted = [[candidate for candidate in member if not candidate.is_doubtful] for member in members]
-        for chosen in filter(None, map(common_moment, (undoubted, members))):
+        kinds = ([list(filter(is_preferred, member)) for member in members] for is_preferred in PREFERENCES)
+        for chosen in filter(None, map(common_moment, kinds)):
             if _differ(chosen, gang.recorded):
                 return chosen
             gang.recorded = chosen  # the same files may have new serial numbers
@@ -132,8 +142,11 @@ class SnapshotOffers:
 
 def _timed(candidate: Candidate, now: int) -> Timed:
     serial, packed, taken, since, until = candidate
-    is_doubtful = packed is not None and bool(Snapshot.unpacked(packed).doubt)
-    return Timed(serial, packed, now - taken, now - since, math.inf if until is None else now - until, is_doubtful)
+    timed = Timed(serial, packed, now - taken, now - since, math.inf if until is None else now - until)
+    if packed is None:
+        return timed
+    snapshot = Snapshot.unpacked(packed)
+    return timed._replace(is_doubtful=snapshot.may_be_in_save, is_flawed=bool(snapshot.flaw))
 
 
 def _differ(chosen: Sequence[Timed], recorded: Sequence[Timed]) -> bool:

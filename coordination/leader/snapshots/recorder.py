@@ -11,7 +11,7 @@ from typing import NamedTuple
 from coordination.errors import Refused
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.reports import all_missing
-from coordination.leader.snapshots.offers import FUTILE, SnapshotOffer, SnapshotOffers, Timed
+from coordination.leader.snapshots.offers import FUTILE, PREFERENCES, SnapshotOffer, SnapshotOffers, Timed
 from coordination.queue import commands as c
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.files.spare_snapshots import Spare
@@ -56,8 +56,9 @@ class SnapshotRecorder:
             _check(offer)
         now, now_ms = leader.mono_ms(), leader.now_ms()
         recorded = await self._record(offers, now, now_ms)
-        # A member that has exited makes no further offer, and its gang may have a later, doubtful moment.
-        await self._record([offer for offer in recorded if offer.ended and offer.nodes > 1], now, now_ms)
+        # A member that has exited makes no further offer, and its gang may have later moments of the other kinds.
+        for _ in PREFERENCES[1:]:
+            recorded = await self._record([offer for offer in recorded if offer.ended and offer.nodes > 1], now, now_ms)
         waits = [FUTILE if await self._is_futile(offer) else self._offers.wait_ms(offer, now) for offer in offers]
         serials = [self._offers.recorded_serial(offer) for offer in offers]
         return SnapshotReceipt(serials, leader.mono_ms(), waits, ranks=leader.level() >= c.RANKING)
@@ -78,7 +79,8 @@ class SnapshotRecorder:
             if any(one.packed for one in members) and (ranks or not any(map(_needs_ranking, members)))
         )
         if items:
-            self._note_superseded(await leader.propose(c.KeepSnapshots(now_ms, items, by_attempt=True, ranks=ranks)))
+            command = c.KeepSnapshots(now_ms, items, by_attempt=True, ranks=ranks, knows_flaws=True)
+            self._note_superseded(await leader.propose(command))
         for offer, members in chosen:
             self._offers.note_recorded(offer, members, now)
             self._on_recorded(offer.job, [Snapshot.unpacked(one.packed) for one in members if one.packed])

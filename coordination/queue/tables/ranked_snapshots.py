@@ -14,10 +14,10 @@ from coordination.queue import specs
 from coordination.queue.tables import attempt_snapshots, snapshot_ranking
 from coordination.queue.tables.resume_checks import Run
 from coordination.queue.tables.snapshot_ranking import DOUBTED, Ranked
-from coordination.queue.tables.snapshots import Recorded, Snapshot, SnapshotTable, marks_of, recorded
+from coordination.queue.tables.snapshots import Recorded, Snapshot, SnapshotTable, marks_of, recorded, without_flaws
 
 
-def add(run: Run, seq: int, item: c.JobSnapshot) -> set[str]:
+def add(run: Run, seq: int, item: c.JobSnapshot, *, knows_flaws: bool) -> set[str]:
     """Records a snapshot, unless it is a repetition. Returns the trees of the snapshots that it displaces."""
     members = {rank: Snapshot.unpacked(body) for rank, body in enumerate(item.members) if body is not None}
     new = Recorded(item.attempt, item.taken_ms, members)
@@ -30,7 +30,7 @@ def add(run: Run, seq: int, item: c.JobSnapshot) -> set[str]:
     ranking = [snapshot.ranked for snapshot in before]
     if new.resumes and before and not before[0].resumes:
         ranking[0] = ranking[0]._replace(has_state=False)  # it would not be restored
-    ranking = snapshot_ranking.with_new(ranking, new.ranked)
+    ranking = snapshot_ranking.with_new(ranking, new.ranked_with_flaws if knows_flaws else new.ranked)
     displaced = _store(run, seq, ranking)
     if before and not before[0].marks:  # it is from before an upgrade
         attempt_snapshots.note(run, seq, before[0].attempt, before[0].at_ms, before[0].as_json())
@@ -60,7 +60,8 @@ def switch(run: Run, seq: int, attempt: int) -> None:
 
 def _is_repeated(new: Recorded, before: Sequence[Recorded]) -> bool:
     latest = [*before[:1], *(snapshot for snapshot in before if snapshot.ranked.set_aside == DOUBTED)]
-    return any((snapshot.attempt, snapshot.members) == (new.attempt, new.members) for snapshot in latest)
+    members = without_flaws(new.members)
+    return any(snapshot.attempt == new.attempt and without_flaws(snapshot.members) == members for snapshot in latest)
 
 
 def _store(run: Run, seq: int, ranking: Sequence[Ranked]) -> set[str]:

@@ -4,6 +4,9 @@ A *ranking* lists the kept snapshots, and the next attempt gets its first. A new
 doubtful: then the previous first may stay there. An overdue snapshot always ranks first, so wrong doubts lose no more
 than the work of one deadline. An undoubted snapshot of an earlier save is kept too, in case the first cannot be loaded.
 
+A *flawed* snapshot lacks a file, or has one that is not proven to be a real state. It never displaces a complete one,
+and outranks one that has state only if its other files have new work.
+
 Voters apply these rules, so a change needs a new entry level.
 """
 
@@ -12,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-MAX_KEPT = 3
+MAX_KEPT = 3  # besides the complete ones that flawed ones would displace
 # Why a snapshot is set aside in favour of another one. It stays until the job has saved new work.
 DOUBTED = "doubted"
 FAILED_TO_RESUME = "failed"
@@ -30,6 +33,10 @@ class Ranked(NamedTuple):
     is_mixed: bool = False
     inherits_doubt: bool = False  # its save was restored from a doubtful snapshot
     set_aside: str = ""
+    is_flawed: bool = False
+    is_unproven: bool = False
+    inherits_flaw: bool = False  # it only repeats the flawed snapshot from which its attempt has started
+    has_new_state: bool = False
 
     @property
     def is_doubtful(self) -> bool:
@@ -51,10 +58,22 @@ def first_of(ranking: Sequence[Ranked]) -> Ranked | None:
 
 def with_new(ranking: Sequence[Ranked], new: Ranked) -> list[Ranked]:
     """The ranking after a snapshot has arrived."""
-    first = first_of(ranking)
-    adds_work = any(new.save)
+    first, adds_work = first_of(ranking), any(new.save)
     if first is not None and not adds_work:
         new = _continuing(first, new)
+    result = _with_placed(ranking, new, adds_work=adds_work)
+    if not any(kept.is_flawed for kept in (*ranking, new)):
+        return result
+    complete = [kept for kept in ranking if not kept.is_flawed]
+    if not new.is_flawed:
+        complete = _with_placed(complete, new, adds_work=adds_work)
+    placed = {kept.n for kept in result}
+    return [*result, *(kept._replace(set_aside="") for kept in complete if kept.n not in placed)]
+
+
+def _with_placed(ranking: Sequence[Ranked], new: Ranked, *, adds_work: bool) -> list[Ranked]:
+    """The first snapshot, those that are set aside, and the reserves."""
+    first = first_of(ranking)
     aside = [kept for kept in ranking if kept.set_aside and kept is not first and kept.attempt < new.attempt]
     older = [kept for kept in ranking if not kept.set_aside or kept is first]
     if not is_passed_over(new, first):
@@ -67,15 +86,27 @@ def with_new(ranking: Sequence[Ranked], new: Ranked) -> list[Ranked]:
 def _continuing(first: Ranked, new: Ranked) -> Ranked:
     """A snapshot without new work still contains the save from which its attempt has started."""
     inherits_doubt = first.inherits_doubt if first.attempt == new.attempt else first.is_doubtful
-    return new._replace(save=first.save, has_state=new.has_state or first.has_state, inherits_doubt=inherits_doubt)
+    new = new._replace(save=first.save, has_state=new.has_state or first.has_state, inherits_doubt=inherits_doubt)
+    started_flawed = first.inherits_flaw if first.attempt == new.attempt else first.is_flawed
+    if started_flawed and not new.has_new_state:
+        return new._replace(is_flawed=True, is_unproven=new.is_unproven or first.is_unproven, inherits_flaw=True)
+    return new
 
 
 def is_passed_over(new: Ranked, first: Ranked | None) -> bool:
+    if new.is_flawed and first is not None and first.has_state and not first.is_flawed and not _advances(new, first):
+        return True
     if not new.has_doubt or new.is_overdue:
         return False
     if not new.has_state:
         return True
     return first is not None and (first.is_sound if new.is_mixed else first.has_state)
+
+
+def _advances(flawed: Ranked, complete: Ranked) -> bool:
+    """Work may go unrecognized, and a file may stay unreadable for the whole job. Beside files that are only
+    unreadable, any new state therefore counts."""
+    return flawed.save > complete.save or (flawed.has_new_state and not flawed.is_unproven)
 
 
 def _with_reserves(first: Ranked, aside: Sequence[Ranked], older: Sequence[Ranked]) -> list[Ranked]:
@@ -94,6 +125,7 @@ def _with_reserves(first: Ranked, aside: Sequence[Ranked], older: Sequence[Ranke
 def _is_alternative(other: Ranked, first: Ranked) -> bool:
     """Whether a program that cannot resume from `first` might resume from `other`."""
     differs = other.save != first.save or (first.is_doubtful and other.is_sound)
+    differs = differs or (first.is_flawed and not other.is_flawed)
     return differs and other.has_state and (first.is_mixed or not other.is_mixed)
 
 
@@ -112,9 +144,15 @@ def switched(ranking: Sequence[Ranked]) -> list[Ranked] | None:
     if (first := first_of(ranking)) is None:
         return None
     failed = first._replace(set_aside=FAILED_TO_RESUME)
-    for other in sorted(
-        ranking[1:], key=lambda kept: (first.is_doubtful and kept.is_doubtful, kept.save == first.save)
-    ):
+    for other in sorted(ranking[1:], key=lambda kept: _shared_faults(kept, first)):
         if _is_alternative(other, first):
             return [other._replace(set_aside=""), failed, *(kept for kept in ranking[1:] if kept is not other)]
-    return [failed] if first.is_doubtful and first.has_state else None
+    spared = ranking[1:] if any(kept.is_flawed for kept in ranking) else ()
+    return [failed, *spared] if first.is_doubtful and first.has_state else None
+
+
+def _shared_faults(other: Ranked, failed: Ranked) -> tuple[bool, bool, bool]:
+    """Orders the fallbacks. If no flawed file is unproven, the previous save comes before a complete snapshot that may
+    be days old."""
+    shares_flaw = other.is_flawed and (failed.is_unproven or other.is_unproven)
+    return shares_flaw, failed.is_doubtful and other.is_doubtful, other.save == failed.save

@@ -6,7 +6,7 @@ docs/internals/snapshots.md describes the trees and how long each is kept.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import groupby
 from operator import attrgetter
 from typing import Any, NamedTuple, Self
@@ -22,8 +22,10 @@ RUNNING, STOPPED, FAILED, COMPLETED = "", "stopped", "failed", "completed"
 PARTS = ("whole", "outputs", "checkpoints")
 FOLLOWED = "followed/"  # the start of the names of further parts
 MAX_DOUBT_CHARS = 300
+_ABOUT_FLAWS: dict[str, Any] = {"flaw": "", "is_unproven": False, "has_new_state": False}  # omitted at these defaults
 # `Ranked.set_aside` of the snapshot that has the row `s`, in either table. NULL if that snapshot was never ranked.
 SET_ASIDE = "(SELECT CAST(body AS TEXT) ->> '$.marks[0]' FROM snapshots m WHERE m.seq = s.seq AND m.n = s.n LIMIT 1)"
+_UP_TO = "seq = ? AND n <= ? AND n NOT IN (SELECT value FROM json_each(?))"
 
 
 class Snapshot(NamedTuple):
@@ -42,7 +44,12 @@ class Snapshot(NamedTuple):
     `doubt` says why the program may have been in the middle of a save, and is empty if nothing suggests that. A
     snapshot `is_overdue` if the doubts had lasted until the job's deadline. It `has_state` unless the job has only
     written logs and settings so far, or a first save that is certainly cut off. The leader sets `is_mixed` if the
-    snapshots of a gang's members have no moment in common."""
+    snapshots of a gang's members have no moment in common.
+
+    `flaw` names the files that were not captured as they were. With `is_unproven`, not all of them are merely
+    unreadable. A flawed snapshot that has no other doubt repeats its flaw as an overdue `doubt`, for older voters. With
+    `has_new_state`, a file that is neither flawed, a log nor a setting has new content: since the attempt's start, or
+    for a flawed snapshot since its last complete one."""
 
     whole: Outputs
     outputs: Outputs | None = None
@@ -59,6 +66,14 @@ class Snapshot(NamedTuple):
     is_overdue: bool = False
     has_state: bool = True
     is_mixed: bool = False
+    flaw: str = ""
+    is_unproven: bool = False
+    has_new_state: bool = False
+
+    @property
+    def may_be_in_save(self) -> bool:
+        """Whether it has a doubt besides its flaw."""
+        return self.doubt not in ("", self.flaw)
 
     @property
     def trees(self) -> dict[str, Outputs]:
@@ -68,12 +83,13 @@ class Snapshot(NamedTuple):
     @property
     def needs_ranking(self) -> bool:
         """Releases that always restore the newest snapshot must not record the state of a doubtful exit."""
-        return bool(self.doubt) and self.ending in (STOPPED, FAILED)
+        return self.may_be_in_save and self.ending in (STOPPED, FAILED)
 
     def packed(self) -> bytes:
         fields = {**self._asdict(), **{part: tree._asdict() for part, tree in self.trees.items()}}
         del fields["followed"]
-        fields["doubt"] = self.doubt[:MAX_DOUBT_CHARS]
+        fields["doubt"], fields["flaw"] = self.doubt[:MAX_DOUBT_CHARS], self.flaw[:MAX_DOUBT_CHARS]
+        fields = {name: value for name, value in fields.items() if value or name not in _ABOUT_FLAWS}
         return json.dumps(fields, separators=(",", ":")).encode()
 
     @classmethod
@@ -95,10 +111,14 @@ class Snapshot(NamedTuple):
         resumes, has_project = bool(value.get("resumes")), bool(value.get("has_project"))
         followed = {key[len(FOLLOWED) :]: Outputs.of(value[key]) for key in value if key.startswith(FOLLOWED)}
         trees = whole, outputs or None, checkpoints or None
-        doubt = value["doubt"] if isinstance(value.get("doubt"), str) else ""
-        doubt = doubt.encode(errors="backslashreplace").decode()[:MAX_DOUBT_CHARS]
+        doubt = _printable(value.get("doubt"))
+        flaws = _printable(value.get("flaw")), bool(value.get("is_unproven")), bool(value.get("has_new_state"))
         flags = bool(value.get("is_overdue")), bool(value.get("has_state", True)), bool(value.get("is_mixed"))
-        return cls(*trees, name, resumes, ending, metrics, *work, has_project, followed, doubt, *flags)
+        return cls(*trees, name, resumes, ending, metrics, *work, has_project, followed, doubt, *flags, *flaws)
+
+
+def _printable(text: object) -> str:
+    return text.encode(errors="backslashreplace").decode()[:MAX_DOUBT_CHARS] if isinstance(text, str) else ""
 
 
 class Recorded(NamedTuple):
@@ -125,10 +145,26 @@ class Recorded(NamedTuple):
             is_mixed=any(member.is_mixed for member in members),
         )
         match self.marks:
-            case [str(aside), int(attempt), int(after_ms), bool(has_state), bool(inherits_doubt)]:
+            case [str(aside), int(attempt), int(after_ms), bool(has_state), bool(inherits_doubt), *flaw]:
+                if flaw:
+                    ranked = self._as_flawed(ranked)._replace(is_unproven=flaw[0], inherits_flaw=flaw[1])
                 save = attempt, after_ms
                 return ranked._replace(set_aside=aside, save=save, has_state=has_state, inherits_doubt=inherits_doubt)
         return ranked
+
+    @property
+    def ranked_with_flaws(self) -> Ranked:
+        """For a new snapshot, from the level `FLAWS` on. Only then do its marks say that it is flawed."""
+        members = self.members.values()
+        is_result = all(member.ending == COMPLETED for member in members)
+        ranked = self.ranked._replace(has_new_state=is_result or any(member.has_new_state for member in members))
+        return self._as_flawed(ranked) if not is_result and any(member.flaw for member in members) else ranked
+
+    def _as_flawed(self, ranked: Ranked) -> Ranked:
+        members = self.members.values()
+        has_doubt = ranked.has_doubt and any(member.may_be_in_save for member in members)
+        is_unproven = any(member.is_unproven for member in members)
+        return ranked._replace(is_flawed=True, is_unproven=is_unproven, has_doubt=has_doubt)
 
     @property
     def doubt(self) -> str:
@@ -188,7 +224,21 @@ class Recorded(NamedTuple):
 
 def marks_of(ranked: Ranked) -> list[str | int]:
     """What the ranking has found out about a snapshot. The queue adds this to the stored body."""
-    return [ranked.set_aside, *ranked.save, ranked.has_state, ranked.inherits_doubt]
+    flaw = [ranked.is_unproven, ranked.inherits_flaw] if ranked.is_flawed else []
+    return [ranked.set_aside, *ranked.save, ranked.has_state, ranked.inherits_doubt, *flaw]
+
+
+def indispensable(snapshots: Sequence[Recorded]) -> set[int]:
+    """The numbers of the complete snapshots that no flawed one can stand in for: the newest, and the best."""
+    complete = [snapshot for snapshot in snapshots if not snapshot.ranked.is_flawed]
+    if not complete or len(complete) == len(snapshots):
+        return set()
+    return {complete[0].n, max(complete, key=attrgetter("attempt", "at_ms")).n}
+
+
+def without_flaws(members: Mapping[int, Snapshot]) -> dict[int, Snapshot]:
+    """Without the fields that voters below the level `FLAWS` ignore, so that all find the same duplicates."""
+    return {rank: member._replace(**_ABOUT_FLAWS) for rank, member in members.items()}
 
 
 def _shown(tree: Outputs | None) -> FileTree | None:
@@ -207,7 +257,7 @@ def _compared(members: dict[int, Snapshot]) -> dict[int, Snapshot]:
             has_state=True,
             is_mixed=False,
         )
-        for rank, member in members.items()
+        for rank, member in without_flaws(members).items()
     }
 
 
@@ -281,12 +331,13 @@ class SnapshotTable:
                 if attempt:
                     dropped |= attempt_snapshots.drop(self._run, seq, attempt, command.reason)
                 elif n < newest:
-                    dropped |= self._drop_up_to(seq, n)
+                    dropped |= self._drop_up_to(seq, n, indispensable(recorded(self._run, seq)))
         return sorted(dropped)
 
-    def _drop_up_to(self, seq: int, n: int) -> set[str]:
-        self._run("DELETE FROM snapshots WHERE seq = ? AND n <= ?", (seq, n))
-        rows = self._run("DELETE FROM snapshot_trees WHERE seq = ? AND n <= ? RETURNING root", (seq, n))
+    def _drop_up_to(self, seq: int, n: int, spared: Collection[int] = ()) -> set[str]:
+        chosen = seq, n, json.dumps(sorted(spared))
+        self._run(f"DELETE FROM snapshots WHERE {_UP_TO}", chosen)  # noqa: S608 - a constant
+        rows = self._run(f"DELETE FROM snapshot_trees WHERE {_UP_TO} RETURNING root", chosen)  # noqa: S608
         return {root for (root,) in rows}
 
     def to_restore(self, seq: int, *, has_checkpoint: bool) -> tuple[Recorded, ...]:

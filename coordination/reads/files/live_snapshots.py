@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
 from coordination.queue.tables.snapshot_ranking import FAILED_TO_RESUME
-from coordination.queue.tables.snapshots import recorded
+from coordination.queue.tables.snapshots import indispensable, recorded
 
 
 class LiveTree(NamedTuple):
@@ -63,11 +63,13 @@ def _of_job(run: Callable[..., Any], seq: int, attempt: int, state: str, worker:
     hosts = {rank: node for rank, node, _ in members}
     running = {rank: node for rank, node, its_state in members if its_state == "running"}
     seen = Counter[str]()
-    for age, snapshot in enumerate(recorded(run, seq)):
+    snapshots = recorded(run, seq)
+    needed = indispensable(snapshots)
+    for age, snapshot in enumerate(snapshots):
         families = {rank: {tree.root for tree in one.trees.values()} for rank, one in snapshot.members.items()}
         newer, set_aside = set(seen), snapshot.ranked.set_aside
         is_continued = (snapshot.attempt == attempt or snapshot.resumes) and not set_aside
-        is_reserve = age > 0 and set_aside != FAILED_TO_RESUME
+        is_reserve = age > 0 and set_aside != FAILED_TO_RESUME and snapshot.n not in needed
         seen.update(root for family in families.values() for root in family)
         for rank, family in families.items():
             for root in family - newer:

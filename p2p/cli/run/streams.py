@@ -22,7 +22,6 @@ from p2p.system.errors import Failed
 PREPARING_SECONDS = 1.5  # most jobs start sooner
 PHASES_SECONDS = 5.0  # a shorter preparation gets one line
 _WANTED_INPUT = re.compile(r"\bBdbQuit\b|EOFError: EOF when reading a line")
-_WANTED_FILE = re.compile(r"Illegal seek|not seekable|obtaining file position failed|fsync\(.*std(out|err)")
 OnRecord = Callable[[AnyRecord], None]
 
 
@@ -70,7 +69,7 @@ def follow_job(
     sentence = outcome.sentence(outcome.without_listed_exit_code(record))
     for line in (sentence, *outcome.choices(record), *output.warnings.final_lines(record)):
         say(line)
-    lines = _input_hint(record, p2pctl) + _file_hint(record) + outcome.next_step_lines(record)
+    lines = _input_hint(record, p2pctl) + outcome.next_step_lines(record)
     code = outcome.exit_code(record)
     review = Background(partial(redirected.review, record, output.logs)) if redirected else None
     record = finish(record)
@@ -86,14 +85,6 @@ def _input_hint(record: AnyRecord, p2pctl: str) -> list[str]:
         return []
     shell = f"{p2pctl} jobs shell {short_id(record)}"
     return [f"the program seems to need a terminal; to open one with the job's files and packages: {shell}"]
-
-
-def _file_hint(record: AnyRecord) -> list[str]:
-    if record["state"] != "failed" or not record.get("piped_logs"):
-        return []
-    if not _WANTED_FILE.search(record.get("error") or ""):
-        return []
-    return ["the program's output is a pipe, like that of this command; if it needs a file, redirect with `> FILE`"]
 
 
 class _Steps(follow.WaitNotice):

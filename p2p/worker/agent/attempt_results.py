@@ -22,6 +22,7 @@ from coordination.jobs.values import ignored_files
 from coordination.leader import failure_signs
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone
 from coordination.reads.masking import masked_text
+from coordination.repetitions import pause_can_cause
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
 from coordination.wording import last_line, span
 from p2p.runner import logs as runner_logs
@@ -39,6 +40,7 @@ from p2p.worker.agent.logs import failure_summary
 from p2p.worker.agent.logs.job_logs import Finished, JobLogs, Noted, is_long
 from p2p.worker.agent.outputs import denials, image_notes, missing_files
 from p2p.worker.agent.resume_reports import ResumeReports
+from p2p.worker.attempt import repeats
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.gpu_faults import trusted_until
 from p2p.worker.attempt.local_job import Key, LocalJob
@@ -270,10 +272,11 @@ def result_of(
         cause = "cuda_oom"
     if cause == "exit" and outcome.exceeded_quota:
         cause = DISK_QUOTA
-    if not ok and cause == "exit" and job.gpus:
-        warnings[:0] = gpu_names.explain(job.spec, allocations.read_gpus(), _last_output(job))
-    if not ok and cause == "exit" and hub_caches.may_hide_own_cache(job):
-        warnings[:0] = hub_caches.explain(_last_output(job))
+    code = report.exit_code if report.exit_code is not None else (-report.signal if report.signal else None)
+    if not ok and pause_can_cause(cause, code):
+        warnings[:0] = repeats.about_pause(job, report.ended_ms)
+    if not ok and cause == "exit":
+        warnings[:0] = _suspicions(allocations, job)
     has_failed = not ok and cause in ("exit", "spawn_failed", SETUP_FAILED)
     warnings += [*metrics.warnings, *_warnings_of(job, report, ok=ok, has_failed=has_failed)]
     error, details = None, None
@@ -287,7 +290,6 @@ def result_of(
     if outcome.has_folder:
         has_only_copy = bool(outcome.storage_failure) or any(map(_leaves_only_copy, warnings))
         note_end(job.directory, failed=not ok and cause not in NO_FAILURE, has_only_copy=has_only_copy)
-    code = report.exit_code if report.exit_code is not None else (-report.signal if report.signal else None)
     return AttemptDone(
         id=report.job,
         attempt=report.attempt,
@@ -306,6 +308,16 @@ def result_of(
         metrics=None if job.rank else metrics.summary(result),
         details=details,
     )
+
+
+def _suspicions(allocations: Allocations, job: LocalJob) -> list[JobWarning]:
+    """What a failed program's output shows to be wrong with the way in which the node has started it."""
+    warnings = hub_caches.explain(_last_output(job)) if hub_caches.may_hide_own_cache(job) else []
+    if job.gpus:
+        warnings += gpu_names.explain(job.spec, allocations.read_gpus(), _last_output(job))
+    if job.spec.piped_logs:
+        warnings += repeats.about_pipes(job, _last_output(job))
+    return warnings
 
 
 def _leaves_only_copy(warning: JobWarning) -> bool:
@@ -394,7 +406,9 @@ def _warnings_of(job: LocalJob, report: AttemptReport, *, ok: bool, has_failed: 
         warnings += image_notes.warnings(job, has_failed=has_failed)
     warnings += [*outcome.warnings, *outcome.restore_warnings, *outcome.environment_warnings]
     warnings += chain(*outcome.follow_warnings.values(), *(check() for check in outcome.last_checks))
-    return warnings + job.gang_warnings if not ok or job.rank == 0 else warnings  # once for a gang
+    if not ok or job.rank == 0:  # once for a gang
+        warnings += job.gang_warnings + repeats.about_differences(job)
+    return warnings
 
 
 def _check_written_before(path: Path, trusted_until: float) -> None:

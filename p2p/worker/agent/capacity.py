@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from coordination.errors import Refused
 from coordination.jobs import features
-from coordination.leader.leases import Exit
+from coordination.leader.leases import AttemptId, Exit
 from coordination.leader.rounds import WorkerCapacity
 from coordination.scheduling.fit import GpuOffer
 from p2p.runner.client import AttemptReport
@@ -23,6 +23,7 @@ from p2p.worker.agent.logs.job_logs import is_long
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key
 from p2p.worker.attempt.phases import Phase
+from p2p.worker.attempt.repeats import follows_pause
 
 CLAIM_BATCH = 256
 EXITS_SECONDS = 0.5  # between checks for exited attempts
@@ -47,6 +48,7 @@ class CapacityReporter:
         self._reported_gpus: tuple[GpuOffer, ...] = ()
         self._features = features.of_node(())
         self._exits: tuple[Exit, ...] = ()
+        self._reported_paused: tuple[AttemptId, ...] = ()
         self._life = secrets.randbits(31)
         self._serial = 0
         self._deferred_at = math.inf  # monotonic
@@ -76,7 +78,13 @@ class CapacityReporter:
         capacity = WorkerCapacity(free, total, min(max(slots, 0), CLAIM_BATCH), self._ports.free, pool, host, left_ms)
         self._serial += 1
         capacity = capacity._replace(exits=self._exits, disk_room=room, life=self._life, serial=self._serial)
-        self._dispatcher.update_capacity(capacity)
+        self._reported_paused = self._just_paused()
+        self._dispatcher.update_capacity(capacity._replace(just_paused=self._reported_paused))
+
+    def _just_paused(self) -> tuple[AttemptId, ...]:
+        now, jobs = time.monotonic(), self._allocations.jobs.values()
+        paused = (job for job in jobs if job.paused_at > -math.inf and job.nodes > 1)
+        return tuple(AttemptId(*job.key) for job in paused if follows_pause(job, now))
 
     def note_exits(self, exits: Exits) -> bool:
         """Updates the exits of the next report, and returns whether they have changed."""
@@ -86,7 +94,8 @@ class CapacityReporter:
 
     async def report_exits(self, exits: Exits) -> None:
         while True:
-            if self.note_exits(exits) or time.monotonic() - self._deferred_at >= SLOW_SECONDS:
+            has_changed = self.note_exits(exits) or self._just_paused() != self._reported_paused
+            if has_changed or time.monotonic() - self._deferred_at >= SLOW_SECONDS:
                 with suppress(Refused):  # there is no leader; the next claim reports the change
                     self.report()
             await asyncio.sleep(EXITS_SECONDS)

@@ -747,6 +747,8 @@ def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
         message["unified_mb"] = capacity.free.unified_mb
     if capacity.exits:
         message["exits"] = capacity.exits
+    if capacity.just_paused:
+        message["just_paused"] = capacity.just_paused
     if capacity.serial:
         message["serial"] = [capacity.life, capacity.serial]
     return message if capacity.disk_room is None else {**message, "disk_room": capacity.disk_room}
@@ -778,8 +780,9 @@ def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
     exits = tuple(Exit(*row[: len(Exit._fields)]) for row in body.get("exits", ()))
     disk_room = int(body["disk_room"]) if "disk_room" in body else None
     life, serial = map(int, body.get("serial", (0, 0)))
+    paused = tuple(AttemptId(str(job), int(attempt)) for job, attempt in body.get("just_paused", ()))
     return WorkerCapacity(
-        free, total, capacity.max_jobs, ports, pool, host, leaves_in_ms, exits, disk_room, life, serial
+        free, total, capacity.max_jobs, ports, pool, host, leaves_in_ms, exits, disk_room, life, serial, paused
     )
 
 

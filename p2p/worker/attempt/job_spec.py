@@ -97,6 +97,7 @@ class ClaimedSpec(SentFields):
     gang: Gang | None = None
     switched_to_indexes: bool = False  # the leader has set `cuda_devices`, because an earlier attempt needed it
     own_hub_cache: bool = False  # its hf:// inputs set no HF_HUB_CACHE, because an earlier attempt missed a file there
+    switched_to_log_files: bool = False  # the leader has cleared `piped_logs`, because an earlier attempt needed files
     may_be_paused: bool = True  # False once an attempt has failed just after a pause
     snapshots: Sequence[Snapshot] = ()  # in the order in which they are tried
     # Only for an adopted attempt:

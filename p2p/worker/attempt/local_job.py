@@ -117,6 +117,7 @@ class Progress:
 
     saved_at: float = -math.inf
     measured_at: float = -math.inf  # when it last reported a metric
+    last_at: float = -math.inf  # of any sign, also of another member of its gang
     hang: str = ""  # the evidence, while it is suspected to hang
 
 

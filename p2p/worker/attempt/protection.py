@@ -21,6 +21,8 @@ class Protection:
         self._saves: list[tuple[float, int]] = []  # times, and the bytes of new files
         self._recorded_at = self._copied_at = -math.inf  # `_copied_at`: when the last copy of a save began
         self._copy_seconds, self._sending_since = 0.0, -math.inf
+        self._captured_at = -math.inf  # of the last snapshot whose flaws concern no recent save
+        self._has_flawed_save = False
 
     def note_save(self, at: float, size: int) -> None:
         self._saves.append((at, size))
@@ -41,8 +43,18 @@ class Protection:
         """Whether a copy that `began` then has a new save. One of logs alone says nothing about the link."""
         return any(self._copied_at < at <= began for at, _ in self._saves)
 
+    def note_capture(self, flawed_at: float) -> None:
+        """A snapshot has been taken. `flawed_at` is the last change of its flawed files, or -inf. A file that has not
+        changed since the save before the last is no part of the newest one."""
+        previous_save_at = self._saves[-2][0] if len(self._saves) > 1 else -math.inf
+        self._has_flawed_save = flawed_at > previous_save_at
+        if not self._has_flawed_save:
+            self._captured_at = time.monotonic()
+
     def note_recorded(self, saved_at: float) -> None:
-        """The journal has a snapshot with all saves up to this time."""
+        """The journal has a snapshot from after the saves up to this time."""
+        if self._has_flawed_save:
+            saved_at = min(saved_at, self._captured_at)
         self._recorded_at = max(self._recorded_at, saved_at)
 
     def report(self, job: str, attempt: int, notice_seconds: float) -> SaveReport | None:

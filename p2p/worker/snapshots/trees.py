@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+import math
+import time
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 
+from coordination.job_warnings import first_of
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from p2p.transfer.project_manifest import ABOVE
@@ -15,10 +18,10 @@ from p2p.worker.snapshots.doubts.evidence import Doubt
 from p2p.worker.snapshots.followed import followed_tree
 from p2p.worker.snapshots.metrics import Metrics
 from p2p.worker.snapshots.new_work import Work
-from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, Listing
+from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, Listing, user_path
 from p2p.worker.snapshots.project_manifest import in_project
 from p2p.worker.snapshots.storing.capture import Capture
-from p2p.worker.snapshots.storing.files import Files
+from p2p.worker.snapshots.storing.files import UNREADABLE, Files
 from p2p.worker.snapshots.taken import summary
 
 FindWork = Callable[[Files, Collection[bytes]], Work]  # the new work among the files, without these paths
@@ -30,6 +33,8 @@ class SnapshotTrees:
         self._upload: set[Entry] | None = None
         self.given: Listing = {}  # what the working directory had in the places, if that is known
         self.has_state = False  # of the last snapshot, which may be the restored one; see `Snapshot`
+        self._restored_state: set[bytes] = set()
+        self._complete_state: set[bytes] = set()  # of the last complete snapshot, or else the restored one
 
     def _uploaded(self) -> set[Entry]:
         if self._upload is None:
@@ -37,7 +42,8 @@ class SnapshotTrees:
         return self._upload
 
     def note_restored(self, entries: Iterable[Entry]) -> None:
-        self.has_state = self._holds_state(entries)
+        self._restored_state = self._complete_state = self._state_in(entries)
+        self.has_state = bool(self._restored_state)
 
     def store(
         self, files: Files, ending: str, doubt: Doubt | None, *, is_overdue: bool, unfinished: Collection[bytes]
@@ -51,10 +57,17 @@ class SnapshotTrees:
         followed = {path: followed_tree(job, path, files, unfinished, self._uploaded()) for path in job.spec.followed}
         self.keep(files, [whole, outputs, checkpoints, *followed.values()])
         unusable = {doubt.path} if doubt is not None and doubt.is_certain else set()
-        work = self._work(files, unusable)
+        flaws = files.flawed()
+        work = self._work(files, {*unusable, *flaws})
         written = (files.entries[path] for path in self.written(files) if path in files.entries)
-        usable = (entry for entry in written if entry.path not in unusable)
-        self.has_state = bool(work.saved_after_ms) or self._holds_state(usable)
+        usable = [entry for entry in written if entry.path not in unusable]
+        state = self._state_in(entry for entry in usable if entry.path not in flaws)
+        self.has_state = bool(work.saved_after_ms or state or (flaws and self._state_in(usable)))
+        has_new_state = not state <= (self._complete_state if flaws else self._restored_state)
+        if not flaws:
+            self._complete_state = state
+        job.protection.note_capture(_flawed_at(files, flaws))
+        flaw = job.reportable(first_of([f"{user_path(path)} {phrase}" for path, phrase in sorted(flaws.items())]))
         return Snapshot(
             whole=Outputs(whole.root, whole.size, whole.files),
             outputs=summary(outputs) or summary(checkpoints),
@@ -65,9 +78,12 @@ class SnapshotTrees:
             metrics=metrics.summary,
             has_project=files.project is not None,
             followed={path: Outputs(tree.root, tree.size, tree.files) for path, tree in followed.items()},
-            doubt="" if doubt is None else job.reportable(doubt.reason),
-            is_overdue=doubt is not None and is_overdue,
+            doubt=flaw if doubt is None else job.reportable(doubt.reason),
+            is_overdue=bool(flaw) if doubt is None else is_overdue,
             has_state=self.has_state,
+            flaw=flaw,
+            is_unproven=any(phrase != UNREADABLE for phrase in flaws.values()),
+            has_new_state=has_new_state,
             **work._asdict(),
         )
 
@@ -90,9 +106,20 @@ class SnapshotTrees:
     def written(self, files: Files) -> list[bytes]:
         return [path for path, stamp in files.listing.items() if self.given.get(path) != stamp]
 
-    def _holds_state(self, entries: Iterable[Entry]) -> bool:
+    def _state_in(self, entries: Iterable[Entry]) -> set[bytes]:
+        """The contents that are neither logs, settings nor uploaded."""
         contents = {entry.content for entry in entries if entry.size and not names.precedes_checkpoints(entry.path)}
-        return bool(contents) and not contents <= {entry.content for entry in self._uploaded()}
+        return contents and contents - {entry.content for entry in self._uploaded()}
+
+
+def _flawed_at(files: Files, flaws: Mapping[bytes, str]) -> float:
+    """The monotonic time of the last change of a flawed file that may be part of a save. The stamp of an unproven file
+    may not show it."""
+    paths = [path for path in flaws if not names.precedes_checkpoints(path)]
+    if any(flaws[path] != UNREADABLE or path not in files.listing for path in paths):
+        return time.monotonic()
+    changed_at = max((files.listing[path].ctime_ns / 1e9 for path in paths), default=-math.inf)
+    return changed_at - time.time() + time.monotonic()
 
 
 def _newest_checkpoint(listing: Listing) -> str:

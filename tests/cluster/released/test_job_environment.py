@@ -31,7 +31,8 @@ PRESENT = "present"
 EARLIER = [pytest.param(commit, marks=pytest.mark.campaign("releases")) for commit in (WORKED, FAILED)]
 DEBIAN_12 = replace(kernels.UBUNTU_22_04, name="debian-12", release="6.1.0", abi=2, last_call=450)
 STATE_BYTES = len("/home/ubuntu/.local/state")
-RUN = ("run", "--working-dir", "none", "--no-cwd", "--cpus", "0", "--max-attempts", "1", "--")
+RUN = ("run", "--working-dir", "none", "--no-cwd", "--cpus", "0")
+ONCE = ("--max-attempts", "1")
 WITH_PATH = {"set": "hf://datasets/org/set"}
 READS_VARIABLE = "import os; assert 'datasets--org--set' in os.listdir(os.environ['HF_HUB_CACHE'])"
 LOADS_BY_NAME = """
@@ -53,11 +54,10 @@ class Site(NamedTuple):
         _, response = self.node.request("POST", "/jobs", body, headers={"Authorization": f"Bearer {token}"})
         return self.node.wait_for(response["id"], "completed", "failed")
 
-    def run(self, folder: Path, *command: str, stdout: Any) -> subprocess.Popen[str]:
+    def run(self, folder: Path, *command: str, stdout: Any, flags: tuple[str, ...] = ONCE) -> subprocess.Popen[str]:
         env = cli.environment(self.node, PYTHONPATH=str(self.source), RINGRIFT_CLUSTER_AUTH_TOKEN=TOKEN)
-        return subprocess.Popen(
-            cli.command([*RUN, *command]), env=env, cwd=folder, stdin=subprocess.DEVNULL, stdout=stdout, text=True
-        )
+        argv = cli.command([*RUN, *flags, "--", *command])
+        return subprocess.Popen(argv, env=env, cwd=folder, stdin=subprocess.DEVNULL, stdout=stdout, text=True)
 
     def assert_restored(self, record: dict[str, Any], symptom: str) -> None:
         if self.build == FAILED:
@@ -111,6 +111,15 @@ def test_program_whose_output_is_redirected_to_a_file_can_sync_it(site: Site, tm
     with (tmp_path / "out").open("w") as out, site.run(tmp_path, sys.executable, "-c", program, stdout=out) as process:
         assert process.wait(HUNG) == 0
     assert (tmp_path / "out").read_text() == "row\n"
+
+
+def test_program_that_syncs_its_output_in_a_pipe_gets_log_files(
+    site: Site, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    program = "import os; os.fsync(1); print('row')"
+    with site.run(tmp_path, sys.executable, "-c", program, stdout=subprocess.PIPE, flags=()) as process:
+        assert (process.communicate(timeout=HUNG)[0], process.returncode) == ("row\n", 0)
+    assert "it was run again with log files" in capfd.readouterr().err or site.build != PRESENT
 
 
 def test_script_loads_a_model_from_its_own_hf_home(site: Site, tmp_path: Path) -> None:

@@ -8,13 +8,14 @@ import random
 from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
-from coordination.job_warnings import HUB_CACHE_MISS, UNPARSED_UUID
+from coordination.job_warnings import UNPARSED_UUID
 from coordination.jobs.error_text import NO_INDEXES
 from coordination.leader.leases import Verdict
 from coordination.queue import commands as c
 from coordination.queue.retry import MAX_BACKOFF_MS
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
+from coordination.repetitions import HUB_CACHE, REPETITIONS, Repetition
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 
 NODES = ("n1", "n2", "n3")
@@ -46,10 +47,11 @@ class Ending(NamedTuple):
     saves: str
     starts_over: bool
     ran_ms: int
+    suspects: tuple[Repetition, ...] = ()
 
 
 PORT_TAKEN = Ending("n1", "port_taken", None, "port 9999 is taken", False, False, "nothing", False, 0)
-CACHE_MISS = Ending("n1", "exit", 1, HUB_CACHE_MISS("a miss")["message"], False, True, "nothing", False, 0)
+CACHE_MISS = Ending("n1", "exit", 1, "a miss", False, True, "nothing", False, 0, (HUB_CACHE,))
 
 
 def job_fields(rng: random.Random) -> dict[str, Any]:
@@ -84,11 +86,13 @@ def _ending(rng: random.Random) -> Ending:
     has_started = cause not in ("never_started", "setup_failed", "spawn_failed") and rng.random() < 0.85
     saves = rng.choice(SAVES) if has_started else "nothing"
     ran_ms = rng.choice([1_000, 1_000, 700_000])
-    return Ending(rng.choice(NODES), cause, code, error, is_lapse, has_started, saves, rng.random() < 0.15, ran_ms)
+    ending = Ending(rng.choice(NODES), cause, code, error, is_lapse, has_started, saves, rng.random() < 0.15, ran_ms)
+    may_suspect = has_started and not is_lapse and error in ("boom", "killed")
+    return ending._replace(suspects=tuple(known for known in REPETITIONS if may_suspect and rng.random() < 0.2))
 
 
 async def play(
-    leader: LeaderWithWorkers, id: str, seed: int, *, as_copy: bool = False
+    leader: LeaderWithWorkers, id: str, seed: int, *, as_copy: bool = False, suspects: bool = True
 ) -> AsyncIterator[tuple[Ending, Any, Any]]:
     """Yields each ending, with the job's record before and after it."""
     rng = random.Random(seed)
@@ -99,7 +103,8 @@ async def play(
         fields |= {"spec": json.dumps(spec).encode(), "requires": '{"cpus":1.0}', "max_attempts": 3}
     leader.submit(id, **fields)
     record = leader.reader.job(id, history=False)
-    for ending in [PORT_TAKEN, CACHE_MISS] * as_copy + endings(rng):
+    drawn = [ending if suspects else ending._replace(suspects=()) for ending in endings(rng)]
+    for ending in [PORT_TAKEN, CACHE_MISS] * as_copy + drawn:
         if record["state"] == "waiting":
             leader.clock.advance(MAX_BACKOFF_MS)
             leader.apply(c.Wake(leader.clock.now, 1))
@@ -140,7 +145,7 @@ async def _fail(leader: LeaderWithWorkers, id: str, ending: Ending, started_ms: 
     done = c.AttemptDone(
         id, attempt, ending.node, False, None, ending.error, ending.exit_code, retryable, started_ms, ending.cause
     )
-    if ending is CACHE_MISS:
-        done = done._replace(details={"warnings": [HUB_CACHE_MISS("a miss")]})
+    if ending.suspects:
+        done = done._replace(details={"warnings": [known.warning("a sign") for known in ending.suspects]})
     checkpoint = b"[%d]" % attempt if ending.saves == "in the result" else None
     assert await leader.dispatcher.results.finish((done._replace(checkpoint=checkpoint),)) == [None]

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from config.settings import ROOT
-from coordination.causes import RELEASED, RETRY
+from coordination.causes import HUB_CACHE_MISS, RELEASED, RETRY, key_of
 from coordination.leader import attempt_ends
 from coordination.leader.retry_decision import RULES, Decision, Failure, Outcome, decide
 from coordination.queue import commands as c
@@ -52,12 +52,16 @@ async def test_queue_carries_out_every_decision(tmp_path: Path, monkeypatch: pyt
     async with leading(LeaderWithWorkers(str(tmp_path / "state.db"))) as leader:
         monkeypatch.setattr(leader.dispatcher.results._leader, "level", lambda: level)
         for seed in range(JOBS + COPIES * (level == c.LEVEL)):
-            async for ending, before, after in play(leader, f"j{seed}", seed, as_copy=seed >= JOBS):
+            async for ending, before, after in play(
+                leader, f"j{seed}", seed, as_copy=seed >= JOBS, suspects=level == c.LEVEL
+            ):
                 failure, decision = decided[-1]
                 if decision.ruling.is_unspent and level < c.RULINGS:
                     continue  # only a ruling can release such an attempt
                 context = f"seed {seed}: {ending}, {decision}"
                 assert (after["state"] != "failed") == decision.is_retried, context
+                if OUTCOMES[decision.rule] is Outcome.REPEATS:
+                    check_repetition(failure, decision, context)
                 if not failure.policy.is_service:  # its count and backoff depend on how long it ran
                     check_count(decision, before, after, context)
                     if decision.is_retried and level >= c.RULINGS:
@@ -66,9 +70,20 @@ async def test_queue_carries_out_every_decision(tmp_path: Path, monkeypatch: pyt
         assert {decision.rule for _, decision in decided} == OUTCOMES.keys()
 
 
+def check_repetition(failure: Failure, decision: Decision, context: str) -> None:
+    assert failure.policy.max_attempts != 1 and not decision.ruling.switches_snapshot, context
+    assert not failure.is_listed or failure.is_own_error or failure.policy.is_batch, context
+    earlier = [key_of(retry.cause) for retry in failure.job.retries]
+    assert decision.rule == HUB_CACHE_MISS or decision.rule not in earlier, context
+    ordinary = decide(failure._replace(signs=failure.signs._replace(suspected=())))
+    assert decision.ruling.keeps_count != ordinary.ruling.renews, context
+
+
 def check_count(decision: Decision, before: Any, after: Any, context: str) -> None:
     failures = before["failed_attempts"]
     expected = {Outcome.RENEWS: 0, Outcome.IS_FREE: failures}.get(OUTCOMES[decision.rule], failures + 1)
+    if OUTCOMES[decision.rule] is Outcome.REPEATS:
+        expected = failures if decision.ruling.keeps_count else 0
     assert after["failed_attempts"] == expected, context
 
 

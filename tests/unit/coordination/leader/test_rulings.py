@@ -16,7 +16,7 @@ from coordination.jobs import outcome
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.retry_decision import MAX_CRASHES
-from coordination.leader.rounds import WorkerCapacity
+from coordination.leader.rounds import WorkerCapacity, for_worker
 from coordination.leader.submitting.submission import Submission
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
@@ -303,7 +303,7 @@ async def test_miss_in_the_hub_cache_is_repeated_once_without_using_an_attempt(
     warning = HUB_CACHE_MISS("a file is missing")
     for cause, has_own_cache in zip(causes, own_caches, strict=True):
         (job,) = leader.apply(c.Claim(leader.clock.now, "n1", (c.Pick(1, None),)))
-        assert job.needs_own_hub_cache == has_own_cache
+        assert for_worker(job, ()).get("own_hub_cache", False) == has_own_cache
         done = c.AttemptDone("a", job.attempt, "n1", False, None, f"boom; {warning['message']}", 1, True, 1, cause)
         if not has_own_cache:
             done = done._replace(details={"warnings": [warning]})

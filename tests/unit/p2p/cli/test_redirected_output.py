@@ -102,12 +102,6 @@ def test_gang_gets_a_pointer_to_the_log_of_one_rank(run) -> None:
     assert run(lambda query: log(query, b""), nodes=2)[2] == ""
 
 
-def test_program_that_seeks_in_a_pipe_gets_advice(run) -> None:
-    failure = {"state": "failed", "exit_code": 1, "error": "exit code 1: OSError: [Errno 29] Illegal seek"}
-    assert "> FILE" in run(lambda query: log(query, b""), piped_logs=True, **failure)[2]
-    assert "> FILE" not in run(lambda query: log(query, b""), **failure)[2]
-
-
 def test_full_disk_is_an_error(run, monkeypatch: pytest.MonkeyPatch) -> None:
     def write_bytes(descriptor: int, data: bytes) -> None:
         if data:

@@ -21,7 +21,7 @@ KINDS = Kinds({"one": ONE, "any": Kind(), "command": ONE}, {})  # `command` as i
 def threads(body: dict[str, Any]) -> str | None:
     (job,) = submit(body, kinds=KINDS)
     unset = dict.fromkeys(("array_seq", "seq", "attempt", "token", "checkpoint", "saved", "snapshots"))
-    claimed: Any = SimpleNamespace(**job._asdict(), **unset, needs_gpu_indexes=False, needs_own_hub_cache=False)
+    claimed: Any = SimpleNamespace(**job._asdict(), **unset, needs_gpu_indexes=False, repeated_for=())
     return thread_limits(ClaimedSpec(for_worker(claimed, ()))).get("OMP_NUM_THREADS")
 
 

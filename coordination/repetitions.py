@@ -1,0 +1,71 @@
+"""Failures that the node may have caused, after which an attempt is repeated once without that cause. Pure.
+
+A worker reports its suspicion as a warning. The leader decides (`coordination.leader.retry_decision`), and the job's
+history then has the cause, from which each claim takes the fields that it overrides. An older leader only shows the
+warning, and an older worker ignores a field that it does not know.
+"""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from coordination import causes, job_warnings
+from coordination.causes import BY_HAND, HUNG, RETRY
+
+PAUSE_SECONDS = 10.0  # a failure within this time follows a pause; a launcher may outlive its child by some seconds
+KILLED = frozenset({128 + signal.SIGKILL, 128 + signal.SIGTERM})  # by something other than the program
+
+
+class Repetition(NamedTuple):
+    cause: str  # also the code of its rule
+    warning: job_warnings.Kind
+    description: str  # for docs/concepts/failures.md
+    fields: Mapping[str, bool]  # of `ClaimedSpec`, for the later attempts
+    is_lasting: bool = True  # otherwise the fields apply until the next failed exit or manual retry
+
+
+HUB_CACHE = Repetition(
+    causes.HUB_CACHE_MISS,
+    job_warnings.HUB_CACHE_MISS,
+    "It missed a file in the `HF_HUB_CACHE` that `PATH=hf://` inputs set. The next attempt runs without that.",
+    {"own_hub_cache": True},
+    is_lasting=False,  # the program may need its inputs in that cache as well
+)
+LOG_FILES = Repetition(
+    causes.NEEDS_LOG_FILES,
+    job_warnings.NEEDS_LOG_FILES,
+    "Under a piped `run`, it called `fsync` or `seek` on its output. Later attempts get log files.",
+    {"piped_logs": False, "switched_to_log_files": True},
+)
+PAUSE = Repetition(
+    causes.AFTER_PAUSE,
+    job_warnings.AFTER_PAUSE,
+    f"It failed or began to hang within {PAUSE_SECONDS:g} s of a pause of any rank. Later attempts are not paused.",
+    {"may_be_paused": False},
+)
+REPETITIONS = (HUB_CACHE, LOG_FILES, PAUSE)  # the first that a failure shows applies
+_BY_CAUSE = {repetition.cause: repetition for repetition in REPETITIONS}
+
+
+def pause_can_cause(cause: str, exit_code: int | None) -> bool:
+    """Whether the program has failed by itself. A negative `exit_code` is a signal."""
+    code = exit_code or 0
+    return cause == HUNG or (cause == "exit" and (128 - code if code < 0 else code) not in KILLED)
+
+
+def in_force(reasons: Iterable[str]) -> tuple[str, ...]:
+    """The causes of the repetitions that apply to a job's next attempt. `reasons` are those of its history."""
+    found: list[str] = []
+    for reason in reasons:
+        if reason in (BY_HAND, f"{RETRY}exit"):
+            found = [cause for cause in found if _BY_CAUSE[cause].is_lasting]
+        elif reason.startswith(RETRY) and (cause := causes.key_of(reason)) in _BY_CAUSE:
+            found.append(cause)
+    return tuple(found)
+
+
+def fields_of(repeated_for: Iterable[str]) -> dict[str, bool]:
+    """What these causes override in a claim."""
+    return {name: value for cause in repeated_for for name, value in _BY_CAUSE[cause].fields.items()}

@@ -1,0 +1,115 @@
+"""A failure that the node may have caused is repeated once without that cause."""
+
+from __future__ import annotations
+
+import pytest
+
+from coordination import job_warnings
+from coordination.causes import in_words, not_counted
+from coordination.leader.leases import AttemptId
+from coordination.leader.rounds import WorkerCapacity, for_worker
+from coordination.queue import commands as c
+from coordination.repetitions import LOG_FILES, PAUSE, REPETITIONS
+from coordination.scheduling.fit import Offer
+from p2p.worker.agent.dispatcher_client import capacity_message, capacity_of
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from tests.unit.coordination.leader.test_fallback import Training
+from tests.unit.coordination.leader.test_new_leader import leading
+from tests.unit.coordination.leader.test_rulings import RUN
+from tests.unit.coordination.queue.test_files_of_jobs import A, B
+from tests.unit.coordination.queue.test_snapshot_ranking import keeping, state
+
+
+class Job(Training):
+    async def run(self, *suspects, saves=(), cause="exit", code=1):
+        """Fails an attempt. Returns what its worker has got, and the job's record."""
+        (claimed,) = self.apply(c.Claim(self.clock.now, "n1", (c.Pick(1, None),)))
+        for snapshot in saves:
+            self.apply(keeping(self.clock.now, claimed.attempt, snapshot))
+        details = {"warnings": [known.warning("a sign") for known in suspects]}
+        done = c.AttemptDone("a", claimed.attempt, "n1", False, None, "boom", code, True, self.clock.now, cause)
+        assert await self.dispatcher.results.finish((done._replace(details=details),)) == [None]
+        return ClaimedSpec(for_worker(claimed, ())), self.reader.job("a")
+
+
+@pytest.fixture
+async def job(tmp_path):
+    async with leading(Job(str(tmp_path / "state.db"))) as leader:
+        yield leader
+
+
+def test_worker_knows_the_fields_of_each_repetition():
+    assert all(hasattr(ClaimedSpec, name) for known in REPETITIONS for name in known.fields)
+
+
+@pytest.mark.parametrize(("cause", "code"), [("exit", 1), ("exit", -6), ("hung", -9)])
+async def test_failure_after_a_pause_adds_one_attempt_and_ends_the_pauses(job, cause, code):
+    job.add(max_attempts=3)
+    await job.run()
+    spec, record = await job.run(PAUSE, cause=cause, code=code)
+    assert spec.may_be_paused and (record["reason"], record["failed_attempts"]) == ("retry: after_pause", 1)
+    assert not_counted(record, 2) == " (no attempt is used up)"
+    for expected in ("pending", "failed"):
+        spec, record = await job.run(PAUSE)
+        assert (spec.may_be_paused, record["state"]) == (False, expected)
+    job.retry()
+    assert not (await job.run())[0].may_be_paused
+
+
+async def test_each_cause_gets_its_own_repetition_under_run(job):
+    job.add(**RUN, piped_logs=True)
+    specs = [(await job.run(PAUSE, LOG_FILES))[0] for _ in range(3)]
+    assert [(spec.piped_logs, spec.may_be_paused) for spec in specs] == [(True, True), (False, True), (False, False)]
+    assert job.reader.job("a")["state"] == "failed"
+
+
+@pytest.mark.parametrize("body", [{"max_attempts": 1}, {"no_retry_exit_codes": [1]}, {"interactive": True}])
+async def test_job_that_must_not_run_twice_gets_only_the_warning(job, body):
+    job.add(**body)
+    _, record = await job.run(PAUSE)
+    assert record["state"] == "failed" and any(map(job_warnings.AFTER_PAUSE.matches, record["warning_details"]))
+
+
+@pytest.mark.parametrize("code", [1, -6])
+async def test_batch_script_is_repeated_although_sbatch_lists_every_code(job, code):
+    requires = '{"cpus":1.0,"features":["slurm"]}'
+    job.submit("a", requires=requires, max_attempts=3, no_retry="1-128,129-255")
+    assert [(await job.run(PAUSE, code=code))[1]["state"] for _ in range(2)] == ["pending", "failed"]
+
+
+@pytest.mark.parametrize(("cause", "code"), [("exit", -9), ("exit", 143), ("timeout", -15)])
+async def test_kill_after_a_pause_is_not_repeated(job, cause, code):
+    job.add()
+    assert (await job.run(PAUSE, cause=cause, code=code))[1]["reason"] == f"retry: {cause}"
+
+
+async def test_final_error_after_a_pause_gets_no_fallback_besides_its_repetition(job):
+    job.add(**RUN)
+    _, record = await job.run(PAUSE, saves=[state(A, 1, is_only_model=True), state(B, 2, is_only_model=True)])
+    assert in_words(record["reason"]) == "it failed just after a pause for a snapshot, will retry"
+    assert (await job.run())[1]["state"] == "failed"
+
+
+async def test_repetition_keeps_the_snapshot_and_its_fallback(job):
+    job.add(**RUN)
+    await job.run(saves=[state(A, 1), state(B, 2)])
+    await job.run(PAUSE)
+    assert job.restores[0] == B
+    await job.run()
+    assert job.restores[0] == A
+
+
+def test_repetition_renews_the_attempts_while_a_voter_is_older():
+    ruling = c.Ruling("a", 1, "n1", renews=True, keeps_count=True)
+    (older,) = c.decode(c.encode(c.Finish(0, (), rulings=(ruling,)), c.KEPT_COUNTS - 1)).rulings
+    assert older == ruling._replace(keeps_count=False)
+
+
+@pytest.mark.parametrize(("attempt", "reason"), [(1, "retry: after_pause"), (0, "retry: exit")])
+async def test_gang_is_repeated_for_the_pause_of_another_rank(job, attempt, reason):
+    job.add(nodes=2)
+    await job.start("n1", "n2")
+    capacity = WorkerCapacity(Offer(node="n2"), None, 1, just_paused=(AttemptId("a", attempt),))
+    job.dispatcher.placement.update_capacity(capacity_of(capacity_message(capacity)))
+    record = await job.fail()
+    assert (record["reason"], "its rank on n2" in record["error"]) == (reason, bool(attempt))
