@@ -1015,7 +1015,7 @@ class QueueState:
         return returned
 
     def _repeated_for(self, seq: int) -> tuple[str, ...]:
-        return repetitions.in_force(reason for (reason,) in self._run(self._q["reasons"], (seq,)).fetchall())
+        return repetitions.in_force(str(reason) for (reason,) in self._run(self._q["reasons"], (seq,)).fetchall())
 
     def _on_keep_snapshots(self, index: int, command: c.KeepSnapshots) -> list[str]:
         given_up = set[str]()

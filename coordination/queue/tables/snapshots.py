@@ -112,9 +112,12 @@ class Snapshot(NamedTuple):
         followed = {key[len(FOLLOWED) :]: Outputs.of(value[key]) for key in value if key.startswith(FOLLOWED)}
         trees = whole, outputs or None, checkpoints or None
         doubt = _printable(value.get("doubt"))
-        flaws = _printable(value.get("flaw")), bool(value.get("is_unproven")), bool(value.get("has_new_state"))
         flags = bool(value.get("is_overdue")), bool(value.get("has_state", True)), bool(value.get("is_mixed"))
-        return cls(*trees, name, resumes, ending, metrics, *work, has_project, followed, doubt, *flags, *flaws)
+        return cls(*trees, name, resumes, ending, metrics, *work, has_project, followed, doubt, *flags)._replace(
+            flaw=_printable(value.get("flaw")),
+            is_unproven=bool(value.get("is_unproven")),
+            has_new_state=bool(value.get("has_new_state")),
+        )
 
 
 def _printable(text: object) -> str:
@@ -147,7 +150,7 @@ class Recorded(NamedTuple):
         match self.marks:
             case [str(aside), int(attempt), int(after_ms), bool(has_state), bool(inherits_doubt), *flaw]:
                 if flaw:
-                    ranked = self._as_flawed(ranked)._replace(is_unproven=flaw[0], inherits_flaw=flaw[1])
+                    ranked = self._as_flawed(ranked)._replace(is_unproven=bool(flaw[0]), inherits_flaw=bool(flaw[1]))
                 save = attempt, after_ms
                 return ranked._replace(set_aside=aside, save=save, has_state=has_state, inherits_doubt=inherits_doubt)
         return ranked

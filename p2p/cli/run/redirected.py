@@ -13,15 +13,17 @@ import threading
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 
-from coordination.causes import ended_before_start
+from coordination.causes import NEEDS_LOG_FILES, ended_before_start, key_of
 from coordination.errors import CoordinationError
 from coordination.http.logs import LogStream
 from coordination.jobs.received import AnyRecord
 from p2p.cli.client import Client
-from p2p.cli.follow import Say, Sink, Source, Unwanted
+from p2p.cli.follow import BRIEF_SECONDS, Contact, Say, Sink, Source, Unwanted, job_record
 from p2p.cli.job_numbers import short_id
 from p2p.cli.output import terminal
+from p2p.cli.run.replayed_output import WithoutReplay
 from p2p.cli.sinks import WholeLines
+from p2p.system.errors import CliError
 from p2p.system.portable import is_broken_pipe
 
 COMPARED_BYTES = 1 << 16  # of the start of a log, to notice that the program has overwritten it
@@ -54,11 +56,14 @@ class RedirectedOutput:
         self._write_log = terminal.log_writer(sys.stdout.fileno())
         self._failure: OSError | None = None
         self._starts: dict[Source, bytes] = {}  # of the newest attempt that has written something
+        self._id = record["id"]
+        is_single_pipe = record.get("piped_logs") and record.get("nodes", 1) == 1
+        self._replay = WithoutReplay(self._write, self._got_log_files) if is_single_pipe else None
         self.sinks = {source: self._sink(source) for source in sources if source.stream == "stdout"}
         sys.stdout.flush()
 
     def _sink(self, source: Source) -> Sink:
-        write = self._write if source.rank is None else WholeLines(self._write)
+        write = (self._replay or self._write) if source.rank is None else WholeLines(self._write)
         start = b""
 
         def take(data: bytes) -> None:
@@ -70,6 +75,13 @@ class RedirectedOutput:
             write(data)
 
         return take
+
+    def _got_log_files(self) -> bool:
+        try:
+            record = job_record(self._client, self._id, Contact(lambda line: None, BRIEF_SECONDS))
+        except CliError:
+            return False
+        return any(key_of(row["reason"]) == NEEDS_LOG_FILES for row in record.get("history", ()))
 
     def _write(self, data: bytes) -> None:
         with self._lock:
@@ -163,7 +175,10 @@ class RedirectedOutput:
         started = [attempt for attempt in sorted(earlier) if not ended_before_start(record, attempt)]
         if cut := [attempt for attempt in started if not all(map(_is_whole, earlier[attempt]))]:
             lines.append(f"warning: standard output may lack the end of what {_attempts(cut)} printed")
-        if printed := sorted(attempt for attempt, found in earlier.items() if any(log.read_bytes for log in found)):
+        printed = sorted(attempt for attempt, found in earlier.items() if any(log.read_bytes for log in found))
+        if self._replay is not None and self._replay.has_dropped:
+            del printed[:1]  # a later attempt has printed the same
+        if printed:
             lines.append(
                 f"warning: standard output has the output of {_attempts([*printed, last])}, so lines may be repeated; "
                 f"to print only the last attempt's: {self._logs_command(record, last)}"

@@ -116,9 +116,9 @@ def test_program_whose_output_is_redirected_to_a_file_can_sync_it(site: Site, tm
 def test_program_that_syncs_its_output_in_a_pipe_gets_log_files(
     site: Site, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    program = "import os; os.fsync(1); print('row')"
+    program = "import os; print('header', flush=True); os.fsync(1); print('row')"
     with site.run(tmp_path, sys.executable, "-c", program, stdout=subprocess.PIPE, flags=()) as process:
-        assert (process.communicate(timeout=HUNG)[0], process.returncode) == ("row\n", 0)
+        assert (process.communicate(timeout=HUNG)[0], process.returncode) == ("header\nrow\n", 0)
     assert "it was run again with log files" in capfd.readouterr().err or site.build != PRESENT
 
 

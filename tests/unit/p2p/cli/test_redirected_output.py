@@ -97,6 +97,21 @@ def test_lines_of_a_gang_get_no_prefix_and_no_newline(run) -> None:
     assert code == 0 and out in (b"row\n\xff", b"\xffrow\n")
 
 
+@pytest.mark.parametrize(
+    ("cause", "second", "expected"),
+    [("needs_log_files", b"a\nb\nc\n", b"a\nb\nc\n"), ("needs_log_files", b"a\nx\n", b"a\nb\na\nx\n"),
+     ("needs_log_files", b"a\n", b"a\nb\na\n"), ("exit", b"a\nb\nc\n", b"a\nb\na\nb\nc\n")],
+    ids=["same start", "other start", "shorter", "ordinary retry"],
+)  # fmt: skip
+def test_repetition_with_log_files_does_not_print_the_same_start_twice(run, cause, second, expected) -> None:
+    def stdout(query: Query) -> bytes:
+        return log(query, b"a\nb\n" if query["attempt"] == "1" else second, breaks_at=3 if "follow" in query else None)
+
+    history = [{"attempt": 1, "state": "pending", "worker": "n1", "reason": f"retry: {cause}"}]
+    code, out, said = run(stdout, attempts=2, piped_logs=True, history=history)
+    assert (code, out, "lines may be repeated" in said) == (0, expected, out != second)
+
+
 def test_gang_gets_a_pointer_to_the_log_of_one_rank(run) -> None:
     assert run(lambda query: log(query, b"row\n"), nodes=2)[2].endswith("p2pctl logs 7 --rank 0")
     assert run(lambda query: log(query, b""), nodes=2)[2] == ""
