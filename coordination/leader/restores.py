@@ -58,10 +58,13 @@ class Restores:
         """The nodes that lack room for this job, for `why`."""
         if (job := self._jobs.get(id)) is None:
             return {}
-        wants = f"needs {size_of(job.total(tree.size for tree in job.trees))} of disk to restore its snapshot"
+        wants = f"needs {size_of(job.total(map(self._space, job.trees)))} of disk to restore its snapshot"
         rooms = {name: self._rooms[name] for name in sorted(self._short_of(job, self._by_room()))}
         has = "{} has room for {} (see p2pctl files usage)"
         return {name: Miss(wants, room, has.format(name, size_of(room))) for name, room in rooms.items()}
+
+    def _space(self, tree: Outputs) -> int:
+        return self._leader.files.data_bytes(tree.root, tree.size)
 
     def _by_room(self) -> list[str]:
         return sorted(self._rooms, key=self._rooms.__getitem__)
@@ -69,12 +72,13 @@ class Restores:
     def _short_of(self, job: _Restore, by_room: list[str]) -> set[str]:
         """The nodes that lack room for the trees that they do not have."""
         leader, files, nodes = self._leader, self._leader.files, self._leader.rounds.planner.candidates
-        size = job.total(tree.size for tree in job.trees)
+        size = job.total(map(self._space, job.trees))
         short = set(by_room[: bisect_left(by_room, size, key=self._rooms.__getitem__)])
         if not short or any(gone.state == LOST for tree in job.trees if (gone := files.absence(tree.root))):
             return set()
         for name in {name for tree in job.trees for name in files.ever_had(tree.root)} & short:
-            if self._rooms[name] >= job.total(0 if name in files.ever_had(one.root) else one.size for one in job.trees):
+            lacking = (0 if name in files.ever_had(tree.root) else self._space(tree) for tree in job.trees)
+            if self._rooms[name] >= job.total(lacking):
                 short.remove(name)
         # A pool would rent machines that are too small forever. The attempt fails on an idle one instead.
         need = without_hints(need_of(job.requires))[-1]

@@ -52,7 +52,7 @@ class CacheLimits:
     def used_bytes(self) -> int:
         """Does not block. Trees that were added since the last measurement count in full."""
         held = filter(None, map(self._store.find, self._store.cached.roots()))
-        return self._package_bytes + sum(self._sizes.get(one.root, one.size) for one in held)
+        return self._package_bytes + sum(self._sizes.get(one.root, one.data_bytes) for one in held)
 
     def trim(self) -> None:
         """Applies the limit, and gives way if the disk or the store is nearly full."""
@@ -123,7 +123,7 @@ class CacheLimits:
         seen, sizes = set[str](), dict.fromkeys(roots, 0)
         for root in roots:
             with suppress(Missing):
-                new = {one.object: one.size for one in self._store.tree(root).entries if one.is_file}
+                new = self._store.object_bytes(self._store.tree(root))
                 sizes[root] = sum(size for id, size in new.items() if id not in seen)
                 seen.update(new)
         self._sizes = sizes

@@ -6,12 +6,12 @@ from __future__ import annotations
 
 import os
 import secrets
-import shutil
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
 from p2p.transfer.content import CHUNK_BYTES, digest_of, hash_file, object_id
+from p2p.transfer.holes import LEAST_BYTES, copy_file, write_end
 from p2p.transfer.incoming import BadPart, Missing
 from p2p.transfer.tree import Tree
 
@@ -57,7 +57,7 @@ class TreeDrafts:
     def _write_object(self, path: str, id: str, size: int, content: Content) -> None:
         if isinstance(content, Path):
             if not (self._link and _link(content, path)):
-                shutil.copyfile(content, path)
+                copy_file(content, path)
             if not _has_content(path, id, size):
                 raise BadPart(f"{content} changed while it was being stored")
         elif len(content) == size and _id_of(memoryview(content)) == id:
@@ -73,6 +73,9 @@ def _id_of(data: memoryview) -> str:
 def _write(path: str, data: bytes | memoryview) -> None:
     handle = os.open(path, _CREATE, 0o600)
     try:
+        if len(data) >= LEAST_BYTES:
+            write_end(handle, data, 0)
+            return
         while data:
             data = data[os.write(handle, data) :]
     finally:

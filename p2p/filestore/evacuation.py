@@ -75,7 +75,7 @@ class Evacuation:
         self._refused = {copy: refusal for copy, refusal in self._refused.items() if copy[0] in short}
         shortfall = Shortfall(
             files=sum(one.held.files for one in short.values()),
-            bytes=sum(one.held.size for one in short.values()),
+            bytes=sum(one.held.data_bytes for one in short.values()),
             trees=len(short),
             only_here=sum(not one.holders for one in short.values()),
             refusal=self._common_refusal(),
@@ -84,7 +84,9 @@ class Evacuation:
         for root, node in (*self._copying, *self._given):
             if root in short and node in staying:
                 short[root].holders.add(node)
-        missing = [(n, one.held.size, root) for root, one in short.items() for n in range(len(one.holders), wanted)]
+        missing = [
+            (n, one.held.data_bytes, root) for root, one in short.items() for n in range(len(one.holders), wanted)
+        ]
         urgent_first = [root for _, _, root in sorted(missing)]
         self._bulk.plan({root: to for root in dict.fromkeys(urgent_first) if (to := self._choose_node(root))})
         self._queue = [root for root in reversed(urgent_first) if root not in self._bulk]
@@ -106,7 +108,7 @@ class Evacuation:
             root = self._queue.pop()
             if (node := self._choose_node(root)) is not None:
                 self._short[root].holders.add(node)
-                copy = self._copy(root, self._short[root].held.size, node)
+                copy = self._copy(root, self._short[root].held.data_bytes, node)
                 self._copying[root, node] = asyncio.create_task(copy, name=f"evacuate-{root[:12]}")
 
     def _choose_node(self, root: str) -> str | None:

@@ -26,6 +26,7 @@ from p2p.system import disk_space
 from p2p.system.tasks import cancel_all
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.download import LOOK_SECONDS, Download, Pace, Unavailable, fetch_listing
+from p2p.transfer.incoming import STEP_BYTES
 from p2p.transfer.listing import Listing
 from p2p.transfer.rates import RateMeter
 
@@ -64,7 +65,7 @@ class Fetch:
 
     @property
     def left(self) -> int:
-        return self.arrival.missing_bytes if self.arrival is not None else 0
+        return self.arrival.needed_bytes if self.arrival is not None else 0
 
     @property
     def priority(self) -> Priority:
@@ -226,11 +227,9 @@ class Fetches:
 
     def _download(self, fetch: Fetch, sources: Sequence[Address], loop: asyncio.AbstractEventLoop) -> None:
         begun = self._store.arriving(fetch.root)
-        if begun is None:
-            listing = fetch_listing(fetch.root, sources, fetch.links, with_content=True)
-        else:
-            listing = Listing(begun.tree)
+        listing = _listing(fetch, sources, begun)
         arrival = self._store.receive(listing.tree)
+        arrival.data_bytes = listing.data_bytes
         fetch.arrival, fetch.objects = arrival, local_parts.large_missing(arrival)
         try:
             self._start(fetch, arrival)
@@ -319,6 +318,18 @@ class Fetches:
             self._turn_at = now
         fetch.moved_at = fetch.moved_at or now  # repairs would delay its first part
         return True
+
+
+def _listing(fetch: Fetch, sources: Sequence[Address], begun: Incoming | None) -> Listing:
+    """An arrival that has begun needs no request, unless the holes of its large files are not known."""
+    if begun is None:
+        return fetch_listing(fetch.root, sources, fetch.links, with_content=True)
+    if begun.data_bytes is not None:
+        return Listing(begun.tree, hole_bytes=max(begun.tree.size - begun.data_bytes, 0))
+    if begun.missing_bytes > STEP_BYTES:
+        with suppress(Unavailable):  # this node may have the missing parts in other trees
+            return fetch_listing(fetch.root, sources, fetch.links, with_content=False)
+    return Listing(begun.tree)
 
 
 def _overlaps(fetch: Fetch, others: Sequence[Fetch]) -> bool:

@@ -165,7 +165,7 @@ class JobRoom:
 
         def steps() -> Iterable[Callable[[], bool]]:
             yield from lenders
-            large = [held for held in self._store.held() if held.size >= LARGE_BYTES]
+            large = [held for held in self._store.held() if held.data_bytes >= LARGE_BYTES]
             for held in sorted(large, key=lambda held: held.used_at):
                 if held.used_at < self.jobs_since and self.has_own_files(held.root):
                     yield partial(self.give_up, held.root, unused_since=held.used_at)
@@ -203,7 +203,8 @@ class JobRoom:
     def has_own_files(self, root: str) -> bool:
         """Whether dropping a tree may free much. A job may have mounted a tree that has a folder."""
         with suppress(Missing):
-            own = (entry.size for entry in self._store.tree(root).entries if entry.object not in self._store.loans)
+            sizes = self._store.object_bytes(self._store.tree(root))
+            own = (size for id, size in sizes.items() if id not in self._store.loans)
             return sum(own) >= LARGE_BYTES and not (self._store.folders / root).exists()
         return False
 
@@ -214,7 +215,7 @@ class JobRoom:
         addresses = self._holders(root, apart_from)
         if not addresses or not self._store.drop_if(root, partial(_is_at, addresses, root), unused_since):
             return False
-        log.info("files %s (%s) are left to other nodes, to make room for jobs", root[:12], size_text(held.size))
+        log.info("files %s (%s) are left to other nodes, to make room for jobs", root[:12], size_text(held.data_bytes))
         return True
 
     def settle_loans(self) -> None:
@@ -222,7 +223,7 @@ class JobRoom:
         self._store.recall(self._store.loans.changed())
         for loan in self._store.loans.all().values():
             is_orphan = self.lenders is not None and loan.lender not in self.lenders
-            if is_orphan and loan.entry.size < self._keeper.free_bytes():
+            if is_orphan and self._store.data_bytes(loan.entry) < self._keeper.free_bytes():
                 with suppress(Missing, OSError):
                     self._store.own(loan.entry)
 

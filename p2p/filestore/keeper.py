@@ -25,6 +25,7 @@ loosened a few minutes after they have arrived (`objects`).
 from __future__ import annotations
 
 import errno
+import math
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -40,6 +41,7 @@ from p2p.filestore.store import Held, Store
 from p2p.system import disk_space
 from p2p.transfer import packs
 from p2p.transfer.download import Pace
+from p2p.transfer.holes import LEAST_BYTES
 
 YOUNG_SECONDS = 3600.0
 SETTLED_SECONDS = 60.0  # a leader has received all pending results after this long
@@ -244,7 +246,7 @@ class Keeper:
             page = held[at : at + ASK_AT_ONCE]
             needed = self._needed([one.root for one in page])
             needed -= self._surplus(needed, True) if needed else needed
-            lacking -= sum(one.size for one in page if one.root not in needed)
+            lacking -= sum(one.data_bytes for one in page if one.root not in needed)
             if lacking <= 0:
                 return 0
         return lacking
@@ -257,7 +259,7 @@ class Keeper:
     def coming_bytes(self, *, but: int = 0) -> int:
         """The bytes that other arrivals still need. The caller's own arrival, which lacks `but` bytes, is excluded."""
         since = time.time() - COMING_SECONDS
-        coming = [arrival.missing_bytes for arrival in self._store.arrivals() if arrival.written_at >= since]
+        coming = [arrival.needed_bytes for arrival in self._store.arrivals() if arrival.written_at >= since]
         with suppress(ValueError):
             coming.remove(but)
         return sum(coming)
@@ -275,7 +277,7 @@ class Keeper:
             for held in unneeded:
                 if self._drop(held):
                     dropped += 1
-                    some += held.size
+                    some += held.data_bytes
                 if some >= least:
                     break
             if not some:
@@ -355,17 +357,18 @@ class Keeper:
         return read
 
     def _read_all(self) -> Iterator[int]:
-        """Reads all objects from the saved position on, and yields the size of each chunk."""
+        """Reads all objects from the saved position on, and yields each chunk's share of its object's space."""
         after = ""
         with suppress(OSError, UnicodeDecodeError):
             after = self._place.read_text()
-        for id, _ in self._store.objects(after):
+        for id, length in self._store.objects(after):
             sound, last = True, 0
+            share = self._store.content.data_bytes(id, length) / length if length >= LEAST_BYTES else 1
             for size, is_sound in self._store.read(id):
                 sound = sound and is_sound
                 if size and last:
                     yield last
-                last = size or last
+                last = math.ceil(size * share) or last
             if not sound and self._store.content.size(id) is not None:  # and was not deleted meanwhile
                 self._store.lose([id])
             self._place.write_text(id)

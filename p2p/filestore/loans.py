@@ -23,7 +23,7 @@ import msgpack
 from p2p.system import disk_space, syscalls
 from p2p.system.disk import open_unnoticed, write_private
 from p2p.system.file_systems import LOCAL_DISKS, TMPFS
-from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES, count_chunks, digest_of, read_fully
+from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES, count_chunks, digest_of, read_sparse
 from p2p.transfer.tree import Entry
 
 LARGE_BYTES = 8 << 20  # smaller files are copied
@@ -185,7 +185,7 @@ class Loans:
         first, end, chunks = offset // CHUNK_BYTES, min(offset + length, loan.entry.size), []
         try:
             for number in range(first, count_chunks(end)):
-                chunks.append(read_fully(handle, CHUNK_BYTES, number * CHUNK_BYTES))
+                chunks.append(read_sparse(handle, CHUNK_BYTES, number * CHUNK_BYTES))
                 if digest_of(chunks[-1]) != loan.entry.content[number * DIGEST_BYTES : (number + 1) * DIGEST_BYTES]:
                     loan.mtime_ns = -1  # so that it counts as `changed`
                     raise FileNotFoundError(f"the content {id[:12]} has changed")

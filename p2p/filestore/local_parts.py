@@ -27,6 +27,7 @@ from p2p.transfer.parts import Part, Parts
 
 LIKELY_TREES = 16  # so many of the most recently used trees are searched, and so many of the nearest in size
 SEARCHED_ENTRIES = 5_000  # besides a number in proportion to the arriving tree
+HOLE_BYTES_PER_ENTRY = 1 << 30  # searching so many digests of zeros costs about as much as one entry
 Source = tuple[Part, Path | None]  # a part here, and the folder of the arrival that has received it
 
 
@@ -50,7 +51,15 @@ def admit(store: Store, arrival: Incoming, make_room: Callable[[int], None], wai
             for id in wanted.intersection(other.sizes):
                 with suppress(OSError):
                     arrival.take_over(id, other)
-    make_room(arrival.missing_bytes)
+    arrival.reserve(make_room, _present_bytes(store, arrival))
+
+
+def _present_bytes(store: Store, arrival: Incoming) -> int:
+    """The data of the files that a tree with holes does not lack."""
+    if arrival.data_bytes in (None, arrival.tree.size):
+        return 0
+    missing = set(arrival.missing_objects())
+    return sum(store.data_bytes(entry) for entry in arrival.tree.entries if entry.size and entry.object not in missing)
 
 
 def fill(store: Store, arrival: Incoming, must_stop: Callable[[], bool], only: Container[bytes] | None = None) -> bool:
@@ -70,21 +79,21 @@ def fill(store: Store, arrival: Incoming, must_stop: Callable[[], bool], only: C
 
 def _search(store: Store, arrival: Incoming) -> Iterator[Source]:
     """The parts of likely earlier versions. Unlike an index, this search is limited by the size of the arrival."""
-    budget = SEARCHED_ENTRIES + 2 * len(arrival.tree.entries) + arrival.tree.size // SMALL_BYTES
+    budget = SEARCHED_ENTRIES + 2 * len(arrival.tree.entries) + arrival.tree.most_data_bytes // SMALL_BYTES
     arrivals, left = store.arrivals(), budget  # before the trees, in case that one of them finishes meanwhile
     held = [one for one in store.held() if one.size > CHUNK_BYTES]
     recent = heapq.nlargest(LIKELY_TREES, held, key=lambda one: one.used_at)
     similar = heapq.nsmallest(LIKELY_TREES, held, key=lambda one: (abs(one.size - arrival.tree.size), -one.used_at))
     for one in dict.fromkeys(chain.from_iterable(zip(similar, recent, strict=True))):
-        if (cost := one.files + one.size // CHUNK_BYTES) <= left:
+        if (cost := one.files + one.data_bytes // CHUNK_BYTES + one.hole_bytes // HOLE_BYTES_PER_ENTRY) <= left:
             left -= cost
             with suppress(Missing, OSError):
                 parts = Parts(store.tree(one.root))
-                yield from ((part, None) for _, part in _large(parts, range(len(parts))))
+                yield from ((part, None) for _, part in _large(parts, parts.to_copy()))
     for other in reversed(arrivals):
         if len(other.parts) <= budget:
             budget -= len(other.parts)
-            received = filterfalse(other.is_missing, range(len(other.parts)))
+            received = filterfalse(other.is_missing, other.parts.to_copy())
             yield from ((part, other.folder) for _, part in _large(other.parts, received))
 
 

@@ -49,7 +49,7 @@ from p2p.filestore.untrusted.deposits import Deposits
 from p2p.filestore.untrusted.readers import Readers
 from p2p.system.batched_threads import BatchedThreads
 from p2p.system.tasks import cancel_all, spawn
-from p2p.transfer.download import Pace, Unavailable, fetch_tree
+from p2p.transfer.download import Pace, Unavailable, fetch_listing, fetch_tree
 from p2p.transfer.listing import WHOLE_BYTES
 from p2p.transfer.parts import Parts
 from p2p.transfer.tree import Tree
@@ -76,6 +76,7 @@ class _Known:
     """A cached decoded tree, since decoding is slow and clients request files in many small batches."""
 
     tree: Tree
+    hole_bytes: int = 0  # according to another node
 
     @cached_property
     def parts(self) -> Parts:
@@ -293,13 +294,24 @@ class NodeFiles:
 
     async def listed_anywhere(self, root: str) -> Tree:
         """The file list of a tree, from this node or another. Raises Unavailable."""
+        return (await self._known_anywhere(root)).tree
+
+    async def _known_anywhere(self, root: str) -> _Known:
         if (known := self._known.get(root)) is not None:
-            return known.tree
+            return known
         with suppress(Missing):
-            return await self.run(self.listed, root)
+            return await self.run(self._local, root)
         addresses = self.addresses(await self.possible_holders(root)) + self.archive_addresses()
         async with self._explained(root):
-            return self._remember(await self.run(fetch_tree, root, addresses)).tree
+            listing = await self.run(partial(fetch_listing, root, addresses, Links(), with_content=False))
+        return self._remember(listing.tree, listing.hole_bytes)
+
+    async def data_bytes_of(self, root: str) -> int:
+        """The space that a tree takes, on this node or another. Raises Unavailable."""
+        if (held := self.store.find(root)) is not None:
+            return held.data_bytes
+        known = await self._known_anywhere(root)
+        return known.tree.size - known.hole_bytes
 
     async def is_on_a_node(self, root: str) -> bool:
         """Asks the live nodes for a tree, since the leader learns of a new one only a moment after it is stored."""
@@ -316,10 +328,10 @@ class NodeFiles:
         known = self._known.get(root)
         return known if known is not None and self.store.has(root) else self._remember(self.store.tree(root))
 
-    def _remember(self, tree: Tree) -> _Known:
+    def _remember(self, tree: Tree, hole_bytes: int = 0) -> _Known:
         for root in list(self._known)[: 1 - KNOWN_TREES]:
             self._known.pop(root, None)
-        known = self._known[tree.root] = _Known(tree)
+        known = self._known[tree.root] = _Known(tree, hole_bytes)
         return known
 
     def fetch_soon(self, root: str) -> None:
@@ -482,7 +494,7 @@ class NodeFiles:
         has = {self.node} if self.store.has(root) else set()
         candidates = [node for node in risks if node != self.node]
         held = self.store.find(root)
-        size_bytes = held.size if held is not None else 0
+        size_bytes = held.data_bytes if held is not None else 0
         small = held if held is not None and _is_worth_pushing(held, is_of_attempt=bool(of)) else None
         # An attempt's tree is nearly always new, and a surplus copy of a small one costs less than asking the leader.
         is_assumed_new = bool(of) and small is not None

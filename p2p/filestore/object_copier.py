@@ -13,8 +13,9 @@ from pathlib import Path
 
 from p2p.filestore.objects import ObjectFiles
 from p2p.runner.confinement.behalf import by_node
-from p2p.transfer.content import CHUNK_BYTES, chunk_length, digest_of, digests_of, read_fully
+from p2p.transfer.content import CHUNK_BYTES, chunk_length, digest_of, digests_to_copy, hash_file, read_sparse
 from p2p.transfer.durable import write_behind
+from p2p.transfer.holes import LEAST_BYTES, write_end, write_fully, write_sparse
 from p2p.transfer.incoming import Missing
 from p2p.transfer.packs import Place
 from p2p.transfer.tree import Entry
@@ -44,7 +45,9 @@ class ObjectCopier:
             into = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
             try:
                 is_cloned = bool(entry.size) and place is None and self._clone(source, into)
-                if not _copy(source, place.offset if place else 0, into, entry, cloned=is_cloned):
+                if not (
+                    _is_intact(source, entry) if is_cloned else _copy(source, place.offset if place else 0, into, entry)
+                ):
                     by_node(self._lose, [entry.object])
                     raise Missing(f"the content {entry.object[:12]} is damaged on this disk")
                 os.fchmod(into, entry.mode & 0o777)
@@ -93,14 +96,20 @@ class ObjectCopier:
         return True
 
 
-def _copy(source: int, start: int, into: int, entry: Entry, *, cloned: bool) -> bool:
-    """Verifies the object at `start`, and copies it unless it is `cloned`. Returns whether it is intact."""
-    for number, digest in enumerate(digests_of(entry.content)):
-        data = read_fully(source, chunk_length(entry.size, number), start + number * CHUNK_BYTES)
+def _is_intact(source: int, entry: Entry) -> bool:
+    return hash_file(source) == (entry.size, entry.content)
+
+
+def _copy(source: int, start: int, into: int, entry: Entry) -> bool:
+    """Verifies and copies the object at `start`. Zeros in a large one become holes. Returns whether it is intact."""
+    for number, digest in digests_to_copy(entry.content):
+        offset, length = number * CHUNK_BYTES, chunk_length(entry.size, number)
+        data = read_sparse(source, length, start + offset)
         if digest_of(data) != digest:
             return False
-        while data and not cloned:
-            data = data[os.write(into, data) :]
-        if not cloned:
-            write_behind(into, number * CHUNK_BYTES, chunk_length(entry.size, number))
+        if entry.size < LEAST_BYTES:
+            write_fully(into, data, offset)
+        else:
+            (write_end if offset + length == entry.size else write_sparse)(into, data, offset)
+            write_behind(into, offset, length)
     return True

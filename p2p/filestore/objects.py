@@ -20,6 +20,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import lru_cache
 from heapq import merge
 from itertools import groupby, islice
 from pathlib import Path
@@ -29,8 +30,9 @@ from p2p.filestore.flush import sync_all
 from p2p.filestore.loans import Loans
 from p2p.system import disk_space
 from p2p.system.portable import READ_NO_FOLLOW
-from p2p.transfer.content import digest_of, read_chunks, read_fully
+from p2p.transfer.content import CHUNK_BYTES, count_chunks, digest_of, read_chunks, read_fully, read_sparse
 from p2p.transfer.durable import delete
+from p2p.transfer.holes import LEAST_BYTES, data_bytes, data_bytes_at, data_ranges
 from p2p.transfer.packs import BadPack, Place, read_index
 
 log = logging.getLogger(__name__)
@@ -61,7 +63,7 @@ class ObjectFiles:
         self.copies: dict[str, bytes] = {}  # paths of unflushed copies of packed objects, to become their own files
         self.unreadable: list[Path] = []  # packs whose objects are lost
         self._lock = threading.Lock()  # held while objects appear, disappear or are measured, but never during a flush
-        self.used_bytes = 0  # complete from the first `measure` on
+        self.used_bytes = 0  # without holes; complete from the first `measure` on
         self._loose_bytes: Counter[str] = Counter()  # by prefix
         self._prefixes: set[str] = set()  # whose folders are known to be durable
         self._unflushed: dict[str, str] = {}  # the objects whose names are not durable yet, with their earlier paths
@@ -98,6 +100,33 @@ class ObjectFiles:
             return place.length
         status = self._status(id)
         return None if status is None else status.st_size
+
+    def data_bytes(self, id: str, size: int) -> int:
+        """The space that an object of this size takes, also a lent one. `size` if it cannot be measured."""
+        try:
+            handle, place = self.open(id)
+        except OSError:
+            return size
+        try:
+            return size if place is not None else data_bytes(handle, size)
+        finally:
+            os.close(handle)
+
+    def data_ranges(self, id: str, start: int, end: int) -> list[tuple[int, int]]:
+        """Where a large object may have data. Everywhere if it is gone, which a read then reports."""
+        try:
+            handle, _ = self.open(id)
+        except OSError:
+            return [(start, end)]
+        try:
+            return list(data_ranges(handle, start, end))
+        finally:
+            os.close(handle)
+
+    def _space(self, id: str) -> int:
+        """Of a loose object, or 0."""
+        status = self._status(id)
+        return 0 if status is None else data_bytes_at(self.name(id), status)
 
     def _status(self, id: str) -> os.stat_result | None:
         try:
@@ -157,9 +186,10 @@ class ObjectFiles:
     def read(self, pieces: Iterable[tuple[str, int, int]]) -> list[bytes]:
         """The bytes of each (id, offset, length), unverified. They are fewer if the object is shorter."""
         found, handle, pack = [], -1, ""
+        read_lent = lru_cache(1)(self.loans.read) if self.loans else self.loans.read
         try:
             for id, offset, length in pieces:
-                if self.is_lent(id) and (data := self.loans.read(id, offset, length)) is not None:
+                if self.is_lent(id) and (data := _read_lent(read_lent, id, offset, length)) is not None:
                     found.append(data)
                     continue
                 place = self._packed.get(id)
@@ -170,7 +200,7 @@ class ObjectFiles:
                     handle, place = self.open(id)
                     pack = place.pack if place is not None else ""
                 if place is None:
-                    found.append(read_fully(handle, length, offset))
+                    found.append(read_sparse(handle, length, offset))
                 else:
                     found.append(read_fully(handle, max(min(length, place.length - offset), 0), place.offset + offset))
         finally:
@@ -212,6 +242,7 @@ class ObjectFiles:
     def _move_in(self, id: str, path: str, size: int) -> None:
         with self._lock:
             replaced = self._status(id)
+            freed = data_bytes_at(self.name(id), replaced) if replaced else 0
             try:
                 os.replace(path, self.name(id))
             except FileNotFoundError:
@@ -219,7 +250,7 @@ class ObjectFiles:
                 (self._loose / id[:2]).mkdir(mode=0o700, exist_ok=True)
                 os.replace(path, self.name(id))
             self._unflushed[id] = path
-            self._count(id[:2], size - (replaced.st_size if replaced else 0))
+            self._count(id[:2], (size if size < LEAST_BYTES else self._space(id)) - freed)
         if replaced is not None:
             with suppress(FileNotFoundError):
                 os.unlink(path)  # a rename onto the same file leaves both names
@@ -245,10 +276,10 @@ class ObjectFiles:
         """Deletes an object. If it has a file, `dispose` must take that from its path."""
         self.forget(id)
         with self._lock:
-            status = self._status(id)
+            freed = self._space(id)
             with suppress(FileNotFoundError):
                 dispose(self.name(id))
-                self._count(id[:2], -status.st_size if status else 0)
+                self._count(id[:2], -freed)
 
     def measure(self) -> None:
         """Corrects `used_bytes` by the size of every file."""
@@ -256,7 +287,7 @@ class ObjectFiles:
             with self._lock:
                 size = 0
                 with suppress(FileNotFoundError), os.scandir(self._loose / prefix) as entries:
-                    size = sum(entry.stat().st_size for entry in entries)
+                    size = sum(data_bytes_at(entry.path, entry.stat()) for entry in entries)
                 self._count(prefix, size - self._loose_bytes[prefix])
 
     def _count(self, prefix: str, size: int) -> None:
@@ -326,6 +357,13 @@ class ObjectFiles:
         with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o444), "wb") as file:  # noqa: PTH123
             file.write(data)
         return digest_of(data).hex() == id
+
+
+def _read_lent(read: Callable[[str, int, int], bytes | None], id: str, offset: int, length: int) -> bytes | None:
+    """Asks `read` for whole chunks, so that a cache verifies a chunk once for all the pieces between its holes."""
+    skipped = offset % CHUNK_BYTES
+    chunks = read(id, offset - skipped, count_chunks(skipped + length) * CHUNK_BYTES)
+    return None if chunks is None else chunks[skipped : skipped + length]
 
 
 def _has_digest(path: str, size: int, id: str) -> bool:

@@ -74,7 +74,7 @@ class OldTrees:
         if self.is_in_use(root) or not await self._files.run(partial(store.drop, root, unused_since=held.used_at)):
             return False
         self._files.on_change()
-        self._unswept += held.size
+        self._unswept += held.data_bytes
         if self._unswept >= SWEEP_BYTES and (began := time.monotonic()) >= self._sweep_at:
             self._unswept = 0
             await self._files.run(store.sweep)
@@ -96,7 +96,7 @@ class OldTrees:
             except (Refused, OutcomeUnknown):
                 complete = False
                 break
-            for root, _, _, used_at in (held for held in some if held.root not in needed):
+            for root, used_at in ((held.root, held.used_at) for held in some if held.root not in needed):
                 if not self.is_in_use(root) and await self._files.run(partial(store.drop, root, unused_since=used_at)):
                     dropped += 1
                 elif store.has(root):

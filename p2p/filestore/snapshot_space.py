@@ -57,7 +57,7 @@ class SnapshotSpace:
         sizes: dict[str, int] = {}
         for root in roots:
             with suppress(Missing):
-                sizes |= self._store.tree(root).object_sizes()
+                sizes |= self._store.object_bytes(self._store.tree(root))
         return sizes
 
 

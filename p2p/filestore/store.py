@@ -6,6 +6,7 @@
     packs/NAME               thousands of small objects that have just arrived (`objects`)
     loans/ID                 the record of a job's own file that serves as an object (`loans`)
     trees/ROOT.BYTES.FILES   a tree whose objects are all present; its mtime is its last use
+    sparse/ROOT.BYTES        how much of such a tree is holes (`sparse_trees`)
     incoming/ROOT/           an arriving tree, and its complete or partial objects
     folders/ROOT/            a tree as a folder, the lower layer of overlays (`shared_folder`)
     cache/ID                 an entry of the cache of trees (`cache_entries`), which keeps its tree here
@@ -46,8 +47,10 @@ from p2p.filestore.objects import ObjectFiles
 from p2p.filestore.ready_copies import ReadyCopies
 from p2p.filestore.references import References
 from p2p.filestore.shared_folder import SharedFolders
+from p2p.filestore.sparse_trees import SparseTrees
 from p2p.transfer.content import digest_of, object_id, read_fully
 from p2p.transfer.durable import delete
+from p2p.transfer.holes import LEAST_BYTES
 from p2p.transfer.incoming import BadPart, Incoming, Missing
 from p2p.transfer.parts import Part
 from p2p.transfer.tree import ROOT, BadTree, Entry, Tree, decode
@@ -69,6 +72,11 @@ class Held(NamedTuple):
     size: int  # bytes of its files
     files: int
     used_at: float  # unix seconds
+    hole_bytes: int = 0
+
+    @property
+    def data_bytes(self) -> int:
+        return self.size - self.hole_bytes
 
 
 class Store:
@@ -112,6 +120,9 @@ class Store:
             size, _, files = rest.partition(".")
             if ROOT.fullmatch(root) and size.isdigit() and files.isdigit():
                 self._held[root] = Held(root, int(size), int(files), entry.stat().st_mtime)
+        self._sparse = SparseTrees(folder / "sparse")
+        for root, hole_bytes in self._sparse.load(self._held).items():
+            self._held[root] = self._held[root]._replace(hole_bytes=hole_bytes)
         if self.content.unreadable:
             self._lose_unreadable_packs()
         if self.loans or self.loans.lapsed:
@@ -197,7 +208,7 @@ class Store:
         with self._lock, suppress(OSError, KeyError):
             held = self._held[root]
             now = time.time()
-            self._held[root] = Held(held.root, held.size, held.files, now)
+            self._held[root] = Held(held.root, held.size, held.files, now, held.hole_bytes)
             if now // TOUCH_SECONDS != held.used_at // TOUCH_SECONDS:
                 os.utime(self._file_of(held))
 
@@ -206,6 +217,21 @@ class Store:
 
     def has_object(self, id: str, size: int) -> bool:
         return self.content.size(id) == size or id in self.loans
+
+    def data_bytes(self, entry: Entry) -> int:
+        """The space that a copy of a file takes. An upper bound if the store lacks the file."""
+        if entry.size < LEAST_BYTES:
+            return entry.size
+        return min(self.content.data_bytes(entry.object, entry.size), entry.most_data_bytes)
+
+    def hole_bytes(self, tree: Tree) -> int:
+        """How much less than its size the tree takes here."""
+        return sum(entry.size - self.content.data_bytes(entry.object, entry.size) for entry in tree.large_files)
+
+    def object_bytes(self, tree: Tree) -> dict[str, int]:
+        """The space that each of a tree's objects takes here, by id."""
+        large = {entry.object: self.content.data_bytes(entry.object, entry.size) for entry in tree.large_files}
+        return tree.object_sizes() | large
 
     def lacking(self, sizes: Mapping[str, int], root: str = "") -> list[str]:
         """A loan counts only if the tree `root` relies on it."""
@@ -389,11 +415,12 @@ class Store:
                 os.chmod(self.content.name(id), 0o555 | write)  # noqa: S103
 
     def _name_trees(self, lists: Mapping[str, Tree], losses: int, arrival: Incoming | None) -> bool:
+        hole_bytes = {path: self.hole_bytes(tree) for path, tree in lists.items()}
         with self._lock:
             if self.losses != losses:
                 return False
             for path, tree in lists.items():
-                self._hold(tree, path)
+                self._hold(tree, path, hole_bytes[path])
             if arrival is not None:
                 self._finishing[arrival.tree.root] = arrival
                 self._arrivals.pop(arrival.tree.root, None)
@@ -406,11 +433,13 @@ class Store:
             delete(Path(leftover))
         return True
 
-    def _hold(self, tree: Tree, path: str) -> None:
-        held = Held(tree.root, tree.size, tree.files, time.time())
+    def _hold(self, tree: Tree, path: str, hole_bytes: int) -> None:
+        earlier = self._held.get(tree.root)
+        held = Held(tree.root, tree.size, tree.files, time.time(), earlier.hole_bytes if earlier else hole_bytes)
         os.replace(path, self._file_of(held))
-        if tree.root not in self._held:
+        if earlier is None:
             self._unflushed.add(tree.root)
+            self._sparse.add(tree.root, hole_bytes)
         self._held[tree.root] = held
         self._references.note_added(tree.root)
         self.lost.discard(tree.root)
@@ -447,7 +476,7 @@ class Store:
     def shared_folder(self, tree: Tree) -> Path:
         """The tree as a folder of hard links to the objects. Jobs must see it only through an overlay. Entries that
         have changed are made again. Raises Missing if an object is gone or damaged."""
-        if (lent := self._lent(tree)) and not self.content.has_room(sum(entry.size for entry in lent), len(lent)):
+        if (lent := self._lent(tree)) and not self.content.has_room(sum(map(self.data_bytes, lent)), len(lent)):
             raise OSError(errno.ENOSPC, "there is no room to copy the files of a running job")
         for entry in lent:
             self.own(entry)
@@ -544,7 +573,7 @@ class Store:
 
     def read(self, id: str) -> Iterator[tuple[int, bool]]:
         """Yields (size, True) for each chunk of an object, and finally (0, whether the object is intact)."""
-        digests = b""
+        digests = bytearray()
         try:
             for size, digest in self.content.chunks(id):
                 digests += digest
@@ -552,8 +581,8 @@ class Store:
         except OSError as error:
             if error.errno not in (errno.EIO, errno.ENOENT):
                 raise  # for example too many open files
-            digests = b""  # the disk cannot read it
-        yield 0, object_id(digests) == id
+            digests.clear()  # the disk cannot read it
+        yield 0, object_id(bytes(digests)) == id
 
     def lose(self, ids: Collection[str]) -> None:
         """Deletes corrupt objects, and turns the trees that contain them back into arrivals."""
@@ -648,6 +677,7 @@ class Store:
             self.loans.release(roots)
 
     def _remove_list(self, held: Held) -> None:
+        self._sparse.remove(held.root, held.hole_bytes)
         try:
             self._references.note_dropped(held.root, self._throw_away(self._file_of(held)))
         except OSError:  # a full disk may have no room for another name in the trash

@@ -58,12 +58,14 @@ class FileReportLoop(Loop):
             self._number += 1
             # Sent once: the leader subtracts what it deletes, so a repetition would make it delete twice as much.
             lacking_bytes, self._files.lacking_bytes = self._files.lacking_bytes, None
+            found = map(self._files.store.find, gained[at:end])
             report = FilesReport(
                 *(self._node, self._life, self._number, tuple(gained[at:end]), tuple(lost[at:end])),
                 whole=whole and not at,
                 more=more,
                 free_bytes=free_bytes,
                 lacking_bytes=lacking_bytes,
+                hole_bytes={held.root: held.hole_bytes for held in found if held is not None and held.hole_bytes},
             )
             if not await self._files.leader.report_files(report):
                 return False

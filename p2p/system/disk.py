@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
 
 from p2p.system.portable import READ_NO_FOLLOW
@@ -19,12 +20,18 @@ def write_atomically(path: Path, content: bytes, *, mode: int | None = None) -> 
     draft.replace(path)
 
 
-def write_private(path: Path, content: bytes, *, syncs_name: bool = True) -> None:
-    """Replaces the file atomically and durably, with mode 0600. Without `syncs_name`, the caller flushes the folder."""
+def write_private(
+    path: Path, content: bytes, *, syncs_name: bool = True, write: Callable[[int, bytes, int], None] | None = None
+) -> None:
+    """Replaces the file atomically and durably, with mode 0600. Without `syncs_name`, the caller flushes the folder.
+    `write` takes the arguments of `os.pwrite`, and writes everything."""
     handle, draft = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
     try:
         with os.fdopen(handle, "wb") as file:
-            file.write(content)
+            if write is None:
+                file.write(content)
+            else:
+                write(handle, content, 0)
             file.flush()
             os.fsync(handle)
         Path(draft).replace(path)

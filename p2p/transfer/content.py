@@ -7,17 +7,19 @@ as they arrive from any node, and equal files are stored once.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from itertools import groupby, repeat
+from collections.abc import Iterator, Sequence
+from functools import cache
+from itertools import repeat
 from pathlib import Path
 
 from blake3 import blake3
 
 from p2p.system.portable import READ_NO_FOLLOW, pread
-from p2p.transfer.holes import data_ranges, may_have_holes, zero_digest
+from p2p.transfer.holes import LEAST_BYTES, data_ranges, is_mostly_holes, may_have_holes, zero_digest
 
 CHUNK_BYTES = 4 << 20
 DIGEST_BYTES = 32
+_DIGESTS_AT_ONCE = 256
 # Domain separation, so that a small file cannot have the id of a multi-chunk file.
 _OF_CHUNKS = "p2p-orchestrator 2026 object of several chunks"
 
@@ -44,6 +46,50 @@ def chunk_length(size: int, number: int) -> int:
 def digests_of(chunks: bytes) -> Iterator[bytes]:
     for at in range(0, len(chunks), DIGEST_BYTES):
         yield chunks[at : at + DIGEST_BYTES]
+
+
+def chunks_to_copy(chunks: bytes) -> Sequence[int]:
+    """The numbers of those chunks from which a file can be made. The others are zeros, and can be left as holes.
+
+    The last chunk is always among them, because it gives the file its length. The digest of zeros would also have to be
+    computed for each length of a last chunk, at a cost that the author of a tree could choose.
+    """
+    count = len(chunks) // DIGEST_BYTES
+    if count < 2 or (zeros := zero_digest(CHUNK_BYTES)) not in chunks:
+        return range(count)
+    many_zeros = zeros * _DIGESTS_AT_ONCE
+    numbers: list[int] = []
+    for first in range(0, count - 1, _DIGESTS_AT_ONCE):
+        if not chunks.startswith(many_zeros, first * DIGEST_BYTES):
+            some = range(first, min(first + _DIGESTS_AT_ONCE, count - 1))
+            numbers += (number for number in some if not chunks.startswith(zeros, number * DIGEST_BYTES))
+    return [*numbers, count - 1]
+
+
+def digests_to_copy(chunks: bytes) -> Iterator[tuple[int, bytes]]:
+    """(number, digest) of the `chunks_to_copy`."""
+    return ((number, chunks[number * DIGEST_BYTES : (number + 1) * DIGEST_BYTES]) for number in chunks_to_copy(chunks))
+
+
+def read_sparse(handle: int, length: int, offset: int) -> bytes:
+    """As `read_fully`. In a file that is mostly holes it reads only the data, since holes would fill the page cache."""
+    if length < LEAST_BYTES or not is_mostly_holes(status := os.fstat(handle)):
+        return read_fully(handle, length, offset)
+    end = min(offset + length, status.st_size)
+    pieces: list[bytes | memoryview] = []
+    for start, stop in data_ranges(handle, offset, end):
+        pieces += _zeros(start - offset), read_fully(handle, stop - start, start)
+        offset = stop
+    return b"".join([*pieces, _zeros(max(end - offset, 0))])
+
+
+def _zeros(length: int) -> bytes | memoryview:
+    return _zero_chunk()[:length] if length <= CHUNK_BYTES else bytes(length)
+
+
+@cache
+def _zero_chunk() -> memoryview:
+    return memoryview(bytes(CHUNK_BYTES))
 
 
 def read_fully(handle: int, length: int, offset: int) -> bytes:
@@ -84,25 +130,19 @@ def _sparse_digests(handle: int, start: int, end: int) -> Iterator[bytes]:
     """The digests of the whole chunks between two offsets. Stops early if the file shrinks."""
     zeros = zero_digest(CHUNK_BYTES)
     number = start // CHUNK_BYTES
-    for found, pieces in groupby(_chunk_pieces(handle, start, end), key=lambda piece: piece[0] // CHUNK_BYTES):
-        chunk = bytearray(CHUNK_BYTES)
-        for offset, length in pieces:
-            if len(data := read_fully(handle, length, offset)) < length:
-                return
-            chunk[offset % CHUNK_BYTES : offset % CHUNK_BYTES + length] = data
+    for found in _chunks_with_data(handle, start, end):
+        if len(chunk := read_sparse(handle, CHUNK_BYTES, found * CHUNK_BYTES)) < CHUNK_BYTES:
+            return
         yield from repeat(zeros, found - number)
         yield digest_of(chunk)
         number = found + 1
     yield from repeat(zeros, min(end, os.fstat(handle).st_size) // CHUNK_BYTES - number)
 
 
-def _chunk_pieces(handle: int, start: int, end: int) -> Iterator[tuple[int, int]]:
-    """(offset, length) of a file's data, split at the boundaries of chunks."""
-    for offset, stop in data_ranges(handle, start, end):
-        while offset < stop:
-            length = min(stop - offset, CHUNK_BYTES - offset % CHUNK_BYTES)
-            yield offset, length
-            offset += length
+def _chunks_with_data(handle: int, start: int, end: int) -> Iterator[int]:
+    while found := next(data_ranges(handle, start, end), None):
+        yield from range(found[0] // CHUNK_BYTES, count_chunks(found[1]))
+        start = count_chunks(found[1]) * CHUNK_BYTES
 
 
 def hash_file(handle: int) -> tuple[int, bytes]:

@@ -13,15 +13,16 @@ import time
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Sequence, Set
 from concurrent.futures import ThreadPoolExecutor, as_completed
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import takewhile
 
-from coordination.http.link import Address, Link, LinkBroken, LinkRefused, Links, read_in_pieces
+from coordination.http.link import Address, Link, LinkBroken, LinkRefused, Links
 from p2p.transfer import listing, stripes
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.incoming import BadPart, Incoming
 from p2p.transfer.parts import batches, ranges
 from p2p.transfer.rates import RateMeter
+from p2p.transfer.sparse_body import SPARSE, PartsResponse, shows_rate
 from p2p.transfer.tree import Tree
 
 FIRST_BATCH_BYTES, MOST_BATCH_BYTES = 8 << 20, 32 << 20
@@ -121,7 +122,7 @@ class Download:
         turn: Callable[[bool], bool] = lambda is_idle: True,
         needs_stripes: Callable[[str], bool] = lambda node: False,
     ) -> None:
-        """`done` is called with the size of new parts, by one thread at a time. Ending `links` cancels the download.
+        """`done` is called with the bytes received for new parts, by one thread at a time. Ending `links` cancels the download.
         `turn` gets whether no request is open, and returns whether the next one may be sent now. `on_data` is
         also called while a part is incomplete. `needs_stripes` is whether one connection to a node is too slow."""
         self._arrival, self._links, self._pace, self._done = arrival, links or Links(), pace or Pace(), done
@@ -194,7 +195,7 @@ class Download:
     def _fetch_from(self, source: Address, buffer: memoryview, *, is_extra: bool) -> str:
         """Fetches batches until nothing is missing. Returns the reason if it gives up on this source."""
         failures, size = 0, FIRST_BATCH_BYTES
-        with self._links.to(source) as link:
+        with self._links.to(replace(source, headers={**source.headers, SPARSE: "1"})) as link:
             while (batch := self._next(link, size, is_extra=is_extra)) is not None:
                 began, before = time.monotonic(), len(batch.parts)
                 try:
@@ -263,16 +264,17 @@ class Download:
         """Requests a batch, and removes its parts as they arrive."""
         arrival = self._arrival
         expected_bytes = sum(arrival.parts.lengths[number] for number in batch.parts)
-        with (
-            link.get(self._path_of(batch.parts)) as response,
-            self._meter.receiving(link.address.node, expected_bytes) as count,
-        ):
-            while batch.parts:
-                numbers, size = _first_group(batch.parts, arrival.parts.lengths)
-                for received in read_in_pieces(response, buffer[:size], READ_BYTES):
-                    count(received)
-                    self._on_data()
-                self._write(link, batch, numbers, buffer[:size])
+        with link.get(self._path_of(batch.parts)) as response:
+            body = PartsResponse(response, expected_bytes)
+            with self._meter.receiving(link.address.node, body.measured_bytes) as count:
+                while batch.parts:
+                    numbers, size = _first_group(batch.parts, arrival.parts.lengths)
+                    data_bytes = 0
+                    for received in body.fill(buffer[:size], READ_BYTES):
+                        data_bytes += received
+                        count(received)
+                        self._on_data()
+                    self._write(link, batch, numbers, buffer[:size], data_bytes)
 
     def _fetch_stripes(self, link: Link, batch: _Batch, buffer: memoryview) -> None:
         """Like `_fetch`, for as long as the source needs stripes. A tunnel would put them all on one connection."""
@@ -281,11 +283,14 @@ class Download:
             return
         lengths = self._arrival.parts.lengths
         expected_bytes = sum(lengths[number] for number in batch.parts)
-        if expected_bytes < stripes.LEAST_BYTES:
+        is_mostly_data = shows_rate(self._arrival.needed_bytes, self._arrival.missing_bytes)
+        if expected_bytes < stripes.LEAST_BYTES or not is_mostly_data:
             return
         with self._meter.receiving(node, expected_bytes) as count:
+            received: list[int] = []
 
             def on_bytes(size: int) -> None:
+                received.append(size)
                 count(size)
                 self._on_data()
 
@@ -298,32 +303,33 @@ class Download:
                         raise
                     self._without_stripes.add(node)
                     return
-                self._write(link, batch, numbers, buffer[:size])
+                self._write(link, batch, numbers, buffer[:size], sum(received))
+                received.clear()
 
     def _path_of(self, numbers: Iterable[int]) -> str:
         return f"/trees/{self._arrival.tree.root}/parts?parts={ranges(numbers)}"
 
-    def _write(self, link: Link, batch: _Batch, numbers: list[int], data: memoryview) -> None:
-        """Verifies and stores the first parts of the batch."""
+    def _write(self, link: Link, batch: _Batch, numbers: list[int], data: memoryview, data_bytes: int) -> None:
+        """Verifies and stores the first parts of the batch, for which `data_bytes` were received."""
         arrival = self._arrival
         try:
             arrival.write_all(numbers, data)
         except BadPart:
             self._report_damage(link.address)
-            self._came(batch, len(list(takewhile(lambda number: not arrival.is_missing(number), numbers))))
+            self._came(batch, len(list(takewhile(lambda number: not arrival.is_missing(number), numbers))), data_bytes)
             raise
         except OSError as error:  # a local disk error, so no other node can help
             self._finish(error)
             raise _Enough from None
-        self._came(batch, len(numbers))
-        self._pace.spend(len(data), self._links)
+        self._came(batch, len(numbers), data_bytes)
+        self._pace.spend(data_bytes, self._links)
 
-    def _came(self, batch: _Batch, count: int) -> None:
+    def _came(self, batch: _Batch, count: int, data_bytes: int) -> None:
         """The first `count` parts of the batch are here. Raises _Enough if other links have delivered the rest."""
         with self._changed:
             if new := self._missing.intersection([batch.parts.popleft() for _ in range(count)]):
                 self._missing -= new
-                self._done(sum(self._arrival.parts.lengths[number] for number in new))
+                self._done(min(sum(self._arrival.parts.lengths[number] for number in new), data_bytes))
             if not self._missing:
                 self._finish()
             # A faster source delivers the same batch from the front, so a missing part is found soonest from the end.

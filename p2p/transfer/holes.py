@@ -7,15 +7,19 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 import sys
 from collections.abc import Iterator
 from functools import lru_cache
+from pathlib import Path
 
 from blake3 import blake3
 
-from p2p.system.portable import pwrite
+from p2p.system.portable import READ_NO_FOLLOW, pread, pwrite
 
 BLOCK_BYTES = 4096  # the smallest hole on common file systems
+LEAST_BYTES = 1 << 20  # a smaller file is treated as dense, so that it costs no further system call
+_COPY_BYTES = 4 << 20
 _ZERO_BLOCK = bytes(BLOCK_BYTES)
 
 
@@ -48,11 +52,36 @@ def may_have_holes(status: os.stat_result) -> bool:
     return getattr(status, "st_blocks", status.st_size) * 512 < status.st_size
 
 
+def is_mostly_holes(status: os.stat_result) -> bool:
+    """In another file, the search for the next hole may take longer than reading zeros."""
+    return getattr(status, "st_blocks", status.st_size) * 512 < status.st_size // 2
+
+
 def data_bytes(handle: int, size: int) -> int:
     """How many of the first `size` bytes of a file are not in holes."""
     if not may_have_holes(os.fstat(handle)):
         return size
     return sum(end - offset for offset, end in data_ranges(handle, 0, size))
+
+
+def data_bytes_at(path: Path | str | bytes, status: os.stat_result | None = None) -> int:
+    """The bytes that a copy of this file takes. Its length, if it cannot be opened. Raises OSError without `status`."""
+    status = status or os.lstat(path)
+    if status.st_size < LEAST_BYTES or not may_have_holes(status):
+        return status.st_size
+    try:
+        handle = os.open(path, READ_NO_FOLLOW)
+    except OSError:
+        return status.st_size
+    try:
+        return data_bytes(handle, status.st_size)
+    finally:
+        os.close(handle)
+
+
+def is_hole(handle: int, offset: int, length: int) -> bool:
+    """Whether this range is known to have no data."""
+    return _next_data(handle, offset, offset + length) is None
 
 
 @lru_cache(maxsize=1024)
@@ -83,9 +112,44 @@ def nonzero_ranges(data: bytes | bytearray | memoryview, offset: int = 0) -> Ite
 def write_sparse(handle: int, data: bytes | bytearray | memoryview, offset: int) -> None:
     """Writes into a region that is still a hole, and skips blocks of zeros.
 
-    The caller sets the file's length with `os.ftruncate`, because zeros at the end do not extend the file.
+    Zeros at the end do not extend the file, so the caller sets its length, or uses `write_end`.
     """
     view = memoryview(data)
     for start, end in nonzero_ranges(view, offset):
-        while start < end:
-            start += pwrite(handle, view[start:end], offset + start)
+        write_fully(handle, view[start:end], offset + start)
+
+
+def write_end(handle: int, data: bytes | bytearray | memoryview, offset: int) -> None:
+    """As `write_sparse`, for the end of a file. It writes the last byte in any case, which sets the file's length.
+
+    `os.ftruncate` would write zeros on Windows, also over what other threads are writing.
+    """
+    view = memoryview(data)
+    write_sparse(handle, view[:-1], offset)
+    write_fully(handle, view[-1:], offset + len(view) - 1)
+
+
+def write_fully(handle: int, data: bytes | bytearray | memoryview, offset: int) -> None:
+    view = memoryview(data)
+    written = 0
+    while written < len(view):
+        written += pwrite(handle, view[written:], offset + written)
+
+
+def copy_file(source: Path | str, target: Path | str) -> None:
+    """As `shutil.copyfile`, but it keeps holes."""
+    status = os.stat(source)  # noqa: PTH116 - it may be a string
+    if status.st_size < LEAST_BYTES or not may_have_holes(status):
+        shutil.copyfile(source, target)
+        return
+    with open(source, "rb") as old, open(target, "wb") as new:  # noqa: PTH123
+        copy_data(old.fileno(), new.fileno(), 0, status.st_size)
+
+
+def copy_data(source: int, target: int, start: int, end: int) -> None:
+    """Extends `target`, which ends at `start`, by that range of `source`."""
+    for offset, stop in data_ranges(source, start, end):
+        while offset < stop and (data := pread(source, min(stop - offset, _COPY_BYTES), offset)):
+            write_fully(target, data, offset)
+            offset += len(data)
+    os.ftruncate(target, end)

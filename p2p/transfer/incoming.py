@@ -2,25 +2,33 @@
 
 Received chunks survive a restart and are verified again. Several callers may write parts concurrently. Each object is
 written to a file that is named by its id, or with many other small ones into a pack (`packs`).
+
+Parts that are known to be zeros are never missing, and blocks of zeros in the other parts of large files are not
+written. The sender's word about the size of the data decides only how much room is made at first (`reserve`).
 """
 
 from __future__ import annotations
 
 import os
+import secrets
 import threading
 import time
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from p2p.system.portable import BINARY, pwrite
-from p2p.transfer.content import digest_of, read_fully
+from p2p.system.portable import BINARY
+from p2p.transfer.content import CHUNK_BYTES, digest_of, read_sparse
 from p2p.transfer.durable import write_behind
+from p2p.transfer.holes import LEAST_BYTES, data_ranges, nonzero_ranges, write_end, write_fully, write_sparse
 from p2p.transfer.packs import Drafts
 from p2p.transfer.parts import Part, Parts
 from p2p.transfer.tree import Tree
+
+MOST_SPARSENESS = 64  # holes in a chunk must be hashed, so a part needs room for at least this fraction of its length
+STEP_BYTES = 64 << 20  # of further room, when more data arrives than was announced
 
 
 class BadPart(ValueError):
@@ -63,7 +71,10 @@ class Incoming:
         self.packs = Drafts()
         self._stored: set[str] = set()  # objects that the store got from another tree meanwhile
         self._moves = 0  # how many files other arrivals have taken over
-        self.missing_bytes = 0
+        self.missing_bytes = 0  # the length of the missing parts
+        self.data_bytes: int | None = None  # of the whole tree, according to the sender
+        self._room_bytes: int | None = None  # what is left of the reserved room, if that is less than `missing_bytes`
+        self._make_room: Callable[[int], None] = lambda size: None
         self.touched_at = time.time()  # the last activity
         self.written_at = 0.0  # the last write of data
         self._store, self._in_place = store, in_place
@@ -75,6 +86,33 @@ class Incoming:
     @property
     def is_busy(self) -> bool:
         return self._whole.locked()
+
+    @property
+    def needed_bytes(self) -> int:
+        """The space that the missing parts are expected to take."""
+        return self.missing_bytes if self._room_bytes is None else min(self.missing_bytes, self._room_bytes)
+
+    def reserve(self, make_room: Callable[[int], None] = lambda size: None, present_bytes: int = 0) -> None:
+        """Makes room for the missing data, now and whenever more arrives than expected. `present_bytes` of the tree's
+        data are here already. Raises what `make_room` raises."""
+        self._make_room, self._room_bytes = make_room, None
+        if self.data_bytes is not None and self.data_bytes < self.tree.size:
+            self._room_bytes = max(self.data_bytes - present_bytes, self.missing_bytes // MOST_SPARSENESS)
+        make_room(self.needed_bytes)
+
+    def _use_room(self, data: memoryview) -> None:
+        if self._room_bytes is None:
+            return
+        size = sum(end - start for start, end in nonzero_ranges(data))
+        if size > self._room_bytes:
+            self._room_bytes = STEP_BYTES
+            try:
+                self._make_room(self.needed_bytes)
+            except OSError:
+                self._room_bytes = 0
+                raise
+        with self._lock:
+            self._room_bytes = max((self._room_bytes or 0) - size, 0)
 
     def prepare(self) -> None:
         """Finds the data that is already present, in the store or from before a restart."""
@@ -91,28 +129,38 @@ class Incoming:
             if not self._in_place:
                 for id in begun.intersection(self.sizes).difference(gone):
                     (self.folder / id).unlink()  # it may be partial, and would replace the store's complete object
-            come = {number for id in gone if id in begun for number in self._received_earlier(id)}
+            come = {number for id in gone if id in begun for number in self._received_earlier(id, self.path_of(id))}
             if not self._in_place:
                 self.packs.plan(self.folder, self.sizes, [id for id in gone if id not in begun], begun)
             packed = self.packs.ids()
             gone = [id for id in gone if id not in packed]
-            self._set_missing(number for number in self.parts.of_objects(gone) if number not in come)
+            self._set_missing(number for number in self.parts.to_copy(gone) if number not in come)
             self.touched_at = time.time()
 
-    def _received_earlier(self, id: str) -> list[int]:
+    def _received_earlier(self, id: str, path: Path) -> list[int]:
         """The parts of a file that were received before a restart."""
-        path, numbers = self.folder / id, list(self.parts.of_objects([id]))
+        wanted = list(self.parts.to_copy([id]))
+        first = next(self.parts.of_objects([id]))
         with path.open("rb") as file:
             status = os.fstat(file.fileno())
-            come = [number for number in numbers if self._is_there(number, file.fileno())]
-        if status.st_size > self.sizes[id] or (status.st_nlink > 1 and len(come) < len(numbers)):
-            path.unlink()  # too long, or a changed hard link that must not be written to
+            written = {
+                first + chunk
+                for start, end in data_ranges(file.fileno(), 0, min(status.st_size, self.sizes[id]))
+                for chunk in range(start // CHUNK_BYTES, (end - 1) // CHUNK_BYTES + 1)
+            }
+            come = {number for number in written | {wanted[-1]} if self._is_there(number, file.fileno())}
+        soiled = written - come
+        is_fixed = status.st_nlink > 1 or not status.st_mode & 0o200
+        if status.st_size > self.sizes[id] or (is_fixed and (soiled or not come.issuperset(wanted))):
+            path.unlink()  # too long, or a changed file that must not be written to
             return []
-        return come
+        for number in soiled:
+            _clear(path, self.parts[number])
+        return sorted(come)
 
     def _is_there(self, number: int, handle: int) -> bool:
         part = self.parts[number]
-        return digest_of(read_fully(handle, part.length, part.offset)) == part.digest
+        return digest_of(read_sparse(handle, part.length, part.offset)) == part.digest
 
     def _set_missing(self, numbers: Iterable[int]) -> None:
         missing = dict.fromkeys(numbers)
@@ -183,11 +231,10 @@ class Incoming:
     def _write(self, run: _Run, data: memoryview) -> None:
         self.written_at, moves = self.touched_at, self._moves
         try:
+            self._use_room(data)
             handle = os.open(run.path, os.O_WRONLY | os.O_CREAT | BINARY, 0o600)
             try:
-                written = 0
-                while written < len(data):
-                    written += pwrite(handle, data[written:], run.offset + written)
+                self._writer(run)(handle, data, run.offset)
                 write_behind(handle, run.offset, len(data))
             finally:
                 os.close(handle)
@@ -197,6 +244,12 @@ class Incoming:
             return  # another caller has written them, and the tree is complete
         self._mark_received(run.objects, run.path, moves)
 
+    def _writer(self, run: _Run) -> Callable[[int, memoryview, int], None]:
+        size = self.sizes[next(iter(run.objects.values()))]
+        if size < LEAST_BYTES:
+            return write_fully
+        return write_end if run.offset + run.end - run.start == size else write_sparse
+
     def path_of(self, id: str) -> Path:
         return self.folder / id
 
@@ -205,7 +258,7 @@ class Incoming:
         with self._whole:
             for id in set(ids).difference(self._store.lacking({id: self.sizes[id] for id in ids}, self.tree.root)):
                 self._stored.add(id)
-                self._mark_received(dict.fromkeys(self.parts.of_objects([id]), id), self._prefix + id)
+                self._mark_received(dict.fromkeys(self.parts.to_copy([id]), id), self._prefix + id)
                 _unlink(self._prefix + id)
 
     def take_over(self, id: str, other: Incoming) -> None:
@@ -214,15 +267,21 @@ class Incoming:
             status = other.path_of(id).stat()
             if status.st_nlink > 1 or not status.st_mode & 0o200 or id in other._stored or other._missing is None:
                 return  # a job's file must not be written to
-            os.link(other.path_of(id), self.path_of(id))
-            other.path_of(id).unlink()
+            if self.path_of(id).exists():
+                raise FileExistsError(self.path_of(id))
+            taken = other.path_of(id).replace(self.folder / f"taken.{secrets.token_hex(8)}")
             with other._lock:
                 other._moves += 1
-                lost = [number for number in other.parts.of_objects([id]) if number not in other._missing]
+                lost = [number for number in other.parts.to_copy([id]) if number not in other._missing]
                 other._missing.update(dict.fromkeys(lost))
                 other.missing_bytes += sum(other.parts.lengths[number] for number in lost)
         with self._whole:
-            self._mark_received(dict.fromkeys(self._received_earlier(id), id), self._prefix + id)
+            try:
+                received = self._received_earlier(id, taken)  # it may clear parts, so no writer must find the file yet
+                os.link(taken, self.path_of(id))
+            finally:
+                taken.unlink(missing_ok=True)
+            self._mark_received(dict.fromkeys(received, id), self._prefix + id)
 
     def release_packs(self) -> None:
         """The store takes the packs over. An object that it loses from now on arrives as a file of its own."""
@@ -252,9 +311,16 @@ class Incoming:
         others = self.sizes.keys() - here - self.packs.ids()
         if gone := self._store.lacking({id: self.sizes[id] for id in others}, self.tree.root):
             self._stored.difference_update(gone)
-            self._set_missing(self.parts.of_objects(gone))
+            self._set_missing(self.parts.to_copy(gone))
             raise Missing(f"{len(gone)} files of {self.tree.root[:12]} were damaged on this disk")
         return [id for id in self.sizes if id in here]
+
+
+def _clear(path: Path, part: Part) -> None:
+    """Overwrites the data in a part's place with zeros, because the zeros of the part itself will not be written."""
+    with path.open("r+b") as file:
+        for start, end in nonzero_ranges(read_sparse(file.fileno(), part.length, part.offset)):
+            write_fully(file.fileno(), bytes(end - start), part.offset + start)
 
 
 def _unlink(path: str) -> None:

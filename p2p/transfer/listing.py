@@ -2,11 +2,12 @@
 
 A request with the header `WITH_CONTENT` gets a small tree whole, which saves the request for its parts. The response
 then has the type `WHOLE_TREE`, and is a msgpack list of the tree's list and its parts in order. An older release
-ignores the header.
+ignores the header. The response for a tree with holes has the header `DATA_BYTES`.
 """
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import replace
@@ -19,16 +20,23 @@ from p2p.transfer.content import digest_of
 from p2p.transfer.tree import MAX_BYTES, BadTree, Tree, decode
 
 WITH_CONTENT = "X-P2P-With-Content"
+DATA_BYTES = "X-P2P-Data-Bytes"
 WHOLE_TREE = "application/x-p2p-whole-tree"
 WHOLE_BYTES = 64 << 10  # the receiver may have most of a larger tree
 LATE_SECONDS = 3.0  # a node that has not begun to respond is asked again after the others
+_NUMBER = re.compile(r"[0-9]{1,19}")
 
 
 class Listing(NamedTuple):
-    """`content` is empty unless the node has sent the whole tree. It is not verified."""
+    """`content` is empty unless the node has sent the whole tree. Neither it nor `hole_bytes` is verified."""
 
     tree: Tree
     content: bytes = b""
+    hole_bytes: int = 0
+
+    @property
+    def data_bytes(self) -> int:
+        return min(self.tree.size - self.hole_bytes, self.tree.most_data_bytes)
 
 
 class NotListed(Exception):
@@ -58,7 +66,10 @@ def from_any(root: str, sources: Sequence[Address], links: Links, *, with_conten
 def _request(root: str, link: Link, *, is_patient: bool) -> Listing:
     with link.get(f"/trees/{root}", late_seconds=None if is_patient else LATE_SECONDS) as response:
         body = response.read(MAX_BYTES + 1)
-    return _decode(root, body, is_whole=response.headers.get_content_type() == WHOLE_TREE)
+    found = _decode(root, body, is_whole=response.headers.get_content_type() == WHOLE_TREE)
+    if _NUMBER.fullmatch(data_bytes := response.headers.get(DATA_BYTES, "")):
+        return found._replace(hole_bytes=max(found.tree.size - int(data_bytes), 0))
+    return found
 
 
 def _decode(root: str, body: bytes, *, is_whole: bool) -> Listing:

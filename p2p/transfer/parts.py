@@ -12,7 +12,15 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES, chunk_length, count_chunks, digest_of, read_fully
+from p2p.transfer.content import (
+    CHUNK_BYTES,
+    DIGEST_BYTES,
+    chunk_length,
+    chunks_to_copy,
+    count_chunks,
+    digest_of,
+    read_sparse,
+)
 from p2p.transfer.tree import Entry, Tree
 
 _RANGES = re.compile(r"[0-9]{1,9}(-[0-9]{1,9})?(,[0-9]{1,9}(-[0-9]{1,9})?)*")
@@ -33,7 +41,7 @@ class Part(NamedTuple):
     def read_from(self, path: Path) -> bytes | None:
         """This chunk of a local file, or None if the file has other content there. Blocks. Raises OSError."""
         with path.open("rb") as file:
-            data = read_fully(file.fileno(), self.length, self.offset)
+            data = read_sparse(file.fileno(), self.length, self.offset)
         return data if digest_of(data) == self.digest else None
 
 
@@ -53,7 +61,9 @@ class Parts:
             if entry.size <= CHUNK_BYTES:
                 self.lengths.append(entry.size)
             else:
-                self.lengths += (chunk_length(entry.size, chunk) for chunk in range(count_chunks(entry.size)))
+                last = count_chunks(entry.size) - 1
+                self.lengths += [CHUNK_BYTES] * last
+                self.lengths.append(chunk_length(entry.size, last))
             self._firsts.append(len(self.lengths))
 
     def __len__(self) -> int:
@@ -69,6 +79,18 @@ class Parts:
         """The numbers of all chunks of these files, in order. The cost does not depend on the size of the tree."""
         for at in sorted({self._positions[id] for id in ids}):
             yield from range(self._firsts[at], self._firsts[at + 1])
+
+    def to_copy(self, ids: Iterable[str] | None = None) -> Iterator[int]:
+        """As `of_objects`, by default for all files, without the parts that are known to be zeros."""
+        for at in range(len(self.objects)) if ids is None else sorted({self._positions[id] for id in ids}):
+            first, entry = self._firsts[at], self._entries[at]
+            if entry.size <= CHUNK_BYTES:
+                yield first
+            else:
+                yield from (first + chunk for chunk in chunks_to_copy(entry.content))
+
+    def size_of(self, id: str) -> int:
+        return self._entries[self._positions[id]].size
 
     @cached_property
     def _positions(self) -> dict[str, int]:

@@ -9,7 +9,8 @@ import math
 from collections.abc import Callable
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 
-from coordination.http.link import Link, Links, read_in_pieces
+from coordination.http.link import Link, Links
+from p2p.transfer.sparse_body import PartsResponse
 
 MOST_STRIPES = 8
 LEAST_STRIPE_BYTES = 128 << 10
@@ -28,7 +29,7 @@ def download(link: Link, path: str, buffer: memoryview, count: Callable[[int], N
     def read(offset: int) -> None:
         stripe = buffer[offset : offset + stripe_bytes]
         with links.to(link.address) as own, own.get(f"{path}&offset={offset}&length={len(stripe)}") as response:
-            for received in read_in_pieces(response, stripe, READ_BYTES):
+            for received in PartsResponse(response, len(stripe)).fill(stripe, READ_BYTES):
                 count(received)
 
     with ThreadPoolExecutor(MOST_STRIPES, thread_name_prefix="stripe") as threads:

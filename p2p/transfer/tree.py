@@ -17,7 +17,8 @@ from typing import NamedTuple
 
 import msgpack
 
-from p2p.transfer.content import DIGEST_BYTES, count_chunks, digest_of, object_id
+from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES, chunks_to_copy, count_chunks, digest_of, object_id
+from p2p.transfer.holes import LEAST_BYTES
 
 VERSION = 1
 MAX_ENTRIES = 1_000_000
@@ -54,6 +55,13 @@ class Entry(NamedTuple):
         """The id of a file's content."""
         return object_id(self.content)
 
+    @property
+    def most_data_bytes(self) -> int:
+        """The size without the chunks that are known to be zeros."""
+        if self.size <= CHUNK_BYTES:
+            return self.size
+        return self.size - (count_chunks(self.size) - len(chunks_to_copy(self.content))) * CHUNK_BYTES
+
 
 @dataclass(frozen=True)
 class Tree:
@@ -69,6 +77,15 @@ class Tree:
     @cached_property
     def size(self) -> int:
         return sum(entry.size for entry in self.entries)
+
+    @cached_property
+    def most_data_bytes(self) -> int:
+        return self.size - sum(entry.size - entry.most_data_bytes for entry in self.large_files)
+
+    @cached_property
+    def large_files(self) -> list[Entry]:
+        """The files whose holes are kept."""
+        return [entry for entry in self.entries if entry.size >= LEAST_BYTES]
 
     @cached_property
     def files(self) -> int:

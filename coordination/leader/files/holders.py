@@ -23,7 +23,8 @@ class FilesReport(NamedTuple):
     reports. With `whole`, `gained` is a full list, which a report without `more` completes.
 
     `free_bytes` is the node's free space for files. `lacking_bytes` is how much more it needs than it can free itself,
-    if it has measured that since its last report.
+    if it has measured that since its last report. `hole_bytes` has the gained trees that take less space than their
+    size, with the difference.
     """
 
     node: str
@@ -35,6 +36,7 @@ class FilesReport(NamedTuple):
     more: bool = False
     free_bytes: int | None = None
     lacking_bytes: int | None = None
+    hole_bytes: Mapping[str, int] = {}
 
 
 class FileHolders:
@@ -56,6 +58,7 @@ class FileHolders:
         self.suspected: Set[str] = frozenset()  # nodes with jobs that have missed heartbeats; see `next_hosts`
         self.free_bytes: dict[str, int] = {}  # for files, by node
         self.lacking_bytes: dict[str, int] = {}  # by node; see `file_expiry`
+        self._hole_bytes: dict[str, int] = {}  # by root
         self.missing: Mapping[str, Absence] = {}  # needed trees that no live node had in the last survey
         self.may_be_new: Set[str] = frozenset()  # the missing trees whose node's report may still be on its way
         self.surplus: dict[str, int] = {}  # required number of copies, for trees that had more
@@ -78,6 +81,7 @@ class FileHolders:
         if report.whole:
             self._unconfirmed[report.node] = self._by_node.setdefault(report.node, set()).copy()
         self._gain(report.node, report.gained)
+        self._hole_bytes.update((root, size) for root, size in report.hole_bytes.items() if root in self._by_root)
         if report.node in self._unconfirmed:
             self._unconfirmed[report.node].difference_update(report.gained)
             if not report.more:
@@ -114,6 +118,7 @@ class FileHolders:
                 self._by_root[root] = holders
             else:
                 del self._by_root[root]
+                self._hole_bytes.pop(root, None)
 
     def take_changes(self) -> set[str]:
         """The trees that a node has gained or lost since the previous call."""
@@ -157,6 +162,10 @@ class FileHolders:
         """The `holders` to download from. A suspected node would make a download wait, so it is the last resort."""
         holders = self.holders(root)
         return holders - self.suspected or holders
+
+    def data_bytes(self, root: str, size: int) -> int:
+        """The space that a copy of a tree of this size takes."""
+        return max(size - self._hole_bytes.get(root, 0), 0)
 
     def ever_had(self, root: str) -> frozenset[str]:
         """The nodes that have the tree, including dead ones."""

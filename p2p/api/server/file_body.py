@@ -42,11 +42,15 @@ class Piece(NamedTuple):
     length: int
 
 
-async def send(request: web.Request, response: web.StreamResponse, files: NodeFiles, pieces: Iterable[Piece]) -> None:
-    """Sends the pieces in order on a prepared `response`. Raises ConnectionResetError if the client disconnects, or if
-    a file is missing or truncated."""
+async def send(
+    request: web.Request, response: web.StreamResponse, files: NodeFiles, pieces: Iterable[Piece], head: bytes = b""
+) -> None:
+    """Sends `head` and the pieces in order on a prepared `response`. Raises ConnectionResetError if the client
+    disconnects, or if a file is missing or truncated."""
     body = _Body(request, response, files)
     try:
+        if head:
+            await body.send_bytes(head)
         for is_small, group in groupby(pieces, lambda piece: piece.length < SMALL_BYTES):
             if is_small:
                 for batch in _batches(group):
@@ -83,7 +87,9 @@ class _Body:
         self._request, self._response, self._files = request, response, files
 
     async def send_small(self, batch: list[Piece]) -> None:
-        data = await self._files.run(_read, self._files.store, batch)
+        await self.send_bytes(await self._files.run(_read, self._files.store, batch))
+
+    async def send_bytes(self, data: bytes) -> None:
         async with self._patience():
             await self._response.write(data)
 

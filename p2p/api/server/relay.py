@@ -28,7 +28,8 @@ from p2p.cluster.transport.streams import NoTunnel, TunnelError
 from p2p.cluster.transport.tunnel import MAX_UNTRUSTED_BYTES
 from p2p.system import tls
 from p2p.system.ids import NodeId
-from p2p.transfer.listing import WITH_CONTENT
+from p2p.transfer.listing import DATA_BYTES, WITH_CONTENT
+from p2p.transfer.sparse_body import SPARSE
 
 DIRECT = "X-P2P-Direct"  # set by a node that has already chosen the target
 LIVE = "live"  # its value if the attempt is unfinished
@@ -41,11 +42,12 @@ CONNECT_SECONDS = 1.0
 LISTEN_SECONDS = 0.5
 NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 _READ_METHODS = ("GET", "HEAD")
+_HEADERS_PASSED_ON = ("Range", "If-Range", WITH_CONTENT, SPARSE)
 _HEADERS_PASSED_BACK = (
     "Content-Type", "Content-Length", "Content-Range", "Content-Disposition", "Accept-Ranges", "ETag",
     "X-Content-Type-Options", "Retry-After",
     "X-P2P-Attempt", "X-P2P-Node", "X-P2P-Log-Offset", "X-P2P-Log-Start", "X-P2P-Log-Size", "X-P2P-Term", "X-P2P-Index",
-    "X-P2P-Age-Seconds", "X-P2P-Consistency", "X-P2P-Log-Copied-At", "X-P2P-Kept",
+    "X-P2P-Age-Seconds", "X-P2P-Consistency", "X-P2P-Log-Copied-At", "X-P2P-Kept", DATA_BYTES, SPARSE,
 )  # fmt: skip
 
 
@@ -239,7 +241,7 @@ async def _through_tunnel(
 
 def _request_headers(request: web.Request, direct: str, body: bytes) -> dict[str, str]:
     headers = {DIRECT: direct}
-    headers |= {name: request.headers[name] for name in ("Range", "If-Range", WITH_CONTENT) if name in request.headers}
+    headers |= {name: request.headers[name] for name in _HEADERS_PASSED_ON if name in request.headers}
     if request.method not in _READ_METHODS:
         of_body = PACKED if is_msgpack(request) else BYTES
         headers["Content-Type"] = of_body if body else JSON  # an empty body is read as {}

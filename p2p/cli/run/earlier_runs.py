@@ -26,6 +26,7 @@ from p2p.cli.run.run_folders import folder_of
 from p2p.system.errors import Usage
 from p2p.transfer.fetching.landing import STAGING
 from p2p.transfer.fetching.selection import Selection
+from p2p.transfer.holes import data_bytes_at
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending.choose import OWN, Chosen, folders_above
 from p2p.transfer.sending.omitted import MAX_LISTED, Omitted
@@ -244,7 +245,7 @@ def _add(chosen: Chosen, ledger: Ledger, paths: list[str]) -> None:
         status = (ledger.top / path).lstat()
         is_file = stat.S_ISREG(status.st_mode)
         chosen.files += is_file and os.fsencode(path) not in chosen.sizes
-        chosen.sizes[os.fsencode(path)] = status.st_size if is_file else 0
+        chosen.sizes[os.fsencode(path)] = data_bytes_at(ledger.top / path, status) if is_file else 0
     for folder in folders_above(paths):  # no longer empty
         chosen.sizes.pop(os.fsencode(folder), None)
 

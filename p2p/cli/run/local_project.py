@@ -13,6 +13,7 @@ from pathlib import Path
 from p2p.cli.run.job_changes import is_same
 from p2p.transfer.content import hash_file
 from p2p.transfer.fetching.landing import STAGING
+from p2p.transfer.holes import copy_file
 from p2p.transfer.sending.choose import NEVER_SENT
 from p2p.transfer.sending.scan import all_files, scan
 from p2p.transfer.tree import Entry
@@ -104,7 +105,11 @@ def copy(source: Path, target: Path) -> None:
     target.parent.mkdir(parents=True, exist_ok=True)
     draft = target.with_name(STAGING)
     try:
-        shutil.copy2(source, draft, follow_symlinks=False)
+        if source.is_symlink():
+            shutil.copyfile(source, draft, follow_symlinks=False)
+        else:
+            copy_file(source, draft)
+        shutil.copystat(source, draft, follow_symlinks=False)
         draft.replace(target)
     finally:
         draft.unlink(missing_ok=True)

@@ -23,7 +23,7 @@ from p2p.cli.run.merging.observe import Observation, Observer
 from p2p.cli.run.merging.plan import as_created, has_new_content, plan
 from p2p.cli.run.merging.steps import Plan, Run, WriteApart
 from p2p.cli.run.run_folders import RunFolders
-from p2p.transfer.content import CHUNK_BYTES, digests_of
+from p2p.transfer.content import CHUNK_BYTES, digests_to_copy
 from p2p.transfer.download import Unavailable, fetch_tree
 from p2p.transfer.fetching.landing import STAGING
 from p2p.transfer.fetching.staging import Begin, Chunks, Staging, locked
@@ -113,7 +113,7 @@ class Merge:
             digest: (self._top / path, number * CHUNK_BYTES)
             for path, entry in old
             if entry is not None and entry.is_file and self._local.has(path, entry)
-            for number, digest in enumerate(digests_of(entry.content))
+            for number, digest in digests_to_copy(entry.content)
         }
 
     def _take(self, entry: Entry) -> Path:

@@ -20,6 +20,7 @@ from p2p.system.job_user import acting
 from p2p.system.syscalls import copy_range
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.durable import delete
+from p2p.transfer.holes import LEAST_BYTES, copy_data, may_have_holes
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_scan import ENVIRONMENT_MARKS, Stamp
 from p2p.worker.hooks import CannotStart
@@ -222,6 +223,9 @@ def _link(source: bytes, target: bytes) -> bool:
 
 def _copy(source: bytes, target: bytes) -> None:
     with open(source, "rb") as old, open(target, "xb") as new:  # noqa: PTH123 - bytes
+        if (status := os.fstat(old.fileno())).st_size >= LEAST_BYTES and may_have_holes(status):
+            copy_data(old.fileno(), new.fileno(), 0, status.st_size)
+            return
         offset = 0
         while length := copy_range(old.fileno(), new.fileno(), offset, CHUNK_BYTES):
             offset += length

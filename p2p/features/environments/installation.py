@@ -47,9 +47,11 @@ class Installation:
     def suits_early_start(self) -> bool:
         """The store copies the files of a restricted build, which must not fill the disk under a running job."""
         tree = self.result.tree
-        if disk_bytes(tree) < LARGE_BYTES:
+        if disk_bytes(tree, self._store) < LARGE_BYTES:
             return False
-        return not self.job.is_restricted or self._store.content.has_room(2 * disk_bytes(tree), 2 * tree.files)
+        return not self.job.is_restricted or self._store.content.has_room(
+            2 * disk_bytes(tree, self._store), 2 * tree.files
+        )
 
     def copy_file(self, entry: Entry, target: Path) -> None:
         """As `Store.copy_object`."""

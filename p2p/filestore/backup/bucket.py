@@ -17,6 +17,7 @@ from p2p.filestore.drivers import missing_driver_message
 from p2p.filestore.remote_fetch import shown
 from p2p.system import portable
 from p2p.system.disk import write_private
+from p2p.transfer.holes import LEAST_BYTES, write_end
 
 
 class BucketError(Exception):
@@ -91,7 +92,9 @@ class _Folder:
                 self._path.mkdir(mode=0o700, parents=True, exist_ok=True)
             for folder in reversed(Path(key).parents[:-1]):
                 (self._path / folder).mkdir(mode=0o700, exist_ok=True)
-            write_private(self._path / key, data, syncs_name=False)
+            write_private(
+                self._path / key, data, syncs_name=False, write=write_end if len(data) >= LEAST_BYTES else None
+            )
 
     def has(self, key: str) -> bool:
         with self._errors():

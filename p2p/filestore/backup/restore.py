@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import shutil
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -33,6 +32,7 @@ from p2p.raft.storage.identity import new_cluster_id
 from p2p.system.ids import ClusterId, Index, NodeId, Term
 from p2p.transfer.content import digests_of
 from p2p.transfer.durable import delete
+from p2p.transfer.holes import copy_file
 
 UNFINISHED, SALVAGED = "restoring", "salvaged"
 
@@ -166,5 +166,5 @@ def _salvage(store: Store, arrival: Incoming, target: Path) -> list[bytes]:
             if (data := arrival.packs.read(entry.object)) is not None:
                 path.write_bytes(data)
             else:
-                shutil.copyfile(arrived if arrived.exists() else store.object_path(entry.object), path)
+                copy_file(arrived if arrived.exists() else store.object_path(entry.object), path)
     return lost

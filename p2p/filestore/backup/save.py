@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from itertools import compress
 from typing import Protocol
 
-from coordination.http.link import Address, LinkBroken, LinkRefused, Links, read_into
+from coordination.http.link import Address, LinkBroken, LinkRefused, Links
 from p2p.filestore.backup.archive import Archive, BadObject, chunk_key, in_parallel, tree_key
 from p2p.transfer.content import digest_of, digests_of
 from p2p.transfer.download import BATCH_SPANS, MOST_BATCH_BYTES, TRIES, Stopped, Unavailable, fetch_tree
 from p2p.transfer.parts import Part, Parts, batches, ranges
 from p2p.transfer.sending.scan import Scanned
+from p2p.transfer.sparse_body import SPARSE, PartsResponse
 from p2p.transfer.tree import Tree
 
 STATE, TREE_LIST = "state.db", "trees.txt"  # the files in a copy of the queue
@@ -52,10 +54,12 @@ class NodeSource:
 
     def _read(self, root: str, parts: Parts, numbers: list[int]) -> list[bytes]:
         chunks = []
-        with self._links.to(self._node) as link, link.get(f"/trees/{root}/parts?parts={ranges(numbers)}") as response:
+        node = replace(self._node, headers={**self._node.headers, SPARSE: "1"})
+        with self._links.to(node) as link, link.get(f"/trees/{root}/parts?parts={ranges(numbers)}") as response:
+            body = PartsResponse(response, sum(parts.lengths[number] for number in numbers))
             for number in numbers:
                 buffer = bytearray(parts[number].length)
-                read_into(response, memoryview(buffer))
+                sum(body.fill(memoryview(buffer), len(buffer)))
                 if digest_of(buffer) != parts[number].digest:
                     raise LinkBroken(f"a node's copy is corrupt; check it with POST /trees/{root}/verify?node=NODE")
                 chunks.append(bytes(buffer))
@@ -124,8 +128,9 @@ class Saver:
         try:
             tree = tree or source.tree(root)
             parts = Parts(tree)
-            new = set() if listed or self._verify else self._probably_new(parts)
-            others = [number for number in range(len(parts)) if number not in new]
+            distinct = _distinct(parts)
+            new = set() if listed or self._verify else self._probably_new(parts, distinct)
+            others = [number for number in distinct if number not in new]
             checked = list(in_parallel(self._problem_with, (parts[number] for number in others)))
             problems += filter(None, checked) if listed else ()
             lacking = sorted(new.union(compress(others, checked)))
@@ -138,10 +143,10 @@ class Saver:
             self._put((tree_key(root), tree.raw))
         self.repaired += problems
 
-    def _probably_new(self, parts: Parts) -> set[int]:
+    def _probably_new(self, parts: Parts, numbers: list[int]) -> set[int]:
         """Return the small parts if the backup has none of a sample of them. Checking for a small part costs as much as
         uploading it, so they are uploaded unchecked."""
-        small = [number for number in range(len(parts)) if parts[number].length <= SMALL_BYTES]
+        small = [number for number in numbers if parts.lengths[number] <= SMALL_BYTES]
         if len(small) < 2 * SAMPLE:
             return set()
         sample = (parts[small[n * len(small) // SAMPLE]] for n in range(SAMPLE))
@@ -168,6 +173,15 @@ class Saver:
     def _check_stopped(self) -> None:
         if self._links.ended:
             raise Stopped
+
+
+def _distinct(parts: Parts) -> list[int]:
+    """The first part with each digest. The chunk of zeros is among them, because older releases restore from it."""
+    numbers = list(parts.to_copy())
+    if len(numbers) < len(parts):
+        first_zeros = next(position for position, number in enumerate(numbers) if number != position)
+        numbers.insert(first_zeros, first_zeros)
+    return sorted({parts[number].digest: number for number in reversed(numbers)}.values())
 
 
 def named_trees(archive: Archive, queue: str) -> dict[str, str]:

@@ -7,6 +7,7 @@ import random
 import time
 from collections.abc import Collection
 from concurrent.futures import Executor
+from functools import partial
 from itertools import islice
 from typing import Any
 from urllib.parse import quote
@@ -19,6 +20,8 @@ from p2p.filestore.copy_targets import POOL, Copies, transience
 from p2p.filestore.peer_addresses import PeerAddresses
 from p2p.filestore.store import Missing, Store
 from p2p.transfer.parts import Parts, batches, ranges
+from p2p.transfer.sparse_body import encode
+from p2p.transfer.sparse_offer import SparseOffer
 
 AT_ONCE = 8  # fewer than `deposits.MOST_OPEN`
 MOST_ATTEMPTS = 20  # that one request names
@@ -75,13 +78,20 @@ class Depositor:
     def _send(self, links: Links, address: Address, root: str, attempts: str, copies: int) -> tuple[list[str], int]:
         with self._store.using(root) as tree, links.to(address) as link:
             parts = Parts(tree)
-            while (answer := _post(link, links, f"/trees/deposit?attempts={attempts}", tree.raw)).get("copying"):
+            offer = SparseOffer(tree, self._store.data_bytes)
+            while (answer := offer.post(partial(_post, link, links), f"/trees/deposit?attempts={attempts}")).get(
+                "copying"
+            ):
                 pass
             missing = answer["missing"]
             for batch in batches(parts, parts.parse(missing) if missing else (), size=BATCH_BYTES, spans=BATCH_SPANS):
-                content = b"".join(self._store.content.read(parts[number][:3] for number in batch))
-                began = time.monotonic()
-                link.post(f"/trees/{root}/deposit?parts={ranges(batch)}", content)
+                path = f"/trees/{root}/deposit?parts={ranges(batch)}"
+                chunks = self._store.content.read(parts[number][:3] for number in batch)
+                if offer.applies_to(parts, batch):
+                    link.post(f"{path}&sparse=1", encode(chunks))
+                    continue
+                content, began = b"".join(chunks), time.monotonic()
+                link.post(path, content)
                 self._network.observe_transfer(self._node, address.node, len(content), time.monotonic() - began)
             while not (answer := _post(link, links, f"/trees/{root}/deposited?copies={copies}")):
                 pass

@@ -40,14 +40,16 @@ class Proofs:
 class Deposit:
     """One tree of one node. All methods block."""
 
-    def __init__(self, store: Store, tree: Tree, proofs: Proofs) -> None:
+    def __init__(self, store: Store, tree: Tree, proofs: Proofs, data_bytes: int | None = None) -> None:
         self._store, self._root, self._proofs = store, tree.root, proofs
         store.touch(tree.root)
         self.arrival: Incoming | None = None if store.has(tree.root) else store.receive(tree)
         self.parts = self.arrival.parts if self.arrival is not None else Parts(tree)
-        digests = [self.parts[number].digest for number in range(len(self.parts))]
-        self._unproved = {number for number, digest in enumerate(digests) if digest not in proofs}
-        proofs.add([digest for number, digest in enumerate(digests) if number not in self._unproved])
+        if self.arrival is not None and data_bytes is not None:
+            self.arrival.data_bytes = data_bytes
+        digests = {number: self.parts[number].digest for number in self.parts.to_copy()}
+        self._unproved = {number for number, digest in digests.items() if digest not in proofs}
+        proofs.add([digest for number, digest in digests.items() if number not in self._unproved])
         self.keeping: asyncio.Task[list[str]] | None = None
 
     def missing(self) -> list[int]:

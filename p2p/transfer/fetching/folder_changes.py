@@ -10,7 +10,7 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 
-from p2p.transfer.content import CHUNK_BYTES, digests_of, hash_file
+from p2p.transfer.content import CHUNK_BYTES, digests_to_copy, hash_file
 from p2p.transfer.fetching.fetch_log import FetchLog, Written
 from p2p.transfer.fetching.layout import Layout, parents
 from p2p.transfer.tree import Entry
@@ -54,7 +54,7 @@ class Changes:
             digest: (local_path(self._folder, path), number * CHUNK_BYTES)
             for path, (entry, _) in self._log.written.items()
             if entry.is_file
-            for number, digest in enumerate(digests_of(entry.content))
+            for number, digest in digests_to_copy(entry.content)
         }
 
     def _check_obsolete(self, path: bytes) -> None:

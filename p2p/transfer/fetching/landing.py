@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination.http.link import Address, Links
-from p2p.transfer.content import CHUNK_BYTES
+from p2p.transfer.content import CHUNK_BYTES, read_sparse
 from p2p.transfer.download import fetch_listing
 from p2p.transfer.fetching import local_names
 from p2p.transfer.fetching.fetch_log import FetchLog, Written
@@ -33,6 +33,7 @@ from p2p.transfer.fetching.folder_changes import Changes, local_path
 from p2p.transfer.fetching.layout import Conflict, Layout, Placed, lay_out, parents, without_rank
 from p2p.transfer.fetching.selection import Selection
 from p2p.transfer.fetching.staging import Begin, Staging, locked
+from p2p.transfer.holes import copy_data, data_ranges
 from p2p.transfer.listing import Listing
 from p2p.transfer.tree import Entry
 
@@ -174,8 +175,8 @@ class _Landing:
         needed = self._originals(paths)
         staging = Staging(scratch, (placed.entry for placed in needed), keeps_modes=self._wanted.keeps_modes)
         for rank in sorted({placed.rank for placed in needed}):
-            tree, content = self._listings[rank]
-            staging.download(tree, self._address, local, self._begin, content)
+            tree, content, hole_bytes = self._listings[rank]
+            staging.download(tree, self._address, local, self._begin, content, hole_bytes)
         return staging
 
     def _originals(self, paths: list[bytes]) -> list[Placed]:
@@ -266,10 +267,10 @@ def _append(new: Path, local: Path) -> bool:
     before = local.stat()
     try:
         with new.open("rb") as source, local.open("r+b") as target:
-            while old := target.read(CHUNK_BYTES):
-                if source.read(len(old)) != old:
-                    return False
-            shutil.copyfileobj(source, target, CHUNK_BYTES)
+            old_size, new_size = (os.fstat(file.fileno()).st_size for file in (target, source))
+            if old_size > new_size or not _start_alike(source.fileno(), target.fileno(), old_size):
+                return False
+            copy_data(source.fileno(), target.fileno(), old_size, new_size)
     except PermissionError:
         return False
     except OSError:  # a partly extended file would count as changed by the user
@@ -277,3 +278,11 @@ def _append(new: Path, local: Path) -> bool:
         os.utime(local, ns=(before.st_atime_ns, before.st_mtime_ns))
         raise
     return True
+
+
+def _start_alike(first: int, second: int, size: int) -> bool:
+    """Whether two files have the same first `size` bytes. Chunks that are holes in both are not read."""
+    with_data = (found for handle in (first, second) for found in data_ranges(handle, 0, size))
+    offsets = {offset for start, end in with_data for offset in range(start - start % CHUNK_BYTES, end, CHUNK_BYTES)}
+    chunks = ((min(CHUNK_BYTES, size - offset), offset) for offset in sorted(offsets))
+    return all(read_sparse(first, *chunk) == read_sparse(second, *chunk) for chunk in chunks)

@@ -17,9 +17,10 @@ from pathlib import Path
 
 from coordination.http.link import Address
 from p2p.system.portable import lock_folder
-from p2p.transfer.content import read_fully
+from p2p.transfer.content import read_sparse
 from p2p.transfer.download import Download
 from p2p.transfer.durable import delete
+from p2p.transfer.holes import copy_file
 from p2p.transfer.incoming import BadPart, Incoming
 from p2p.transfer.tree import Entry, Tree
 
@@ -36,6 +37,21 @@ def locked(folder: Path) -> Iterator[None]:
         except BlockingIOError:
             raise BlockingIOError(errno.EWOULDBLOCK, "another fetch is writing to this folder", str(folder)) from None
         yield
+
+
+class _Progress:
+    """Reports the share of the missing parts that has arrived as a share of `data_bytes`, which is an estimate."""
+
+    def __init__(self, arrival: Incoming, begin: Begin, data_bytes: int) -> None:
+        self._arrival = arrival
+        self._missing_bytes = arrival.missing_bytes
+        self._data_bytes = self._left_bytes = data_bytes
+        self._done = begin(data_bytes)
+
+    def report(self) -> None:
+        left_bytes = self._arrival.missing_bytes * self._data_bytes // self._missing_bytes
+        self._done(self._left_bytes - left_bytes)
+        self._left_bytes = left_bytes
 
 
 class Staging:
@@ -58,9 +74,12 @@ class Staging:
     def complete(self, arrival: Incoming, objects: Collection[str], losses: int) -> bool:
         return True
 
-    def download(self, tree: Tree, address: Address, local: Chunks, begin: Begin, content: bytes = b"") -> None:
+    def download(
+        self, tree: Tree, address: Address, local: Chunks, begin: Begin, content: bytes = b"", hole_bytes: int = 0
+    ) -> None:
         """`begin` is called with the number of bytes to download, and returns a callback for the progress. `content`
-        has all parts of a small tree, if they came with its listing. Raises Unavailable and OSError."""
+        has all parts of a small tree, if they came with its listing, and `hole_bytes` is from there too. Raises
+        Unavailable and OSError."""
         arrival = Incoming(self, tree, self._folder, in_place=True)
         arrival.prepare()
         for number in arrival.missing() if local else ():
@@ -68,14 +87,14 @@ class Staging:
             if part.digest in local:
                 path, offset = local[part.digest]
                 with suppress(OSError, BadPart), path.open("rb") as file:
-                    arrival.write(number, read_fully(file.fileno(), part.length, offset))
+                    arrival.write(number, read_sparse(file.fileno(), part.length, offset))
         if missing := arrival.missing_bytes:
-            done = begin(missing)
+            report = _Progress(arrival, begin, min(missing, tree.size - hole_bytes)).report
             if content:
                 with suppress(BadPart):  # the download requests that part again, and reports the damage
                     arrival.write_all(range(len(arrival.parts)), content)
-                done(missing - arrival.missing_bytes)
-            Download(arrival, done=done).run([address])
+                report()
+            Download(arrival, done=lambda size: report()).run([address])
         self._downloaded.update(arrival.sizes)
 
     def take(self, entry: Entry) -> Path:
@@ -89,7 +108,7 @@ class Staging:
         if not entry.size:
             draft.touch()
         elif self._uses[entry.object]:
-            shutil.copyfile(self._folder / entry.object, draft)
+            copy_file(self._folder / entry.object, draft)
         else:
             draft = self._folder / entry.object
         mode = entry.mode | 0o600 if self._keeps_modes else 0o777 if entry.mode & 0o100 else 0o666
@@ -107,7 +126,8 @@ class Staging:
         try:
             draft.hardlink_to(path)
         except OSError:
-            shutil.copy(path, draft)
+            copy_file(path, draft)
+            shutil.copymode(path, draft)
         return draft
 
     @cached_property

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2p.transfer import ignore_files
+from p2p.transfer.holes import data_bytes_at
 from p2p.transfer.ignore_files import IgnoreFile, Level
 from p2p.transfer.sending import git
 from p2p.transfer.sending.omitted import ENVIRONMENT, UNKNOWN, Collector, Ignored, Omitted
@@ -333,7 +334,7 @@ class _Choice:
         if entry.is_file(follow_symlinks=False):
             try:
                 status = entry.stat(follow_symlinks=False)
-                size, self._chosen.times[name] = status.st_size, status.st_mtime_ns
+                size, self._chosen.times[name] = data_bytes_at(entry.path, status), status.st_mtime_ns
             except FileNotFoundError:
                 return
             except OSError:

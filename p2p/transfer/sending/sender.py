@@ -91,7 +91,8 @@ class Sender:
             if continues:
                 fields["component"] = {"continues": [run.id for run in directory.earlier_runs]}
             fields["project"] = manifest.finish(sent.tree, continues=continues)
-        if 0 < sent.uploaded < sent.tree.size:
+        has_holes = any(chosen.sizes.get(entry.path, entry.size) < entry.size for entry in sent.tree.large_files)
+        if 0 < sent.uploaded < sent.tree.size and not has_holes:
             summarize(f"{size_of(sent.uploaded)} sent; the cluster had the rest")
         return fields
 

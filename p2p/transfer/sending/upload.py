@@ -6,18 +6,21 @@ import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from coordination.http.link import Link, LinkBroken, LinkRefused, Links
 from p2p.system.portable import BINARY
-from p2p.transfer.content import digest_of, read_fully
+from p2p.transfer.content import digest_of, read_sparse
+from p2p.transfer.holes import data_bytes_at
 from p2p.transfer.parts import Parts, batches, ranges
 from p2p.transfer.sending.faster_node import measuring, move_if_slow
 from p2p.transfer.sending.scan import Places, Scanned
-from p2p.transfer.tree import BadTree
+from p2p.transfer.sparse_body import encode, shows_rate
+from p2p.transfer.sparse_offer import SparseOffer
+from p2p.transfer.tree import BadTree, Entry
 
 BATCH_BYTES = 64 << 20
 BATCH_SPANS = 300
@@ -54,8 +57,9 @@ def upload(
     `begin` gets the total size and returns a progress callback. Raises LinkBroken, LinkRefused or Changed.
     """
     tree = folder.tree
+    offer = SparseOffer(tree, lambda entry: _data_bytes(folder.files, entry))
     try:
-        while (answer := link.post("/trees", tree.raw)).get("copying"):
+        while (answer := offer.post(link.post, "/trees")).get("copying"):
             pass  # the node takes the unchanged parts from earlier versions
     except LinkRefused as error:
         if error.status in NO_SUCH_ROUTE:
@@ -70,16 +74,22 @@ def upload(
 
     def send(link: Link, some: list[list[int]]) -> None:
         for batch in some:
-            size = sum(parts.lengths[number] for number in batch)
-            body = _grouped(_read(folder.files, parts, batch), done)
-            answers.append(link.post(f"/trees/{tree.root}/parts?parts={ranges(batch)}{copies_query}", body, size))
+            path = f"/trees/{tree.root}/parts?parts={ranges(batch)}{copies_query}"
+            chunks, size = _read(folder.files, parts, batch), sum(parts.lengths[number] for number in batch)
+            if offer.applies_to(parts, batch):
+                path, chunks, size = f"{path}&sparse=1", iter([body := encode(chunks)]), len(body)
+            answers.append(link.post(path, _grouped(chunks, done), size))
             sent.append(size)
 
     missing_here = lacks(answer)
-    missing = move_if_slow(link, tree, parts, missing_here)
+    missing_bytes = offer.bytes_of(parts, missing_here)
+    is_measured = shows_rate(missing_bytes, sum(parts.lengths[number] for number in missing_here))
+    missing = move_if_slow(link, tree, parts, missing_here) if is_measured else missing_here
     if missing is not missing_here:
         replication = None  # the other node may run an older release
-    missing_bytes = sum(parts.lengths[number] for number in missing)
+        if offer.is_accepted:
+            missing = lacks(offer.post(link.post, "/trees"))
+        missing_bytes = offer.bytes_of(parts, missing)
     done = begin(missing_bytes)
     copies_query = ""
     if replication is not None and answer.get("keeps") and missing_bytes <= SMALL_BYTES:
@@ -89,7 +99,7 @@ def upload(
     while missing:
         before, problem = len(missing), None
         try:
-            with measuring(link, parts, missing):
+            with measuring(link, parts, missing) if is_measured else nullcontext():
                 _spread(link, send, list(batches(parts, missing, size=BATCH_BYTES, spans=BATCH_SPANS)))
             missing = lacks(answers[-1]) if all(one["missing"] for one in answers) else []
         except LinkBroken as error:
@@ -97,13 +107,20 @@ def upload(
             copies_query = ""  # the next node may run an older release
             time.sleep(PAUSE_SECONDS * 2**failures)
             with suppress(LinkBroken):
-                missing = lacks(link.post("/trees", tree.raw))
+                missing = lacks(offer.post(link.post, "/trees"))
         failures = 0 if len(missing) < before else failures + 1
         if failures == TRIES:
             raise problem or LinkBroken(f"{link.address.node}: accepts these files, but still reports them missing")
     if replication is not None and answers and answers[-1].get("kept", {}).get("done"):
         replication.kept = answers[-1]["kept"]
     return sum(sent)
+
+
+def _data_bytes(files: Mapping[str, Path], entry: Entry) -> int:
+    try:
+        return data_bytes_at(files[entry.object])
+    except OSError:  # reported if the file must be sent
+        return entry.size
 
 
 def _spread(link: Link, send: Callable[[Link, list[list[int]]], None], found: list[list[int]]) -> None:
@@ -171,7 +188,7 @@ def _read(files: Mapping[str, Path], parts: Parts, batch: list[int]) -> Iterator
                     os.close(handle)
                 id, handle = part.object, -1
                 handle = os.open(path_of(id), os.O_RDONLY | BINARY)
-            data = read_fully(handle, part.length, part.offset)
+            data = read_sparse(handle, part.length, part.offset)
             if digest_of(data) != part.digest:
                 raise Changed(f"{files[id]} has changed while it was sent; try again")
             yield data

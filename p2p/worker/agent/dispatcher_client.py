@@ -273,13 +273,15 @@ def _pin(row: list[Any] | None) -> Pin | None:
 
 def _encode_files(report: FilesReport) -> Body:
     """An older leader expects seven fields."""
-    return {"report": report[:7], "free_bytes": report.free_bytes, "lacking_bytes": report.lacking_bytes}
+    body = {"report": report[:7], "free_bytes": report.free_bytes, "lacking_bytes": report.lacking_bytes}
+    return {**body, "hole_bytes": dict(report.hole_bytes)} if report.hole_bytes else body
 
 
 def _decode_files(body: Body) -> dict[str, FilesReport]:
     report = _row(FilesReport, str, str, int, tuple, tuple, bool, bool)(body["report"])
     space = {key: int(body[key]) for key in ("free_bytes", "lacking_bytes") if body.get(key) is not None}
-    return {"report": report._replace(**space)}
+    holes = {str(root): int(size) for root, size in dict(body.get("hole_bytes", ())).items()}
+    return {"report": report._replace(**space, hole_bytes=holes)}
 
 
 def _encode_offers(offers: Sequence[SnapshotOffer]) -> Body:

@@ -64,8 +64,8 @@ class NextVersions(AttemptHook):
         return sorted({given["name"] for job in jobs for given in job.spec.inputs.values() if "name" in given})
 
     async def _download(self, root: str) -> None:
-        tree = await self._files.listed_anywhere(root)
+        size = await self._files.data_bytes_of(root)
         free_bytes = await self._files.free_bytes()
-        if free_bytes is None or tree.size <= free_bytes * FREE_SHARE:
+        if free_bytes is None or size <= free_bytes * FREE_SHARE:
             await self._files.ensure(root, priority=Priority.REPAIR)
             log.info("the files %s were prefetched for pending jobs", root[:12])

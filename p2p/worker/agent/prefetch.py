@@ -76,7 +76,7 @@ class Prefetch:
             return
         if not set((await self.files.leader.holders([root])).get(root, ())).difference(self.hint.suspected):
             raise Unavailable(f"no node that responds has the files {root[:12]}")
-        size, caches = (await self.files.listed_anywhere(root)).size, self.files.caches
+        size, caches = await self.files.data_bytes_of(root), self.files.caches
         if self.is_spare and caches.used_bytes + size > caches.limit_bytes:
             raise NoRoom(f"{size_text(size)} would displace other caches")
         await self._promise(size)
@@ -91,7 +91,7 @@ class Prefetch:
 
     async def copy(self, tree: Tree) -> None:
         # Root must not move its files into a folder that a job user controls.
-        if self.job.user is not None or (size := disk_bytes(tree)) < REUSED_BYTES:
+        if self.job.user is not None or (size := disk_bytes(tree, self.files.store)) < REUSED_BYTES:
             return
         await self._promise(size)
         try:
@@ -230,7 +230,7 @@ class Prefetcher(AttemptHook):
     def _prepare_overlay(self, job: LocalJob, path: str, tree: Tree) -> bool:
         """Returns whether the input will be mounted. Blocks."""
         mode = mount_rules.mode_of(job)
-        is_wanted = mode == "overlay" or (mode == "auto" and disk_bytes(tree) >= LARGE_BYTES)
+        is_wanted = mode == "overlay" or (mode == "auto" and disk_bytes(tree, self._files.store) >= LARGE_BYTES)
         if not is_wanted or mount_rules.obstacle_to_input(job, path, tree, mode):
             return False
         return overlays.can_mount(self._files.store.shared_folder(tree).resolve(), job.folder.parent)

@@ -22,6 +22,7 @@ from coordination.jobs.values.ignored_files import REMEDY, VARIABLE, IgnoredFile
 from coordination.wording import size_of
 from p2p.system import disk_space
 from p2p.transfer.durable import delete
+from p2p.transfer.holes import LEAST_BYTES, copy_file, data_bytes_at
 from p2p.transfer.sending import credentials
 from p2p.transfer.sending.choose import MARKS, NEVER_SENT, OF_A_NODE, folders_above
 from p2p.transfer.sending.omitted import covers, directory_of
@@ -102,6 +103,8 @@ class Copier:
         for path, stamp in self._walk(pattern):
             if covers(pattern, path) and not os.path.lexists(self._work / path):
                 sizes[path] = stamp.size if stamp.is_file else 0
+                if sizes[path] >= LEAST_BYTES:
+                    sizes[path] = data_bytes_at((self._source / path).resolve())
                 total += sizes[path]
             if total > self._free_bytes:
                 raise _TooLarge(f"it has more than {size_of(self._free_bytes)}")
@@ -151,7 +154,7 @@ def _copy(source: Path, target: Path) -> tuple[int, int]:
         target.mkdir(mode=source.stat().st_mode & 0o777 | 0o700)
         return DIRECTORY
     target.touch(mode=0o600)
-    shutil.copyfile(source, target)
+    copy_file(source, target)
     with suppress(OSError):  # some volumes have fixed modes
         shutil.copystat(source, target)
     return Stamp.of(target.stat()).last_change

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from aiohttp import web
 
 from coordination.errors import Refused
-from p2p.api.server.bodies import query_text
+from p2p.api.server.bodies import query_int, query_text
 from p2p.api.server.context import context
 from p2p.api.server.errors import Problem
 from p2p.filestore.store import BadPart
@@ -22,6 +22,7 @@ from p2p.raft.storage.room import is_full
 from p2p.system import disk_space
 from p2p.transfer.content import digest_of
 from p2p.transfer.parts import BadParts, Parts
+from p2p.transfer.sparse_body import COUNT, BadExtents, Extents, Span, expand, table_bytes
 from p2p.transfer.tree import MAX_BYTES, ROOT, BadTree, Tree, decode
 
 MOST_BYTES = 256 << 20
@@ -66,17 +67,42 @@ async def _read_list(request: web.Request) -> bytes:
 
 
 async def read_parts(request: web.Request, parts: Parts, write: Callable[[Sequence[int], bytes], None]) -> None:
-    """Passes the bytes of ?parts= to `write`, which blocks and verifies them. Raises Problem (400, 413, 507)."""
+    """Passes the bytes of ?parts= to `write`, which blocks and verifies them. With ?sparse=1, the body leaves out
+    their holes (`p2p.transfer.sparse_body`). Raises Problem (400, 413, 507)."""
     files = context(request).files
     with parts_errors():
         groups, size = await files.run(_grouped, parts, query_text(request, "parts") or "")
-    if request.content_length not in (None, size):
+    is_sparse = query_int(request, "sparse", least=0, most=1)
+    if not is_sparse and request.content_length not in (None, size):
         raise Problem(400, f"these parts have {size} bytes, and it has {request.content_length}", field="(body)")
     with _body(request), disk_errors():
-        for numbers, length in groups:
-            await files.run(write, numbers, await request.content.readexactly(length))
+        if is_sparse:
+            await _read_sparse(request, groups, size, write)
+        else:
+            for numbers, length in groups:
+                await files.run(write, numbers, await request.content.readexactly(length))
         if await request.content.readany():
             raise Problem(400, f"is longer than the {size} bytes of these parts", field="(body)")
+
+
+async def _read_sparse(
+    request: web.Request, groups: list[tuple[list[int], int]], size: int, write: Callable[[Sequence[int], bytes], None]
+) -> None:
+    def write_expanded(numbers: list[int], data: bytes, spans: list[Span], length: int) -> None:
+        write(numbers, expand(data, spans, length))
+
+    files, body = context(request).files, request.content
+    table = await body.readexactly(table_bytes(await body.readexactly(COUNT.size), size))
+    extents = await files.run(Extents, table, size)
+    for numbers, length in groups:
+        spans = extents.take(length)
+        data = await body.readexactly(sum(end - start for start, end in spans))
+        await files.run(write_expanded, numbers, data, spans, length)
+
+
+def data_bytes_of(request: web.Request) -> int | None:
+    """The sender's ?data_bytes=: the size of a tree without its holes."""
+    return query_int(request, "data_bytes", least=0, most=(1 << 63) - 1)
 
 
 def _grouped(parts: Parts, text: str) -> tuple[list[tuple[list[int], int]], int]:
@@ -107,7 +133,7 @@ def _body(request: web.Request) -> Iterator[None]:
         yield
     except asyncio.IncompleteReadError:
         raise Problem(400, "ends before the last of these parts", field="(body)") from None
-    except (BadPart, BadTree) as error:
+    except (BadPart, BadTree, BadExtents) as error:
         raise Problem(400, str(error), field="(body)") from None
     except (web.RequestPayloadError, web.PayloadAccessError) as error:
         raise Problem(400, f"cannot be read: {' '.join(str(error).split())}", field="(body)") from None
@@ -115,11 +141,11 @@ def _body(request: web.Request) -> Iterator[None]:
 
 @contextmanager
 def disk_errors() -> Iterator[None]:
-    """Raises Problem (507) if the disk is full."""
+    """Raises Problem (507) if the disk is full, or its file system cannot have such a long file."""
     try:
         yield
     except OSError as error:
-        if not is_full(error):
+        if not is_full(error) and error.errno != errno.EFBIG:
             raise
         if error.errno == errno.EDQUOT:
             disk_space.suspect_quota()

@@ -22,6 +22,7 @@ from coordination.queue.commands import CONTINUED_COPIES, PROJECTS, SNAPSHOTS
 from p2p.api.routes.files import archived
 from p2p.api.routes.files.tree_requests import (
     checked_size,
+    data_bytes_of,
     disk_errors,
     parts_errors,
     read_new_tree,
@@ -43,8 +44,10 @@ from p2p.filestore.cache_entries import CacheEntry
 from p2p.filestore.job_room import KEPT
 from p2p.filestore.store import Incoming, Missing, Store
 from p2p.system.tasks import in_thread
-from p2p.transfer.listing import WHOLE_BYTES, WHOLE_TREE, WITH_CONTENT
+from p2p.transfer.holes import LEAST_BYTES
+from p2p.transfer.listing import DATA_BYTES, WHOLE_BYTES, WHOLE_TREE, WITH_CONTENT
 from p2p.transfer.parts import Part, Parts, ranges
+from p2p.transfer.sparse_body import SPARSE, Span, head_of
 from p2p.transfer.tree import ROOT, Tree
 
 routes = Routes()
@@ -69,19 +72,23 @@ def _roots_of(request: web.Request) -> list[str]:
 async def begin(request: web.Request) -> web.Response:
     """Accepts the listing of a tree (`p2p.transfer.tree`), and responds with the parts that this node lacks. With
     ``"copying": true``, the node is still taking parts from its other files, and the client may repeat the request.
-    ``"keeps": true`` means that the request with the parts accepts ?copies=."""
-    check_query(request)
-    files = context(request).files
+    ``"keeps": true`` means that the request with the parts accepts ?copies=. ?data_bytes= is the size of the tree
+    without its holes, and ``"sparse": true`` then means that it accepts ?sparse=."""
+    check_query(request, "data_bytes")
+    files, data_bytes = context(request).files, data_bytes_of(request)
     root, tree = await read_new_tree(request)
     if tree is None or files.store.has(root):  # another upload may have completed it meanwhile
         await files.run(files.store.touch, root)
         return answer(request, {"root": root, "missing": ""})
     with disk_errors():
         arrival = await files.run(files.store.receive, tree)
+        arrival.data_bytes = arrival.data_bytes if data_bytes is None else data_bytes
         is_ready = await files.run(files.expect, arrival)
     progress = await _progress(request, arrival)
     if progress["missing"]:
         progress["keeps"] = True
+    if data_bytes is not None:
+        progress["sparse"] = True
     if not is_ready:
         progress["copying"] = True
     return answer(request, progress)
@@ -90,8 +97,9 @@ async def begin(request: web.Request) -> web.Response:
 @routes.post("/trees/{root}/parts", Policy(MEMBER, LOCAL, audit=None, held=True))
 async def take(request: web.Request) -> web.Response:
     """Accepts the concatenated bytes of ?parts=, and responds with the parts that are still missing. With ?copies=,
-    it also replicates a complete tree, and ``"kept"`` has the response of ``keep``."""
-    check_query(request, "parts", "copies")
+    it also replicates a complete tree, and ``"kept"`` has the response of ``keep``. With ?sparse=1, the body leaves
+    out holes (`p2p.transfer.sparse_body`)."""
+    check_query(request, "parts", "copies", "sparse")
     copies = _copies_of(request)
     files, root = context(request).files, root_of(request)
     arrival = files.store.arriving(root)
@@ -105,7 +113,8 @@ async def take(request: web.Request) -> web.Response:
     def write(numbers: Sequence[int], data: bytes) -> None:
         nonlocal size_bytes
         size_bytes += len(data)
-        files.network.observe_client_upload(size_bytes, time.monotonic() - began)
+        if "sparse" not in request.query:
+            files.network.observe_client_upload(size_bytes, time.monotonic() - began)
         arrival.write_all(numbers, data)
 
     await read_parts(request, arrival.parts, write)
@@ -276,17 +285,20 @@ async def listing(request: web.Request) -> web.StreamResponse:
 def _read_listing(store: Store, root: str, with_content: bool) -> tuple[bytes, dict[str, str]]:
     """The body of the response, and its headers. Raises Missing."""
     tree = store.tree(root)
-    kept = {KEPT: "1"} if store.keeps(root) else {}
+    headers = {KEPT: "1"} if store.keeps(root) else {}
+    if (held := store.find(root)) is not None and held.hole_bytes:
+        headers[DATA_BYTES] = str(held.data_bytes)
     if with_content and tree.size + len(tree.raw) <= WHOLE_BYTES:
         whole = bundles.pack_whole(store, tree)
         if whole is not None:
-            return whole, {"Content-Type": WHOLE_TREE, **kept}
-    return tree.raw, {"Content-Type": BYTES, **kept}
+            return whole, {"Content-Type": WHOLE_TREE, **headers}
+    return tree.raw, {"Content-Type": BYTES, **headers}
 
 
 @routes.get("/trees/{root}/parts", Policy(MEMBER, LOCAL, check=check_reads, held=True, for_workers=True))
 async def parts(request: web.Request) -> web.StreamResponse:
-    """Returns the concatenated bytes of ?parts=. A node that has the tree also accepts ?offset= and ?length=."""
+    """Returns the concatenated bytes of ?parts=. A node that has the tree also accepts ?offset= and ?length=, and
+    leaves out holes on request (`p2p.transfer.sparse_body`)."""
     check_query(request, "parts", "offset", "length")
     is_stripe = "offset" in request.query or "length" in request.query
     files, root = context(request).files, root_of(request)
@@ -302,11 +314,30 @@ async def parts(request: web.Request) -> web.StreamResponse:
         offset = query_int(request, "offset", least=0, most=size) or 0
         size = query_int(request, "length", least=1, most=size - offset) or size - offset
         pieces = _stripe(pieces, offset, size)
-    response = web.StreamResponse(headers={"Content-Type": BYTES, "Content-Length": str(size)})
+    head, headers = b"", {"Content-Type": BYTES}
+    if SPARSE in request.headers and (held := files.store.find(root)) is not None and held.hole_bytes:
+        head, pieces = await files.run(_without_holes, files.store, numbered, pieces)
+        size = len(head) + sum(piece.length for piece in pieces)
+        headers[SPARSE] = "1"
+    response = web.StreamResponse(headers={**headers, "Content-Length": str(size)})
     await response.prepare(request)
     if request.method != "HEAD":
-        await send(request, response, files, pieces)
+        await send(request, response, files, pieces, head)
     return response
+
+
+def _without_holes(store: Store, numbered: Parts, pieces: list[Piece]) -> tuple[bytes, list[Piece]]:
+    """The head of a sparse body, and the pieces that follow it."""
+    spans: list[Span] = []
+    with_data = []
+    position = 0
+    for id, offset, length in pieces:
+        whole = offset, offset + length
+        for start, end in store.content.data_ranges(id, *whole) if numbered.size_of(id) >= LEAST_BYTES else [whole]:
+            spans.append((position + start - offset, position + end - offset))
+            with_data.append(Piece(id, start, end - start))
+        position += length
+    return head_of(spans), with_data
 
 
 async def _archived_parts(request: web.Request, archive: Archive, tree: Tree) -> web.StreamResponse:

@@ -47,18 +47,21 @@ async def check_deposited(request: web.Request) -> None:
 
 @routes.post("/trees/deposit", Policy(NODE, LOCAL, accepts_bytes=True, for_workers=True))
 async def begin(request: web.Request) -> web.Response:
-    """Accepts the listing of a tree of the caller's ?attempts=JOB:N,…, and responds with the parts to send."""
-    check_query(request, "attempts")
+    """Accepts the listing of a tree of the caller's ?attempts=JOB:N,…, and responds with the parts to send.
+    ?data_bytes= is as for ``POST /trees``."""
+    check_query(request, "attempts", "data_bytes")
+    data_bytes = tree_requests.data_bytes_of(request)
     files, node = context(request).files, CALLER.get().untrusted_node
     attempts = [AttemptId(job, int(n)) for job, n in _ATTEMPT.findall(query_text(request, "attempts") or "")]
     if node and not (await files.leader.tree_rights(node, "", attempts)).may_deposit:
         raise _not_own(node)
     tree = await tree_requests.read_tree(request)
     with tree_requests.disk_errors():
-        deposit = await files.run(Deposit, files.store, tree, proofs := files.deposits.proofs(node))
+        deposit = await files.run(Deposit, files.store, tree, proofs := files.deposits.proofs(node), data_bytes)
         is_ready = deposit.arrival is None or await files.run(files.expect, deposit.arrival, proofs)
     files.deposits.open(node, tree.root, deposit)
-    return answer(request, {"missing": await files.run(lambda: ranges(deposit.missing())), "copying": not is_ready})
+    progress = {"missing": await files.run(lambda: ranges(deposit.missing())), "copying": not is_ready}
+    return answer(request, progress if data_bytes is None else {**progress, "sparse": True})
 
 
 def _deposit_of(request: web.Request) -> Deposit:
@@ -69,8 +72,8 @@ def _deposit_of(request: web.Request) -> Deposit:
 
 @routes.post("/trees/{root}/deposit", Policy(NODE, LOCAL, held=True, for_workers=True))
 async def take(request: web.Request) -> web.Response:
-    """Accepts the concatenated bytes of ?parts=."""
-    check_query(request, "parts")
+    """Accepts the concatenated bytes of ?parts=, with ?sparse=1 without their holes."""
+    check_query(request, "parts", "sparse")
     deposit = _deposit_of(request)
     await tree_requests.read_parts(request, deposit.parts, deposit.write)
     return answer(request, {})

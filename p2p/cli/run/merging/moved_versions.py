@@ -21,6 +21,7 @@ from coordination.wording import size_of
 from p2p.cli.run.ledger import Brought, Ledger
 from p2p.cli.run.local_project import LocalProject, copy, move, set_status
 from p2p.cli.run.merging import databases
+from p2p.transfer.holes import LEAST_BYTES, data_bytes_at
 from p2p.transfer.tree import Entry
 
 LIMIT_BYTES = 10 * 10**9
@@ -120,6 +121,13 @@ def trim(
         yield f"{limit}, and the cluster was not seen to have the rest; delete those that you do not need"
 
 
+def _space(path: Path, size: int) -> int:
+    if size >= LEAST_BYTES:
+        with suppress(OSError):
+            return min(data_bytes_at(path), size)
+    return size
+
+
 class _OlderVersions:
     """`deleted` has paths of the project, by their job and by whether they are from its upload."""
 
@@ -130,7 +138,8 @@ class _OlderVersions:
         self._sizes = cache(lambda job: set(self._stored(job).values()))
         ledger.moved = {place: brought for place, brought in ledger.moved.items() if not self._earlier.is_free(place)}
         self.files = {place: ledger.moved[place] for place in ledger.moved.keys() - set(newest)}
-        self.size = sum(brought.size for brought in self.files.values())
+        self._space = {place: _space(self._earlier.top / place, brought.size) for place, brought in self.files.items()}
+        self.size = sum(self._space.values())
         self.deleted: dict[tuple[str, bool], list[str]] = {}
 
     def delete_if_stored(self, place: str) -> None:
@@ -143,7 +152,7 @@ class _OlderVersions:
                 (self._earlier.top / member).unlink()
                 brought = self.files.pop(member)
                 del self._ledger.moved[member]
-                self.size -= brought.size
+                self.size -= self._space[member]
                 self.deleted.setdefault((brought.job, member.startswith(BEFORE)), []).append(member.partition("/")[2])
 
     def _is_stored(self, place: str) -> bool:

@@ -16,6 +16,7 @@ from p2p.filestore.store import Missing, Store
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES, chunk_length, digest_of, digests_of, object_id
 from p2p.transfer.durable import write_behind
+from p2p.transfer.holes import LEAST_BYTES, write_fully, write_sparse, zero_digest
 from p2p.transfer.tree import Entry
 
 Read = Callable[[int, int], bytes]  # takes an offset and a length
@@ -42,12 +43,20 @@ class Piece(NamedTuple):
     def entry(self, path: bytes) -> Entry:
         return Entry(path, stat.S_IFREG | 0o644, self.size, self.content)
 
-    def is_at(self, offset: int, read: Read) -> bool:
-        """Whether the data at this offset is this piece."""
+    def is_at(
+        self, offset: int, read: Read, is_hole: Callable[[int, int], bool] = lambda offset, length: False
+    ) -> bool:
+        """Whether the data at this offset is this piece. A chunk for which `is_hole` is true is not read."""
         for number, digest in enumerate(digests_of(self.content)):
-            if digest_of(read(offset + number * CHUNK_BYTES, chunk_length(self.size, number))) != digest:
+            chunk = offset + number * CHUNK_BYTES, chunk_length(self.size, number)
+            if not (self.is_zeros(number) and is_hole(*chunk)) and digest_of(read(*chunk)) != digest:
                 return False
         return True
+
+    def is_zeros(self, number: int) -> bool:
+        """Whether this is a whole chunk of zeros."""
+        is_whole = chunk_length(self.size, number) == CHUNK_BYTES
+        return is_whole and self.content.startswith(zero_digest(CHUNK_BYTES), number * DIGEST_BYTES)
 
 
 EMPTY = Piece(0, b"")
@@ -93,7 +102,7 @@ class Version(NamedTuple):
         return pieces
 
     def is_in(self, store: Store) -> bool:
-        return all(store.has_object(piece.object, piece.size) for piece in self.pieces if piece.size)
+        return all(store.has_object(piece.object, piece.size) for piece in set(self.pieces) if piece.size)
 
 
 class Notes(NamedTuple):
@@ -115,6 +124,20 @@ class Edition(NamedTuple):
     notes: Notes
 
 
+class _Span(NamedTuple):
+    """Bytes at an `offset` of a version, which are `skipped` bytes into one chunk of a piece."""
+
+    offset: int
+    length: int
+    piece: Piece
+    number: int
+    skipped: int
+
+    @property
+    def is_zeros(self) -> bool:
+        return self.piece.is_zeros(self.number)
+
+
 class Content:
     """Reads a version from the store, also on a job's behalf. Blocks. Raises Missing."""
 
@@ -124,16 +147,27 @@ class Content:
         self._pieces = version.by_offset()
         self._offsets = list(self._pieces)
 
-    def blocks(self, start: int, end: int) -> Iterator[bytes]:
+    def _spans(self, start: int, end: int) -> Iterator[_Span]:
         for offset in self._offsets[bisect_right(self._offsets, start) - 1 : bisect_right(self._offsets, end)]:
             piece = self._pieces[offset]
             first = max(start - offset, 0)
             last = min(end - offset, piece.size)
             while first < last:
                 number, skipped = divmod(first, CHUNK_BYTES)
-                block = by_node(read_chunk, self._store, piece, number)[skipped : skipped + last - first]
-                yield block
-                first += len(block)
+                length = min(last - first, CHUNK_BYTES - skipped)
+                yield _Span(offset + first, length, piece, number, skipped)
+                first += length
+
+    def _read(self, span: _Span) -> bytes:
+        if span.is_zeros:
+            return bytes(span.length)
+        return by_node(read_chunk, self._store, span.piece, span.number)[span.skipped : span.skipped + span.length]
+
+    def blocks(self, start: int, end: int) -> Iterator[bytes]:
+        return map(self._read, self._spans(start, end))
+
+    def _is_hole(self, offset: int, length: int) -> bool:
+        return all(span.is_zeros for span in self._spans(offset, offset + length))
 
     def read(self, offset: int, length: int) -> bytes:
         return b"".join(self.blocks(offset, offset + length))
@@ -146,7 +180,7 @@ class Content:
             if own.size == piece.size:
                 is_shared = own == piece
             else:
-                is_shared = offset + piece.size <= size and piece.is_at(offset, self.read)
+                is_shared = offset + piece.size <= size and piece.is_at(offset, self.read, self._is_hole)
             if not is_shared:
                 return offset
         return other.size
@@ -178,10 +212,14 @@ class Content:
         elif not others and not start:
             self._store.copy_object(first.entry(b"")._replace(mode=mode), target)
         else:
+            size = self.version.size
+            write = write_sparse if size - start >= LEAST_BYTES else write_fully
             with target.open("xb") as file:
-                for block in self.blocks(start, self.version.size):
-                    file.write(block)
-                    write_behind(file.fileno(), file.tell() - len(block), len(block))
+                for span in self._spans(start, size):
+                    if not span.is_zeros:
+                        write(file.fileno(), self._read(span), span.offset - start)
+                        write_behind(file.fileno(), span.offset - start, span.length)
+                file.truncate(max(size - start, 0))
                 os.fchmod(file.fileno(), mode & 0o777)
 
 

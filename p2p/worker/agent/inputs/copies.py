@@ -41,6 +41,7 @@ from p2p.system import disk_space
 from p2p.system.reach import Reach
 from p2p.transfer.content import digest_of
 from p2p.transfer.durable import delete
+from p2p.transfer.holes import LEAST_BYTES
 from p2p.transfer.tree import Entry, Tree
 from p2p.worker.folders import job_moves
 from p2p.worker.folders.job_folders import INPUT_COPIES
@@ -67,9 +68,10 @@ class Copy(NamedTuple):
     stamps: dict[bytes, Stamp]  # by path in the tree
 
 
-def disk_bytes(tree: Tree) -> int:
-    """Roughly the space that a copy takes."""
-    return sum(max(entry.size, BLOCK_BYTES) for entry in tree.entries)
+def disk_bytes(tree: Tree, store: Store) -> int:
+    """Roughly the space that a copy takes. Does not block."""
+    held = store.find(tree.root)
+    return sum(max(entry.size, BLOCK_BYTES) for entry in tree.entries) - (held.hole_bytes if held else 0)
 
 
 class InputCopies:
@@ -98,7 +100,7 @@ class InputCopies:
         """Writes `tree` at `target`, where nothing may be in its way. Later jobs reuse the files once the `attempt` has
         finished; with None, no files are reused. `user` is that of a confined job. Returns the bytes of disk that were
         written. `write` makes the files of a tree that is not in the store. Raises Missing, NoRoom, Stopped."""
-        top, size = os.fsencode(target), disk_bytes(tree)
+        top, size = os.fsencode(target), disk_bytes(tree, self._store)
         _make_skeleton(tree, top)
         stamps: dict[bytes, Stamp] = {}
         key = f"{tree.root}@{digest_of(user.encode()).hex()[:32]}" if user else tree.root
@@ -107,18 +109,22 @@ class InputCopies:
         missing = [entry for entry in tree.entries if entry.is_file and entry.path not in stamps]
         clones = write is None and bool(missing) and size >= REUSED_BYTES and self.can_clone(tree, target.parent)
         copied = [entry for entry in missing if self._store.content.is_packed(entry.object)] if clones else missing
-        written = sum(max(entry.size, BLOCK_BYTES) for entry in copied)
+        written = sum(map(self._disk_bytes, copied))
         with self._room_for(written if size >= REUSED_BYTES else 0) as wrote:
             for entry in missing:
                 if stop.is_set():
                     raise Stopped
                 stamps[entry.path] = self._write(entry, _at(top, entry.path), write, clone=clones)
-                wrote(max(entry.size, BLOCK_BYTES))
+                wrote(self._disk_bytes(entry))
         if attempt is not None and size >= REUSED_BYTES and behalf.by_node(lambda: self._detects_writes):
             behalf.by_node(
                 self._record, key, secrets.token_hex(8), attempt, Copy(behalf.by_node(_boot), top, size, stamps)
             )
         return written
+
+    def _disk_bytes(self, entry: Entry) -> int:
+        size = entry.size if entry.size < LEAST_BYTES else behalf.by_node(self._store.data_bytes, entry)
+        return max(size, BLOCK_BYTES)
 
     def _take_over(self, key: str, top: bytes, attempt: str) -> dict[bytes, Stamp]:
         with self._idle_copy(f"{key}+") as copy:

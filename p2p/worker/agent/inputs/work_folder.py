@@ -144,7 +144,7 @@ class WorkFolders:
 
     def _has_large(self, inputs: Mapping[str, str]) -> bool:
         found = filter(None, map(self._files.store.find, inputs.values()))
-        return any(held.size >= copies.LARGE_BYTES for held in found)
+        return any(held.data_bytes >= copies.LARGE_BYTES for held in found)
 
     def _lay_out(self, job: LocalJob, root: str | None) -> None:
         store, work = self._files.store, job.work
@@ -208,7 +208,7 @@ class WorkFolders:
         if replaced := [repr(f"{path}/{below}" if below else path) for below in conflicts]:
             notes.warnings.append(f"{path!r} replaced {job_warnings.first_of(replaced)} in the job's directory")
         mode, obstacle = mount_rules.mode_of(job), ""
-        large = disk_bytes(tree) >= copies.LARGE_BYTES
+        large = disk_bytes(tree, self._files.store) >= copies.LARGE_BYTES
         if mode == "overlay" or (mode == "auto" and large and not self.copies.can_clone(tree, job.folder)):
             obstacle = mount_rules.obstacle_to_input(job, path, tree, mode) or self._mount(job, tree, target)
             if not obstacle:

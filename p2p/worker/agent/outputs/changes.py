@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 import msgpack
 
+from p2p.transfer.holes import LEAST_BYTES, data_bytes_at
 from p2p.transfer.sending.choose import NEVER_SENT
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_layout import (
@@ -54,7 +55,8 @@ _ELF_CORE = re.compile(rb"\x7fELF.{12}(\x04\x00|\x00\x04)", re.DOTALL)  # e_type
 
 
 class Change(NamedTuple):
-    """A new or changed path, relative to the top of the working directory. A directory is one that cannot be read."""
+    """A new or changed path, relative to the top of the working directory. A directory is one that cannot be read.
+    `size` is without holes."""
 
     path: bytes
     size: int
@@ -91,7 +93,14 @@ def _await_tick(handle: int, after_ns: int) -> None:
 
 
 def changes(job: LocalJob) -> Iterator[Change]:
-    return (Change(path, stamp.size if stamp.is_file else 0, stamp.is_link) for path, stamp in changed(job))
+    return (Change(path, _data_bytes(job.work, path, stamp), stamp.is_link) for path, stamp in changed(job))
+
+
+def _data_bytes(top: Path, path: bytes, stamp: Stamp) -> int:
+    if stamp.is_file and stamp.size >= LEAST_BYTES:
+        with suppress(OSError):
+            return data_bytes_at(top / os.fsdecode(path))
+    return stamp.size if stamp.is_file else 0
 
 
 def changed(job: LocalJob, is_wanted: Callable[[bytes], bool] = lambda path: True) -> Iterator[tuple[bytes, Stamp]]:
@@ -122,7 +131,7 @@ def strays(job: LocalJob, since_ns: int | None = None) -> Iterator[Change]:
             start = os.fsencode(os.path.relpath(top, job.folder)) + b"/"
             for path, stamp, _ in walk(top, skips=lambda path, name: False, is_foreign=lambda path, names: False):
                 if stamp.is_file and stamp.mtime_ns >= since_ns:
-                    yield Change(start + path, stamp.size, is_link=False)
+                    yield Change(start + path, _data_bytes(top, path, stamp), is_link=False)
 
 
 def _beside_work(job: LocalJob) -> list[Path]:

@@ -24,7 +24,7 @@ Send = Callable[["Source", int, bytes], bytes]
 def folder_of(folder: Path, chunks: int = 6, small: int = 1) -> Path:
     """Create a folder with a file of `chunks` chunks and some small files."""
     folder.mkdir(parents=True)
-    (folder / "large").write_bytes(b"".join(bytes([n]) * CHUNK_BYTES for n in range(chunks)))
+    (folder / "large").write_bytes(b"".join(bytes([n + 1]) * CHUNK_BYTES for n in range(chunks)))
     (folder / "small").write_text("small")
     for n in range(1, small):
         (folder / f"small-{n}").write_text(f"small {n}")
