@@ -148,7 +148,8 @@ def copy_file(source: Path | str, target: Path | str) -> None:
 
 def copy_data(source: int, target: int, start: int, end: int) -> None:
     """Extends `target`, which ends at `start`, by that range of `source`."""
-    for offset, stop in data_ranges(source, start, end):
+    for first, stop in data_ranges(source, start, end):
+        offset = first
         while offset < stop and (data := pread(source, min(stop - offset, _COPY_BYTES), offset)):
             write_fully(target, data, offset)
             offset += len(data)

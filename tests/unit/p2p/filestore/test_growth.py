@@ -94,5 +94,5 @@ def test_slower_of_two_sources_does_not_rescan_its_batch_for_each_part(tmp_path:
     download._missing = set(range(ahead, count))  # the faster source has delivered the others
     batch = _Batch(deque(map(Number, range(count))), late_at=0.0)
     for _ in range(ahead):
-        download._came(batch, 1)
+        download._came(batch, 1, 1)
     assert lookups <= 3 * ahead

@@ -44,7 +44,7 @@ class Node:
         return list(self.trees)
 
     def find(self, root):
-        return SimpleNamespace(size=self.size)
+        return SimpleNamespace(size=self.size, hole_bytes=0)
 
     def has(self, root):
         return root in self.trees

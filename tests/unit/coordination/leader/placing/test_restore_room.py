@@ -57,6 +57,14 @@ async def leader(tmp_path: Path) -> AsyncIterator[Leader]:
         yield made
 
 
+async def test_holes_of_a_snapshot_need_no_room(leader: Leader) -> None:
+    job = await leader.interrupted()
+    leader.dispatcher.files.report(FilesReport("holder", "", 1, ROOTS[:1], whole=True, hole_bytes={ROOTS[0]: 3 * GB}))
+    assert await leader.ask("tiny", GB // 2) == []
+    assert "needs 1 GB of disk" in leader.why(job)
+    assert await leader.ask("small", GB) == [job]
+
+
 @pytest.mark.parametrize("history", ["released", "failed", "new leader", "manual retry"])
 async def test_a_job_waits_for_a_node_with_room_for_its_snapshot(leader: Leader, history: str) -> None:
     if history == "manual retry":

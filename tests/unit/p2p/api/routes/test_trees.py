@@ -138,7 +138,7 @@ async def test_full_disk_gives_507_and_the_upload_can_resume(
         await expects(only.a, large)
         target = f"/trees/{large.tree.root}/parts?parts="
         with monkeypatch.context() as full:
-            full.setattr("p2p.transfer.incoming.pwrite", no_room)
+            full.setattr("p2p.transfer.holes.pwrite", no_room)
             told = await only.a.ask("POST", f"{target}0", raw=b"small", headers=OCTETS)
             assert (told.status, "no room" in told.detail) == (507, True)
         assert (await only.a.ask("POST", f"{target}0", raw=b"small", headers=OCTETS)).body["missing"] == "1-2"

@@ -9,6 +9,8 @@ import pytest
 from coordination.errors import Refused
 from coordination.leader.grants import Rights
 from p2p.filestore.untrusted import readers
+from p2p.transfer.content import CHUNK_BYTES
+from p2p.transfer.sparse_body import encode
 from p2p.transfer.tree import Tree, tree_of
 from tests.unit.p2p.api.boxes import TOKEN
 from tests.unit.p2p.api.rented import CREDENTIAL, Rented, rented  # noqa: F401 - a fixture
@@ -80,3 +82,13 @@ async def test_node_deposits_for_its_own_attempt_and_sends_each_part_once(rented
         assert rented.leader.grants.has_deposited("rented", tree.root)
     assert (await rented.ask(rented.nodes.b, "POST", f"/trees/{first.root}/drop")).body == {"dropped": True}
     assert await status(rented, f"POST /trees/{rented.other.root}/drop", token=TOKEN) == 200
+
+
+async def test_deposit_of_a_sparse_file_needs_no_proof_of_its_zeros(rented: Rented) -> None:
+    tree = tree_of([file(b"map", bytes(2 * CHUNK_BYTES) + (end := bytes(9_000) + b"end"))])
+    path = f"/trees/deposit?attempts={rented.own.job}:1&data_bytes=4096"
+    response = await rented.ask(rented.nodes.b, "POST", path, tree.raw)
+    assert (response.body["missing"], response.body["sparse"]) == ("2", True)
+    assert await status(rented, f"POST /trees/{tree.root}/deposit?parts=2&sparse=1", encode([end])) == 200
+    assert await status(rented, f"POST /trees/{tree.root}/deposited") == 200
+    assert rented.nodes.b.files.store.verify(tree.root)

@@ -8,13 +8,13 @@ import random
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any
 
 import pytest
 
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.download import Unavailable
-from p2p.transfer.fetching import folder_changes
+from p2p.transfer.fetching import folder_changes, landing
 from p2p.transfer.fetching.landing import Landed, Wanted, land
 from p2p.transfer.fetching.selection import Selection
 from tests.unit.p2p.cli.cluster_files import FOLDER, FakeNode, Files, fake_node
@@ -125,15 +125,24 @@ def test_an_open_file_that_grew_is_extended_and_any_other_is_replaced(laptop: La
 def test_a_file_is_updated_after_a_full_disk_interrupted_an_append(
     laptop: Laptop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def write_half(source: BinaryIO, target: BinaryIO, length: int) -> None:
-        target.write(source.read(1))
+    def write_half(source: int, target: int, start: int, end: int) -> None:
+        os.pwrite(target, b"2", start)
         raise OSError(errno.ENOSPC, "No space left on device")
 
     laptop.fetch({"log": b"1"})
     with monkeypatch.context() as patch, pytest.raises(OSError, match="No space"):
-        patch.setattr(shutil, "copyfileobj", write_half)
+        patch.setattr(landing, "copy_data", write_half)
         laptop.fetch({"log": b"123"})
     assert (laptop.fetch({"log": b"123"}).differing, laptop.files()) == ((), {"log": b"123"})
+
+
+def test_a_sparse_file_grows_in_place_with_its_holes(laptop: Laptop) -> None:
+    first = b"start" + bytes(2 << 20)
+    laptop.fetch({"map": first})
+    inode = (laptop.out / "map").stat().st_ino
+    laptop.fetch({"map": (second := first + b"more" + bytes(9 << 20)), "twin": second})
+    assert laptop.files() == {"map": second, "twin": second} and (laptop.out / "map").stat().st_ino == inode
+    assert sum(path.stat().st_blocks * 512 for path in laptop.out.iterdir()) < 100_000
 
 
 def test_a_hard_link_of_the_user_does_not_grow(laptop: Laptop, tmp_path: Path) -> None:

@@ -46,7 +46,7 @@ async def downloads(folder, *, is_far=True, age_seconds=0, size=1, leader_error=
     job.started_ms = (time.time() - age_seconds) * 1000
     files = SimpleNamespace(
         store=SimpleNamespace(has=lambda root: root == OLD),
-        listed_anywhere=AsyncMock(return_value=SimpleNamespace(size=size)),
+        data_bytes_of=AsyncMock(return_value=size),
         free_bytes=AsyncMock(return_value=100),
         ensure=AsyncMock(side_effect=download_error),
     )

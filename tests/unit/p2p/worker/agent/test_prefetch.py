@@ -39,6 +39,9 @@ class Node:
     async def holders(self, roots):
         return {root: ["source"] for root in roots}
 
+    async def data_bytes_of(self, root):
+        return (await self.listed_anywhere(root)).size
+
     async def listed_anywhere(self, root):
         return self.tree
 
