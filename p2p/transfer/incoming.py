@@ -150,8 +150,8 @@ class Incoming:
             }
             come = {number for number in written | {wanted[-1]} if self._is_there(number, file.fileno())}
         soiled = written - come
-        is_fixed = status.st_nlink > 1 or not status.st_mode & 0o200
-        if status.st_size > self.sizes[id] or (is_fixed and (soiled or not come.issuperset(wanted))):
+        is_writable = status.st_nlink == 1 and status.st_mode & 0o200
+        if status.st_size > self.sizes[id] or not (is_writable or (come.issuperset(wanted) and not soiled)):
             path.unlink()  # too long, or a changed file that must not be written to
             return []
         for number in soiled:

@@ -108,14 +108,19 @@ class PartsResponse:
         self._extents: Extents | None = None
         if SPARSE in response.headers:
             try:
-                self._extents = Extents(self._read(table_bytes(self._read(COUNT.size), size)), size)
+                self._extents = Extents(self._read_raw(table_bytes(self._read_raw(COUNT.size), size)), size)
             except BadExtents as error:
                 raise LinkBroken(f"a node's response {error}") from None
         data_bytes = size if self._extents is None else self._extents.data_bytes
         self.measured_bytes = data_bytes if shows_rate(data_bytes, size) else 0
 
-    def _read(self, length: int) -> bytes:
+    def _read_raw(self, length: int) -> bytes:
         read_into(self._response, memoryview(data := bytearray(length)))
+        return bytes(data)
+
+    def read(self, length: int) -> bytes:
+        """The next bytes of the parts."""
+        deque(self.fill(memoryview(data := bytearray(length)), length), maxlen=0)
         return bytes(data)
 
     def fill(self, buffer: memoryview, piece_bytes: int) -> Iterator[int]:

@@ -29,6 +29,7 @@ class SparseOffer:
 
     def post(self, post: Callable[[str, bytes], dict[str, Any]], path: str) -> dict[str, Any]:
         """Posts the tree's list to `path`, and returns the response."""
+        self.is_accepted = False
         if self._sparse:
             try:
                 response = post(f"{path}{'&' if '?' in path else '?'}data_bytes={self._data_bytes}", self._tree.raw)
@@ -38,7 +39,6 @@ class SparseOffer:
             else:
                 self.is_accepted = bool(response.get("sparse"))
                 return response
-        self.is_accepted = False
         return post(path, self._tree.raw)
 
     def applies_to(self, parts: Parts, numbers: Iterable[int]) -> bool:

@@ -127,6 +127,10 @@ SUPERSEDED = {
 
 # Replacements in the source of a test or page that would otherwise wait forever, or stop before its other checks.
 EDITS = {
+    "ec71545f": {
+        # Holes do not count towards the size of an upload.
+        "file.truncate((1 << 30) + 1)": "__import__('os').posix_fallocate(file.fileno(), 0, (1 << 30) + 1)",
+    },
     "2fa1dd11": {
         # A voter that is new, or has stalled, adds a warning until it has caught up.
         'lines = p2pctl("status", via=three["n4"]).out.splitlines()\n    assert len(lines) == 7': (

@@ -58,11 +58,10 @@ class NodeSource:
         with self._links.to(node) as link, link.get(f"/trees/{root}/parts?parts={ranges(numbers)}") as response:
             body = PartsResponse(response, sum(parts.lengths[number] for number in numbers))
             for number in numbers:
-                buffer = bytearray(parts[number].length)
-                sum(body.fill(memoryview(buffer), len(buffer)))
-                if digest_of(buffer) != parts[number].digest:
+                chunk = body.read(parts.lengths[number])
+                if digest_of(chunk) != parts[number].digest:
                     raise LinkBroken(f"a node's copy is corrupt; check it with POST /trees/{root}/verify?node=NODE")
-                chunks.append(bytes(buffer))
+                chunks.append(chunk)
         return chunks
 
 

@@ -22,7 +22,7 @@ from coordination.jobs.values.ignored_files import REMEDY, VARIABLE, IgnoredFile
 from coordination.wording import size_of
 from p2p.system import disk_space
 from p2p.transfer.durable import delete
-from p2p.transfer.holes import LEAST_BYTES, copy_file, data_bytes_at
+from p2p.transfer.holes import copy_file
 from p2p.transfer.sending import credentials
 from p2p.transfer.sending.choose import MARKS, NEVER_SENT, OF_A_NODE, folders_above
 from p2p.transfer.sending.omitted import covers, directory_of
@@ -103,8 +103,6 @@ class Copier:
         for path, stamp in self._walk(pattern):
             if covers(pattern, path) and not os.path.lexists(self._work / path):
                 sizes[path] = stamp.size if stamp.is_file else 0
-                if sizes[path] >= LEAST_BYTES:
-                    sizes[path] = data_bytes_at((self._source / path).resolve())
                 total += sizes[path]
             if total > self._free_bytes:
                 raise _TooLarge(f"it has more than {size_of(self._free_bytes)}")

@@ -19,7 +19,7 @@ def test_terabyte_map_is_uploaded_copied_given_to_a_job_and_fetched(tmp_path: Pa
         node = cluster.start().leader()
         assert p2pctl("files", "put", source, "data", "--json", via=node).json["sent"] < LITTLE_BYTES
         script = 'echo more >> data/map && cp data/* "$P2P_OUTPUT_DIR"'
-        job = node.submit(command=["sh", "-c", f'cd "$P2P_INPUT_DIR" && {script}'], inputs={"data": {"name": "data"}})
+        job = node.submit(command=["sh", "-c", f'cd "$P2P_INPUT_DIR" && {script}'], inputs={"data": "data"})
         node.wait_for(job, "completed")
         p2pctl("fetch", job, tmp_path / "back", via=node)
         assert all(disk_bytes(node.data / "files" / "objects") < LITTLE_BYTES for node in cluster.all)

@@ -112,7 +112,7 @@ def test_folder_that_cannot_be_uploaded_is_rejected_with_the_reason(
 
 def test_upload_of_more_than_a_gigabyte_needs_confirmation(running_node: NodeProcess, project: Path) -> None:
     with (project / "weights").open("wb") as file:
-        file.truncate((1 << 30) + 1)
+        os.posix_fallocate(file.fileno(), 0, (1 << 30) + 1)
     words = command(("submit", "--working-dir", ".", "--", "true"))
     env = environment(running_node, PYTHONPATH=str(ROOT))
     with OnTerminal(words, width=200, cwd=project, env=env) as seen:

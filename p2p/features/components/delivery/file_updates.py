@@ -14,6 +14,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import accumulate
 from pathlib import Path
+from typing import BinaryIO
 
 from p2p.features.components.delivery.editions import Content, Kind
 from p2p.features.components.delivery.ledger import Ledger, Row, unpacked_rows
@@ -22,7 +23,8 @@ from p2p.features.components.delivery.plan import Plan, Write
 from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, is_database
 from p2p.features.components.sqlite.rows import last_rows
 from p2p.filestore.store import Store
-from p2p.transfer.content import CHUNK_BYTES, read_start
+from p2p.transfer.content import CHUNK_BYTES, read_fully, read_start
+from p2p.transfer.holes import LEAST_BYTES, data_ranges, may_have_holes
 from p2p.worker.folders import job_moves
 
 STEP_NS = 1_000  # between the times of two files, which a float can tell apart
@@ -134,7 +136,10 @@ class FileUpdates:
         staged = self._staged / os.fsdecode(name)
         handle = os.open(self._local.path(name), _APPEND)
         with os.fdopen(handle, "ab") as file, staged.open("rb") as lines:
-            shutil.copyfileobj(lines, file, CHUNK_BYTES)
+            if (status := os.fstat(lines.fileno())).st_size >= LEAST_BYTES and may_have_holes(status):
+                _append_with_holes(lines.fileno(), file, status.st_size)
+            else:
+                shutil.copyfileobj(lines, file, CHUNK_BYTES)
             file.flush()
             os.utime(handle, ns=(self._rows[name].mtime_ns,) * 2)
         staged.unlink()
@@ -179,6 +184,17 @@ class FileUpdates:
                 if row.last_rows:
                     self._remove_side_files(name)
                 self._local.remove(name)
+
+
+def _append_with_holes(source: int, file: BinaryIO, size: int) -> None:
+    copied = 0
+    for start, end in [*data_ranges(source, 0, size), (size, size)]:
+        if start > copied:
+            file.flush()
+            file.truncate(os.fstat(file.fileno()).st_size + start - copied)
+        for offset in range(start, end, CHUNK_BYTES):
+            file.write(read_fully(source, min(CHUNK_BYTES, end - offset), offset))
+        copied = end
 
 
 def _row(write: Write, path: Path) -> Row:

@@ -55,12 +55,16 @@ _ELF_CORE = re.compile(rb"\x7fELF.{12}(\x04\x00|\x00\x04)", re.DOTALL)  # e_type
 
 
 class Change(NamedTuple):
-    """A new or changed path, relative to the top of the working directory. A directory is one that cannot be read.
-    `size` is without holes."""
+    """A new or changed path, relative to the top of the working directory. A directory is one that cannot be read."""
 
     path: bytes
     size: int
     is_link: bool
+    hole_bytes: int = 0
+
+    @property
+    def data_bytes(self) -> int:
+        return self.size - self.hole_bytes
 
 
 def start_folder(job: LocalJob) -> bytes:
@@ -93,14 +97,13 @@ def _await_tick(handle: int, after_ns: int) -> None:
 
 
 def changes(job: LocalJob) -> Iterator[Change]:
-    return (Change(path, _data_bytes(job.work, path, stamp), stamp.is_link) for path, stamp in changed(job))
-
-
-def _data_bytes(top: Path, path: bytes, stamp: Stamp) -> int:
-    if stamp.is_file and stamp.size >= LEAST_BYTES:
-        with suppress(OSError):
-            return data_bytes_at(top / os.fsdecode(path))
-    return stamp.size if stamp.is_file else 0
+    for path, stamp in changed(job):
+        size = stamp.size if stamp.is_file else 0
+        hole_bytes = 0
+        if size >= LEAST_BYTES:
+            with suppress(OSError):
+                hole_bytes = max(size - data_bytes_at(job.work / os.fsdecode(path)), 0)
+        yield Change(path, size, stamp.is_link, hole_bytes)
 
 
 def changed(job: LocalJob, is_wanted: Callable[[bytes], bool] = lambda path: True) -> Iterator[tuple[bytes, Stamp]]:
@@ -131,7 +134,7 @@ def strays(job: LocalJob, since_ns: int | None = None) -> Iterator[Change]:
             start = os.fsencode(os.path.relpath(top, job.folder)) + b"/"
             for path, stamp, _ in walk(top, skips=lambda path, name: False, is_foreign=lambda path, names: False):
                 if stamp.is_file and stamp.mtime_ns >= since_ns:
-                    yield Change(start + path, _data_bytes(top, path, stamp), is_link=False)
+                    yield Change(start + path, stamp.size, is_link=False)
 
 
 def _beside_work(job: LocalJob) -> list[Path]:

@@ -167,9 +167,11 @@ def _within(found: Sequence[Change], limit_bytes: int) -> tuple[list[Change], li
     kept: list[Change] = []
     left: list[Change] = []
     free = limit_bytes
-    for change in sorted(found, key=lambda change: (totals[_top(change)], _top(change), change.size, change.path)):
-        if change.size <= free and len(kept) < MAX_ENTRIES:
-            free -= change.size
+    for change in sorted(
+        found, key=lambda change: (totals[_top(change)], _top(change), change.data_bytes, change.path)
+    ):
+        if change.data_bytes <= free and len(kept) < MAX_ENTRIES:
+            free -= change.data_bytes
             kept.append(change)
         else:
             left.append(change)
@@ -216,7 +218,7 @@ def _summary(found: Sequence[Change]) -> str:
 def _totals(found: Sequence[Change]) -> Counter[bytes]:
     totals: Counter[bytes] = Counter()
     for change in found:
-        totals[_top(change)] += change.size
+        totals[_top(change)] += change.data_bytes
     return totals
 
 

@@ -8,12 +8,14 @@ from pathlib import Path
 import pytest
 
 from coordination.http.link import Links
+from p2p.features.components.delivery import file_updates
 from p2p.features.components.delivery.editions import Content, Piece, Version
 from p2p.filestore import local_parts
 from p2p.filestore.backup.archive import Archive
 from p2p.filestore.backup.bucket import open_bucket
 from p2p.filestore.backup.save import FolderSource, Saver
 from p2p.filestore.keeper import NoRoom
+from p2p.filestore.loans import Loan
 from p2p.filestore.store import Incoming, Store
 from p2p.filestore.unpack import unpack
 from p2p.transfer import incoming
@@ -128,3 +130,27 @@ def test_delivered_file_of_several_pieces_keeps_holes(tmp_path: Path, start: int
     Content(Version((first, zeros, first, zeros), 0o100644, 0), store).write(tmp_path / "delivered", 0, start)
     assert (tmp_path / "delivered").read_bytes() == b"".join(chunks * 2)[start:]
     assert max(disk_bytes(tmp_path / "delivered"), store.used_bytes) < LITTLE_BYTES
+
+
+def test_appended_delivery_keeps_holes(tmp_path: Path) -> None:
+    write_pages(tmp_path / "staged", 3 * CHUNK_BYTES, [PAGE_BYTES, CHUNK_BYTES])
+    (tmp_path / "delivered").write_bytes(b"start")
+    with (tmp_path / "staged").open("rb") as staged, (tmp_path / "delivered").open("ab") as file:
+        file_updates._append_with_holes(staged.fileno(), file, 3 * CHUNK_BYTES)
+    assert (tmp_path / "delivered").read_bytes() == b"start" + (tmp_path / "staged").read_bytes()
+    assert disk_bytes(tmp_path / "delivered") < LITTLE_BYTES
+
+
+def test_lent_file_is_read_between_its_holes(tmp_path: Path, source: Scanned) -> None:
+    entry, store = source.tree.entries[0], Store(tmp_path / "store")
+    tree, path = tree_of([entry]), source.files[entry.object]
+    with path.open("rb") as file:
+        status = os.fstat(file.fileno())
+        store.loans.add(Loan(entry, bytes(path), status.st_ino, status.st_mtime_ns, "job", file.fileno()), tree.root)
+        store.add(tree, {}, link=False)
+        spans = store.content.data_ranges(entry.object, 0, entry.size)
+        found = store.content.read((entry.object, start, end - start) for start, end in spans)
+        assert found == [os.pread(file.fileno(), end - start, start) for start, end in spans]
+    assert store.find(tree.root).data_bytes == sum(map(len, found)) == 12 * PAGE_BYTES
+    store.own(entry)
+    assert store.verify(tree.root) and 0 < store.used_bytes < LITTLE_BYTES
