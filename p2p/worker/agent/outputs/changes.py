@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 import msgpack
 
+from p2p.transfer.holes import LEAST_BYTES, data_bytes_at
 from p2p.transfer.sending.choose import NEVER_SENT
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_layout import (
@@ -59,6 +60,11 @@ class Change(NamedTuple):
     path: bytes
     size: int
     is_link: bool
+    hole_bytes: int = 0
+
+    @property
+    def data_bytes(self) -> int:
+        return self.size - self.hole_bytes
 
 
 def start_folder(job: LocalJob) -> bytes:
@@ -91,7 +97,13 @@ def _await_tick(handle: int, after_ns: int) -> None:
 
 
 def changes(job: LocalJob) -> Iterator[Change]:
-    return (Change(path, stamp.size if stamp.is_file else 0, stamp.is_link) for path, stamp in changed(job))
+    for path, stamp in changed(job):
+        size = stamp.size if stamp.is_file else 0
+        hole_bytes = 0
+        if size >= LEAST_BYTES:
+            with suppress(OSError):
+                hole_bytes = max(size - data_bytes_at(job.work / os.fsdecode(path)), 0)
+        yield Change(path, size, stamp.is_link, hole_bytes)
 
 
 def changed(job: LocalJob, is_wanted: Callable[[bytes], bool] = lambda path: True) -> Iterator[tuple[bytes, Stamp]]:
