@@ -111,8 +111,10 @@ class HangWatchLoop(Loop):
             found = members(roots, self._worker.runner.runner_pid)
             return [samples.take((stat for stat, owner in found if owner == key), gpus[key]) for key in gpus]
 
+        began_at = time.monotonic()
         for attempt, sample in zip(attempts, await in_thread(take) if attempts else (), strict=True):
-            attempt.inquiry.add_sample(sample)
+            if not _was_paused(attempt.job, began_at):
+                attempt.inquiry.add_sample(sample)
 
     def _start_probe(self, attempt: _Attempt) -> None:
         is_free = len(self._probing) < MOST_PROBES and attempt.probing not in self._probing
@@ -124,7 +126,9 @@ class HangWatchLoop(Loop):
         began_at = time.monotonic()
         try:
             attempt.point = await in_thread(point_of, attempt.job.folder)
-            attempt.inquiry.add_probe(activity, await probes.take(activity), began_at)
+            probe = await probes.take(activity)
+            if probe.work or not _was_paused(attempt.job, began_at):
+                attempt.inquiry.add_probe(activity, probe, began_at)
         except OSError as error:
             self._failed(error)
 
@@ -165,6 +169,11 @@ class HangWatchLoop(Loop):
             await self._worker.kill_attempt(job, HUNG, answer.restart)
         elif job.nodes > 1 and report.is_certain and report.silent_seconds < 2 * inquiry.limit_seconds:
             self.interval_seconds = HURRY_SHARE * self._least_seconds / TURNS
+
+
+def _was_paused(job: LocalJob, since: float) -> bool:
+    """What a pause for a snapshot makes a job look like is no evidence of a hang, and no excuse for one."""
+    return job.pausing.locked() or job.paused_at >= since
 
 
 def _report_of(attempt: _Attempt, finding: Finding | None, now: float) -> HangReport:

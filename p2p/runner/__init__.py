@@ -5,7 +5,7 @@ runner (`session`, `daemon`) share only a Unix socket. `recorder` writes each st
 to `supervisor`, which launches the process through `starts`, `spawn` and `posix_spawn`, and later reaps it.
 `background_tasks` runs the log cap (`logs`), memory polling (`memory`), activity sampling and the cleanup
 after a killed runner (`orphans`). `launch` and `serve` start the daemon. `masker` and `masking` keep secrets out of
-the logs, and `confinement` restricts the jobs of members.
+the logs, `confinement` restricts the jobs of members, and `pauses` stops a job's processes while its files are copied.
 
 Invariants (each has a test):
 

@@ -10,11 +10,12 @@ import asyncio
 import contextlib
 import itertools
 import os
+import socket
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, cast
 
-from p2p.runner.address import connect_to
+from p2p.runner.address import PAUSE_SOCKET_NAME, connect_to
 from p2p.runner.environment import NOTHING, as_text, layers
 from p2p.runner.launch import launch
 from p2p.runner.linux import inherited
@@ -79,6 +80,15 @@ class RunnerClient:
     def takes_signals(self) -> bool:
         """Whether the runner follows the `signal` of `stop`."""
         return self._link is not None and self._link.takes_signals
+
+    @property
+    def pauses(self) -> bool:
+        """Whether the runner serves `connect_for_pause`. May be read from any thread."""
+        return (link := self._link) is not None and link.pauses
+
+    def connect_for_pause(self) -> socket.socket:
+        """A connection to a `p2p.runner.pauses.holder`. May be called from any thread. Raises OSError."""
+        return connect_to(self._directory, PAUSE_SOCKET_NAME)
 
     @property
     def start_fields(self) -> frozenset[str]:
@@ -228,7 +238,7 @@ class _Link(asyncio.Protocol):
         self.pid: int | None = None
         self.version: str | None = None
         self.shares_env = self.reads_rows = self.enters = False
-        self.takes_signals = False
+        self.takes_signals = self.pauses = False
         self.start_fields: frozenset[str] = frozenset()
         self.inherited: inherited.Inherited | None = None
         self.differences: Sequence[str] = ()
@@ -327,7 +337,7 @@ class _Link(asyncio.Protocol):
             self.pid, self.version = message["pid"], message["version"]
             self.shares_env, self.reads_rows = message.get("shares_env", False), message.get("rows", False)
             self.start_fields, self.enters = start_fields(message), message.get("enters", False)
-            self.takes_signals = message.get("signals", False)
+            self.takes_signals, self.pauses = message.get("signals", False), message.get("pauses", False)
             if "inherited" in message:
                 self.inherited = inherited.Inherited.from_wire(message["inherited"])
         elif kind == "displaced":

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from p2p.runner.address import LOG_NAME, listen_in
+from p2p.runner.address import LOG_NAME, PAUSE_SOCKET_NAME, listen_in
 from p2p.runner.attempts import EXITED, Attempt
 from p2p.runner.background_tasks import BackgroundTasks
 from p2p.runner.linux import signals
@@ -65,6 +65,8 @@ class Daemon:
         supervisor.set_listening = signals.listen(on_sigchld=supervisor.on_child_ended, on_sigterm=self._on_sigterm)
         self._explain_lost_records()
         supervisor.sweep_containers()
+        for_pauses = listen_in(self._directory, PAUSE_SOCKET_NAME)
+        loop.add_reader(for_pauses, supervisor.pauses.admit, for_pauses)
         listener = listen_in(self._directory)
         server = await loop.create_unix_server(lambda: Session(self), sock=listener)
         self.log(f"ready, pid {os.getpid()}, {len(self._supervisor.attempts)} attempts on record")
@@ -82,6 +84,8 @@ class Daemon:
             tasks = [group.create_task(background.restart_after_errors(function)) for function in functions]
             await self._ended.wait()
             server.close()
+            loop.remove_reader(for_pauses)
+            for_pauses.close()
             for task in tasks:
                 task.cancel()
         if self._session is not None:
@@ -119,6 +123,7 @@ class Daemon:
         self._supervisor.sweep_containers()
         if self._supervisor.groups is not None:
             self._supervisor.groups.tidy()
+            self._supervisor.groups.thaw_overdue()
         alone = self._session is None and time.monotonic() - self._alone_since > ALONE_SECONDS
         if alone and not self._supervisor.attempts and not self._ending:
             self.log("exiting: no client and no attempts")

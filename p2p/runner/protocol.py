@@ -13,6 +13,7 @@ A ``hello`` announces optional features:
 - ``enters``: an ``enter`` starts another process in a running attempt, with its environment and limits. In a
   confined attempt, the last argument is the name of an abstract socket, to which the runner connects it.
 - ``signals``: a ``stop`` may have a ``signal``, which the main process's group gets instead of SIGTERM.
+- ``pauses``: the runner pauses processes for connections to a second socket (`p2p.runner.pauses`).
 - ``fields``: the fields of `StartSpec` that the runner knows. It ignores all others.
 - ``inherited``: the client's limits, umask and groups, and in the response those that new jobs get from now on.
 """
@@ -30,7 +31,7 @@ from p2p.runner.confinement.policy import Policy
 from p2p.runner.environment import NOTHING, Added, Environment
 
 PROTOCOL = 1  # increment when an older peer could misunderstand a newer one
-VERSION = "0.14.0"  # of the runner's code; the orchestrator replaces a runner of another version once that is idle
+VERSION = "0.15.0"  # of the runner's code; the orchestrator replaces a runner of another version once that is idle
 
 MAX_FRAME_BYTES = 32 * 1024 * 1024
 MAX_REPORTS_PER_FRAME = 1_000  # with 5 KB of error each, 5 MB: far below a frame

@@ -94,6 +94,7 @@ class Session(asyncio.Protocol):
             "rows": True,
             "enters": True,
             "signals": True,
+            "pauses": True,
             "fields": protocol.StartSpec._fields,
         }
         if "inherited" in message and message.get("protocol") == protocol.PROTOCOL:

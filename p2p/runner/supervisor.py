@@ -39,6 +39,8 @@ from p2p.runner.linux.processes import JobMark
 from p2p.runner.logs import LogPair, cap_once, tail
 from p2p.runner.masker import Masker
 from p2p.runner.masking import Mask
+from p2p.runner.pauses import freezer
+from p2p.runner.pauses.server import PauseServer
 from p2p.runner.protocol import Key, StartSpec
 from p2p.runner.starts import THREADS, Starts
 
@@ -86,6 +88,7 @@ class ProcessSupervisor:
         self.groups: Groups | None = None  # made when the first attempt needs one
         self._kernel_log = kernel_log
         self.containers = Containers(directory / records.FOLDER, log)
+        self.pauses = PauseServer()
         self.busy = asyncio.Event()  # set by each spawn
         self.limited = asyncio.Event()  # set by each spawn with a memory limit
 
@@ -310,7 +313,8 @@ class ProcessSupervisor:
         """Signals the other processes if the main one was idle since the last check, or at ``latest`` in any case."""
         stat = None if attempt.reaped else processes.read_stat(attempt.command_pid or 0)
         now = self._loop.time()
-        if stat is None or now >= latest or (stat.state == "S" and stat.cpu_seconds == cpu_before):
+        is_idle = stat is not None and stat.state == "S" and stat.cpu_seconds == cpu_before
+        if stat is None or now >= latest or (is_idle and not freezer.is_frozen(stat.pid)):
             self._signal_others(attempt)
         else:
             again = min(now + LOOK_SECONDS, latest)
@@ -349,6 +353,7 @@ class ProcessSupervisor:
 
     def _signal(self, attempt: Attempt) -> None:
         """Signals each process group that holds an unreaped child of ours: SIGTERM once each, SIGKILL every time."""
+        self._end_pause(attempt)
         groups = set() if attempt.reaped or attempt.pid is None else {attempt.pid}
         for stray in attempt.strays:
             groups.add(os.getpgid(stray))
@@ -368,6 +373,12 @@ class ProcessSupervisor:
             attempt.signalled.add(group)
             processes.signal_group(group, signal.SIGTERM)
             processes.signal_group(group, signal.SIGCONT)
+
+    def _end_pause(self, attempt: Attempt) -> None:
+        """A pause must not use up the grace period."""
+        self.pauses.end(attempt.key)
+        if attempt.group is not None and self.groups is not None:
+            self.groups.thaw_soon(attempt.group)
 
     # -- reaping
 
@@ -552,11 +563,13 @@ def _patience(attempt: Attempt) -> float:
 
 
 def _next_dead() -> tuple[int, int, resource.struct_rusage] | None:
-    try:
-        pid, status, usage = os.wait4(-1, os.WNOHANG)
-    except ChildProcessError:
-        return None
-    return (pid, status, usage) if pid else None
+    while True:
+        try:
+            pid, status, usage = os.wait4(-1, os.WNOHANG)
+        except ChildProcessError:
+            return None
+        if not os.WIFSTOPPED(status):  # the stops of a pause are reported even without WUNTRACED
+            return (pid, status, usage) if pid else None
 
 
 def _now_ms() -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import os
 import socket
@@ -48,4 +47,15 @@ def address(name: str) -> str:
 
 def entrance_address(job_folder: str) -> str:
     """Where the init of a job's container takes the node's requests to start another process."""
-    return address(f"p2p-entrance-{hashlib.sha256(os.fsencode(job_folder)).hexdigest()[:32]}")
+    return address(f"p2p-entrance-{_digest(job_folder)}")
+
+
+def pause_address(job_folder: str) -> str:
+    """Where it takes the node's requests to pause processes."""
+    return address(f"p2p-pause-{_digest(job_folder)}")
+
+
+def _digest(job_folder: str) -> str:
+    import hashlib  # loads OpenSSL (3 MB), which the runner does not need
+
+    return hashlib.sha256(os.fsencode(job_folder)).hexdigest()[:32]

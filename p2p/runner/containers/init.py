@@ -24,9 +24,10 @@ from typing import Any
 
 from p2p.runner.confinement import restriction
 from p2p.runner.containers import entry_points, hub_home, unkept
-from p2p.runner.containers.channel import TERM_MAIN, Channel, address
+from p2p.runner.containers.channel import TERM_MAIN, Channel, address, pause_address
 from p2p.runner.containers.entrance import Entrance
 from p2p.runner.linux import process_tree, processes
+from p2p.runner.pauses.server import PauseServer
 from p2p.system.exit_codes import NOT_RUNNABLE, of_failed_start
 
 IMAGE_PATH = "/.p2p/image-path"  # in the PATH that the keeper sends, this stands for the image's own
@@ -75,8 +76,10 @@ def _run(keeper: Channel, order: dict[str, Any], env: dict[str, str], streams: l
     has_entrypoint = order["has_entrypoint"]
     activated = partial(entry_points.environment_behind, child.pid) if has_entrypoint else dict
     entrance = Entrance(env, stderr, activated, is_confined=bool(order.get("confinement")))
-    keeper.send({"pid": child.pid})
-    outcome = Job(child.pid, order["leftover_seconds"], order["stop_signal"]).watch(keeper, wakeups, entrance)
+    job = Job(child.pid, order["leftover_seconds"], order["stop_signal"])
+    with _listening(pause_address(processes.host_folder(env))) as for_pauses:
+        keeper.send({"pid": child.pid})
+        outcome = job.watch(keeper, wakeups, entrance, for_pauses)
     unkept.report(order["searched"], order["kept"], since_ns, rescue=order["rescue"], folder=order["folder"])
     return outcome | {"out_of_memory": order["has_memory_limit"] and _oom_kills() > kills}
 
@@ -90,10 +93,13 @@ class Job:
         self._kill_at: float | None = None
         self._stopping = False
         self._signalled: dict[int, str] = {}  # command lines, by pid
+        self._pauses = PauseServer()
 
-    def watch(self, keeper: Channel, wakeups: int, entrance: Entrance) -> dict[str, Any]:
+    def watch(
+        self, keeper: Channel, wakeups: int, entrance: Entrance, for_pauses: socket.socket | None
+    ) -> dict[str, Any]:
         """Returns the outcome once no process is left."""
-        sources = [wakeups, keeper.socket.fileno()]
+        sources = [wakeups, keeper.socket.fileno(), *([for_pauses.fileno()] if for_pauses else [])]
         while self._reap():
             left = None if self._kill_at is None else self._kill_at - time.monotonic()
             if left is not None and left <= 0:
@@ -102,6 +108,8 @@ class Job:
             ready = [] if keeper.has_message else select.select(sources + entrance.descriptors, [], [], left)[0]
             if set(entrance.descriptors) & set(ready):
                 entrance.admit(is_exiting=self._stopping or bool(self._outcome))
+            if for_pauses and for_pauses.fileno() in ready:
+                self._pauses.admit(for_pauses)
             if wakeups in ready and signal.SIGTERM in os.read(wakeups, 4096):  # from `docker stop`
                 self._terminate(TERM_MAIN)
             if keeper.has_message or keeper.socket.fileno() in ready:
@@ -124,6 +132,8 @@ class Job:
                 return False
             if not pid:
                 break
+            if os.WIFSTOPPED(status):  # by a pause
+                continue
             if pid == self._main and not self._outcome:
                 used = [usage.ru_utime, usage.ru_stime, usage.ru_maxrss / 1024]
                 self._outcome = {"code": os.waitstatus_to_exitcode(status), "usage": used}
@@ -137,12 +147,14 @@ class Job:
 
     def _interrupt(self, number: int) -> None:
         self._stopping = True
+        self._pauses.end()
         if not self._outcome:
             self._signalled |= dict.fromkeys(processes.signal_as_terminal(self._main, number), "")
 
     def _terminate(self, whom: str) -> None:
         """Signals the main process or the others, once each. Without `whom`, the command has exited."""
         self._stopping |= bool(whom)
+        self._pauses.end()
         for stat, _ in process_tree.members({os.getpid(): True}):
             is_meant = (stat.pid == self._main) == (whom == TERM_MAIN) and stat.pid != os.getpid()
             if is_meant and stat.pid not in self._signalled:
@@ -155,6 +167,18 @@ def signal_descendants(pid: int, number: int) -> None:
     for stat, _ in process_tree.members({pid: True}):
         if stat.pid != pid:
             processes.signal_exactly(stat.pid, stat.start, number)
+
+
+@contextmanager
+def _listening(name: str) -> Iterator[socket.socket | None]:
+    with socket.socket(socket.AF_UNIX) as listener:
+        try:
+            listener.bind(name)
+            listener.listen()
+        except OSError:  # the job runs anyway
+            yield None
+        else:
+            yield listener
 
 
 def _environment(order: dict[str, Any], home: str) -> dict[str, str]:

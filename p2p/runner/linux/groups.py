@@ -22,10 +22,13 @@ import contextlib
 import errno
 import os
 import re
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
+
+from p2p.runner.linux import thaw
 
 ROOT_FILE = "cgroup.type"  # exists in every cgroup except the root
 MOVE_ROUNDS = 20
@@ -81,8 +84,13 @@ class Group:
         with contextlib.suppress(OSError):
             _write(self._path / "cgroup.kill", "1")
 
+    def thaw(self) -> None:
+        """Ends a pause. Blocks as `enter` does."""
+        thaw.thaw_all(str(self._path))
+
     def remove(self) -> bool:
         """Returns False if the group still has a process."""
+        self.thaw()
         try:
             self._path.rmdir()
         except OSError as error:
@@ -109,10 +117,7 @@ class Groups:
             raise Unusable(f"{error.filename or 'cgroup'}: {error.strerror}") from error
 
     def make(self, job: str, attempt: int, limit_mb: int) -> Group:
-        name = f"job-{_UNSAFE.sub('_', job)[:80]}.{attempt}"
-        if _UNSAFE.search(job) or len(job) > 80:
-            name += "-" + _short_hash(job.encode(errors="replace"))
-        path = self.base / name
+        path = self.base / _name(job, attempt)
         path.mkdir(exist_ok=True)
         try:
             _write(path / "memory.max", str(limit_mb << 20))
@@ -127,6 +132,13 @@ class Groups:
     def enter_soon(self, group: Group, pid: int) -> None:
         """Calls ``Group.enter`` on another thread, as it blocks."""
         self._thread.submit(self._enter, group, pid)
+
+    def thaw_soon(self, group: Group) -> None:
+        self._thread.submit(group.thaw)
+
+    def thaw_overdue(self) -> None:
+        """Ends the pauses whose node and guard were both killed. Called every second."""
+        self._thread.submit(self._thaw_overdue)
 
     def remove(self, group: Group) -> None:
         if not group.remove():
@@ -143,6 +155,10 @@ class Groups:
         with contextlib.suppress(OSError):
             self.base.rmdir()
 
+    def _thaw_overdue(self) -> None:
+        for path in self.base.glob("job-*"):
+            thaw.thaw_all(str(path), due_by=time.monotonic())
+
     def _enter(self, group: Group, pid: int) -> None:
         try:
             group.enter(pid)
@@ -150,14 +166,34 @@ class Groups:
             self._log(f"cannot move pid {pid} to its memory cgroup: {error}; polling its memory instead")
 
 
-def _where() -> tuple[Path, Path]:
-    """The root of the visible cgroups, and the cgroup of this process. Raises ``Unusable``."""
-    own = next((line[3:] for line in Path("/proc/self/cgroup").read_text().splitlines() if line.startswith("0::")), "")
-    for line in Path("/proc/self/mountinfo").read_text().splitlines():
+def of_process(pid: int) -> Path | None:
+    try:
+        return _where(pid)[1]
+    except (Unusable, OSError):
+        return None
+
+
+def is_of(group: Path, job: str, attempt: int) -> bool:
+    """Whether a runner has made this cgroup for that attempt."""
+    return group.name == _name(job, attempt) and group.parent.name.startswith("p2p-")
+
+
+def _name(job: str, attempt: int) -> str:
+    name = f"job-{_UNSAFE.sub('_', job)[:80]}.{attempt}"
+    if _UNSAFE.search(job) or len(job) > 80:
+        name += "-" + _short_hash(job.encode(errors="replace"))
+    return name
+
+
+def _where(pid: int | str = "self") -> tuple[Path, Path]:
+    """The root of the visible cgroups, and the cgroup of a process. Raises ``Unusable``."""
+    memberships = Path(f"/proc/{pid}/cgroup").read_text(errors="surrogateescape").splitlines()
+    own = next((line[3:] for line in memberships if line.startswith("0::")), "")
+    for line in Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines():
         fields, _, kind = line.partition(" - ")
         if kind.split()[0] == "cgroup2":
             inside, mount = fields.split()[3:5]
-            relative = os.path.relpath(own, inside)  # what is mounted may be a part of the tree
+            relative = os.path.relpath(own or ".", inside)  # what is mounted may be a part of the tree
             if own and not relative.startswith(".."):
                 return Path(mount), Path(mount, relative)
     raise Unusable("cgroup v2 is not mounted here, or not the part of it that this process is in")

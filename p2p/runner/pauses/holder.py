@@ -6,6 +6,7 @@ side, or at its limit. The holder sends an empty string before any process resum
 
 from __future__ import annotations
 
+import os
 import socket
 import threading
 import time
@@ -48,7 +49,7 @@ class Holder:
 
     def __init__(self, connection: socket.socket, *, has_reaper: bool) -> None:
         self._connection, self._has_reaper = connection, has_reaper
-        self.request: Request | None = None
+        self.key: tuple[str, int] | None = None  # of the attempt, once the request has arrived
         self.is_done = False
 
     def start(self) -> None:
@@ -67,17 +68,17 @@ class Holder:
             self._connection.settimeout(REQUEST_SECONDS)
             node = Channel(self._connection)
             message = node.receive()
-            self.request = Request(**{name: message[name] for name in Request._fields if name in message})
+            request = Request(**{name: message[name] for name in Request._fields if name in message})
         except (OSError, TypeError, ValueError):
             pass
         else:
-            self._supervise(node, self.request)
+            self.key = (request.job, request.attempt)
+            self._supervise(node, request)
         finally:
             self._close()
 
     def _supervise(self, node: Channel, request: Request) -> None:
-        user = (request.user[0], request.user[1]) if request.user else None
-        tracer = Tracer(user, request.quiet_seconds)
+        tracer = Tracer(_user_of(request), request.quiet_seconds)
         thread = threading.Thread(target=self._trace, args=(node, request, tracer), name="tracer", daemon=True)
         with alarm.waking_after(request.limit_seconds):
             thread.start()
@@ -93,9 +94,8 @@ class Holder:
         if first_ready([connection], 0.0) is not None:  # the node has stopped waiting
             return
         processes.set_name(THREAD_NAME)
-        user = job_user.JobUser("", request.user[0], request.user[1], (), "") if request.user else None
         try:
-            with job_user.acting(user):
+            with job_user.acting(_user_of(request)):
                 tracer.stop(_to_trace(request), began + request.stop_seconds)
             thread = threading.get_native_id() if tracer.seized else 0
             node.send(Response(sorted(tracer.paused), list(tracer.obstacles.items()), thread)._asdict())
@@ -111,10 +111,17 @@ class Holder:
         self.is_done = True
 
 
-def is_holding(pid: int) -> bool:
+def is_traced(pid: int) -> bool:
     """Whether a pause has stopped this process, and not a debugger."""
     tracer = processes.tracer_of(pid)
     return bool(tracer) and processes.name_of(tracer) == THREAD_NAME
+
+
+def _user_of(request: Request) -> job_user.JobUser | None:
+    """None in a container's init, which runs as that user already."""
+    if not request.user or os.geteuid() != 0:
+        return None
+    return job_user.JobUser("", request.user[0], request.user[1], (), "")
 
 
 def _to_trace(request: Request) -> list[tuple[int, int]]:

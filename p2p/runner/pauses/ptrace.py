@@ -20,8 +20,12 @@ _libc.ptrace.argtypes, _libc.ptrace.restype = [ctypes.c_long] * 4, ctypes.c_long
 
 
 def seize(thread: int) -> None:
-    """Attaches to a thread, which stops before it runs any more of its own code. Raises OSError."""
+    """Attaches to a thread without stopping it. Raises OSError."""
     _request(_SEIZE, thread)
+
+
+def interrupt(thread: int) -> None:
+    """Has a tracee stop before it runs any more of its own code. Raises OSError."""
     _request(_INTERRUPT, thread)
 
 

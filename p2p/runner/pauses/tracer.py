@@ -9,57 +9,27 @@ from __future__ import annotations
 import errno
 import os
 import threading
-import time
-from collections.abc import Iterable
-from contextlib import nullcontext, suppress
-from dataclasses import dataclass, field
-from pathlib import Path
+from contextlib import suppress
 
 from p2p.runner.linux import processes
 from p2p.runner.pauses import ptrace, restarts
+from p2p.runner.pauses.stopping import Stopper, vfork_child
+from p2p.system.job_user import JobUser
 
-FIRST_CHECK_SECONDS, LONGEST_CHECK_SECONDS = 0.0002, 0.01  # between two checks of threads that have not stopped yet
 DEBUGGED = "it runs under a debugger"
-BUSY = "it did not finish a system call in time"
-_WAITS_FOR_VFORK = ("wait_for_vfork_done", "kernel_clone", "_do_fork", "do_fork")  # by version of Linux
+SEIZE_TRIES = 5
 _ALL_THREADS = 0x40000000  # __WALL in <linux/wait.h>
 
 
-@dataclass(slots=True)
-class _Process:
-    pid: int
-    start: int
-    earlier_children: set[int] = field(default_factory=set)  # those that it had before the pause
+class Tracer(Stopper):
+    """Belongs to one thread, which must exit after `resume`. `user` is that of the processes, if this process is
+    root's and they are not. `quiet_seconds` is the time since their previous pause."""
 
-
-class Tracer:
-    """Belongs to one thread, which must exit after `resume`. `user` is the uid and gid of the processes, if they are
-    not this process's. `quiet_seconds` is the time since their previous pause."""
-
-    def __init__(self, user: tuple[int, int] | None, quiet_seconds: float) -> None:
+    def __init__(self, user: JobUser | None, quiet_seconds: float) -> None:
+        super().__init__()
         self._user, self._quiet_seconds = user, quiet_seconds
         self.seized: dict[int, int] = {}  # the pid of each thread
-        self.paused: set[int] = set()
-        self.obstacles: dict[int, str] = {}  # by pid
         self._stopped: set[int] = set()  # threads
-
-    def stop(self, requested: Iterable[tuple[int, int]], deadline: float) -> None:
-        """Takes pids with their start times. Also stops the children that these processes create meanwhile."""
-        waiting = {pid: _Process(pid, start, _children(pid)) for pid, start in requested}
-        interval = FIRST_CHECK_SECONDS
-        while waiting:
-            is_late = time.monotonic() >= deadline
-            for process in list(waiting.values()):
-                if (children := self._advance(process)) is not None:
-                    del waiting[process.pid]
-                    for stat in filter(None, map(processes.read_stat, children - self.paused - self.obstacles.keys())):
-                        waiting.setdefault(stat.pid, _Process(stat.pid, stat.start))
-            if is_late:
-                self.obstacles |= dict.fromkeys(waiting, BUSY)
-                return
-            if waiting:
-                time.sleep(interval)
-                interval = min(2 * interval, LONGEST_CHECK_SECONDS)
 
     def resume(self) -> None:
         """Passes each signal on explicitly, because a ``wait4(-1)`` of this process may have consumed the stop."""
@@ -79,41 +49,48 @@ class Tracer:
                 with suppress(OSError):
                     os.waitid(os.P_PID, thread, os.WEXITED | os.WNOHANG | _ALL_THREADS)
 
-    def _advance(self, process: _Process) -> set[int] | None:
-        """Returns None while the process is still stopping, and then the children that must stop too."""
-        pid = process.pid
-        stat = processes.read_stat(pid)
-        if stat is None or stat.start != process.start:
-            return set()
+    def _advance(self, pid: int) -> None:
+        """A seized thread that waits in vfork counts as stopped, because it stops as soon as that call returns."""
         threads = processes.live_threads(pid)
         for thread in threads - self._stopped:
-            if obstacle := self._seize(pid, thread):
+            if obstacle := self._interrupt(pid, thread):
                 self.obstacles[pid] = obstacle
-                return set()
-        unstopped = [thread for thread in threads if not self._has_stopped(thread)]
-        vforked = {_vfork_child(pid, thread) for thread in unstopped}
-        if 0 in vforked or processes.live_threads(pid) != threads:
-            return None
-        if threads:
+                return
+        stopped = [self._has_stopped(thread) or self._waits_in_vfork(pid, thread) for thread in threads]
+        if threads and all(stopped) and processes.live_threads(pid) == threads:
             self.paused.add(pid)
-        return vforked | (_children(pid) - process.earlier_children)
 
-    def _seize(self, pid: int, thread: int) -> str:
-        """Returns the obstacle, if there is one."""
-        if thread in self.seized and (thread != pid or processes.tracer_of(pid)):  # an exec replaces the main thread
-            return ""
-        try:
-            with ptrace.real_ids(*self._user) if self._user else nullcontext():
-                ptrace.seize(thread)
-        except OSError as error:
-            tracer = processes.tracer_of(f"{pid}/task/{thread}")
-            if tracer != threading.get_native_id():
-                stat = processes.read_stat(f"{pid}/task/{thread}")
+    def _interrupt(self, pid: int, thread: int) -> str:
+        """Returns the obstacle, if there is one. A thread that calls exec takes the id of the main thread, so the
+        kernel is asked each time whether a thread is seized, and a refusal may concern the former main thread."""
+        path = f"{pid}/task/{thread}"
+        for _ in range(SEIZE_TRIES):
+            try:
+                if (tracer := processes.tracer_of(path)) not in (0, threading.get_native_id()):
+                    return DEBUGGED
+                if not tracer:
+                    self._seize(thread)
+                self.seized[thread] = pid
+                ptrace.interrupt(thread)
+                return ""
+            except OSError as error:
+                stat, reason = processes.read_stat(path), error.strerror
                 if error.errno == errno.ESRCH or stat is None or not stat.alive:
                     return ""
-                return DEBUGGED if tracer else f"this system does not allow tracing it ({error.strerror})"
-        self.seized[thread] = pid
-        return ""
+        return f"this system does not allow tracing it ({reason})"
+
+    def _seize(self, thread: int) -> None:
+        try:
+            ptrace.seize(thread)
+        except PermissionError:
+            if self._user is None:
+                raise
+            with ptrace.real_ids(self._user.uid, self._user.gid):
+                ptrace.seize(thread)
+
+    def _waits_in_vfork(self, pid: int, thread: int) -> bool:
+        is_seized = processes.tracer_of(f"{pid}/task/{thread}") == threading.get_native_id()
+        return is_seized and bool(vfork_child(pid, thread))
 
     def _has_stopped(self, thread: int) -> bool:
         if ptrace.held_signal(thread) is None:
@@ -122,17 +99,3 @@ class Tracer:
             self._stopped.add(thread)
             restarts.arrange(thread, self._quiet_seconds)
         return thread in self._stopped
-
-
-def _children(pid: int) -> set[int]:
-    if not processes.lists_children():
-        return processes.children(pid)
-    return {child for thread in processes.live_threads(pid) for child in processes.children_of_thread(pid, thread)}
-
-
-def _vfork_child(pid: int, thread: int) -> int:
-    """The child for whose exec a seized thread waits, or 0. The thread cannot stop before then, nor write."""
-    with suppress(OSError, IndexError):
-        if Path(f"/proc/{pid}/task/{thread}/wchan").read_text() in _WAITS_FOR_VFORK:
-            return processes.children_of_thread(pid, thread)[-1]
-    return 0

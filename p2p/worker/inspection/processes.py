@@ -15,8 +15,10 @@ from typing import Literal, NamedTuple, get_args
 from p2p.runner.containers.record import KEEPER_NAME
 from p2p.runner.linux import process_tree, processes
 from p2p.runner.linux.processes import Stat
+from p2p.runner.pauses.freezer import is_frozen
+from p2p.runner.pauses.holder import is_traced
 from p2p.worker.gpu.devices import Holder
-from p2p.worker.inspection.waits import Wait, wait_of
+from p2p.worker.inspection.waits import PAUSED, Wait, wait_of
 
 Key = tuple[str, int]
 
@@ -48,15 +50,20 @@ class Sample(NamedTuple):
     stat: Stat
     read_bytes: int | None
     written_bytes: int | None
+    is_paused: bool = False  # for a snapshot or a delivery
 
 
 def sample_of(stat: Stat) -> Sample:
+    """The state is read again if it is that of a tracee, because a pause may have ended since."""
+    is_paused = is_traced(stat.pid) or is_frozen(stat.pid)
+    if stat.state == "t" and not is_paused and not processes.tracer_of(stat.pid):
+        stat = processes.read_stat(stat.pid) or stat
     try:
         lines = Path(f"/proc/{stat.pid}/io").read_bytes().splitlines()
     except OSError:
-        return Sample(time.monotonic(), stat, None, None)
+        return Sample(time.monotonic(), stat, None, None, is_paused)
     found = {name: int(value) for name, _, value in (line.partition(b": ") for line in lines)}
-    return Sample(time.monotonic(), stat, found.get(b"read_bytes"), found.get(b"write_bytes"))
+    return Sample(time.monotonic(), stat, found.get(b"read_bytes"), found.get(b"write_bytes"), is_paused)
 
 
 def command_of(stat: Stat) -> str:
@@ -102,7 +109,8 @@ def describe(
     written = _rate(earlier.written_bytes, sample.written_bytes, seconds)
     threads = threads_of(stat.pid, MOST_THREADS)
     works = cpu >= LEAST_CPU_SHARE or max(read or 0, written or 0) >= LEAST_BYTES
-    state = ENDED if not stat.alive else STOPPED if stat.state in "Tt" else WORKS if works else WAITS
+    is_stopped = stat.state in "Tt" and not sample.is_paused
+    state = ENDED if not stat.alive else STOPPED if is_stopped else WORKS if works else WAITS
     held = [holder.memory_mb or 0 for holder in holders if holder.pid == stat.pid]
     return Process(
         pid=stat.pid,
@@ -110,7 +118,7 @@ def describe(
         depth=depth,
         command=command,
         state=state,
-        wait=_wait(stat.pid, threads) if state == WAITS else None,
+        wait=None if state != WAITS else PAUSED if sample.is_paused else _wait(stat.pid, threads),
         idle=Idle() if state == WORKS else idle,
         threads=max(len(threads), 1),
         cpu_percent=round(100 * cpu, 1),

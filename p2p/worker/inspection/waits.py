@@ -70,6 +70,9 @@ class Wait(NamedTuple):
         return f"{self.words}: {self.file}" if self.file else self.words
 
 
+PAUSED = Wait("stopped", "is paused for a moment, while its files are copied")
+
+
 def wait_of(pid: int, thread: int, *, disk: bool) -> Wait:
     """`disk` means that the thread is in uninterruptible sleep."""
     function = _read(f"/proc/{pid}/task/{thread}/wchan").decode(errors="replace")
