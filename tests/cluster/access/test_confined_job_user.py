@@ -14,6 +14,7 @@ from p2p.features.environments.installation import LARGE_BYTES
 from tests.cluster.access.test_job_user import USER, needs_root, public, public_python
 from tests.support import cli
 from tests.support.nodes import NodeProcess, wait_until
+from tests.support.pauses import paused_by_parent
 from tests.support.platforms import containers, kernels
 from tests.support.secured import TOKEN, log_of, secured_node
 from tests.support.servers import registry
@@ -130,3 +131,13 @@ def test_exec_is_confined_after_a_restart_of_the_node(site: Site, place: str) ->
     assert site.p2pctl("cancel", job).code == 0
     record = node.wait_for(job, "cancelled")
     assert (record["attempt"], record["unconfined_on"]) == (1, [])
+
+
+@pytest.mark.parametrize("place", ["host", "image"])
+def test_job_is_paused_by_its_parent(site: Site, place: str) -> None:
+    node, options = site.node, ("--image", site.image) * (place == "image")
+    job = site.p2pctl("submit", "--no-cwd", *options, "--", "sh", "-c", "echo ready; exec sleep 100000").out.strip()
+    wait_until(lambda: "ready" in log_of(node, job))
+    with paused_by_parent(node, job, image=site.image * (place == "image"), user=USER if site.uid else None):
+        assert site.p2pctl("cancel", job).code == 0
+        node.wait_for(job, "cancelled")

@@ -24,6 +24,7 @@ from tests.support import forked_shell, inside
 from tests.support.cli import begin, p2pctl
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
+from tests.support.pauses import paused_by_parent
 from tests.support.platforms import containers
 from tests.support.platforms.containers import Engine
 from tests.support.platforms.dockerfiles import Dockerfile
@@ -199,6 +200,16 @@ def test_processes_and_ports_are_those_in_the_container(site: Site) -> None:
     shown = str(site.node.request("GET", f"/jobs/{job}/processes")[1])
     assert "sleep 1000" in shown and "httpd" in shown and "keeper" not in shown
     site.p2pctl("cancel", job)
+    wait_until(lambda: not site.engine.containers())
+
+
+def test_init_pauses_the_command_until_the_job_is_stopped(site: Site) -> None:
+    job = site.start("trap 'echo saved; exit 3' TERM; sleep 1000 & echo ready; wait")
+    with paused_by_parent(site.node, job, image=site.image):
+        pass
+    with paused_by_parent(site.node, job, image=site.image):
+        site.p2pctl("cancel", job)
+        wait_until(lambda: "saved" in log_of(site.node, job))
     wait_until(lambda: not site.engine.containers())
 
 

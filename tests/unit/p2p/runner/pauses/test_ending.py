@@ -16,7 +16,7 @@ import pytest
 from p2p.runner.linux import groups, processes
 from p2p.worker.snapshots import pausing
 from tests.support.nodes import ROOT
-from tests.support.patience import HUNG, patient
+from tests.support.patience import HUNG
 from tests.unit.p2p.runner.pauses.conftest import FREEZER, RUNNER, until
 
 WAITER = "echo $$; read line < gate; echo resumed"
@@ -57,7 +57,8 @@ async def pausing_node(job, limit_seconds):
 
 async def test_pause_ends_at_its_limit(job, monkeypatch):
     await job.start("sh", "-c", WAITER)
-    monkeypatch.setattr(pausing, "LIMIT_SECONDS", patient(SHORT_SECONDS))
+    monkeypatch.setattr(pausing, "LIMIT_SECONDS", SHORT_SECONDS)
+    monkeypatch.setattr(pausing, "STOP_SHARE", 1.0)
     async with job.paused() as pause:
         assert await job.finish() == (0, ["resumed"])
         assert not pause.is_on()
@@ -105,7 +106,8 @@ async def test_pause_ends_when_the_runner_dies(job):
 @pytest.mark.parametrize("way", [RUNNER], indirect=True)
 async def test_pause_ends_when_the_runner_is_suspended(job, monkeypatch):
     await job.start("sh", "-c", WAITER)
-    monkeypatch.setattr(pausing, "LIMIT_SECONDS", patient(SHORT_SECONDS))
+    monkeypatch.setattr(pausing, "LIMIT_SECONDS", SHORT_SECONDS)
+    monkeypatch.setattr(pausing, "STOP_SHARE", 1.0)
     async with job.paused() as pause:
         if pause.is_on():
             os.kill(job.node.client.runner_pid, signal.SIGSTOP)

@@ -8,7 +8,6 @@ import pwd
 import signal
 import subprocess
 import time
-from pathlib import Path
 
 import pytest
 

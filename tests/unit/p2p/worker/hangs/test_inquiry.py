@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -137,6 +138,20 @@ def test_hang_after_ten_seconds_of_steps_is_certain() -> None:
     job.run(2 * TURN, STEPS)
     seconds, finding = job.run(900, NOTHING) or pytest.fail("no finding")
     assert (seconds, finding.doubt) == (60, "")
+
+
+async def test_sample_from_a_pause_is_neither_evidence_nor_an_excuse() -> None:
+    job = LocalJob(id="a", attempt=1, spec=ClaimedSpec({}), directory="", pid=os.getpid())
+    allocations = SimpleNamespace(jobs={job.key: job})
+    worker: Any = SimpleNamespace(allocations=allocations, runner=SimpleNamespace(runner_pid=None))
+    loop = HangWatchLoop(worker, Reading, AsyncMock())
+    (attempt,) = loop._running()
+    attempt.inquiry = Mock()
+    with job.pausing:
+        await loop._sample([attempt])
+    assert not attempt.inquiry.add_sample.called
+    await loop._sample([attempt])
+    assert attempt.inquiry.add_sample.called
 
 
 def test_busy_gpu_at_a_low_and_flat_draw_is_stuck() -> None:
