@@ -15,14 +15,14 @@ from p2p.system.job_user import JobUser
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots import pausing
-from tests.support.nodes import NodeProcess
+from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
 
 
 @contextmanager
 def paused_by_parent(node: NodeProcess, job: str, *, image: str = "", user: str | None = None) -> Iterator[int]:
     """Pauses the main process of the first attempt, checks that its parent traces it, and yields its pid."""
-    pid = node.request("GET", f"/jobs/{job}/processes")[1]["processes"][0]["pid"]
+    pid = wait_until(lambda: node.request("GET", f"/jobs/{job}/processes")[1]["processes"])[0]["pid"]
     folder, spec = str((node.data / "jobs").resolve() / f"{job}.1"), ClaimedSpec({"image": image} if image else {})
     local = LocalJob(
         id=job, attempt=1, spec=spec, directory=folder, pid=pid, user=JobUser.named(user) if user else None

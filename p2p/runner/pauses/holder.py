@@ -33,7 +33,7 @@ class Request(NamedTuple):
     processes: Sequence[Sequence[int]]  # pids with their start times
     stop_seconds: float  # for the processes to stop
     limit_seconds: float  # of the whole pause
-    quiet_seconds: float  # since the job's previous pause
+    quiet_seconds: float  # see `restarts.arrange`
     frozen: Sequence[int] = ()  # of these processes; they are traced only for `restarts`
     user: Sequence[int] = ()  # the uid and gid of the job, if they are not the node's
 

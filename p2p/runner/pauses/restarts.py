@@ -1,7 +1,8 @@
 """Has the kernel repeat a system call that a pause has interrupted.
 
 Linux repeats most calls after a stop, but those below fail with EINTR (signal(7)). A repeated call starts its timeout
-again. It is therefore repeated only if it began after the previous pause, so that pauses cannot postpone it forever.
+again, which would delay the timers of a program that handles EINTR. A call with a timeout is therefore repeated only
+if that is short, and shorter than a recent interval between pauses, so that pauses cannot postpone it forever.
 
 This works only on x86-64. On Arm, the result has already overwritten the call's first argument.
 """
@@ -15,6 +16,7 @@ from pathlib import Path
 
 from p2p.runner.pauses import ptrace
 
+LONGEST_TIMEOUT_SECONDS = 3.0
 _IS_SUPPORTED = platform.machine() == "x86_64"
 _R10, _RAX, _RDX, _ORIG_RAX, _CS = 7, 10, 12, 15, 17  # in `user_regs_struct`
 _CS_64_BIT = 0x33
@@ -26,13 +28,16 @@ _CALLS = {_SEMOP, *_MILLISECONDS, *_TIMESPEC}
 
 
 def arrange(thread: int, quiet_seconds: float) -> None:
-    """Takes a stopped tracee, and the time since the end of its previous pause."""
+    """Takes a stopped tracee, and the longest of the recent intervals between its pauses."""
     if not _IS_SUPPORTED:
         return
     with suppress(OSError):  # it was killed
         registers = ptrace.registers(thread)
         is_interrupted = registers[_RAX] == -errno.EINTR and registers[_ORIG_RAX] in _CALLS
-        if is_interrupted and registers[_CS] == _CS_64_BIT and _timeout_seconds(thread, registers) < quiet_seconds:
+        if not is_interrupted or registers[_CS] != _CS_64_BIT:
+            return
+        timeout_seconds = _timeout_seconds(thread, registers)
+        if timeout_seconds <= LONGEST_TIMEOUT_SECONDS and timeout_seconds < quiet_seconds:
             ptrace.set_register(thread, _RAX, -_ERESTARTNOHAND)
 
 

@@ -23,7 +23,7 @@ _ALL_THREADS = 0x40000000  # __WALL in <linux/wait.h>
 
 class Tracer(Stopper):
     """Belongs to one thread, which must exit after `resume`. `user` is that of the processes, if this process is
-    root's and they are not. `quiet_seconds` is the time since their previous pause."""
+    root's and they are not. `quiet_seconds` is for `restarts.arrange`."""
 
     def __init__(self, user: JobUser | None, quiet_seconds: float) -> None:
         super().__init__()

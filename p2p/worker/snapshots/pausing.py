@@ -11,6 +11,7 @@ from __future__ import annotations
 import json
 import socket
 import time
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
@@ -28,6 +29,7 @@ from p2p.worker.attempt.local_job import LocalJob
 LIMIT_SECONDS = 3.0
 STOP_SHARE = 0.5  # of the limit, for the processes to finish their system calls
 END_SECONDS = 3.0  # for the holder to confirm that the processes run again
+MOST_RESTARTS = 3  # of one system call that has a timeout, by pauses in quick succession
 MOST_RESPONSE_BYTES = 1 << 20
 NOT_ALLOWED = "an earlier attempt failed just after a pause"
 NO_RESPONSE = "the process that pauses it did not respond in time"
@@ -49,6 +51,7 @@ class Pause:
 class Pauser:
     def __init__(self, job: LocalJob, runner: RunnerClient | None = None) -> None:
         self._job, self._runner = job, runner
+        self._intervals = deque[float](maxlen=MOST_RESTARTS)  # the seconds before each of the last pauses
 
     @contextmanager
     def paused(self, processes: Sequence[Stat]) -> Iterator[Pause]:
@@ -63,7 +66,7 @@ class Pauser:
 
     def _pause(self, starts: dict[int, int], stack: ExitStack) -> Pause:
         job, began = self._job, time.monotonic()
-        quiet_seconds = began - job.paused_at
+        self._intervals.append(began - job.paused_at)
         stop_by, deadline = began + LIMIT_SECONDS * STOP_SHARE, began + LIMIT_SECONDS
         afterwards = stack.enter_context(ExitStack())
         freezer = self._freeze(starts, stop_by, deadline, stack)
@@ -73,7 +76,7 @@ class Pauser:
             processes=[(pid, start) for pid, start in starts.items() if pid in frozen or pid not in moved],
             stop_seconds=stop_by - time.monotonic(),
             limit_seconds=deadline - time.monotonic(),
-            quiet_seconds=quiet_seconds,
+            quiet_seconds=max(self._intervals),
             frozen=sorted(frozen),
             user=() if job.user is None else (job.user.uid, job.user.gid),
         )

@@ -12,10 +12,11 @@ from pathlib import Path
 import pytest
 
 from p2p.runner.linux import processes
-from p2p.runner.pauses import ptrace
+from p2p.runner.pauses import ptrace, restarts
 from p2p.runner.pauses.tracer import DEBUGGED
 from p2p.worker.inspection import processes as inspection
 from p2p.worker.inspection import summary
+from p2p.worker.snapshots import pausing
 from tests.support.platforms.programs import lack, needs
 from tests.unit.p2p.runner.pauses.conftest import FREEZER, NODE, RUNNER, python, until
 
@@ -94,21 +95,26 @@ async def test_epoll_wait_without_a_timeout_is_restarted(job):
 
 
 @on_x86
-@pytest.mark.parametrize("way", [RUNNER], indirect=True)
+@pytest.mark.parametrize("way", [NODE], indirect=True)
+@pytest.mark.parametrize(("longest_seconds", "restarted"), [(999, 0), (1_000, pausing.MOST_RESTARTS)])
 @pytest.mark.parametrize(
     ("call", "function"),
     [
         ("'epoll_wait', poll.fileno(), buffer, 1, 1_000_000", "poll"),
         ("'sigtimedwait', buffer, None, (ctypes.c_long * 2)(1000, 0)", "sigtimedwait"),
     ],
+    ids=["epoll_wait", "sigtimedwait"],
 )
-async def test_pauses_cannot_postpone_a_timeout_twice(job, call, function):
-    await job.start(*python(f"{CALLS}call({call}); os.read(gate, 1)"))
-    for _ in range(2):
+async def test_pauses_postpone_only_a_short_timeout_and_not_forever(
+    job, monkeypatch, call, function, longest_seconds, restarted
+):
+    monkeypatch.setattr(restarts, "LONGEST_TIMEOUT_SECONDS", longest_seconds)
+    await job.start(*python(f"{CALLS}call({call})"))
+    for _ in range(restarted + 1):
         await waits_in(job, function)
-        assert job.lines[1:] == []
         await job.pause_often(1)
-    assert (await job.finish())[1][0].endswith(" -1")
+    await job.node.exited("job")
+    assert job.lines[1].endswith(" -1")
 
 
 COUNTER = """
