@@ -19,6 +19,8 @@ from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
 from tests.unit.p2p.runner.pauses.conftest import FREEZER, RUNNER, until
 
+pytestmark = pytest.mark.system
+
 WAITER = "echo $$; read line < gate; echo resumed"
 SHORT_SECONDS = 0.5
 # Stands in for a node, which stays in the block of a pause.
@@ -64,7 +66,6 @@ async def test_pause_ends_at_its_limit(job, monkeypatch):
         assert not pause.is_on()
 
 
-@pytest.mark.system
 async def test_pause_ends_when_the_node_dies(job):
     await job.start("sh", "-c", WAITER)
     async with pausing_node(job, 10 * HUNG) as node:
@@ -72,7 +73,6 @@ async def test_pause_ends_when_the_node_dies(job):
         assert await job.finish() == (0, ["resumed"])
 
 
-@pytest.mark.system
 async def test_pause_ends_when_the_node_is_suspended(job):
     await job.start("sh", "-c", WAITER)
     async with pausing_node(job, SHORT_SECONDS) as node:
@@ -80,7 +80,6 @@ async def test_pause_ends_when_the_node_is_suspended(job):
         assert await job.finish() == (0, ["resumed"])
 
 
-@pytest.mark.system
 @pytest.mark.parametrize("way", [FREEZER], indirect=True)
 async def test_runner_thaws_a_job_whose_node_and_guard_were_killed(job):
     await job.start("sh", "-c", WAITER)

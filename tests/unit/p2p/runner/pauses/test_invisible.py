@@ -20,6 +20,8 @@ from p2p.worker.snapshots import pausing
 from tests.support.platforms.programs import lack, needs
 from tests.unit.p2p.runner.pauses.conftest import FREEZER, NODE, RUNNER, python, until
 
+pytestmark = pytest.mark.system
+
 TRAINER = "sh -c 'echo $$; read line < gate; echo trained'"
 LAUNCHERS = {
     "job control": f"set -m; {TRAINER}",

@@ -23,6 +23,8 @@ from tests.unit.p2p.runner import test_confinement
 from tests.unit.p2p.runner.altered import altered
 from tests.unit.p2p.runner.pauses.conftest import NODE, RUNNER, Job, python, until
 
+pytestmark = pytest.mark.system
+
 WAITER = "echo $$; read line < gate"
 # Threads and children come and go, and each appends to one file.
 BUSY = """
@@ -208,7 +210,6 @@ async def test_root_without_the_capability_pauses_a_job_of_another_user(node):
         os.close(job.gate)
 
 
-@pytest.mark.system
 @pytest.mark.parametrize("way", [NODE], indirect=True)
 async def test_node_traces_the_job_of_an_older_runner(node, way):
     await node.connect_to_build(LATEST_RELEASE)
