@@ -4,6 +4,8 @@ A program does not get its own earlier files, because it might resume from them,
 ``--continue``, or by naming one of them. It gets those of other programs, as in a shell, even if git ignores them. A
 file that the user has changed, or a lock file of packages, is never withheld. This default stays because it is
 released. It can give a wrong model, so a user who has made no choice gets a warning.
+
+A source passes its uploaded files on to its followers, so all components of a job lack the same followed files.
 """
 
 from __future__ import annotations
@@ -15,11 +17,13 @@ import shlex
 import stat
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import cache
 from itertools import chain, islice, takewhile, zip_longest
 
 from coordination.job_warnings import first_of
 from coordination.jobs.values.environment_files import LOCKS
+from coordination.jobs.values.output_paths import contains
 from p2p.cli.run.ledger import FOLDER, Brought, Ledger
 from p2p.cli.run.local_project import LocalProject
 from p2p.cli.run.run_folders import folder_of
@@ -38,6 +42,16 @@ _LAUNCHER = re.compile(r"torch\.distributed\.(?:run|launch)|accelerate\.commands
 _PLAIN = re.compile(r"[\w./-]*[A-Za-z][\w-]*")
 _ARGUMENT = re.compile(r"-.*|[\d.e-]+|.*[={].*|.*\.(?:ya?ml|json|toml)")
 _SEPARATORS = re.compile(r"""[\s;&|<>()'"]+""")
+
+
+@dataclass
+class Followed:
+    """The followed `folders` of a job, relative to where its first component starts. That component follows those that
+    are `received`. Revising its upload fills `withheld`, with paths from the top of the project."""
+
+    folders: Collection[str] = ()
+    received: Collection[str] = ()
+    withheld: set[str] = field(default_factory=set)
 
 
 def choice(given: bool | None) -> bool | None:
@@ -107,9 +121,13 @@ def revise(
     continues: bool | None,
     is_fresh: bool = False,
     verbose: bool = False,
+    followed: Followed | None = None,
+    is_first: bool = True,
 ) -> Iterator[str]:
     """Changes the upload for a job that starts at `place`, and yields the lines for the user. With `is_fresh`, naming
-    one of the program's own files does not bring the others."""
+    one of the program's own files does not bring the others. `is_first` is false for a job's further components."""
+    followed = followed or Followed()
+    lacking = set[str]() if is_first or continues else followed.withheld
     has_chosen = continues is not None
     continues = bool(continues)
     named, wanted = _named(command, place), not_excluded(ledger)
@@ -123,6 +141,8 @@ def revise(
         return is_same_program(words, command), asks
 
     present, asked = _present(ledger), set[str]()
+    unwanted = [path for path in present if path in lacking]
+    present = {path: brought for path, brought in present.items() if path not in lacking}
     for path, brought in present.items():
         is_same, asks = (False, named.keys()) if brought.is_apart else compared(brought.command)
         if names := asks & {path, *folders_above([path])}:
@@ -130,7 +150,7 @@ def revise(
             is_result = max(map(len, names)) > len(brought.folder)  # not just a folder of the user's
             continues |= is_same and is_result and not is_fresh
     asked_runs = {folder_of(path, of_member=True) for path in asked if present[path].is_apart}
-    sent, own, apart = list[str](), list[str](), list[str]()
+    sent, own, apart = list[str](), list[str](), unwanted
     for path, brought in present.items():
         if not brought.is_apart and _is_lock(path):
             continue
@@ -140,6 +160,8 @@ def revise(
             brought.is_apart and folder_of(path, of_member=True) not in asked_runs
         ):
             apart.append(path)
+        elif not continues and brought.job in ledger.with_components and _is_in(path, place, followed.received):
+            own.append(path)  # another component wrote it, whatever the first one's program is now
         else:
             (own if compared(brought.command)[0] and not (continues or brought.is_apart) else sent).append(path)
     ignored = [path for path in own if os.fsencode(path) not in chosen.sizes]  # these stay here even if edited
@@ -148,6 +170,8 @@ def revise(
     _add(chosen, ledger, sent)
     _forget_omissions(chosen, ledger, [*sent, *own, *apart])
     own = list({*own, *ignored})
+    if is_first:
+        followed.withheld.update(path for path in own if _is_in(path, place, followed.folders))
     if own and not has_chosen:
         yield (
             f"{WARNING}unlike in a shell, the program runs without {_files(ledger, own, verbose=verbose)}. "
@@ -201,6 +225,10 @@ def _present(ledger: Ledger) -> dict[str, Brought]:
         return False
 
     return {path: brought for path, brought in ledger.files.items() if is_present(path)}
+
+
+def _is_in(path: str, place: str, folders: Collection[str]) -> bool:
+    return any(contains(posixpath.normpath(posixpath.join(place, folder)), path) for folder in folders)
 
 
 def _is_lock(path: str) -> bool:

@@ -6,7 +6,7 @@ import os
 import posixpath
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from pathlib import Path
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from coordination.jobs.records import Submitted
 
 Options = dict[str, Any]
+Revise = Callable[..., Iterator[str]]  # `earlier_runs.revise`, with the choices of one component
 CONNECTIONS = 5  # the most concurrent requests: three listings, a manifest and the check of redirected output
 _SEARCH_PATHS = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH")
 _JOBS_AND_FILES = re.compile(r"s? ?[\d:].*")  # the end of a line about earlier runs, which differs each time
@@ -67,7 +68,8 @@ def start(call: Call, options: Options, *, verbose: bool, p2pctl: str, prints_ou
         opening.decision(note)
     client = local_node.connect(call, CONNECTIONS)
     earlier = EarlierCopies(client, top)
-    body, *bodies = (part.body(client, opening, p2pctl, earlier) for part in (job, *others))
+    followed = earlier_runs.Followed([path for part in (job, *others) for path in part.follows], job.follows)
+    body, *bodies = (part.body(client, opening, p2pctl, earlier, followed) for part in (job, *others))
     if not options["stdin"] and portable.has_input(sys.stdin):
         say("the program does not get this command's standard input (--stdin passes it)")
     streams.request_long_logs(body)
@@ -88,6 +90,7 @@ class _Job:
         self._is_fresh = is_fresh
         self._continues = earlier_runs.choice(options.pop("continue"))
         self._component = options.pop("component", None)
+        self.follows: list[str] = list((self._component or {}).get("follow", ()))
         self.options = options = _with_assignments(options)
         self.flags = flags = submitting.flags_of(options)
         words, given = options["command"], flags["working-dir"]
@@ -103,7 +106,9 @@ class _Job:
         else:
             self.top = project.around_here() if given is None else working_folder.find(given).resolve()
 
-    def body(self, client: Client, opening: Opening, p2pctl: str, earlier: EarlierCopies) -> JsonObject:
+    def body(
+        self, client: Client, opening: Opening, p2pctl: str, earlier: EarlierCopies, followed: earlier_runs.Followed
+    ) -> JsonObject:
         """Fills in the defaults, and uploads the project."""
         flags, options, role = self.flags, self.options, {"component": self._component} if self._component else {}
         submitting.resolve(client, flags, options)
@@ -117,7 +122,8 @@ class _Job:
         if self._uploads:
             runs = earlier.of(self._component["name"]) if continues and self.top == earlier.top else []
             upload = _Upload(client, opening, self.top, flags, options)
-            body = upload.body(p2pctl, runs, continues=self._continues, is_fresh=self._is_fresh)
+            revise = partial(earlier_runs.revise, is_fresh=self._is_fresh, followed=followed, is_first=is_first)
+            body = upload.body(p2pctl, runs, revise, continues=self._continues)
         else:
             body = _without_upload(opening, flags, options, keeps_outputs=self._is_docker)
         if self._component:
@@ -198,7 +204,7 @@ class _Upload:
                 flags["cwd"] = real.relative_to(top).as_posix()
                 self._place = "" if real == top else flags["cwd"]
 
-    def body(self, p2pctl: str, runs: Sequence[EarlierRun], *, continues: bool | None, is_fresh: bool) -> JsonObject:
+    def body(self, p2pctl: str, runs: Sequence[EarlierRun], revise: Revise, *, continues: bool | None) -> JsonObject:
         """Uploads the project, and returns the body of the job."""
         opening, top, flags, options = self._opening, self._top, self._flags, self._options
         opening.decision(defaults.environment(flags, options["command"], top, top / self._place))
@@ -217,8 +223,7 @@ class _Upload:
             is_on_a_node=cache(self._is_on_a_node),
         )
         command = _under_engine(self._redirect(paths), options)
-        revise = partial(earlier_runs.revise, continues=continues, is_fresh=is_fresh, verbose=opening.verbose)
-        for line in revise(working.chosen, brought, command, self._place):
+        for line in revise(working.chosen, brought, command, self._place, continues=continues, verbose=opening.verbose):
             if line.startswith(earlier_runs.WARNING):
                 opening.warning(line)
             else:

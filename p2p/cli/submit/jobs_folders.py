@@ -9,6 +9,8 @@ from typing import Any
 
 from coordination.jobs.values.image_paths import own_cwd
 from p2p.cli.client import Client
+from p2p.cli.output.terminal import say
+from p2p.cli.submit import followed_results
 from p2p.cli.submit.jobs_file import FileJob, problem_of
 from p2p.cli.submit.working_folder import WorkingFolder
 from p2p.system.errors import Usage
@@ -41,7 +43,10 @@ def send_folders(client: Client, jobs: Sequence[FileJob], path: Path, *, yes: bo
     for number, _, folder in uploads:
         try:
             if folder not in sent:
-                sent[folder] = found[folder].send(client, [job.body for job in jobs if job.folder == folder], yes=yes)
+                bodies = [job.body for job in jobs if job.folder == folder]
+                if warning := followed_results.warning(found[folder], bodies):
+                    say(warning)
+                sent[folder] = found[folder].send(client, bodies, yes=yes)
         except Usage as error:
             raise refused(number, "working_dir", error) from None
     return [

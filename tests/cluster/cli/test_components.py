@@ -189,3 +189,27 @@ def test_run_brings_back_what_the_first_copies_save_when_their_server_has_failed
     ran = p2pctl("run")
     assert (ran.code, "(its component learner failed); its log: " in ran.err) == (120, True), ran.err
     assert [file.read_text() for file in sorted(project.glob("*/*/*/games"))] == ["0\n", "1\n"]
+
+
+def test_games_of_an_earlier_run_reach_no_component_unless_it_is_continued(running_node, tmp_path) -> None:
+    p2pctl, project = in_folder(running_node, tmp_path), tmp_path / "project"
+    (project / "games").mkdir()
+    (project / "games/seed").write_text("the user's")
+    (project / "play.sh").write_text('ls "$1" > "$MARKS/had"; echo moves > "$1/$GAME"')
+    (project / "learn.sh").write_text('until [ -e "games/$GAME" ]; do sleep 0.02; done; ls games')
+    parts = {
+        "learner": {"command": "sh learn.sh", "follow": {"games": "player"}},
+        "player": {"command": "sh play.sh games"},
+    }
+    (project / "p2p.yaml").write_text(json.dumps({"env": {"MARKS": str(tmp_path)}, "components": parts}))
+
+    def games(name: str, *options: str) -> tuple[list[str], list[str]]:
+        ran = p2pctl("run", "--env", f"GAME={name}", *options)
+        assert ran.code == DONE, ran.err
+        return (tmp_path / "had").read_text().split(), ran.out.split()
+
+    assert games("a") == (["seed"], ["a", "seed"])
+    assert games("b") == (["seed"], ["b", "seed"])
+    assert games("c", "--continue") == (["a", "b", "seed"], ["a", "b", "c", "seed"])
+    submitted = p2pctl("submit", "--file", "p2p.yaml", "--env", "GAME=d", "--wait")
+    assert "its followers get them again: games/a, games/b, games/c. " in submitted.err
