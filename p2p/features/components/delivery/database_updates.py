@@ -9,15 +9,16 @@ from __future__ import annotations
 import os
 import secrets
 from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 
 from p2p.features.components.delivery.editions import Content, Kind, Version
 from p2p.features.components.delivery.ledger import HALF_PATCHED, Ledger, Row
-from p2p.features.components.delivery.local_folder import LocalFolder, has_content, mtime_of
+from p2p.features.components.delivery.local_folder import LocalFolder, has_content, mtime_of, start_of
 from p2p.features.components.delivery.plan import Plan, Write
 from p2p.features.components.sqlite import in_place, rows
 from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, Busy, is_database
 from p2p.filestore.store import Store
-from p2p.transfer.content import digest_of, read_fully, read_start
+from p2p.transfer.content import digest_of, read_fully
 from p2p.worker.folders.folder_scan import open_quietly
 
 
@@ -31,9 +32,18 @@ def is_in_place(local: LocalFolder, plan: Plan, name: bytes, store: Store) -> bo
         return False
     if any(name + suffix in plan.writes for suffix in SIDE_SUFFIXES) or not (local.is_direct(path) and path.is_file()):
         return False
-    own = read_start(path, HEADER_BYTES)
+    own = start_of(path, HEADER_BYTES)
     new = Content(write.version, store).read(0, HEADER_BYTES)
     return is_database(new) and (not own or (is_database(own) and _layout(own) == _layout(new)))
+
+
+def exclude_writers(stack: ExitStack, local: LocalFolder, name: bytes) -> None:
+    """Call it before a database is replaced. The journal of a transaction in the old file would count as the new
+    file's, and SQLite would roll it back into that. Afterwards SQLite rejects writes to the old file. Raises Busy."""
+    path = local.path(name)
+    if local.is_direct(path) and is_database(start_of(path, HEADER_BYTES)):
+        with suppress(FileNotFoundError, PermissionError):  # then the follower cannot write to it either
+            in_place.reserve(stack, bytes(path))
 
 
 def _layout(header: bytes) -> tuple[bytes, int]:
@@ -80,7 +90,7 @@ class DatabaseUpdate:
         old = self._old
         if old.mtime_ns == HALF_PATCHED or not self._path.stat().st_size:
             return False
-        if any(any(read_start(bytes(self._path) + suffix, 8)) for suffix in (b"-wal", b"-journal")):
+        if any(any(start_of(bytes(self._path) + suffix, 8)) for suffix in (b"-wal", b"-journal")):
             return True
         if old.mtime_ns == self._mtime_ns:
             return False

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
+import stat
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from p2p.features.components.delivery.cutting import reader
@@ -16,8 +17,7 @@ from p2p.transfer.tree import shown
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders import job_moves
 from p2p.worker.folders.folder_layout import FOLLOW
-from p2p.worker.folders.folder_scan import Stamp, walk
-from p2p.worker.reports.small_files import opened
+from p2p.worker.folders.folder_scan import Stamp, open_quietly, walk
 
 
 class LocalFolder:
@@ -83,8 +83,14 @@ class LocalFolder:
 
     def note_replacing(self, path: Path) -> None:
         """Notes a growing file or a database that is about to be replaced while the job has it open."""
-        if mtime_of(path) and by_node(self._is_open, path.lstat()):
-            self.replaced_open.add(shown(bytes(path.relative_to(self.top))))
+        name = bytes(path.relative_to(self.top))
+        if self.is_open(name):
+            self.replaced_open.add(shown(name))
+
+    def is_open(self, name: bytes) -> bool:
+        with suppress(FileNotFoundError, NotADirectoryError):
+            return by_node(self._is_open, self.path(name).lstat())
+        return False
 
 
 def mtime_of(path: Path) -> int:
@@ -92,6 +98,24 @@ def mtime_of(path: Path) -> int:
     with suppress(FileNotFoundError, NotADirectoryError):
         return path.lstat().st_mtime_ns or 1
     return 0
+
+
+@contextmanager
+def opened(path: Path | bytes) -> Iterator[int | None]:
+    """A descriptor that leaves the access time to the follower. None unless it is a regular file that can be read."""
+    with ExitStack() as stack:
+        try:
+            handle = stack.enter_context(open_quietly(bytes(path)))
+        except OSError:
+            yield None
+        else:
+            yield handle if stat.S_ISREG(os.fstat(handle).st_mode) else None
+
+
+def start_of(path: Path | bytes, length: int) -> bytes:
+    """Empty if the file cannot be read."""
+    with opened(path) as handle:
+        return b"" if handle is None else os.pread(handle, length, 0)
 
 
 def has_content(path: Path, version: Version, start: int = 0) -> bool:

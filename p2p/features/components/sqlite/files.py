@@ -25,6 +25,7 @@ class Region(NamedTuple):
 
 
 PENDING_AND_RESERVED = Region(0x4000_0000, 2)  # of the main file
+RESERVED = Region(0x4000_0001, 1)
 SHARED = Region(0x4000_0002, 510)  # of the main file; a write lock here is SQLite's EXCLUSIVE lock
 WAL_TRANSACTIONS = Region(120, 8)  # of the wal-index: the writer, checkpoints, recovery and the readers
 WAL_CONNECTIONS = Region(128, 1)  # of the wal-index; every connection that uses it holds a read lock

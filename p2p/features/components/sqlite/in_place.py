@@ -41,6 +41,13 @@ def locked(location: bytes) -> Iterator[Locked]:
         yield Locked(handle, index, _has_own_commits(stack, location, index))
 
 
+def reserve(stack: ExitStack, location: bytes) -> None:
+    """Keeps connections from creating a rollback journal until `stack` closes. Raises Busy if one has done so."""
+    handle = files.open_regular(stack, location, writable=True)
+    if not files.try_lock(stack, handle, fcntl.F_WRLCK, files.RESERVED):
+        raise Busy(_IN_TRANSACTION)
+
+
 class Locked:
     def __init__(self, handle: int, index: int | None, has_own_commits: bool) -> None:
         self._handle = handle
