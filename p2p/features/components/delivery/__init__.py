@@ -14,6 +14,9 @@ followed_folder.py      carries out the plans
 file_updates.py         replaces, extends and deletes a follower's files
 database_updates.py     updates its databases
 local_folder.py         its paths and files
+reads.py                shows whether the follower has read a file
+unread_ends.py          finds the open files that it has stopped reading
+repetitions.py          the files that a resumed source has sent again
 ledger.py               what has been delivered
 in_snapshots.py         the folder as a part of the follower's snapshots
 """

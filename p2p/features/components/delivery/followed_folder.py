@@ -10,7 +10,7 @@ import os
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import NamedTuple
@@ -26,6 +26,8 @@ from p2p.features.components.delivery.file_updates import FileUpdates
 from p2p.features.components.delivery.ledger import Ledger, Row
 from p2p.features.components.delivery.local_folder import LocalFolder
 from p2p.features.components.delivery.plan import Plan, Planner, Write, is_new
+from p2p.features.components.delivery.repetitions import Repetitions
+from p2p.features.components.delivery.unread_ends import UnreadEnds
 from p2p.features.components.sqlite.committed import HEADER_BYTES, Busy, is_database
 from p2p.features.components.sqlite.rows import last_rows
 from p2p.filestore.store import Store
@@ -48,19 +50,55 @@ class _Delivery(NamedTuple):
     plan: Plan
     databases: list[DatabaseUpdate]  # that are still to be updated
     files: FileUpdates
+    replaced: list[bytes]  # the databases among those files
+
+    def awaited(self) -> str:
+        """The databases of which one has held it up."""
+        return _some(map(shown, [*self.replaced, *(update.name for update in self.databases[-1:])]))
+
+
+class _Changing:
+    """The lock under which the node reads or changes the folder. It tells those reads from the follower's."""
+
+    def __init__(self, job: LocalJob, unread: UnreadEnds) -> None:
+        self._job = job
+        self._unread = unread
+        self._lock = threading.Lock()
+        self._has_seen_exit = False  # any later read is the node's
+
+    def __enter__(self) -> None:
+        self._lock.acquire()
+        try:
+            if self._unread.is_watching and not self._has_seen_exit:
+                self._has_seen_exit = self._job.ended
+                self._job.act(self._unread.look)
+        except BaseException:
+            self._lock.release()
+            raise
+
+    def __exit__(self, *error: object) -> None:
+        try:
+            self._unread.ignore_own_reads()
+        finally:
+            self._lock.release()
 
 
 class FollowedFolder:
     """The folder and its `ledger` agree while `changing` is held. A caller pauses the job before it takes this lock."""
 
-    def __init__(self, job: LocalJob, path: str, writers: JobWriters) -> None:
+    def __init__(
+        self, job: LocalJob, path: str, writers: JobWriters, clock: Callable[[], float] = time.monotonic
+    ) -> None:
         self.job = job
         self._writers = writers
         self.local = LocalFolder(job, path, writers.has_open)
         self.ledger = Ledger(self.local.state)
-        self.changing = threading.Lock()
+        self._unread = UnreadEnds(self.local, clock)
+        self.changing = _Changing(job, self._unread)
+        self._overdue: Collection[bytes] = ()  # files with an unread end, as reported while the job runs
+        self._taken: Collection[bytes] = ()
+        self._repetitions = Repetitions(self.local)
         self._renamed: set[str] = set()
-        self._ahead: set[str] = set()
         self._written: dict[str, list[str]] = {}  # databases, each with the tables that get no new rows
         self._repeated: set[str] = set()
 
@@ -100,6 +138,7 @@ class FollowedFolder:
                 self.ledger.refresh()
                 file_updates.recover(self.local, self.ledger)
                 self.ledger.compact()
+                self._repetitions.load()
             yield lock
         finally:
             fcntl.flock(lock, fcntl.LOCK_UN)  # a child that has just been forked shares the descriptor
@@ -122,6 +161,7 @@ class FollowedFolder:
                 waiting = [self._stage(plan, number, store) for number, plan in enumerate(plans)]
                 if not self.local.is_private:  # the next attempt trusts the ledger, also after a power cut
                     sync_file_system(lock)
+                self._unread.ignore_own_reads()
                 waiting = self._commit(waiting)
                 for _ in range(BUSY_TRIES):
                     if waiting:
@@ -131,7 +171,11 @@ class FollowedFolder:
                 if self.ledger.intent is None:
                     delete(self.local.staged)
         reason = "cannot be updated while this job has a transaction open in it"
-        return {delivery.plan.job: f"{shown(delivery.databases[-1].name)} {reason}" for delivery in waiting}
+        return {delivery.plan.job: f"{delivery.awaited()} {reason}" for delivery in waiting}
+
+    def _note_open(self, by_source: Mapping[str, Collection[bytes]], arrived: Collection[bytes]) -> None:
+        for source, names in by_source.items():
+            self._unread.note_edition(source, names, self.ledger.rows, arrived)
 
     def _by_job(self, editions: Iterable[Edition]) -> Iterable[list[Edition]]:
         by_job = defaultdict[str, list[Edition]](list)
@@ -142,13 +186,15 @@ class FollowedFolder:
         return by_job.values()
 
     def _stage(self, plan: Plan, number: int, store: Store) -> _Delivery:
-        delivery = _Delivery(plan, [], FileUpdates(self.local, self.ledger, plan, number, store))
+        delivery = _Delivery(plan, [], FileUpdates(self.local, self.ledger, plan, number, store), [])
         for name, write in sorted(plan.writes.items(), key=_order_of_writes):
             if database_updates.is_in_place(self.local, plan, name, store):
                 delivery.databases.append(DatabaseUpdate(self.local, self.ledger, name, write, store))
                 continue
             delivery.files.stage(name, write)
             old = write.old
+            if write.version.kind is Kind.DATABASE or (old is not None and old.last_rows):
+                delivery.replaced.append(name)
             had_rows = old is not None and old.version is not None and not old.deleted_at and old.last_rows
             if had_rows and write.version.kind is Kind.DATABASE and not self.local.path(name).exists():
                 self._repeated.add(shown(name))
@@ -165,6 +211,8 @@ class FollowedFolder:
                 return []
             for delivery in deliveries:
                 try:
+                    for name in delivery.replaced:
+                        database_updates.exclude_writers(stack, self.local, name)
                     self._update_databases(delivery.databases)
                 except Busy:
                     waiting.append(delivery)
@@ -172,7 +220,8 @@ class FollowedFolder:
                 delivery.files.commit()
                 self._renamed.update(map(shown, delivery.plan.renamed))
                 self._repeated.update(map(shown, delivery.plan.repeated))
-                self._ahead.update(map(shown, delivery.plan.ahead))
+                self._repetitions.note(delivery.plan)
+                self._note_open(delivery.plan.open, delivery.plan.arrivals())
         return waiting
 
     def _update_databases(self, updates: list[DatabaseUpdate]) -> None:
@@ -182,12 +231,37 @@ class FollowedFolder:
             if update.adds_only_rows:
                 self._written[shown(update.name)] = update.lacking_tables
 
+    @property
+    def is_watching_reads(self) -> bool:
+        """Whether `check_reads` has anything to do. Does not block."""
+        return self._unread.is_watching or bool(self._overdue) or len(self._taken) != len(self._unread.taken)
+
+    def check_reads(self) -> None:
+        """Updates the `warnings` about files that the running job has read in part."""
+        with self.changing:
+            if not self.job.ended:
+                self._overdue, self._taken = self._unread.while_running(), set(self._unread.taken)
+
+    def _about_unread(self, overdue: Collection[bytes], taken: Collection[bytes]) -> Iterator[JobWarning]:
+        path = self.local.name
+        remedy = "or have the source write it under a name that ends in .tmp, and rename it when it is complete"
+        if overdue:
+            text = f"this job read {_some(map(shown, overdue))} of {path!r} while its source was still writing there"
+            yield job_warnings.FOLLOWED_CONFLICT(
+                f"{text}, and has not read the rest. Read such a file again when it grows, {remedy}", path=path
+            )
+        if taken:
+            text = f"this job deleted or moved {_some(map(shown, taken))} of {path!r} before its source had closed it"
+            yield job_warnings.FOLLOWED_CONFLICT(
+                f"{text}. The rest arrived as a new file of that name. Use each of these parts, {remedy}", path=path
+            )
+
     def warnings(self) -> Iterator[JobWarning]:
+        """Does not block."""
         local, path = self.local, self.local.name
         conflict = partial(job_warnings.FOLLOWED_CONFLICT, path=path)
-        if self._ahead:
-            effect = "Delivered lines stay, but a database reuses its lost rowids, so a reader by rowid skips new rows"
-            yield job_warnings.FOLLOWED_WENT_BACK(f"{_some(self._ahead)} in {path!r}. {effect}", path=path)
+        yield from self._repetitions.warnings()
+        yield from self._about_unread(self._overdue, self._taken)
         for name, tables in sorted(self._written.items()):
             if tables:
                 text = f"this job writes to {name}, and new rows cannot be added to {first_of(list(map(repr, tables)))}"
@@ -211,6 +285,13 @@ class FollowedFolder:
         if local.unprotected:
             text = f"{_some(local.unprotected)}, in the followed folder {path!r}, cannot be copied into a snapshot"
             yield job_warnings.FOLLOWED_NOT_KEPT(text, path=path)
+
+    def last_warnings(self) -> list[JobWarning]:
+        """Those of a finished job that `warnings` lacks."""
+        with self.changing:
+            overdue = self._unread.after_exit().difference(self._overdue)
+            taken = self._unread.taken.difference(self._taken)
+        return [*self._about_unread(overdue, taken), *self.not_kept()]
 
     def not_kept(self) -> list[JobWarning]:
         """About the files that a finished job has written into the folder itself."""

@@ -33,7 +33,7 @@ class Row(NamedTuple):
     source: str
     version: Version | None
     mtime_ns: int = 0  # that the delivery gave the file; 0 if the follower writes to it too, or `HALF_PATCHED`
-    is_ahead: bool = False  # its source has resumed from a snapshot without this version
+    is_ahead: int = False  # its source may have gone back to a state without this version; `LOST` if it has
     deleted_at: int = 0  # unix seconds, if its source has deleted it after the follower had consumed it
     last_rows: Mapping[str, int] = {}  # of a database, by table
 
@@ -41,11 +41,12 @@ class Row(NamedTuple):
     def unpacked(cls, fields: Sequence[Any]) -> Row:
         source, packed, mtime_ns, is_ahead, deleted_at, last_rows = fields
         version = None if packed is None else Version.unpacked(packed)
-        return cls(str(source), version, int(mtime_ns), bool(is_ahead), int(deleted_at), dict(last_rows))
+        return cls(str(source), version, int(mtime_ns), int(is_ahead), int(deleted_at), dict(last_rows))
 
 
 DELETED_UPLOAD = Row("", None, deleted_at=1 << 52)  # never expires
 HALF_PATCHED = -1
+LOST = 2  # release 0.5.0 reads it as True
 Rows = Mapping[bytes, Row | None]  # None removes a row
 
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from coordination.leader.components.following import Origin, Serial
 from p2p.features.components.delivery import lines
 from p2p.features.components.delivery.editions import Content, Edition, Kind, Version
-from p2p.features.components.delivery.ledger import DELETED_UPLOAD, Ledger, Row
+from p2p.features.components.delivery.ledger import DELETED_UPLOAD, LOST, Ledger, Row
 from p2p.features.components.delivery.local_folder import LocalFolder
 from p2p.filestore.store import Store
 from p2p.worker.snapshots import names
@@ -40,7 +40,14 @@ class Plan:
     renamed: set[bytes] = field(default_factory=set)  # because another source has a file of the same name
     ahead: set[bytes] = field(default_factory=set)  # files of which the source has lost delivered work
     repeated: set[bytes] = field(default_factory=set)  # files that come back with content that was consumed
+    replayed: set[bytes] = field(default_factory=set)  # files that the source has lost, and has written again
+    lost: set[bytes] = field(default_factory=set)  # files that it has lost, and has followed with other names
     rotated: dict[bytes, Write] = field(default_factory=dict)  # by the earlier name: the lines that its readers lack
+    open: dict[str, set[bytes]] = field(default_factory=dict)  # by source: the files that it still writes to
+
+    def arrivals(self) -> set[bytes]:
+        """The names that the follower has not had before."""
+        return {name for name, write in self.writes.items() if write.old is None}
 
     @property
     def is_from_snapshot(self) -> bool:
@@ -81,7 +88,19 @@ class Planner:
                 plan.removals[name] = self._rows[name]
             for name in edition.notes.deleted:
                 self._plan_deleted_upload(plan, edition, name)
+            plan.lost |= self._lost_before_new(plan, edition.source)
         return plan
+
+    def _lost_before_new(self, plan: Plan, source: str) -> set[bytes]:
+        """The lost files that the new ones of this plan may repeat. A source that names its files in order writes
+        the lost names first."""
+        sorts = {_sort_of(name) for name, write in plan.writes.items() if write.source == source and write.old is None}
+        rows = {name: self._rows[name] for name in self._by_source[source]} if sorts else {}
+        return {
+            name
+            for name, row in rows.items()
+            if row.is_ahead == LOST and not row.deleted_at and _sort_of(name) in sorts
+        }
 
     def _plan_deleted_upload(self, plan: Plan, edition: Edition, name: bytes) -> None:
         """Its row stays, because another copy may still pass the file on."""
@@ -96,7 +115,7 @@ class Planner:
         unfinished = {*paths, *(self._marked(path, edition.source) for path in paths)} & self._by_source[edition.source]
         if self._may_go_back(edition):
             for name in unfinished:
-                plan.rows[name] = self._rows[name] = self._rows[name]._replace(is_ahead=True)
+                plan.rows[name] = self._rows[name] = self._ahead(edition, self._rows[name])
         return unfinished
 
     def _plan_files(self, plan: Plan, edition: Edition) -> set[bytes]:
@@ -121,6 +140,12 @@ class Planner:
         origins = {known.origin, edition.serial.origin}
         return known.attempt != edition.serial.attempt or origins == {Origin.SNAPSHOT, Origin.EDITION}
 
+    def _ahead(self, edition: Edition, row: Row) -> Row:
+        """The row for an edition that `_may_go_back`. Only a new attempt can have lost a version for certain."""
+        is_resumed = self._ledger.serials[edition.source].attempt != edition.serial.attempt
+        is_lost = is_resumed and row.version is not None and row.version.saved_ns > edition.notes.restored_ns
+        return row._replace(is_ahead=LOST if is_lost else row.is_ahead or True)
+
     def _name(self, path: bytes, version: Version, source: str) -> bytes | None:
         """The file's name at the follower, or None if another source provides it."""
         marked = self._marked(path, source)
@@ -144,14 +169,17 @@ class Planner:
 
     def _plan_absence(self, plan: Plan, edition: Edition, name: bytes) -> None:
         row = self._rows[name]
-        if row.is_ahead or row.source != edition.source:
+        if row.source != edition.source:
             return
-        if row.version is None:
+        if row.is_ahead:
+            if self._may_go_back(edition):
+                plan.rows[name] = self._rows[name] = self._ahead(edition, row)
+        elif row.version is None:
             plan.rows[name] = None
             if self._may_go_back(edition):  # neither of the two snapshots has it
                 plan.ahead.add(name)
         elif self._may_go_back(edition) and row.version.saved_ns >= edition.notes.restored_ns:
-            plan.rows[name] = row._replace(is_ahead=True)
+            plan.rows[name] = self._rows[name] = self._ahead(edition, row)
         elif row.deleted_at:
             return
         elif os.path.lexists(self._local.path(name)):
@@ -169,8 +197,8 @@ class Planner:
         change: Write | Row = write
         if row is not None and row.version is not None and row.source in ("", source):
             if row.source and self._may_go_back(edition):
-                row = row._replace(is_ahead=True)
-            change = self._update(plan, name, row, write._replace(old=row))
+                row = self._ahead(edition, row)
+            change = self._update(plan, name, row, write._replace(old=row), edition.notes.restored_ns)
         elif row is None:
             change = write._replace(append_from=self._start_of_new(plan, name, write))
         if isinstance(change, Write):
@@ -205,7 +233,7 @@ class Planner:
         left = self._local.path(earlier).stat().st_size if self._local.path(earlier).is_file() else 0
         return max(row.version.size - left, 0) or None
 
-    def _update(self, plan: Plan, name: bytes, row: Row, write: Write) -> Write | Row:
+    def _update(self, plan: Plan, name: bytes, row: Row, write: Write, restored_ns: int) -> Write | Row:
         """Decides about a file of which a version has been delivered."""
         old, new = row.version, write.version
         assert old is not None
@@ -216,7 +244,7 @@ class Planner:
             is_saved_again = kind is Kind.WHOLE and new.saved_ns > old.saved_ns and row.source and not row.is_ahead
             if is_saved_again:
                 return write
-            has_later_rows = row.is_ahead and not row.mtime_ns  # see `DatabaseUpdate._add_rows`
+            has_later_rows = bool(row.is_ahead) and not row.mtime_ns  # see `DatabaseUpdate._add_rows`
             return row._replace(version=new._replace(kind=kind), is_ahead=has_later_rows, deleted_at=0)
         appended = write._replace(version=new._replace(kind=Kind.LINES))
         if kind is not Kind.DATABASE and not (is_replaced and row.source) and lines.is_extension(content, old):
@@ -233,6 +261,8 @@ class Planner:
                 return appended._replace(append_from=offset)
         if row.is_ahead and new.saved_ns < old.saved_ns and not os.path.lexists(self._local.path(name)):
             return row
+        if row.is_ahead == LOST and new.saved_ns > restored_ns and kind is not Kind.DATABASE:
+            plan.replayed.add(name)
         return write
 
     def _extend(self, plan: Plan, name: bytes, row: Row, write: Write) -> Write:
@@ -245,6 +275,11 @@ class Planner:
             return write._replace(append_from=row.version.size, needs_start=True)
         plan.repeated.add(name)
         return write
+
+
+def _sort_of(name: bytes) -> tuple[bytes, bytes]:
+    """What stays the same when a program puts a time or a random word into its names."""
+    return names.series_of(name.rpartition(b"/")[0]), names.series_of(names.suffix(name))
 
 
 def _marked(name: bytes, source: str) -> bytes:

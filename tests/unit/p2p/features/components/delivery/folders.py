@@ -115,7 +115,7 @@ class Follower(Attempt):
         self.followed.prepare()
 
     def watch(self, is_adopted=False):
-        self.followed = FollowedFolder(self.job, "out", self._writers)
+        self.followed = FollowedFolder(self.job, "out", self._writers, lambda: self.now)
         self.received = ReceivedFolders(self.job, {"out": self.followed}, self.store, int)
         super().watch(is_adopted)
 

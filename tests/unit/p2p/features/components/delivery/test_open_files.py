@@ -298,6 +298,27 @@ def test_delivery_waits_for_the_end_of_a_transaction_and_says_so(source, followe
     assert "done" in follower.get(editions)
 
 
+def test_database_is_not_replaced_while_the_follower_has_a_journal_for_it(source, follower):
+    def save(moves):
+        source.out.mkdir(exist_ok=True)
+        with closing(sqlite3.connect(source.out / "next", isolation_level=None)) as database:
+            database.executescript(f"create table games(moves); insert into games values({moves})")
+        source.rename("next", "games.db")
+        return source.publish()
+
+    follower.get(save(1))
+    editions = save(2)
+    program = "import sqlite3, sys; (db := sqlite3.connect(sys.argv[1])).execute('delete from games'); input('.')"
+    command = [sys.executable, "-c", program, follower.out / "games.db"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as learner:
+        assert learner.stdout.read(1) == b"."
+        assert ("games.db-journal" in follower.get(editions), list(follower.obstacles)) == (True, ["a.0"])
+        learner.communicate(b"\n")
+    follower.get(editions)
+    with connected(follower) as database:
+        assert games(database) == [2]
+
+
 def test_missing_piece_leaves_the_database_as_it_was(source, follower, player):
     before = follower.get(source.publish(10))
     player.execute("insert into games values(randomblob(200000))")

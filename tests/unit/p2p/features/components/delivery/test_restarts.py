@@ -210,3 +210,72 @@ def test_each_game_is_used_once_whatever_is_lost(source, follower, seed):
     follower.get(source.publish())
     used = {form: sorted(map(int, text.split())) for form, text in learn().items()}
     assert used == {form: list(range(most + 1)) for form in used}
+
+
+def went_back(follower):
+    return [warning["message"] for warning in follower.followed.warnings() if warning["code"] == "followed_went_back"]
+
+
+@pytest.fixture
+def resumed(source, follower):
+    """The next attempt of a source that has delivered three games, of which its snapshot has the first."""
+    source.saved({"game-1.gz": b"1"})
+    source.run(60)
+    follower.get(source.saved({"game-2.gz": b"2", "game-3.gz": b"3"}))
+    follower.delete("game-2.gz")
+    return source.resumed()
+
+
+@pytest.mark.parametrize("restart", ["none", "node before", "node after", "attempt"])
+def test_games_that_return_with_other_bytes_are_named(resumed, follower, restart):
+    follower.get(resumed.publish())
+    if restart == "attempt":
+        follower.checkpoint()
+        follower = follower.resumed()
+    elif restart == "node before":
+        follower.restart_node()
+    follower.get(editions := resumed.saved({"game-2.gz": b"again 2", "game-3.gz": b"again 3", "game-4.gz": b"4"}))
+    if restart == "node after":
+        follower.restart_node()
+        follower.get(editions)
+    (message,) = went_back(follower)
+    assert "'game-2.gz', 'game-3.gz' in 'out'. These files had been delivered, and arrived again" in message
+    assert len(read(follower.out)) == 4
+
+
+def test_games_that_may_return_under_other_names_are_named(resumed, follower):
+    follower.get(resumed.saved({"late.gz": b"again 2"}))
+    (message,) = went_back(follower)
+    assert "'game-2.gz', 'game-3.gz' in 'out'" in message
+    assert "other names" in message
+
+
+def test_equal_repetitions_cause_no_warning(resumed, follower):
+    for number in (2, 3, 4):
+        follower.get(resumed.saved({f"game-{number}.gz": b"%d" % number}))
+    assert follower.codes() == []
+
+
+def test_source_that_has_lost_nothing_or_only_a_model_causes_no_warning(source, follower):
+    follower.get(source.saved({"game-1.gz": b"1", "status": b"1"}))
+    source.run(60)
+    follower.get(source.saved({"latest.pt": b"1"}))
+    files = {"game-2.gz": b"2", "status": b"2", "latest.pt": b"2"}
+    assert follower.get(source.resumed().saved(files, deleted=["game-1.gz"])) == files
+    assert follower.codes() == []
+
+
+def test_older_snapshot_of_a_running_source_causes_no_warning(source, follower):
+    source.saved({"game-1.gz": b"1"})
+    source.run(60)
+    follower.get(source.saved({"game-2.gz": b"2", "status": b"1"}))
+    follower.get(source.from_snapshot())
+    follower.get(source.saved({"game-3.gz": b"3", "status": b"2"}, deleted=["game-2.gz"]))
+    assert follower.codes() == []
+
+
+def test_loss_is_noticed_after_the_snapshot_of_the_lost_attempt_was_delivered(source, resumed, follower):
+    follower.get(source.from_snapshot())
+    follower.get(resumed.publish())
+    follower.get(resumed.saved({"game-2.gz": b"again 2"}))
+    assert ["'game-2.gz' in 'out'" in message for message in went_back(follower)] == [True]
