@@ -1,5 +1,22 @@
 """Generated programs that survive ``kill -9``, and the test that they survive the loss of their machine.
 
-`program` draws some `savers` from a seed. They write through `disk`, which logs each of the folder's `states`.
-`watched` runs a program under the real watcher.
+The program's side, which imports only the standard library:
+
+program.py          draws a program from a seed
+run.py              its processes and threads
+launchers.py        the commands that start it, one of which is epoll_launcher.py
+savers.py           ways to save work in the content of files
+choosers.py         ways to find the last save by times, modes or links
+learner.py          a saver that consumes the games in a followed folder
+disk.py             the file operations of the savers
+contents.py         what their files hold
+history.py          the log of the `states` that the operations cause, and of their `times`
+
+The node's side:
+
+node.py             restores a snapshot, and creates the watcher
+watched.py          runs one attempt under that watcher
+subreaper.py        stands in for the runner
+player.py           delivers the games
+guesses.py          replaces the node's guesses with random ones
 """

@@ -12,6 +12,7 @@ import zlib
 from pathlib import Path
 from random import Random
 
+from tests.unit.p2p.worker.snapshots.real_programs.contents import PAGE_BYTES, SPARSE_BYTES
 from tests.unit.p2p.worker.snapshots.real_programs.states import rows_fingerprint
 
 LARGE_SIZES = (9 << 20, 17 << 20)
@@ -19,6 +20,15 @@ NUMBER_BYTES = 8
 WORDS = ("model", "last", "best", "ckpt", "games", "shard", "train", "config", "state", "results", "tmp", "xq")
 SUFFIXES = ("", ".tmp", ".part", ".log", ".log", ".pt", ".ckpt", ".json", ".jsonl", ".npy", ".db", ".lock", ".tfevents")
 DRAFTS = ("{}.tmp", "{}.tmp", "{}.part", "tmp-{}", "{}.log", "{}.pt", ".{}~")
+MASKS = (0o022, 0o022, 0o027, 0o077, 0o002)
+# Folders that tools leave out, each with a file by which they recognize it.
+TOOL_FOLDERS = {
+    ".git": "HEAD",
+    "__pycache__": "train.cpython-311.pyc",
+    ".mypy_cache": ".gitignore",
+    "cache": "CACHEDIR.TAG",
+    "env": "pyvenv.cfg",
+}
 
 
 def packed(number):
@@ -30,12 +40,16 @@ def number_in(data):
 
 
 class Saver:
-    """`letter` keeps its names apart from those of other savers. Call `resume` before the first `step`."""
+    """Works below the folder `top`, in which `letter` keeps its names apart from those of other savers. Call `resume`
+    before the first `step`."""
 
     VARIANTS = ("",)
 
-    def __init__(self, random, letter, is_large):
-        self.folder = random.choice([".", ".", f"{letter}_{random.choice(WORDS)}{random.choice(SUFFIXES)}"])
+    def __init__(self, random, top, letter, is_large=False):
+        own = f"{letter}_{random.choice(WORDS)}{random.choice(SUFFIXES)}"
+        self.folder = str(Path(top, random.choice([".", ".", own])))
+        if top == "." and (letter == "a" or random.random() < 0.5):
+            self.folder = str(Path("." if letter == "a" else own, random.choice(list(TOOL_FOLDERS))))
         names = [f"{word}_{letter}{random.choice(SUFFIXES)}" for word in random.sample(WORDS, 3)]
         self.name, self.other, self.counter = (str(Path(self.folder, name)) for name in names)
         self.draft_pattern = random.choice(DRAFTS)
@@ -46,6 +60,7 @@ class Saver:
         self.record_bytes = random.choice([24, 200, 5000])
         self.file_bytes = random.choice(LARGE_SIZES if is_large else (64, 3000, 100_000))
         self.kept = random.randint(1, 3)
+        self.mask = random.choice(MASKS)
         self.variant = random.choice(self.VARIANTS)
 
     def __repr__(self):
@@ -55,6 +70,8 @@ class Saver:
         """Returns the number of the last saved step."""
         self.disk = disk
         disk.make_folder(self.folder)
+        if (mark := TOOL_FOLDERS.get(Path(self.folder).name)) and not Path(self.folder, mark).exists():
+            self.replace(f"{self.folder}/{mark}", b"Signature: 8a477f597d28d172789f06886806bc55\n")
         return self.recover()
 
     def recover(self):
@@ -69,6 +86,12 @@ class Saver:
     def numbered(self, number):
         path = Path(self.name)
         return str(path.with_stem(f"{path.stem}-{number}"))
+
+    def numbers(self):
+        """Those of the numbered paths that exist."""
+        prefix, suffix = self.numbered("*").split("*")
+        found = (str(path).removeprefix(prefix).removesuffix(suffix) for path in Path().glob(self.numbered("*")))
+        return sorted(map(int, filter(str.isdigit, found)))
 
     def draft(self, name):
         return str(Path(name).with_name(self.draft_pattern.format(Path(name).name)))
@@ -116,6 +139,52 @@ class Stream(Saver):
             self.disk.close(self.name)
         if self.variant == "counter":
             self.count(step)
+
+
+class EditedLog(Saver):
+    """Appends records to a text file, and edits what is already there. It "ticks" each record in a list in the middle,
+    "revises" an old record, or sets a "flag" in the header while a record is incomplete."""
+
+    VARIANTS = ("ticks", "revises", "flag")
+    HEAD_BYTES = 96_000
+    TICKS = range(40_000, 56_000, NUMBER_BYTES)
+
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self.is_text = True
+        self.file_bytes = max(self.file_bytes, self.HEAD_BYTES)
+
+    def recover(self):
+        if not Path(self.name).exists():
+            self.replace(self.name, packed(0) * (self.file_bytes // NUMBER_BYTES))
+        data = self.disk.read(self.name)
+        done, rest = divmod(len(data) - self.file_bytes, self.record_bytes)
+        if self.variant == "ticks":
+            done = max(number_in(data[offset : offset + NUMBER_BYTES]) for offset in self.TICKS)
+        elif self.variant == "flag":
+            assert number_in(data) or not rest, "a record is incomplete, although the flag is clear"
+        self.disk.shorten(self.name, self.file_bytes + done * self.record_bytes)
+        if done and self.variant != "ticks":
+            self._finish(done)
+        elif number_in(data):
+            self._finish(0)
+        return done
+
+    def step(self, step):
+        record = self.data(step, self.record_bytes)
+        if self.variant == "flag":
+            self.disk.edit(self.name, 0, packed(1))
+        self.append(self.name, record[: len(record) // 2 - 1] + b"\n")
+        self.append(self.name, record[len(record) // 2 :])
+        self._finish(step)
+
+    def _finish(self, step):
+        if self.variant == "flag":
+            self.disk.edit(self.name, 0, packed(0))
+        elif self.variant == "ticks":
+            self.disk.edit(self.name, self.TICKS[step % len(self.TICKS)], packed(step))
+        else:
+            self.disk.edit(self.name, self.file_bytes + step // 2 * self.record_bytes, packed(-step))
 
 
 class Shards(Saver):
@@ -201,12 +270,7 @@ class Folders(Saver):
     VARIANTS = ("rename", "rename", "counter")
 
     def recover(self):
-        if self.variant == "counter":
-            done = super().recover()
-        else:
-            prefix, suffix = self.numbered("*").split("*")
-            found = (str(path).removeprefix(prefix).removesuffix(suffix) for path in Path().glob(self.numbered("*")))
-            done = max(map(int, filter(str.isdigit, found)), default=0)
+        done = super().recover() if self.variant == "counter" else max(self.numbers(), default=0)
         self.disk.delete(self.numbered(done - self.kept))
         return done
 
@@ -249,9 +313,45 @@ class Table(Saver):
 
     def _change(self, step, write):
         """Returns to the same few pages, because only the first write to a mapped page changes a timestamp."""
-        cells = range(NUMBER_BYTES, self.file_bytes, self.file_bytes // 64 * NUMBER_BYTES)
-        for offset in (*Random(step).sample(cells, 3), 0):
+        for offset in (*Random(step).sample(self.cells, 3), 0):
             write(self.name, offset, packed(step))
+
+    @property
+    def cells(self):
+        return range(NUMBER_BYTES, self.file_bytes, self.file_bytes // 64 * NUMBER_BYTES)
+
+
+class MappedTable(Table):
+    """Cannot be captured without a pause while it runs."""
+
+    VARIANTS = ("map",)
+
+
+class SparseTable(Table):
+    """Most of its file is a hole. It also makes holes of pages that had data."""
+
+    VARIANTS = ("map", "write")
+
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self.file_bytes = SPARSE_BYTES
+
+    def recover(self):
+        if not Path(self.name).exists():
+            self.disk.save_hole(self.draft(self.name), self.file_bytes)
+            self.disk.edit(self.draft(self.name), 0, packed(0))
+            self.disk.rename(self.draft(self.name), self.name)
+        return super().recover()
+
+    def step(self, step):
+        if step % 3 == 0:
+            self.disk.open(self.name)
+            self.disk.punch_hole(self.name, Random(-step).choice(self.cells[1:]) // PAGE_BYTES)
+        super().step(step)
+
+    @property
+    def cells(self):
+        return range(NUMBER_BYTES, self.file_bytes, self.file_bytes // 4)
 
 
 class Database(Saver):
@@ -285,11 +385,8 @@ class Database(Saver):
         run("UPDATE games SET moves = ? WHERE id = ?", [moves, max(step - 9, 1)])
         run("DELETE FROM games WHERE id BETWEEN 1 AND ?", [step - 50])
         self.disk.pause()
-        with self.disk.operation({self.name: rows_fingerprint(self._connection)}):
+        with self.disk.operation({self.name: rows_fingerprint(self._connection)}, has_times=False):
             run("COMMIT")
         if not self.stays_open:
             self._connection.close()
             self._connection = None
-
-
-KINDS = (Stream, Table, Shards, Database, Folders, RotatedLog, RenamedFile, TwoSlots)

@@ -1,4 +1,4 @@
-"""A program that survives ``kill -9`` survives the loss of its machine with a bounded loss, whatever the doubts.
+"""A program that survives ``kill -9`` survives the loss of its machine with a bounded loss, whatever the guesses.
 
 A seed fixes the program and its interruptions, but not the scheduling of its processes. A failure may therefore need
 several runs to appear again. ``P2P_CAMPAIGN=N`` sets the campaign's number of seeds.
@@ -7,18 +7,22 @@ several runs to appear again. ``P2P_CAMPAIGN=N`` sets the campaign's number of s
 from __future__ import annotations
 
 import os
-import shutil
+from functools import partial
 from random import Random
 
 import pytest
 
 from coordination.queue import commands as c
 from p2p.filestore.store import Store
+from p2p.transfer.durable import delete
 from p2p.worker.snapshots import timing
 from p2p.worker.snapshots.doubts import judge
-from p2p.worker.snapshots.doubts.evidence import Doubt
 from tests.unit.coordination.drive import new_job
 from tests.unit.coordination.queue.test_files_of_jobs import FileQueue
+from tests.unit.p2p.worker.snapshots.real_programs import guesses
+from tests.unit.p2p.worker.snapshots.real_programs.contents import SPARSE_BYTES
+from tests.unit.p2p.worker.snapshots.real_programs.node import Node
+from tests.unit.p2p.worker.snapshots.real_programs.player import Player
 from tests.unit.p2p.worker.snapshots.real_programs.program import Program
 from tests.unit.p2p.worker.snapshots.real_programs.watched import WatchedAttempt
 
@@ -34,35 +38,9 @@ INTERRUPTIONS = {
 }
 
 
-def real_doubts(random):
-    return judge.doubt_about
-
-
-def random_doubts(random):
-    share = random.choice([0.3, 0.8, 0.97])
-
-    def doubt_about(evidence):
-        if random.random() > share:
-            return None
-        paths = sorted(evidence.listing) or [b""]
-        new = [path for path in paths if path not in evidence.previous]
-        chosen = random.choice(new or paths)
-        with_contents = [path for path in paths if path == chosen or path.startswith(chosen + b"/")]
-        drafts = random.choice([[], new, with_contents, random.choices(paths, k=random.randint(1, 3))])
-        is_certain = random.random() < 0.5
-        return Doubt("of chance", random.choice(paths), is_certain, frozenset(evidence.listing.keys() & drafts))
-
-    return doubt_about
-
-
-def constant_doubts(random):
-    is_certain = random.random() < 0.5
-    return lambda evidence: Doubt("of principle", max(evidence.listing, default=b""), is_certain)
-
-
 def cases():
     for seed in range(CI_SEEDS + CAMPAIGN_SEEDS):
-        doubts = (real_doubts, random_doubts, constant_doubts)[seed % 3]
+        doubts = (guesses.real_doubts, guesses.random_doubts, guesses.constant_doubts)[seed % 3]
         yield pytest.param(seed, doubts, marks=[] if seed < CI_SEEDS else [pytest.mark.campaign("properties")])
 
 
@@ -88,44 +66,75 @@ class QueuedJob(FileQueue):
         self.apply(c.Finish(self.now, (done,), inherits=True, late_outputs=True))
 
 
-def check_snapshots(attempt):
+def check_holes(folder):
+    sparse = [path for path in folder.rglob("*") if path.lstat().st_size == SPARSE_BYTES]
+    assert not [path for path in sparse if path.stat().st_blocks * 512 > SPARSE_BYTES / 4], "holes were filled"
+
+
+def restored_state(program, store, player, snapshot):
+    """Returns the state and the times that the next attempt would find."""
+    folder = program.notes / "restored"
+    delete(folder)
+    node = Node(program, 2, folder, store, snapshot)
+    try:
+        if node.games:
+            player.deliver_all(node.games)
+        check_holes(folder)
+        times = program.times_of(node.job.cwd)
+        return program.state_of(node.job.cwd), times
+    finally:
+        node.close()
+
+
+def check_snapshots(attempt, restore):
     """Every snapshot is a logged state, and a recent one. Returns the last operation in each, by its root."""
     operations = {}
     for taken in attempt.taken:
         snapshot = taken.snapshot
         print(f"attempt {attempt.number} at {taken.at:.2f} s: {snapshot.ending=}, {snapshot.doubt=}")
-        operation = attempt.history.number_of(attempt.state_in(snapshot))
+        operation = attempt.history.number_of(*restore(snapshot))
         assert operation >= attempt.completed_at(taken.at - attempt.longest_wait_seconds), "the state is too old"
         operations[snapshot.whole.root] = operation
     return operations
 
 
+def replace_guesses(monkeypatch, seed, doubts):
+    monkeypatch.setattr(judge, "doubt_about", doubts(Random(f"doubts {seed}")))
+    if seed % 6:
+        guesses.randomize_classifiers(monkeypatch, Random(f"classifiers {seed}"))
+    # Some of the real doubts expire before the deadline.
+    deadline_seconds = 30.0 if doubts is guesses.real_doubts else 6.0
+    monkeypatch.setattr(timing, "DEADLINE_SECONDS", deadline_seconds)
+    monkeypatch.setattr(timing, "LONGEST_SAVE_SECONDS", deadline_seconds + 10)
+
+
 @pytest.mark.parametrize(("seed", "doubts"), list(cases()))
 def test_interrupted_program_resumes_from_real_states_to_the_result_of_a_shell(seed, doubts, tmp_path, monkeypatch):
     random = Random(f"interruptions {seed}")
-    monkeypatch.setattr(judge, "doubt_about", doubts(Random(f"doubts {seed}")))
-    # Some of the real doubts expire before the deadline.
-    monkeypatch.setattr(timing, "DEADLINE_SECONDS", 30.0 if doubts is real_doubts else 6.0)
+    replace_guesses(monkeypatch, seed, doubts)
     folder = tmp_path / "files"
     program, store, job = Program(seed, folder), Store(folder / "store"), QueuedJob(tmp_path)
+    player = Player(store)
+    restore = partial(restored_state, program, store, player)
     print(program)
 
-    attempt = WatchedAttempt(program, 1, store, job.claim_snapshot())
+    attempt = WatchedAttempt(program, 1, store, player, job.claim_snapshot())
     for interrupt in random.sample(list(INTERRUPTIONS), len(INTERRUPTIONS)):
         with attempt.running():
             attempt.watch(snapshots=random.choice([0, 1, 2, 3, 6]), seconds=random.uniform(0, 10))
             interrupt(attempt)
-        operations = check_snapshots(attempt)
+        operations = check_snapshots(attempt, restore)
         job.report(attempt, INTERRUPTIONS[interrupt])
         snapshot = job.claim_snapshot()
         # A snapshot without its drafts is older than its moment, and the next one has a deadline of its own.
         required = attempt.completed_at(attempt.now - 2 * attempt.longest_wait_seconds)
         assert operations.get(snapshot and snapshot.whole.root, 0) >= required, "too much work is lost"
-        attempt = WatchedAttempt(program, attempt.number + 1, store, snapshot)
+        attempt = WatchedAttempt(program, attempt.number + 1, store, player, snapshot)
 
     with attempt.running():
         attempt.watch(snapshots=1, seconds=0)
         result = attempt.complete()
-    check_snapshots(attempt)
+    check_snapshots(attempt, restore)
     assert result == program.undisturbed_result()
-    shutil.rmtree(folder)  # a campaign would leave gigabytes
+    check_holes(store.folder)
+    delete(folder)  # a campaign would leave gigabytes

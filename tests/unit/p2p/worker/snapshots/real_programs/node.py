@@ -1,0 +1,83 @@
+"""The part of a node that restores an attempt and watches its files, without a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from unittest.mock import patch
+
+from p2p.features.components.delivery.followed_folder import FollowedFolder
+from p2p.features.components.delivery.in_snapshots import ReceivedFolders
+from p2p.worker.attempt.job_spec import ClaimedSpec
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.snapshots import job_snapshots
+from p2p.worker.snapshots.activity import Activity
+from p2p.worker.snapshots.job_snapshots import JobSnapshots
+from p2p.worker.snapshots.watcher import Watcher
+from p2p.worker.snapshots.writers import JobWriters
+from tests.unit.p2p.worker.snapshots.real_programs.states import GAMES
+
+
+class _Files:
+    """As `NodeFiles`, with a store that has every tree and enough space."""
+
+    room = None
+
+    def __init__(self, store):
+        self.store = store
+
+    async def run(self, work, *arguments):
+        return work(*arguments)
+
+    async def ensure(self, root):
+        assert self.store.has(root)
+
+    def make_room(self, size):
+        pass
+
+
+def _description(program, number, snapshot):
+    description = {"output_paths": [program.output], "project": program.output == "."}
+    if snapshot is not None:
+        member = {"rank": 0, "root": snapshot.whole.root, "trees": [tree.root for tree in snapshot.trees.values()]}
+        description["snapshots"] = [{"attempt": number - 1, "at": 0.0, "members": [member]}]
+    if program.learner:
+        description["component"] = {"job": "b", "follow": {GAMES: "player"}, "needs": [], "ids": {"player": "player"}}
+    return description
+
+
+class Node:
+    """Restores a `snapshot`, or nothing, into a new `folder` with the node's own code, which includes the resume
+    check. The watcher gets the `clock`, which must start at 0. `games` is the followed folder, if there is one."""
+
+    def __init__(self, program, number, folder, store, snapshot, clock=lambda: 0.0):
+        spec = ClaimedSpec(_description(program, number, snapshot))
+        self.job = LocalJob(id="a", attempt=number, spec=spec, directory=str(folder))
+        for path in (self.job.work, self.job.outputs_folder, self.job.checkpoints_folder):
+            path.mkdir(parents=True)
+        self.runner_pid = None
+        self._clock = clock
+        files = _Files(store)
+        self.snapshots = JobSnapshots(files, "n1", received=lambda job: received, runner_pid=lambda: self.runner_pid)
+        self.games = self._followed_folder() if program.learner else None
+        received = ReceivedFolders(self.job, {GAMES: self.games}, store, files.make_room) if self.games else None
+        with patch.multiple(job_snapshots, Activity=self._activity, Watcher=self._watcher):
+            asyncio.run(self.snapshots.restore(self.job))
+        if self.games:
+            self.job.act(self.games.prepare)
+
+    def _followed_folder(self):
+        return FollowedFolder(
+            self.job, GAMES, JobWriters(partial(self.snapshots.processes, self.job), self.job.pausing)
+        )
+
+    def _activity(self, *arguments, **options):
+        self.activity = Activity(*arguments, **options | {"started": 0.0, "clock": self._clock})
+        return self.activity
+
+    def _watcher(self, *arguments, **options):
+        self.watcher = Watcher(*arguments, **options, clock=self._clock)
+        return self.watcher
+
+    def close(self):
+        asyncio.run(self.snapshots.stop())
