@@ -3,6 +3,7 @@
 The program's side, which imports only the standard library:
 
 program.py          draws a program from a seed
+habits.py           what the programs of CI must cover
 run.py              its processes and threads
 launchers.py        the commands that start it, one of which is epoll_launcher.py
 savers.py           ways to save work in the content of files
@@ -16,7 +17,9 @@ The node's side:
 
 node.py             restores a snapshot, and creates the watcher
 watched.py          runs one attempt under that watcher
+restored.py         shows what a snapshot holds
 subreaper.py        stands in for the runner
 player.py           delivers the games
+source.py           makes and checks the editions of a folder that others follow
 guesses.py          replaces the node's guesses with random ones
 """

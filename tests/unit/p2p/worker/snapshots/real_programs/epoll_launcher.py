@@ -12,7 +12,7 @@ from pathlib import Path
 
 
 def start(command):
-    """The command starts once this process sleeps, so the node cannot see it run."""
+    """The command starts once this process sleeps, so the node cannot see this one run."""
     status = Path(f"/proc/{os.getpid()}/stat")
     if child := os.fork():
         return child
@@ -23,8 +23,11 @@ def start(command):
 
 def main():
     libc, events, poller = ctypes.CDLL(None, use_errno=True), ctypes.create_string_buffer(64), select.epoll()
+    reading, writing = os.pipe()  # it closes when all of the command's processes have exited
+    os.set_inheritable(writing, True)
+    poller.register(reading, select.EPOLLIN)
     child = start(sys.argv[1:])
-    poller.register(os.pidfd_open(child), select.EPOLLIN)
+    os.close(writing)
     if libc.epoll_wait(poller.fileno(), events, 1, -1) < 0:
         sys.exit(f"epoll_wait: {os.strerror(ctypes.get_errno())}")
     code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])

@@ -6,10 +6,16 @@ import inspect
 import sys
 from random import Random
 
+from p2p.runner.linux import processes
+from p2p.transfer.content import CHUNK_BYTES
 from p2p.worker.snapshots import formats, names
 from p2p.worker.snapshots.doubts import judge
 from p2p.worker.snapshots.doubts.evidence import Doubt
 from p2p.worker.snapshots.growth import Growth
+from p2p.worker.snapshots.instant.pause_choice import PauseChoice
+from p2p.worker.snapshots.instant.tries import Instants
+from p2p.worker.snapshots.storing.file_copy import FileCopy
+from tests.unit.p2p.worker.snapshots.real_programs.launchers import EPOLL_SCRIPT
 
 SHARES = (0.1, 0.5, 0.9, 1.0)  # of the questions that one classifier answers with yes
 
@@ -80,3 +86,21 @@ def randomize_classifiers(monkeypatch, random):
     _replace_everywhere(monkeypatch, [*_name_classifiers(random), *of_formats])
     for method in ("is_log", "is_rewritten", "is_repeated", "is_rotated"):
         monkeypatch.setattr(Growth, method, _coin(random))
+
+
+def randomize_reading(monkeypatch, random):
+    """Which files are copied ahead, and which of their chunks are read first."""
+    monkeypatch.setattr(Instants, "_is_busy", _coin(random))
+    is_hot = _coin(random)
+    monkeypatch.setattr(FileCopy, "hot_chunks", lambda self: set(filter(is_hot, range(-(-self.size // CHUNK_BYTES)))))
+
+
+def randomize_pauses(monkeypatch, random):
+    """Also pauses launchers, except the one that no pause can spare."""
+
+    def choose(self, changing):
+        share = random.choice(SHARES)
+        chosen = (process for process in self._writers.processes() if random.random() < share)
+        return [process for process in chosen if EPOLL_SCRIPT.name not in processes.command_of(process.pid, 1000)]
+
+    monkeypatch.setattr(PauseChoice, "processes", choose)

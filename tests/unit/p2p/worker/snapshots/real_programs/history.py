@@ -78,6 +78,13 @@ class History:
     def first_state(self):
         return next(self._states())[1]
 
+    def has_had(self, part):
+        """Whether these paths had these fingerprints at the same time."""
+        return any(part.items() <= state.items() for _, state in self._states())
+
+    def fingerprints_of(self, name):
+        return {state[name] for _, state in self._states() if name in state}
+
     def number_of(self, state, times=None):
         """The last operation that led to this state. Fails if the folder never had it, or never with this order of
         `times`."""

@@ -9,6 +9,7 @@ from pathlib import Path
 
 NONE, DEBUGGER = "none", "gdb"
 NEED_ROOT = ("su", "runuser")
+EPOLL_SCRIPT = Path(__file__).with_name("epoll_launcher.py")
 _JOB_CONTROL = 'set -m; "$@"; exit $?'
 _TRAP = """trap 'kill "$program"; exit 0' CONT; "$@" & program=$!; wait "$program" """
 _GDB = ["gdb", "-nx", "--readnever", "-batch-silent", "-return-child-result", "-iex", "set auto-load off"]
@@ -21,7 +22,7 @@ LAUNCHERS = {
     "su": lambda command: ["su", "root", "-s", "/bin/sh", "-c", shlex.join(command)],
     "runuser": lambda command: ["/sbin/runuser", "-u", "root", "--", *command],
     DEBUGGER: lambda command: [*_GDB, "-ex", "handle SIGTERM nostop noprint", "-ex", "run", "--args", *command],
-    "epoll": lambda command: [sys.executable, "-S", str(Path(__file__).with_name("epoll_launcher.py")), *command],
+    "epoll": lambda command: [sys.executable, "-S", str(EPOLL_SCRIPT), *command],
 }
 
 

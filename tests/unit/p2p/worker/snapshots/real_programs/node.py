@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from functools import partial
 from unittest.mock import patch
 
 from p2p.features.components.delivery.followed_folder import FollowedFolder
@@ -14,7 +13,6 @@ from p2p.worker.snapshots import job_snapshots
 from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from p2p.worker.snapshots.watcher import Watcher
-from p2p.worker.snapshots.writers import JobWriters
 from tests.unit.p2p.worker.snapshots.real_programs.states import GAMES
 
 
@@ -41,8 +39,10 @@ def _description(program, number, snapshot):
     if snapshot is not None:
         member = {"rank": 0, "root": snapshot.whole.root, "trees": [tree.root for tree in snapshot.trees.values()]}
         description["snapshots"] = [{"attempt": number - 1, "at": 0.0, "members": [member]}]
-    if program.learner:
-        description["component"] = {"job": "b", "follow": {GAMES: "player"}, "needs": [], "ids": {"player": "player"}}
+    if program.learner or program.is_followed:
+        follow = {GAMES: "player"} if program.learner else {}
+        followed = [program.output] if program.is_followed else []
+        description["component"] = {"job": "b", "follow": follow, "followed": followed, "ids": {"player": "player"}}
     return description
 
 
@@ -59,24 +59,26 @@ class Node:
         self._clock = clock
         files = _Files(store)
         self.snapshots = JobSnapshots(files, "n1", received=lambda job: received, runner_pid=lambda: self.runner_pid)
-        self.games = self._followed_folder() if program.learner else None
-        received = ReceivedFolders(self.job, {GAMES: self.games}, store, files.make_room) if self.games else None
+        self.games = received = None
+        if program.learner:
+            self.games = FollowedFolder(self.job, GAMES, self.snapshots.members(self.job))
+            writers = self.snapshots.writers(self.job)
+            received = ReceivedFolders(self.job, {GAMES: self.games}, store, files.make_room, writers)
         with patch.multiple(job_snapshots, Activity=self._activity, Watcher=self._watcher):
             asyncio.run(self.snapshots.restore(self.job))
         if self.games:
             self.job.act(self.games.prepare)
 
-    def _followed_folder(self):
-        return FollowedFolder(
-            self.job, GAMES, JobWriters(partial(self.snapshots.processes, self.job), self.job.pausing)
-        )
+    def observe(self, folder):
+        with patch.object(job_snapshots, "Activity", self._activity):
+            return asyncio.run(self.snapshots.observe(self.job, folder))
 
     def _activity(self, *arguments, **options):
-        self.activity = Activity(*arguments, **options | {"started": 0.0, "clock": self._clock})
-        return self.activity
+        return Activity(*arguments, **options | {"started": 0.0, "clock": self._clock})
 
-    def _watcher(self, *arguments, **options):
-        self.watcher = Watcher(*arguments, **options, clock=self._clock)
+    def _watcher(self, activity, *arguments, **options):
+        self.activity = activity
+        self.watcher = Watcher(activity, *arguments, **options, clock=self._clock)
         return self.watcher
 
     def close(self):

@@ -47,6 +47,7 @@ class Program:
             self.step_seconds[self.hosts[self.savers[0]]] = LARGE_STEP_SECONDS
         self.operation_seconds = random.choice(OPERATION_SECONDS)
         self.handles_sigterm = random.random() < 0.5
+        self.is_followed = self.output != "." and random.random() < 0.25
 
     def _draw_kinds(self, random):
         kinds = [KINDS[self.seed % len(KINDS)], *random.choices(KINDS, k=random.choice([0, 1, 1, 2, 3]))]
@@ -57,7 +58,7 @@ class Program:
         return kinds
 
     def __str__(self):
-        title = f"seed {self.seed}, --output {self.output}, launcher: {self.launcher}"
+        title = f"seed {self.seed}, --output {self.output}, launcher: {self.launcher}, followed: {self.is_followed}"
         lines = [f"{host}, every {self.step_seconds[host]} s: {saver}" for saver, host in self.hosts.items()]
         return "\n".join([f"{title}, up to {self.operation_seconds} s between operations", *lines])
 
@@ -86,6 +87,12 @@ class Program:
     def state_of(self, folder):
         """`folder` is the one in which the program starts."""
         return states.state_of(folder, self._databases)
+
+    def returned(self, state):
+        """The part of a state that is among a job's outputs. Those have no modes for folders."""
+        apart = tuple(f"{saver.folder}/" for saver in self.savers if saver.tool_folder)
+        files = {name: value for name, value in state.items() if not states.is_folder(value)}
+        return {name: value for name, value in files.items() if name != states.GAMES and not name.startswith(apart)}
 
     def times_of(self, folder):
         return {name: times_of(path) for name, path in states.plain_paths(folder, self._databases).items()}

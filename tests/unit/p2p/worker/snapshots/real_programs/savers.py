@@ -24,10 +24,9 @@ MASKS = (0o022, 0o022, 0o027, 0o077, 0o002)
 # Folders that tools leave out, each with a file by which they recognize it.
 TOOL_FOLDERS = {
     ".git": "HEAD",
-    "__pycache__": "train.cpython-311.pyc",
+    ".ipynb_checkpoints": "train-checkpoint.ipynb",
     ".mypy_cache": ".gitignore",
     "cache": "CACHEDIR.TAG",
-    "env": "pyvenv.cfg",
 }
 
 
@@ -66,11 +65,16 @@ class Saver:
     def __repr__(self):
         return f"{type(self).__name__}({vars(self)})"
 
+    @property
+    def tool_folder(self):
+        """The name of its folder, if that is one of `TOOL_FOLDERS`."""
+        return Path(self.folder).name if Path(self.folder).name in TOOL_FOLDERS else ""
+
     def resume(self, disk):
         """Returns the number of the last saved step."""
         self.disk = disk
         disk.make_folder(self.folder)
-        if (mark := TOOL_FOLDERS.get(Path(self.folder).name)) and not Path(self.folder, mark).exists():
+        if (mark := TOOL_FOLDERS.get(self.tool_folder)) and not Path(self.folder, mark).exists():
             self.replace(f"{self.folder}/{mark}", b"Signature: 8a477f597d28d172789f06886806bc55\n")
         return self.recover()
 

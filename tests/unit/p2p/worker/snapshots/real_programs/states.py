@@ -6,8 +6,10 @@ and as absent without any. The followed folder counts by its first game, because
 
 from __future__ import annotations
 
+import shutil
 import sqlite3
 import stat
+import tempfile
 import zlib
 from contextlib import closing
 from pathlib import Path
@@ -24,6 +26,10 @@ def file_fingerprint(summary, mode):
 
 def folder_fingerprint(mode):
     return f"folder, mode {mode:o}"
+
+
+def is_folder(fingerprint):
+    return fingerprint.startswith("folder")
 
 
 def link_fingerprint(target):
@@ -44,6 +50,14 @@ def rows_fingerprint(connection):
 
 def mode_of(path):
     return stat.S_IMODE(Path(path).lstat().st_mode)
+
+
+def _rows_in(database):
+    """Recovers a copy, so that the files stay as they are."""
+    with tempfile.TemporaryDirectory() as folder:
+        for path in filter(Path.exists, (Path(f"{database}{suffix}") for suffix in SQLITE_SUFFIXES)):
+            shutil.copyfile(path, Path(folder, path.name))
+        return _recovered(Path(folder, database.name))
 
 
 def _recovered(path):
@@ -72,8 +86,7 @@ def plain_paths(folder, databases):
 
 
 def state_of(folder, databases):
-    """Recovers the `databases`, which changes their files."""
-    state = {name: _recovered(folder / name) for name in databases if (folder / name).exists()}
+    state = {name: _rows_in(folder / name) for name in databases if (folder / name).exists()}
     state |= {name: _fingerprint(path) for name, path in plain_paths(folder, databases).items()}
     if (folder / GAMES).exists():
         state[GAMES] = games_fingerprint(min(path.name for path in (folder / GAMES).iterdir()))

@@ -15,21 +15,22 @@ import pytest
 from coordination.queue import commands as c
 from p2p.filestore.store import Store
 from p2p.transfer.durable import delete
-from p2p.worker.snapshots import timing
+from p2p.worker.snapshots import pausing, timing
 from p2p.worker.snapshots.doubts import judge
+from tests.support.patience import HUNG
+from tests.support.platforms.programs import needs
 from tests.unit.coordination.drive import new_job
 from tests.unit.coordination.queue.test_files_of_jobs import FileQueue
-from tests.unit.p2p.worker.snapshots.real_programs import guesses
-from tests.unit.p2p.worker.snapshots.real_programs.contents import SPARSE_BYTES
-from tests.unit.p2p.worker.snapshots.real_programs.node import Node
+from tests.unit.p2p.worker.snapshots.real_programs import guesses, habits, launchers
 from tests.unit.p2p.worker.snapshots.real_programs.player import Player
 from tests.unit.p2p.worker.snapshots.real_programs.program import Program
+from tests.unit.p2p.worker.snapshots.real_programs.restored import check_holes, restored
 from tests.unit.p2p.worker.snapshots.real_programs.watched import WatchedAttempt
 
 pytestmark = pytest.mark.system
 
-CI_SEEDS = 9
-CAMPAIGN_SEEDS = int(os.environ.get("P2P_CAMPAIGN", "60"))
+CI_SEEDS = (47, 66, 75, 168, 182, 187, 214, 224, 242, 248, 296)  # few that have all `habits`
+CAMPAIGN_SEEDS = int(os.environ.get("P2P_CAMPAIGN", "150"))
 # Each with the cause that the queue records.
 INTERRUPTIONS = {
     WatchedAttempt.cut_power: "lease_lost",
@@ -39,9 +40,9 @@ INTERRUPTIONS = {
 
 
 def cases():
-    for seed in range(CI_SEEDS + CAMPAIGN_SEEDS):
+    for seed in sorted({*CI_SEEDS, *range(CAMPAIGN_SEEDS)}):
         doubts = (guesses.real_doubts, guesses.random_doubts, guesses.constant_doubts)[seed % 3]
-        yield pytest.param(seed, doubts, marks=[] if seed < CI_SEEDS else [pytest.mark.campaign("properties")])
+        yield pytest.param(seed, doubts, marks=[] if seed in CI_SEEDS else [pytest.mark.campaign("properties")])
 
 
 class QueuedJob(FileQueue):
@@ -56,8 +57,9 @@ class QueuedJob(FileQueue):
         return claimed.snapshots[0].members[0] if claimed.snapshots else None
 
     def report(self, attempt, cause):
+        """Leaves out the snapshots with flaws, from which a program need not be able to resume."""
         started_ms = self.now
-        for taken in attempt.taken:
+        for taken in attempt.proven:
             self.now = started_ms + round(taken.at * 1000)
             item = c.JobSnapshot("a", attempt.number, self.now, (taken.snapshot.packed(),))
             self.apply(c.KeepSnapshots(self.now, (item,), by_attempt=True, ranks=True))
@@ -66,59 +68,59 @@ class QueuedJob(FileQueue):
         self.apply(c.Finish(self.now, (done,), inherits=True, late_outputs=True))
 
 
-def check_holes(folder):
-    sparse = [path for path in folder.rglob("*") if path.lstat().st_size == SPARSE_BYTES]
-    assert not [path for path in sparse if path.stat().st_blocks * 512 > SPARSE_BYTES / 4], "holes were filled"
-
-
-def restored_state(program, store, player, snapshot):
-    """Returns the state and the times that the next attempt would find."""
-    folder = program.notes / "restored"
-    delete(folder)
-    node = Node(program, 2, folder, store, snapshot)
-    try:
-        if node.games:
-            player.deliver_all(node.games)
-        check_holes(folder)
-        times = program.times_of(node.job.cwd)
-        return program.state_of(node.job.cwd), times
-    finally:
-        node.close()
-
-
 def check_snapshots(attempt, restore):
-    """Every snapshot is a logged state, and a recent one. Returns the last operation in each, by its root."""
+    """Every snapshot without flaws is a logged state, and a recent one. Returns the last operation in each, by its
+    root."""
+    if attempt.source:
+        attempt.source.check_editions(attempt.history)
     operations = {}
     for taken in attempt.taken:
         snapshot = taken.snapshot
         print(f"attempt {attempt.number} at {taken.at:.2f} s: {snapshot.ending=}, {snapshot.doubt=}")
-        operation = attempt.history.number_of(*restore(snapshot))
+        if (found := restore(snapshot)) is None:
+            continue
+        operation = attempt.history.number_of(found.state, found.times)
         assert operation >= attempt.completed_at(taken.at - attempt.longest_wait_seconds), "the state is too old"
         operations[snapshot.whole.root] = operation
     return operations
 
 
 def replace_guesses(monkeypatch, seed, doubts):
+    """Returns whether the node still chooses the processes to pause by itself."""
     monkeypatch.setattr(judge, "doubt_about", doubts(Random(f"doubts {seed}")))
     if seed % 6:
         guesses.randomize_classifiers(monkeypatch, Random(f"classifiers {seed}"))
+        guesses.randomize_reading(monkeypatch, Random(f"reading {seed}"))
+    if seed % 4 == 2:
+        guesses.randomize_pauses(monkeypatch, Random(f"pauses {seed}"))
     # Some of the real doubts expire before the deadline.
     deadline_seconds = 30.0 if doubts is guesses.real_doubts else 6.0
     monkeypatch.setattr(timing, "DEADLINE_SECONDS", deadline_seconds)
     monkeypatch.setattr(timing, "LONGEST_SAVE_SECONDS", deadline_seconds + 10)
+    return seed % 4 != 2
+
+
+def test_seeds_of_ci_have_every_habit(tmp_path):
+    found = set().union(*(habits.habits_of(Program(seed, tmp_path)) for seed in CI_SEEDS))
+    assert habits.all_habits() - found == set()
 
 
 @pytest.mark.parametrize(("seed", "doubts"), list(cases()))
 def test_interrupted_program_resumes_from_real_states_to_the_result_of_a_shell(seed, doubts, tmp_path, monkeypatch):
     random = Random(f"interruptions {seed}")
-    replace_guesses(monkeypatch, seed, doubts)
+    chooses_pauses = replace_guesses(monkeypatch, seed, doubts)
+    monkeypatch.setattr(pausing, "LIMIT_SECONDS", HUNG)  # the only limit in real time
     folder = tmp_path / "files"
     program, store, job = Program(seed, folder), Store(folder / "store"), QueuedJob(tmp_path)
     player = Player(store)
-    restore = partial(restored_state, program, store, player)
+    restore = partial(restored, program, store, player)
     print(program)
+    if program.launcher == launchers.DEBUGGER:
+        needs("gdb")
+    can_be_proven = chooses_pauses and program.launcher != launchers.DEBUGGER
+    start = partial(WatchedAttempt, program, store, player, can_be_proven)
 
-    attempt = WatchedAttempt(program, 1, store, player, job.claim_snapshot())
+    attempt = start(1, job.claim_snapshot())
     for interrupt in random.sample(list(INTERRUPTIONS), len(INTERRUPTIONS)):
         with attempt.running():
             attempt.watch(snapshots=random.choice([0, 1, 2, 3, 6]), seconds=random.uniform(0, 10))
@@ -128,13 +130,15 @@ def test_interrupted_program_resumes_from_real_states_to_the_result_of_a_shell(s
         snapshot = job.claim_snapshot()
         # A snapshot without its drafts is older than its moment, and the next one has a deadline of its own.
         required = attempt.completed_at(attempt.now - 2 * attempt.longest_wait_seconds)
-        assert operations.get(snapshot and snapshot.whole.root, 0) >= required, "too much work is lost"
-        attempt = WatchedAttempt(program, attempt.number + 1, store, player, snapshot)
+        is_recent = operations.get(snapshot and snapshot.whole.root, 0) >= required
+        assert is_recent or attempt.proven != attempt.taken, "too much work is lost"
+        attempt = start(attempt.number + 1, snapshot)
 
     with attempt.running():
         attempt.watch(snapshots=1, seconds=0)
-        result = attempt.complete()
+        result, outputs = attempt.complete()
     check_snapshots(attempt, restore)
     assert result == program.undisturbed_result()
+    assert program.returned(outputs) == program.returned(result)
     check_holes(store.folder)
     delete(folder)  # a campaign would leave gigabytes

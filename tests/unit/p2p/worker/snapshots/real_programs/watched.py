@@ -20,31 +20,40 @@ from p2p.runner.linux import process_tree, processes
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.snapshots import timing
 from p2p.worker.snapshots.doubts.evidence import End
+from p2p.worker.snapshots.instant.failures import TRIES_PAUSED, UNPAUSED_SECONDS
+from p2p.worker.snapshots.pace import IDLE_SECONDS
 from p2p.worker.snapshots.watcher import LOGS_SECONDS
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG, patient
 from tests.unit.p2p.worker.snapshots.real_programs import launchers
 from tests.unit.p2p.worker.snapshots.real_programs.node import Node
+from tests.unit.p2p.worker.snapshots.real_programs.restored import flaws_of
 from tests.unit.p2p.worker.snapshots.real_programs.run import PROCESS_NAME, STOPPED_CODE
-from tests.unit.p2p.worker.snapshots.real_programs.states import GAMES, mode_of, present
+from tests.unit.p2p.worker.snapshots.real_programs.source import Source
+from tests.unit.p2p.worker.snapshots.real_programs.states import GAMES, present
 
 SPEED = 150  # of the watcher's clock
 SHORTEST_DELAY_SECONDS = 0.5
 SLOT_SECONDS = 4.0
-TRIES_SECONDS = 8.0  # for the scans that notice a change, and the tries before the job is paused
+# For the scans that notice a change, and for the tries without and with a pause.
+TRIES_SECONDS = 6 + UNPAUSED_SECONDS + (TRIES_PAUSED + 1) * IDLE_SECONDS
+MOST_FLAWED = 2  # of the snapshots of one attempt, by chance
 SUBREAPER = [sys.executable, "-S", str(Path(__file__).with_name("subreaper.py"))]
 
 
 class WatchedAttempt:
-    """Starts from a `snapshot`, or from nothing. `taken` has its own snapshots."""
+    """Starts from a `snapshot`, or from nothing. `taken` has its own snapshots, and `proven` those without flaws. If
+    the files `can_be_proven`, only chance can cause a flaw: a process that was idle may wake up during a pause."""
 
-    def __init__(self, program, number, store, player, snapshot):
+    def __init__(self, program, store, player, can_be_proven, number, snapshot):
         self._program = program
         self._store = store
         self._player = player
+        self._can_be_proven = can_be_proven
         self.number = number
         self.history = program.history(number)
         self.taken = []
+        self.proven = []
         self.now = 0.0
         self._due_at = 0.0
         self._progress = []  # the time of a scan, and the last operation before it
@@ -52,6 +61,7 @@ class WatchedAttempt:
         self._most_bytes = 0
         self._node = Node(program, number, program.notes / f"a.{number}", store, snapshot, lambda: self.now)
         self._job, self._watcher = self._node.job, self._node.watcher
+        self.source = Source(program, self._node, store, lambda: self.now) if program.is_followed else None
         if self._node.games:
             player.deliver_all(self._node.games)
 
@@ -96,18 +106,29 @@ class WatchedAttempt:
         self._deliver()
         self._note_progress()
         self._node.snapshots.resume_checks.update(self._job)
+        if self.source:
+            self.source.scan()
         delay, taken = self._watcher.step(self._due_at - self.now)
         assert not self._watcher.error
         self._most_bytes = max(self._most_bytes, sum(stamp.size for stamp in self._node.activity.listing.values()))
         is_late = self.completed_at(self.now - self.longest_wait_seconds) > self._seen
         assert not is_late, f"a change has had no snapshot for {self.longest_wait_seconds:.0f} s"
         if taken is not None:
-            self.taken.append(taken)
+            self._note(taken)
             self._seen = self.history.completed() + 1
             self._due_at = self.now + SLOT_SECONDS
         delay = max(delay, SHORTEST_DELAY_SECONDS)
         time.sleep(delay / SPEED)
         self.now += delay
+
+    def _note(self, taken):
+        self.taken.append(taken)
+        if flaws := flaws_of(self._store, taken.snapshot):
+            print(f"attempt {self.number} at {taken.at:.2f} s: {flaws=}")
+        else:
+            self.proven.append(taken)
+        if self._can_be_proven:
+            assert len(self.taken) - len(self.proven) <= MOST_FLAWED, "the node does not make the files hold still"
 
     def _note_progress(self):
         operation = self.history.completed()
@@ -145,11 +166,11 @@ class WatchedAttempt:
         self._finish(End(self.now, True, was_killed=was_killed, graceful_from=self.now, is_preempted=True), STOPPED)
 
     def complete(self):
-        """Returns the state of the job's outputs, as the store has them. A tree has no modes for folders with content,
-        so those are the job's own."""
+        """Returns the state of the job's folder without the games, and that of its outputs in the store."""
         self._program.ask_to_finish()
         self._wait_until(lambda: self._reaper.poll() is not None)
         assert int(self._reaper.stdout.readline()) == 0
+        state = present(self._program.state_of(self._job.cwd) | {GAMES: None})
         folder = self._program.notes / "fetched"
         for entry in self._finish(End(self.now), COMPLETED).outputs.entries:
             path = folder / os.fsdecode(entry.path)
@@ -159,11 +180,7 @@ class WatchedAttempt:
             elif entry.is_file:
                 self._store.copy_object(entry, path)
                 path.chmod(entry.mode)
-            else:
-                path.mkdir()
-        for path in [path for path in folder.rglob("*") if path.is_dir() and not path.is_symlink()]:
-            path.chmod(mode_of(self._job.cwd / path.relative_to(folder)))
-        return present(self._program.state_of(folder) | {GAMES: None})
+        return state, self._program.state_of(folder)
 
     def _signal(self, number, name=None):
         """Signals the processes with this name, or all, until none is left. Python drops a signal that reaches a child
@@ -184,5 +201,6 @@ class WatchedAttempt:
         self._node.snapshots.resume_checks.update(self._job)
         final = self._watcher.finish(end, ending)
         if final.taken is not None:
-            self.taken.append(final.taken)
+            self._note(final.taken)
+            assert final.taken in self.proven, "the files of a finished attempt are unproven"
         return final
