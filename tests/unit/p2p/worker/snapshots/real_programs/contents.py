@@ -9,6 +9,7 @@ from contextlib import suppress
 
 PAGE_BYTES = 4096
 SPARSE_BYTES = 128 << 20  # only sparse files have this size
+_ZEROS = bytes(PAGE_BYTES)
 
 
 def _extents(handle):
@@ -66,4 +67,4 @@ class Content:
 
     def _page_checksum(self, page):
         data = self.data[page * PAGE_BYTES : (page + 1) * PAGE_BYTES]
-        return (zlib.crc32(data) ^ zlib.crc32(bytes(len(data)))) * (page + 1)
+        return 0 if _ZEROS.startswith(data) else zlib.crc32(data) * (page + 1)

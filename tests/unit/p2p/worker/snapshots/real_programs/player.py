@@ -10,7 +10,7 @@ from p2p.transfer.content import digest_of
 from p2p.transfer.tree import tree_of
 from tests.unit.p2p.worker.snapshots.real_programs.learner import game_data, game_name
 
-BATCH = 40
+BATCH = 20
 
 
 class Player:

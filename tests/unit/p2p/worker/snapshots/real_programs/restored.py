@@ -27,7 +27,7 @@ def check_holes(folder):
     assert not [path for path in sparse if path.stat().st_blocks * 512 > SPARSE_BYTES / 4], "holes were filled"
 
 
-def restored(program, store, player, snapshot):
+def restored(program, store, snapshot):
     """Returns None for a snapshot with flaws, once its warnings have named them."""
     folder = program.notes / "restored"
     delete(folder)
@@ -35,11 +35,9 @@ def restored(program, store, player, snapshot):
     try:
         check_holes(folder)
         if flaws := flaws_of(store, snapshot):
-            named = {path for warning in node.job.outcome.restore_warnings for path in warning.get("paths", ())}
+            named = {path for warning in node.job.outcome.restore_warnings for path in warning["fields"].get("paths", ())}
             assert named & flaws.keys(), "the user is not warned"
             return None
-        if node.games:
-            player.deliver_all(node.games)
         return Restored(program.state_of(node.job.cwd), program.times_of(node.job.cwd))
     finally:
         node.close()

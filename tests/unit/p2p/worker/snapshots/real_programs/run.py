@@ -18,6 +18,8 @@ from tests.unit.p2p.worker.snapshots.real_programs.program import DAEMON, Progra
 
 PROCESS_NAME = "generated"  # of all its processes, but not of its launcher
 STOPPED_CODE = 3
+SLOWDOWN_SECONDS = 0.00002  # for each step
+SLOWEST_SECONDS = 0.01
 
 
 class Run:
@@ -79,13 +81,16 @@ class Run:
             time.sleep(self._random.uniform(0, self._program.operation_seconds))
 
     def _rounds(self, host):
-        """Yields once for each step. The last step starts after the request to finish."""
+        """Yields once for each step. The last step starts after the request to finish. A fast program slows
+        down, because a busy machine would let it take very many steps."""
         is_over = host not in self._program.step_seconds
+        least_seconds = 0.0
         while not (is_over or self._is_stopped):
             is_over = (self._program.notes / "finish").exists()
             yield
             if not is_over:
-                time.sleep(self._program.step_seconds[host])
+                least_seconds = min(least_seconds + SLOWDOWN_SECONDS, SLOWEST_SECONDS)
+                time.sleep(max(self._program.step_seconds[host], least_seconds))
 
     def _work(self, host):
         self._take_steps(host, self._rounds(host))

@@ -113,7 +113,7 @@ def test_interrupted_program_resumes_from_real_states_to_the_result_of_a_shell(s
     folder = tmp_path / "files"
     program, store, job = Program(seed, folder), Store(folder / "store"), QueuedJob(tmp_path)
     player = Player(store)
-    restore = partial(restored, program, store, player)
+    restore = partial(restored, program, store)
     print(program)
     if program.launcher == launchers.DEBUGGER:
         needs("gdb")
