@@ -29,7 +29,7 @@ from tests.unit.p2p.worker.snapshots.real_programs.watched import WatchedAttempt
 
 pytestmark = pytest.mark.system
 
-CI_SEEDS = (47, 66, 75, 168, 182, 187, 214, 224, 242, 248, 296)  # few that have all `habits`
+CI_SEEDS = (283, 738, 1256, 2261, 2324, 2402, 2467, 3095, 3664, 3772, 3776, 3823)  # few that have all `habits`
 CAMPAIGN_SEEDS = int(os.environ.get("P2P_CAMPAIGN", "150"))
 # Each with the cause that the queue records.
 INTERRUPTIONS = {
