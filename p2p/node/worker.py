@@ -55,6 +55,7 @@ from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.leader_errors import LeaderRetries
 from p2p.worker.machine.resources import detect
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
+from p2p.worker.snapshots.pausing import Pauser
 from p2p.worker.snapshots.received import Received
 
 
@@ -122,7 +123,7 @@ def build(node: NodeParts, hardware: Hardware, site: Site) -> WorkerPullLoop:
         allocations,
         hooks,
         gpus=hardware.gpus,
-        runner_pid=lambda: runner.runner_pid,
+        runner=runner,
         secrets=secrets,
         record_resume=lambda job: retries.until_answered(lambda: record_restore(leader, job)),
     )
@@ -216,7 +217,7 @@ def _make_job_files(
     hooks: Hooks,
     *,
     gpus: GpuSampler,
-    runner_pid: Callable[[], int | None],
+    runner: RunnerClient,
     secrets: JobSecrets,
     record_resume: Callable[[LocalJob], Awaitable[None]],
 ) -> JobFiles:
@@ -230,8 +231,18 @@ def _make_job_files(
     def received(job: LocalJob) -> Received:
         return hooks.received(job)
 
+    def runner_pid() -> int | None:
+        return runner.runner_pid
+
     snapshots = JobSnapshots(
-        files, name, lambda: hooks.metrics, partial(places_of, undeclared), received, runner_pid=runner_pid, gpus=gpus
+        files,
+        name,
+        lambda: hooks.metrics,
+        partial(places_of, undeclared),
+        received,
+        runner_pid=runner_pid,
+        pauser=partial(Pauser, runner=runner),
+        gpus=gpus,
     )
     job_files = JobFiles(
         files,

@@ -110,6 +110,7 @@ class JobSnapshots:
         received: Callable[[LocalJob], Received] = lambda job: NOTHING,
         *,
         runner_pid: Callable[[], int | None] = lambda: None,
+        pauser: Callable[[LocalJob], Pauser] = Pauser,
         gpus: GpuSampler | None = None,
     ) -> None:
         """`metrics` is a function, because features are added to the node later."""
@@ -119,7 +120,7 @@ class JobSnapshots:
         self._running: Collection[LocalJob] = ()
         self._tasks: set[asyncio.Task[None]] = set()
         self._leader_clock = 0.0  # seconds that the leader's clock is ahead of this node's
-        self._runner_pid = runner_pid
+        self._runner_pid, self._pauser = runner_pid, pauser
         self.resume_checks, self.gpu_faults = ResumeChecks(), GpuFaults(gpus)
         self._reads, self._created_at = FirstAccess(), time.monotonic()
         delete(files.store.folder / STAGING)
@@ -164,7 +165,7 @@ class JobSnapshots:
         self._files.make_room(size)
 
     def writers(self, job: LocalJob) -> JobWriters:
-        return JobWriters(lambda: possible_writers(job, self._running, self._runner_pid()), Pauser(job), job.user)
+        return JobWriters(lambda: possible_writers(job, self._running, self._runner_pid()), self._pauser(job), job.user)
 
     def members(self, job: LocalJob) -> JobWriters:
         """Only the processes that are known to be the job's, because a delivery pauses all of them."""
@@ -173,7 +174,7 @@ class JobSnapshots:
             roots = {} if job.pid is None or job.ended else {job.pid: job.key}
             return [process for process, _ in job_processes.members(roots, self._runner_pid())]
 
-        return JobWriters(find, Pauser(job), job.user)
+        return JobWriters(find, self._pauser(job), job.user)
 
     def _spawn(self, work: Coroutine[Any, Any, None], job: LocalJob) -> asyncio.Task[None]:
         def ended(task: asyncio.Task[None]) -> None:
