@@ -166,16 +166,23 @@ class Groups:
             self._log(f"cannot move pid {pid} to its memory cgroup: {error}; polling its memory instead")
 
 
-def of_process(pid: int) -> Path | None:
+def membership(pid: int | str) -> str:
+    """The path of a process's cgroup within the hierarchy, or ""."""
     try:
-        return _where(pid)[1]
-    except (Unusable, OSError):
-        return None
+        lines = Path(f"/proc/{pid}/cgroup").read_text(errors="surrogateescape").splitlines()
+    except OSError:
+        return ""
+    return next((line[3:] for line in lines if line.startswith("0::")), "")
 
 
-def is_of(group: Path, job: str, attempt: int) -> bool:
-    """Whether a runner has made this cgroup for that attempt."""
-    return group.name == _name(job, attempt) and group.parent.name.startswith("p2p-")
+def folder_of(group: str) -> Path:
+    """Where a `membership` is mounted. Raises ``Unusable`` or ``OSError``."""
+    return _where(group)[1]
+
+
+def is_of(group: str, job: str, attempt: int) -> bool:
+    """Whether a `membership` is the cgroup that a runner has made for that attempt."""
+    return Path(group).name == _name(job, attempt) and Path(group).parent.name.startswith("p2p-")
 
 
 def _name(job: str, attempt: int) -> str:
@@ -185,10 +192,9 @@ def _name(job: str, attempt: int) -> str:
     return name
 
 
-def _where(pid: int | str = "self") -> tuple[Path, Path]:
-    """The root of the visible cgroups, and the cgroup of a process. Raises ``Unusable``."""
-    memberships = Path(f"/proc/{pid}/cgroup").read_text(errors="surrogateescape").splitlines()
-    own = next((line[3:] for line in memberships if line.startswith("0::")), "")
+def _where(group: str = "") -> tuple[Path, Path]:
+    """The root of the visible cgroups, and a `membership` (default: of this process). Raises ``Unusable``."""
+    own = group or membership("self")
     for line in Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines():
         fields, _, kind = line.partition(" - ")
         if kind.split()[0] == "cgroup2":

@@ -73,8 +73,7 @@ def freezer_in(job_group: Path, deadline: float) -> Iterator[Freezer]:
 
 def is_frozen(pid: int) -> bool:
     """Whether a pause has frozen this process."""
-    group = groups.of_process(pid)
-    return group is not None and thaw.is_pause(group.parent.name)
+    return thaw.is_pause(Path(groups.membership(pid)).parent.name)
 
 
 def _numbers(file: Path) -> set[int]:

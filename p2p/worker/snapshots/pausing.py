@@ -96,13 +96,14 @@ class Pauser:
         self._job.paused_at = time.monotonic()
 
     def _freeze(self, starts: dict[int, int], stop_by: float, deadline: float, stack: ExitStack) -> Freezer | None:
-        found = {pid: groups.of_process(pid) for pid in starts}
-        inside = {pid: group for pid, group in found.items() if group and groups.is_of(group, *self._job.key)}
+        found = {pid: groups.membership(pid) for pid in starts}
+        inside = {pid: group for pid, group in found.items() if groups.is_of(group, *self._job.key)}
         if len(set(inside.values())) != 1:
             return None
         try:
-            freezer = stack.enter_context(freezer_in(next(iter(inside.values())), deadline))
-        except OSError:  # the processes are traced instead
+            folder = groups.folder_of(next(iter(inside.values())))
+            freezer = stack.enter_context(freezer_in(folder, deadline))
+        except (groups.Unusable, OSError):  # the processes are traced instead
             return None
         freezer.stop([(pid, starts[pid]) for pid in inside], stop_by)
         return freezer

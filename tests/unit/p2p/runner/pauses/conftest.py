@@ -62,7 +62,7 @@ class Job:
         self.local.pid = (await self.node.reported("job", "running")).pid
         self.pid = int((await until(lambda: [line for line in self.lines if line.isdigit()]))[0])
         if self.way == FREEZER:
-            await until(lambda: groups.is_of(groups.of_process(self.pid), "job", 1))
+            await until(lambda: groups.is_of(groups.membership(self.pid), "job", 1))
 
     @property
     def lines(self):

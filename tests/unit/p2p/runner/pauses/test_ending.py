@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import shlex
 import socket
 import sys
 from asyncio.subprocess import PIPE
@@ -17,7 +18,7 @@ from p2p.runner.linux import groups, processes
 from p2p.worker.snapshots import pausing
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
-from tests.unit.p2p.runner.pauses.conftest import FREEZER, RUNNER, until
+from tests.unit.p2p.runner.pauses.conftest import FREEZER, RUNNER, python, until
 
 pytestmark = pytest.mark.system
 
@@ -83,7 +84,7 @@ async def test_pause_ends_when_the_node_is_suspended(job):
 @pytest.mark.parametrize("way", [FREEZER], indirect=True)
 async def test_runner_thaws_a_job_whose_node_and_guard_were_killed(job):
     await job.start("sh", "-c", WAITER)
-    group = groups.of_process(job.pid)
+    group = groups.folder_of(groups.membership(job.pid))
     async with pausing_node(job, SHORT_SECONDS) as node:
         for process in (*node.children(), node):
             process.kill()
@@ -139,3 +140,14 @@ async def test_job_is_killed_during_a_pause(job):
         await job.node.client.kill("job", 1, reason="cancelled", error="killed")
         assert (await job.node.exited("job")).signal == signal.SIGKILL
         assert processes.read_stat(job.pid) is None
+
+
+@pytest.mark.parametrize("way", [RUNNER], indirect=True)
+async def test_memory_limit_is_enforced_during_a_pause(job):
+    """The job is frozen if this machine has memory cgroups, and traced otherwise."""
+    hog = python("import signal; open('gate').readline(); held = b'x' * (200 << 20); signal.pause()")
+    await job.start("sh", "-c", f"{shlex.join(hog)} & echo $$; wait", memory_limit_mb=60)
+    async with job.paused() as pause:
+        assert pause.is_on()
+        os.write(job.gate, b"\n")
+        assert (await job.node.exited("job")).reason == "memory_limit"
