@@ -1,6 +1,9 @@
+import os
+
 import pytest
 
 from p2p.filestore import objects, store
+from p2p.runner.linux import processes
 from p2p.worker.snapshots import watcher
 
 
@@ -10,3 +13,17 @@ def _simulated_costs(monkeypatch):
     monkeypatch.setattr(watcher, "thread_time", lambda: 0.0)
     for module in (store, objects):
         monkeypatch.setattr(module, "sync_all", lambda paths, near: None)
+
+
+@pytest.fixture(autouse=True)
+def _only_own_processes(monkeypatch):
+    """Scan the test's descendants, which is cheaper than a scan of all processes on the machine."""
+
+    def scan():
+        pids = list(processes.children(os.getpid()))
+        for pid in pids:
+            pids.extend(processes.children(pid))
+        return filter(None, map(processes.read_stat, pids))
+
+    if processes.lists_children():
+        monkeypatch.setattr(processes, "scan", scan)

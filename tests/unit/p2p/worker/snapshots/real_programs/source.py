@@ -13,7 +13,8 @@ from p2p.features.components.delivery.volumes import EditionReader
 from p2p.transfer.durable import delete
 from p2p.worker.snapshots.job_snapshots import FOLLOWED_SLOT_SECONDS
 
-CHECKED_EDITIONS = 4  # the last ones of an attempt
+MOST_EDITIONS = 3  # of an attempt
+MOST_SCANS = 30
 
 
 class Source:
@@ -23,9 +24,14 @@ class Source:
         self._clock = clock
         self._folder = SourceFolder(program.output, *node.observe(program.output), clock)
         self._due_at = 0.0
+        self._scans = 0  # while an edition was due
         self._roots = []  # of each edition
 
     def scan(self):
+        """Does nothing once it has done enough, because an attempt may wait long for its snapshots."""
+        if len(self._roots) == MOST_EDITIONS or self._scans == MOST_SCANS:
+            return
+        self._scans += self._clock() >= self._due_at
         previous = self._folder.newest
         self._folder.step(self._due_at - self._clock())
         if self._folder.newest is not previous:
@@ -34,7 +40,7 @@ class Source:
 
     def check_editions(self, history):
         print(f"{len(self._roots)} editions")
-        for roots in self._roots[-CHECKED_EDITIONS:]:
+        for roots in self._roots:
             edition = EditionReader(self._store).read(Offer("a", 0, Serial(1, Origin.EDITION, 0), roots))
             state, together = self._state_in(edition), {}
             for path, version in edition.files.items():

@@ -120,10 +120,11 @@ def test_interrupted_program_resumes_from_real_states_to_the_result_of_a_shell(s
     can_be_proven = chooses_pauses and program.launcher != launchers.DEBUGGER
     start = partial(WatchedAttempt, program, store, player, can_be_proven)
 
+    most_snapshots = 2 if doubts is guesses.real_doubts else 6  # each may wait for the deadline
     attempt = start(1, job.claim_snapshot())
     for interrupt in random.sample(list(INTERRUPTIONS), len(INTERRUPTIONS)):
         with attempt.running():
-            attempt.watch(snapshots=random.choice([0, 1, 2, 3, 6]), seconds=random.uniform(0, 10))
+            attempt.watch(snapshots=min(random.choice([0, 1, 2, 3, 6]), most_snapshots), seconds=random.uniform(0, 10))
             interrupt(attempt)
         operations = check_snapshots(attempt, restore)
         job.report(attempt, INTERRUPTIONS[interrupt])

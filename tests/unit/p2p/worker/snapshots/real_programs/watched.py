@@ -69,11 +69,11 @@ class WatchedAttempt:
     def running(self):
         job = self._job
         marks = {"P2P_JOB_ID": job.id, "P2P_ATTEMPT": str(self.number), "P2P_JOB_DIR": job.directory}
-        pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "bufsize": 0}
+        options = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "bufsize": 0, "start_new_session": True}
         self._deliver()
         job.started_ms = round(time.time() * 1000)
         command = [*SUBREAPER, *self._program.command]
-        with subprocess.Popen(command, cwd=job.cwd, env=os.environ | marks, **pipes) as self._reaper:
+        with subprocess.Popen(command, cwd=job.cwd, env=os.environ | marks, **options) as self._reaper:
             try:
                 self._node.runner_pid, job.pid = self._reaper.pid, int(self._reaper.stdout.readline())
                 self._wait_until(lambda: self.history.completed() >= 0 or self._has_exited())
