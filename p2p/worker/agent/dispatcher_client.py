@@ -273,13 +273,15 @@ def _pin(row: list[Any] | None) -> Pin | None:
 
 def _encode_files(report: FilesReport) -> Body:
     """An older leader expects seven fields."""
-    return {"report": report[:7], "free_bytes": report.free_bytes, "lacking_bytes": report.lacking_bytes}
+    body = {"report": report[:7], "free_bytes": report.free_bytes, "lacking_bytes": report.lacking_bytes}
+    return {**body, "hole_bytes": dict(report.hole_bytes)} if report.hole_bytes else body
 
 
 def _decode_files(body: Body) -> dict[str, FilesReport]:
     report = _row(FilesReport, str, str, int, tuple, tuple, bool, bool)(body["report"])
     space = {key: int(body[key]) for key in ("free_bytes", "lacking_bytes") if body.get(key) is not None}
-    return {"report": report._replace(**space)}
+    holes = {str(root): int(size) for root, size in dict(body.get("hole_bytes", ())).items()}
+    return {"report": report._replace(**space, hole_bytes=holes)}
 
 
 def _encode_offers(offers: Sequence[SnapshotOffer]) -> Body:
@@ -747,6 +749,8 @@ def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
         message["unified_mb"] = capacity.free.unified_mb
     if capacity.exits:
         message["exits"] = capacity.exits
+    if capacity.just_paused:
+        message["just_paused"] = capacity.just_paused
     if capacity.serial:
         message["serial"] = [capacity.life, capacity.serial]
     return message if capacity.disk_room is None else {**message, "disk_room": capacity.disk_room}
@@ -778,8 +782,9 @@ def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
     exits = tuple(Exit(*row[: len(Exit._fields)]) for row in body.get("exits", ()))
     disk_room = int(body["disk_room"]) if "disk_room" in body else None
     life, serial = map(int, body.get("serial", (0, 0)))
+    paused = tuple(AttemptId(str(job), int(attempt)) for job, attempt in body.get("just_paused", ()))
     return WorkerCapacity(
-        free, total, capacity.max_jobs, ports, pool, host, leaves_in_ms, exits, disk_room, life, serial
+        free, total, capacity.max_jobs, ports, pool, host, leaves_in_ms, exits, disk_room, life, serial, paused
     )
 
 

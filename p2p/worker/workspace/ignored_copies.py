@@ -22,6 +22,7 @@ from coordination.jobs.values.ignored_files import REMEDY, VARIABLE, IgnoredFile
 from coordination.wording import size_of
 from p2p.system import disk_space
 from p2p.transfer.durable import delete
+from p2p.transfer.holes import copy_file
 from p2p.transfer.sending import credentials
 from p2p.transfer.sending.choose import MARKS, NEVER_SENT, OF_A_NODE, folders_above
 from p2p.transfer.sending.omitted import covers, directory_of
@@ -151,7 +152,7 @@ def _copy(source: Path, target: Path) -> tuple[int, int]:
         target.mkdir(mode=source.stat().st_mode & 0o777 | 0o700)
         return DIRECTORY
     target.touch(mode=0o600)
-    shutil.copyfile(source, target)
+    copy_file(source, target)
     with suppress(OSError):  # some volumes have fixed modes
         shutil.copystat(source, target)
     return Stamp.of(target.stat()).last_change
