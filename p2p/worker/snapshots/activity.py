@@ -201,6 +201,7 @@ class Activity:
             scan_seconds=scan_seconds,
             stop=self._stop,
             end=end,
+            caches=self.places.caches(self.listing),
         )
 
     def changed_files(self) -> Listing:

@@ -104,7 +104,8 @@ class SnapshotTrees:
         return tree
 
     def written(self, files: Files) -> list[bytes]:
-        return [path for path, stamp in files.listing.items() if self.given.get(path) != stamp]
+        changed = (path for path, stamp in files.listing.items() if self.given.get(path) != stamp)
+        return [path for path in changed if path not in files.unreturned]
 
     def _state_in(self, entries: Iterable[Entry]) -> set[bytes]:
         """The contents that are neither logs, settings nor uploaded."""
@@ -132,6 +133,9 @@ def not_kept(files: Files) -> tuple[list[str], list[str]]:
     """`Final.skipped` and `Final.outside_links`. A project's manifest keeps the links that stay inside it."""
     skipped = {path: text for path, text in sorted(files.skipped.items()) if not path.startswith(CHECKPOINTS)}
     links = {path: skipped.pop(path) for path in sorted(files.outside_links) if path.startswith((DECLARED, ABOVE))}
+    skipped, links = (
+        {path: texts[path] for path in texts if path not in files.unreturned} for texts in (skipped, links)
+    )
     if (project := files.project) is not None:
         links = {path: text for path, text in links.items() if in_project(path, project.start) not in project.links}
     return list(skipped.values()), list(links.values())
@@ -140,7 +144,7 @@ def not_kept(files: Files) -> tuple[list[str], list[str]]:
 def _is_unreadable(files: Files) -> bool:
     """Whether a file or directory was skipped. The job may have moved a deleted file there."""
     listing = files.listing | files.returned
-    return any(listing[path].is_file or listing[path].is_directory for path in files.skipped)
+    return any(listing[path].is_file or listing[path].is_directory for path in files.skipped.keys() - files.unreturned)
 
 
 def resumes(files: Files) -> bool:

@@ -91,7 +91,8 @@ class Watcher:
         self._state = _State()  # that the current try captures
         self._in_gang = self.is_wanted = in_gang  # `is_wanted`: take a snapshot even if nothing has changed
         self._is_as_restored = False  # the restored snapshot is still the newest
-        self.error = self._obstacle = self._flaws = ""  # `error`: why the last try could not store a snapshot
+        self.error = self._obstacle = ""  # `error`: why the last try could not store a snapshot
+        self._flaws = self._omitted = ""  # about what the last snapshot lacks, and what all of them leave out
         self.saved_at = -math.inf  # the last change that may be part of a save
         self._waits_since = math.inf
         self._was_overdue = False  # the last snapshot was taken despite a doubt
@@ -100,7 +101,7 @@ class Watcher:
     @property
     def problem(self) -> str:
         """Why there are files that no snapshot has, or ""."""
-        return "; ".join(filter(None, [self.error or self._obstacle, self._flaws]))
+        return "; ".join(filter(None, [self.error or self._obstacle, self._flaws, self._omitted]))
 
     @property
     def starts_with_files(self) -> bool:
@@ -112,7 +113,7 @@ class Watcher:
         self._is_as_restored = bool(contents.entries) and not self._in_gang
         listing = self._activity.at_start = self._activity.listing
         self._trees.given = {} if contents.entries else listing
-        self._trees.note_restored(contents.entries.values())
+        self._trees.note_restored(entry for entry in contents.entries.values() if entry.path not in contents.unreturned)
         self.is_wanted |= any(map(self._is_followed, self._trees.given))  # such as an initial model
         if self._job.spec.followed and contents.newest:
             followed.Inherited.of(self._job, contents, listing).write(self._job)
@@ -193,6 +194,7 @@ class Watcher:
                 saves.note_save(listing, self.saved_at, activity.growth.is_log, activity.open.__contains__)
             saves.note_progress(listing)
         self._pace.note_scan(thread_time() - cpu)
+        self._omitted = activity.places.about_omitted()
         interval = IDLE_SECONDS if activity.changed_at > activity.checked_at else LOGS_SECONDS
         if activity.listing and activity.looked - activity.checked_at >= interval:
             activity.check_writers()

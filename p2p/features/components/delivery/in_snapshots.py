@@ -318,7 +318,7 @@ class _State:
                 if name in present and rows[name].source:
                     present[name] = present[name]._replace(source=rows[name].source, is_ahead=False)
                 rows[name] = Row(rows[name].source, None)
-            for name, version in files.items():
+            for name, version in sorted(files.items(), key=lambda item: item[1].saved_ns):
                 mtime_ns = self._write(name, version)
                 if name in rows and rows[name].mtime_ns == version.saved_ns:
                     rows[name] = rows[name]._replace(mtime_ns=mtime_ns)

@@ -31,6 +31,7 @@ from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.places import Listing, Place, Places, user_path
 from p2p.worker.snapshots.project_manifest import describe
 from p2p.worker.snapshots.storing import lending, staging
+from p2p.worker.snapshots.storing.before_linking import BeforeLinking
 from p2p.worker.snapshots.storing.data_sizes import DataSizes
 from p2p.worker.snapshots.storing.files import Changed, Files, StagingFolder
 from p2p.worker.snapshots.storing.mirror import Copier, Mirror
@@ -65,6 +66,7 @@ class Capture:
         self.mirror = Mirror(f"{store.folder}/{STAGING}")
         self.sizes = DataSizes(places)
         self.rejected: frozenset[bytes] = frozenset()  # files for which those nodes have no room
+        self._before_linking = BeforeLinking(places)
         self.other_nodes = 0
         self.is_aborted = False
 
@@ -79,7 +81,8 @@ class Capture:
     @contextmanager
     def of(self, listing: Listing) -> Iterator[Files]:
         """Within it, call `collect` or `link`, and then `keep` for each tree."""
-        files = Files(listing, StagingFolder(f"{self.store.folder}/{STAGING}"), self._places.job.seen_paths)
+        places, staged = self._places, StagingFolder(f"{self.store.folder}/{STAGING}")
+        files = Files(listing, staged, places.job.seen_paths, places.omitted.changed, places.atimes, places.unreturned)
         try:
             yield files
         except OSError as error:
@@ -195,10 +198,12 @@ class Capture:
         if loans := self.store.loans:
             self.known = {path: one for path, one in self.known.items() if one[1].object not in loans}
         job, unknown, sources = self._places.job, self.unknown(files.listing), self.sources(files)
+        is_small = staging.fits_in_memory(files, unknown)
+        files.before_linking = self._before_linking.stamps(files.listing, will_link=not is_small)
         _raise_if_any(job.act(sources.read_links))
         written = (place for place in self._places.all if any(map(place.holds, unknown)))
         shared = [place for place in written if not self._places.is_private(place)]
-        if staging.fits_in_memory(files, unknown):
+        if is_small:
             others = job.act(list[bytes], filterfalse(partial(staging.read_into_memory, files, sources), unknown))
         else:
             link = partial(staging.link, self._places, files, sources)

@@ -108,9 +108,7 @@ class Files:
         unreadable = [path for path, stamp in stamps if stamp.is_file or stamp.is_directory]
         return dict.fromkeys([*unreadable, *self.earlier], UNREADABLE) | self.flaws
 
-    def before(
-        self, drafts: Collection[bytes], listing: Listing, contents: Mapping[bytes, bytes] | None = None
-    ) -> Files:
+    def before(self, drafts: Collection[bytes], listing: Listing, contents: Mapping[bytes, bytes]) -> Files:
         """The contents of the earlier `listing`, which lacks the `drafts` and may have shorter files. Raises Changed
         unless each file that is cut back then has the chunk digests in `contents`."""
         entries = {path: entry for path, entry in self.entries.items() if path in listing or path in self.returned}
@@ -118,9 +116,7 @@ class Files:
         longer = [path for path, size in sizes.items() if size > listing[path].size]
         for number, path in enumerate(longer):
             entries[path] = self._shortened(entries[path], listing[path].size, f"shortened-{number}")
-        if contents is not None and (
-            edited := [path for path in longer if entries[path].content != contents.get(path)]
-        ):
+        if edited := [path for path in longer if entries[path].content != contents.get(path)]:
             raise Changed(f"{user_path(edited[0])} did not only grow", edited)
         skipped = {path: text for path, text in self.skipped.items() if path in listing}
         flaws = {path: phrase for path, phrase in self.flaws.items() if path in listing}

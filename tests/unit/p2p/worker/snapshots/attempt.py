@@ -189,5 +189,6 @@ class Attempt:
         restore = Restore(self.places, self.store, self.job.folder.name)
         for place in self.places.all:
             restore.place(place, contents)
+        restore.set_statuses(contents)
         self.new_work.start_from(contents, lambda name: name == "metrics.csv")
         self.watcher.start_from(contents)
