@@ -213,3 +213,14 @@ def test_games_of_an_earlier_run_reach_no_component_unless_it_is_continued(runni
     assert games("c", "--continue") == (["a", "b", "seed"], ["a", "b", "c", "seed"])
     submitted = p2pctl("submit", "--file", "p2p.yaml", "--env", "GAME=d", "--wait")
     assert "its followers get them again: games/a, games/b, games/c. " in submitted.err
+
+
+def test_run_warns_if_the_learner_has_read_only_the_start_of_an_open_file(running_node, tmp_path) -> None:
+    p2pctl, project = in_folder(running_node, tmp_path), tmp_path / "project"
+    (project / "play.sh").write_text("mkdir -p games; { echo moves; sleep 600; } >> games/0.jsonl")
+    (project / "learn.sh").write_text("until [ -e games/0.jsonl ]; do sleep 0.02; done; cat games/0.jsonl")
+    parts = {"learner": {"command": "sh learn.sh", "follow": {"games": "player"}}, "player": {"command": "sh play.sh"}}
+    (project / "p2p.yaml").write_text(json.dumps({"components": parts}))
+    ran = p2pctl("run")
+    assert (ran.code, ran.out) == (DONE, "moves\n")
+    assert "this job read '0.jsonl' of 'games' while its source was still writing" in ran.err

@@ -112,6 +112,7 @@ class Notes(NamedTuple):
     deleted: Collection[bytes] = ()  # of the uploaded files
     skipped: Sequence[str] = ()  # messages
     restored_ns: int = 0  # the last write among the files from which the attempt has resumed
+    open: Collection[bytes] = ()  # of its files, those that the source has open for writing
 
 
 class Edition(NamedTuple):

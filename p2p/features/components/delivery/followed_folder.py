@@ -170,8 +170,17 @@ class FollowedFolder:
             finally:
                 if self.ledger.intent is None:
                     delete(self.local.staged)
+            self._note_passed_over(editions, plans, planner)
         reason = "cannot be updated while this job has a transaction open in it"
         return {delivery.plan.job: f"{delivery.awaited()} {reason}" for delivery in waiting}
+
+    def _note_passed_over(self, editions: Iterable[Edition], plans: Iterable[Plan], planner: Planner) -> None:
+        """The ledger has these editions from before the node's restart, or from another follower in the directory."""
+        planned = {plan.job for plan in plans}
+        with self.changing:
+            for edition in editions:
+                if edition.job not in planned:
+                    self._note_open(planner.open_names(edition), arrived=())
 
     def _note_open(self, by_source: Mapping[str, Collection[bytes]], arrived: Collection[bytes]) -> None:
         for source, names in by_source.items():

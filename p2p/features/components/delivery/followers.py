@@ -81,7 +81,7 @@ class Followers(AttemptHook):
 
     def _start(self, received: ReceivedFolders, path: str) -> _Follower:
         folder = received.folders[path]
-        folder.job.outcome.last_checks.append(partial(folder.job.act, folder.not_kept))
+        folder.job.outcome.last_checks.append(partial(folder.job.act, folder.last_warnings))
         follower = _Follower(self._files, self._leader, received, path)
         self._files.spawn(follower.run(), f"follow-{folder.job.id}")
         return follower
@@ -140,6 +140,8 @@ class _Follower:
             await wait_for_event(self._arrived, seconds)
         began = time.monotonic()
         await self._deliver_arrived()
+        if self._folder.is_watching_reads:
+            await self._files.run(self._job.act, self._folder.check_reads)
         self._show(self._problems())
         if self._awaited is not None and not any(self._awaited.values()):
             self.may_start.set()

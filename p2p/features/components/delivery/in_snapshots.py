@@ -224,7 +224,7 @@ class _State:
         row = self._rows[name]
         if row.version is None:
             return False
-        return self._has_lines(name) or row.is_ahead or self._delivered[name].size < row.version.size
+        return self._has_lines(name) or bool(row.is_ahead) or self._delivered[name].size < row.version.size
 
     def _has_lines(self, name: bytes) -> bool:
         version = self._rows[name].version if name in self._rows else None

@@ -89,6 +89,7 @@ class Planner:
             for name in edition.notes.deleted:
                 self._plan_deleted_upload(plan, edition, name)
             plan.lost |= self._lost_before_new(plan, edition.source)
+            plan.open |= self.open_names(edition)
         return plan
 
     def _lost_before_new(self, plan: Plan, source: str) -> set[bytes]:
@@ -101,6 +102,14 @@ class Planner:
             for name, row in rows.items()
             if row.is_ahead == LOST and not row.deleted_at and _sort_of(name) in sorts
         }
+
+    def open_names(self, edition: Edition) -> dict[str, set[bytes]]:
+        """The follower's names of the files that the source has open, by source. A snapshot does not list them."""
+        source = edition.source
+        if edition.serial.origin == Origin.SNAPSHOT:
+            return {}
+        candidates = (name for path in edition.notes.open for name in (path, self._marked(path, source)))
+        return {source: {name for name in candidates if name in self._rows and self._rows[name].source == source}}
 
     def _plan_deleted_upload(self, plan: Plan, edition: Edition, name: bytes) -> None:
         """Its row stays, because another copy may still pass the file on."""

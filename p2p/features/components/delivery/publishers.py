@@ -131,7 +131,6 @@ class _Publisher:
         before = folder.newest
         delay = await self._files.run(folder.step, self._due_at - time.monotonic())
         self._late = folder.lateness()
-        job.outcome.follow_warnings[self._path] = folder.warnings()
         made = folder.newest
         if made is None:
             return delay

@@ -65,7 +65,6 @@ class SourceFiles:
         self._open: dict[bytes, bool] = {}  # as `Activity.open`
         self._opened: dict[bytes, _Seen] = {}  # when each was first found open
         self._written_once: set[bytes] = set()  # the series of which a file was soon closed
-        self.early_shard = b""  # the first file that was delivered while it was open, and then had a successor
         self._sides: dict[bytes, list[Stamp | None]] = {}  # of each closed database when it was last read
         self.cuts: dict[bytes, Cut] = {}  # the files of the newest edition
         self.withheld: dict[bytes, Withheld] = {}
@@ -96,12 +95,9 @@ class SourceFiles:
         continued = set(map(names.series_of, self._open.keys() - self.cuts.keys()))
         for path in closed:
             series = names.series_of(path)
-            if path in self.withheld:
+            was_brief = self._activity.looked - self._opened[path].at < timing.LONGEST_SAVE_SECONDS
+            if path in self.withheld or (series in continued and was_brief and not self.is_side_file(path)):
                 self._written_once.add(series)
-            elif series in continued and not self.is_side_file(path):
-                self.early_shard = self.early_shard or path
-                if self._activity.looked - self._opened[path].at < timing.LONGEST_SAVE_SECONDS:
-                    self._written_once.add(series)
 
     def _see(self, path: bytes, stamp: Stamp) -> _Seen:
         if path in self._seen and self._seen[path].stamp == stamp:
@@ -170,6 +166,9 @@ class SourceFiles:
                 self.withheld[path] = Withheld(seen.at, "is empty", is_brief=True)
 
     # -- kinds of files ------------------------------------------------------------------------------------------------
+
+    def open_paths(self) -> set[bytes]:
+        return set(self._open)
 
     def identity(self, path: bytes) -> int:
         return self._seen[path].identity if path in self._seen else 0
@@ -246,7 +245,7 @@ class SourceFiles:
 
     def may_change_unseen(self) -> bool:
         """Neither closing a file nor the end of a commit changes a timestamp."""
-        if self.withheld or any(map(self.is_database, self._open)):
+        if self.withheld or self._open:
             return True
         return any(cut.version.kind is Kind.LINES and cut.version.size < cut.stamp.size for cut in self.cuts.values())
 

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Set
 from typing import NamedTuple
 
-from coordination.job_warnings import FOLLOWED_CONFLICT, JobWarning, first_of
+from coordination.job_warnings import first_of
 from coordination.leader.components.following import LATE_SECONDS
 from p2p.features.components.delivery.cutting import Cut, Cutter
 from p2p.features.components.delivery.editions import Kind, Notes, Piece, Version
@@ -90,17 +90,6 @@ class SourceFolder:
             return self._obstacle
         late = [(path, why) for path, why in (self._files.withheld | self._unread).items() if why.since <= limit]
         return first_of([f"{user_path(path)} {why.reason}" for path, why in sorted(late) if self._is_awaited(path)])
-
-    def warnings(self) -> list[JobWarning]:
-        """A follower that reads each file once has missed the end of a shard that arrived while it was open."""
-        if not self._files.early_shard:
-            return []
-        text = f"{user_path(self._files.early_shard)} reached its followers before it was closed"
-        return [
-            FOLLOWED_CONFLICT(
-                f"{text}; if they read each file once, give it a .tmp suffix until then", path=self._folder
-            )
-        ]
 
     def _is_awaited(self, path: bytes) -> bool:
         """Followers miss nothing in a lock, a draft or an empty log."""
@@ -255,7 +244,9 @@ class SourceFolder:
         if not followed.passes_on_uploads(self._job):
             versions = {name: version for name, version in versions.items() if not version.is_uploaded}
         cutter = Cutter(self.capture.store, files, self.capture.make_room)
-        roots, trees = self._volumes.pack(versions, self._notes(unfinished, unreadable), cutter.store, cutter.stage)
+        still_open = set() if self._streams.is_final else self._files.open_paths() & cuts.keys() - unfinished
+        notes = self._notes(unfinished, unreadable)._replace(open=sorted(map(self._name, still_open)))
+        roots, trees = self._volumes.pack(versions, notes, cutter.store, cutter.stage)
         self.capture.keep(files, trees)
         return roots
 

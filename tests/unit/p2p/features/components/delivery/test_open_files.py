@@ -111,12 +111,11 @@ def test_reader_that_created_the_file_gets_all_lines_until_its_rotation(source, 
     assert (read(follower.out), follower.codes()) == (read(source.out), [])
 
 
-def test_shard_that_arrived_in_part_is_named_and_the_next_ones_arrive_closed(source, follower):
+def test_shards_arrive_closed_after_one_that_arrived_in_part(source, follower):
     for name in ("1.jsonl", "2.jsonl"):
         source.appending = {name}
         files = follower.get(source.appended(name, b"game\n", 18))
     assert list(files) == ["1.jsonl"]
-    assert ["'out/1.jsonl'" in warning["message"] for warning in source.out_folder.warnings()] == [True]
 
 
 def test_empty_file_that_is_touched_all_the_time_arrives(source, follower):
