@@ -196,7 +196,7 @@ def warnings_after(attempt, change, rank=0):
     """Return the codes, paths and messages for a restore of the files after they were captured and `change`d."""
     capture = attempt.watcher.capture
     with capture.of(attempt.places.list()) as files:
-        capture.link(files, {})
+        capture.link(files)
         change(files)
         capture.keep(files, [tree := files.whole()])
     places, contents = Attempt(attempt.folder, 2, attempt.store).places, contents_of({0: tree}, rank, attempt.store)
@@ -235,7 +235,7 @@ def test_file_is_cut_back_only_to_the_content_that_it_had(tmp_path, earlier):
     attempt, path = Attempt(tmp_path), b"declared/out/log"
     attempt.write("log", b"one\ntwo\n")
     with attempt.watcher.capture.of(attempt.places.list()) as files:
-        attempt.watcher.capture.link(files, {})
+        attempt.watcher.capture.link(files)
         listing = files.listing | {path: files.listing[path]._replace(size=4)}
         contents = {path: replace(files, contents={}).entry(path, earlier).content} if earlier else {}
         if earlier == b"one\n":

@@ -35,7 +35,9 @@ def restored(program, store, snapshot):
     try:
         check_holes(folder)
         if flaws := flaws_of(store, snapshot):
-            named = {path for warning in node.job.outcome.restore_warnings for path in warning["fields"].get("paths", ())}
+            named = {
+                path for warning in node.job.outcome.restore_warnings for path in warning["fields"].get("paths", ())
+            }
             assert named & flaws.keys(), "the user is not warned"
             return None
         return Restored(program.state_of(node.job.cwd), program.times_of(node.job.cwd))
