@@ -327,7 +327,7 @@ class JobSnapshots:
             attempt.watcher.is_wanted = True
             return
         try:
-            await attempt.copies.add(taken)
+            await attempt.copies.add(taken, partial(self._offer_unrecorded, attempt))
             attempt.copy_problem = attempt.job.protection.short_of_disk = ""
             attempt.lacks_room_since, attempt.accepted = math.inf, taken.large.keys()
             attempt.watcher.capture.rejected = frozenset()
@@ -487,7 +487,7 @@ class JobSnapshots:
                 await self._offer([attempt])
                 return
             except NO_ANSWER as error:
-                log.info("the last snapshot of job %s is offered again: %s", attempt.job.id, error)
+                log.info("a snapshot of job %s is offered again: %s", attempt.job.id, error)
             await asyncio.sleep(AGAIN_SECONDS)
 
     async def _copy_last(self, attempt: _Attempt, taken: Taken | None) -> None:
@@ -499,7 +499,7 @@ class JobSnapshots:
             await self._offer_unrecorded(attempt)  # it may rank first, and the doubtful one would replace its offer
             if not await self._does_leader_rank():
                 return
-        await attempt.copies.add(taken, is_final=True)
+        await attempt.copies.add(taken, partial(self._offer_unrecorded, attempt), is_final=True)
 
     async def _does_leader_rank(self) -> bool:
         while True:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from hashlib import blake2b
 from typing import NamedTuple
@@ -45,6 +45,10 @@ def _roots(snapshots: Iterable[Snapshot | None]) -> set[str]:
     return {tree.root for snapshot in snapshots if snapshot is not None for tree in snapshot.trees.values()}
 
 
+def _is_flawed(taken: Taken) -> bool:
+    return taken.snapshot is not None and bool(taken.snapshot.flaw)
+
+
 class SnapshotCopies:
     def __init__(self, files: NodeFiles, job: LocalJob, own: OwnCopies | None = None) -> None:
         self._files, self._job, self._own = files, job, own
@@ -75,15 +79,18 @@ class SnapshotCopies:
         """The trees that the journal may be about to name."""
         return _roots([self._newest, *(one.taken.snapshot for one in self._copied)])
 
-    async def add(self, taken: Taken, *, is_final: bool = False) -> None:
+    async def add(self, taken: Taken, record: Callable[[], Awaitable[None]], *, is_final: bool = False) -> None:
         """Has another node copy a snapshot. Raises Unavailable if none does. For a final snapshot one copy is better
-        than none, and the leader arranges more."""
+        than none, and the leader arranges more. A flawed snapshot must not take the place of a complete one, so it
+        first waits for `record`, which offers that to the leader."""
         self.note(taken)
         if taken.snapshot is not None and is_final and self._files.node not in self._files.peers.staying():
             await self._rescue(taken.snapshot)
         elif taken.snapshot is not None:
             with self._job.protection.sending():
                 await self._send(taken.snapshot, is_final=is_final)
+        if _is_flawed(taken) and self.is_unrecorded and not _is_flawed(self._copied[-1].taken):
+            await record()
         serial = self._copied[-1].serial + 1 if self._copied else 1
         others = [one for one in self._copied if one.taken.period is not taken.period] if self._job.nodes > 1 else []
         self._copied = [*others[1 - OFFERED :], _Copied(serial, taken)]

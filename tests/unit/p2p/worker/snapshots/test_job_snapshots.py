@@ -366,3 +366,13 @@ async def test_file_for_which_no_other_node_has_room_is_left_out_after_the_deadl
     (snapshot,) = node.recorded
     assert {entry.path for entry in node.store.tree(snapshot.checkpoints.root).entries} == {b"first", b"second"}
     assert "replay' did not fit on any other node" in job.heartbeat.snapshot_problem
+
+
+async def test_complete_snapshot_is_recorded_before_a_flawed_one_takes_its_place(node):
+    job = node.add("a")
+    (job.checkpoints_folder / "replay").write_bytes(b"1")
+    await node.save(job, name="first")
+    (await node.snapshots._attempt(job)).watcher.capture.rejected = frozenset([b"checkpoints/replay"])
+    await node.save(job, name="second")
+    await node.turn()
+    assert [bool(snapshot.flaw) for snapshot in node.recorded] == [False, True]
