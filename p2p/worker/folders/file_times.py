@@ -40,11 +40,12 @@ Step = Sequence[Wanted]  # files whose ctimes may be equal
 def set_in_order(
     steps: Sequence[Step],
     compared: Callable[[bytes], Iterable[Hashable]],
-    importance: Callable[[bytes], int] = lambda location: 0,
-    wait_seconds: float = WAIT_SECONDS,
+    importance: Callable[[bytes], int],
+    wait_seconds: float,
 ) -> int:
     """Gives each step later ctimes than the steps before it, and returns for how many steps that failed. A program may
-    compare the files that have a value of `compared` in common. Files that are already as wanted stay untouched."""
+    compare the files that have a value of `compared` in common. Such a group gets as many waits before the others as
+    its `importance` is higher. Files that are already as wanted stay untouched."""
     return _Ordering(steps, compared, importance, wait_seconds).run()
 
 
@@ -139,8 +140,8 @@ class _Ordering:
         pairs = []
         for group, newest_first in numbers.items():
             importance = self._importance(examples[group]) if len(newest_first) > 1 else 0
-            pairs += [(age, -importance, -newest_first[age], older) for age, older in enumerate(newest_first[1:])]
-        return _separating((-newer, older) for _, _, newer, older in sorted(pairs))
+            pairs += [(age - importance, -newest_first[age], older) for age, older in enumerate(newest_first[1:])]
+        return _separating((-newer, older) for _, newer, older in sorted(pairs))
 
 
 def _separating(pairs: Iterable[tuple[int, int]]) -> dict[int, int]:

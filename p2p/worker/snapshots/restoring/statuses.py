@@ -36,7 +36,8 @@ def _compared(location: bytes) -> Sequence[Hashable]:
 
 
 def _importance(location: bytes) -> int:
-    return names.role_of(names.name_of(location))
+    """The ten newest weights go before pictures."""
+    return 2 * names.role_of(names.name_of(location))
 
 
 def permissions_of(kind: int, mode: int) -> int | None:

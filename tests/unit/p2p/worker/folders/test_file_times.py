@@ -58,10 +58,10 @@ def test_order_is_strict_despite_a_coarse_clock(monkeypatch, tick, count):
 @pytest.mark.parametrize(("tick", "most_seconds"), [(0.004, 10), (1.0, 35)])
 def test_limited_waits_go_to_the_newest_of_each_series_and_nothing_is_reversed(monkeypatch, tick, most_seconds):
     disk = Disk(monkeypatch, tick)
-    paths = [*saves(100), *(b"/out/samples/%d.png" % number for number in range(5_000))]
+    paths = [*saves(100), *(b"/out/%d/%d.png" % divmod(number, 50) for number in range(5_000))]
     tied, seconds = disk.order(paths)
     assert tied and seconds < most_seconds
-    assert disk.is_strict(paths[90:100]) and disk.is_strict(paths[-10:])
+    assert disk.is_strict(paths[90:100]) and disk.is_strict(paths[-2:])
     assert sorted(paths, key=lambda path: disk.files[path][2]) == paths
 
 
