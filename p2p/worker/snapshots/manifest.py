@@ -66,7 +66,8 @@ class Manifest(NamedTuple):
         try:
             version, times, links, *later = msgpack.unpackb(raw)
             if version == VERSION:
-                paths, left_out, groups, open, statuses, flaws, omitted, *_ = *later, *[()] * 7
+                later += [()] * 7
+                paths, left_out, groups, open, statuses, flaws, omitted = later[:7]
                 of_paths = ((path, status) for (path, _), status in zip(times, statuses, strict=False) if status)
                 return cls(
                     dict(times),

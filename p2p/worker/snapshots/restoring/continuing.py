@@ -78,7 +78,8 @@ def lay_out(
 def _unreturned(places: Places, earlier: Contents) -> set[bytes]:
     """The repositories and caches that the earlier run has created, unless this one is given them."""
     paths = places.unreturned([*earlier.entries, *earlier.directories])
-    return paths - within(places.job.act(omitted.given_to, places.job) or set(), paths)
+    given = places.job.act(omitted.given_to, places.job)
+    return paths - within(given or set(), paths)
 
 
 def _described(tree: Tree, store: Store) -> ProjectManifest:
