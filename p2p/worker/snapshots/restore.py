@@ -26,11 +26,10 @@ from p2p.transfer.tree import Entry, Tree, check_entry
 from p2p.worker.folders import job_moves
 from p2p.worker.folders.file_times import Wanted
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
-from p2p.worker.snapshots import manifest
+from p2p.worker.snapshots import manifest, statuses
 from p2p.worker.snapshots.manifest import Flaw, Manifest, Status
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import CHECKPOINTS, HISTORY, RECEIVED, UNRETURNED, Place, Places, list_place
-from p2p.worker.snapshots.restoring import statuses
 from p2p.worker.snapshots.storing.lending import lend
 from p2p.worker.workspace.image_layout import DIRECTORY
 

@@ -2,5 +2,5 @@
 
 `member_trees` downloads the files, `resuming` and `resume_choice` add the arguments of `resume_with`, and `same_path`
 and `stored_paths` keep the absolute paths in checkpoints valid. `continuing` starts a component from an earlier run.
-`statuses` restores modes and the order of times, and `shortfalls` warns about whatever still differs.
+`shortfalls` warns about whatever differs from the folder that the job had.
 """

@@ -10,7 +10,7 @@ from coordination.job_warnings import FILES_INEXACT, FILES_LEFT_OUT, SNAPSHOT_RE
 from p2p.worker.snapshots import omitted
 from p2p.worker.snapshots.places import Places, plain_path, user_path
 from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.restoring.statuses import PRIVILEGES
+from p2p.worker.snapshots.statuses import PRIVILEGES
 
 _INSTEAD = {
     "absent": (FILES_LEFT_OUT, "without files that the snapshot could not capture"),

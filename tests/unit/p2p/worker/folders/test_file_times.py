@@ -10,7 +10,7 @@ import pytest
 
 from p2p.worker.folders import file_times
 from p2p.worker.folders.file_times import Wanted
-from p2p.worker.snapshots.restoring import statuses
+from p2p.worker.snapshots import statuses
 
 
 class Disk:

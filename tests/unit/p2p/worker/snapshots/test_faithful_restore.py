@@ -20,10 +20,10 @@ from p2p.transfer import durable
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.worker.folders import job_folders
-from p2p.worker.snapshots import project_manifest
+from p2p.worker.snapshots import project_manifest, statuses
 from p2p.worker.snapshots.manifest import Flaw, Manifest, Status
 from p2p.worker.snapshots.restore import Restore, contents_of
-from p2p.worker.snapshots.restoring import shortfalls, statuses
+from p2p.worker.snapshots.restoring import shortfalls
 from p2p.worker.snapshots.storing import staging
 from p2p.worker.snapshots.storing.files import Changed
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick
