@@ -4,14 +4,23 @@
 
 from __future__ import annotations
 
+import asyncio
+from pathlib import Path
+from unittest.mock import Mock
+
 import pytest
 
 from coordination.errors import Refused
+from coordination.http.link import Links, address
 from coordination.leader.grants import Rights
+from p2p.filestore.store import Store
 from p2p.filestore.untrusted import readers
+from p2p.filestore.untrusted.depositor import Depositor
 from p2p.transfer.content import CHUNK_BYTES
+from p2p.transfer.sending.scan import scan
 from p2p.transfer.sparse_body import encode
 from p2p.transfer.tree import Tree, tree_of
+from tests.support.sparse_files import sparse_folder
 from tests.unit.p2p.api.boxes import TOKEN
 from tests.unit.p2p.api.rented import CREDENTIAL, Rented, rented  # noqa: F401 - a fixture
 from tests.unit.p2p.transfer.trees import file
@@ -92,3 +101,13 @@ async def test_deposit_of_a_sparse_file_needs_no_proof_of_its_zeros(rented: Rent
     assert await status(rented, f"POST /trees/{tree.root}/deposit?parts=2&sparse=1", encode([end])) == 200
     assert await status(rented, f"POST /trees/{tree.root}/deposited") == 200
     assert rented.nodes.b.files.store.verify(tree.root)
+
+
+async def test_depositor_sends_sparse_files(rented: Rented, tmp_path: Path) -> None:
+    source, store = scan(sparse_folder(tmp_path / "source", map_bytes=10**9, chunks=2)), Store(tmp_path / "own")
+    store.add(source.tree, source.files, link=True)
+    trusted, root = rented.nodes.b, source.tree.root
+    way = address("b", trusted.address, token=CREDENTIAL, tls=None)
+    depositor = Depositor("rented", store, Mock(), Mock(), Mock())
+    await asyncio.to_thread(depositor._send, Links(), way, root, f"{rented.own.job}:1", 1)
+    assert trusted.files.store.verify(root) and trusted.files.store.used_bytes < 100_000

@@ -196,3 +196,9 @@ def test_manifest_of_a_released_node_is_understood(tmp_path: Path) -> None:
     status = (job.work / "old").stat()
     (job.folder / MANIFEST).write_bytes(msgpack.packb({b"old": [status.st_size, status.st_ctime_ns]}))
     assert [change.path for change in changes(job) if change.path in (b"old", b"new")] == [b"new"]
+
+
+def test_holes_do_not_count_towards_the_limit(tmp_path: Path) -> None:
+    job = started(tmp_path)
+    write(job.work, "map", size=1 << 30)
+    assert kept(job) == ["map"]
