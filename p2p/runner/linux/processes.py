@@ -163,6 +163,14 @@ def live_threads(pid: int) -> set[int]:
     return {int(name) for name in names if (stat := read_stat(f"{pid}/task/{name}")) is not None and stat.alive}
 
 
+def system_call_of(pid: int, thread: int) -> int | None:
+    """The number of the system call in which a thread waits. Reading it needs the permission to trace the thread."""
+    try:
+        return int(Path(f"/proc/{pid}/task/{thread}/syscall").read_bytes().split()[0])
+    except (OSError, ValueError, IndexError):
+        return None
+
+
 def tracer_of(pid: int | str) -> int:
     """The thread that traces a process, or 0."""
     try:

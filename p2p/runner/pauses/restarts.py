@@ -12,8 +12,8 @@ from __future__ import annotations
 import errno
 import platform
 from contextlib import suppress
-from pathlib import Path
 
+from p2p.runner.linux import processes
 from p2p.runner.pauses import ptrace
 
 LONGEST_TIMEOUT_SECONDS = 3.0
@@ -43,9 +43,7 @@ def arrange(thread: int, quiet_seconds: float) -> None:
 
 def is_needed(pid: int, thread: int) -> bool:
     """Whether a frozen thread was in one of these calls."""
-    with suppress(OSError, ValueError):
-        return _IS_SUPPORTED and int(Path(f"/proc/{pid}/task/{thread}/syscall").read_text().split()[0]) in _CALLS
-    return False
+    return _IS_SUPPORTED and processes.system_call_of(pid, thread) in _CALLS
 
 
 def _timeout_seconds(thread: int, registers: list[int]) -> float:

@@ -18,6 +18,7 @@ from p2p.system.job_user import JobUser
 
 DEBUGGED = "it runs under a debugger"
 SEIZE_TRIES = 5
+_EXEC = {"x86_64": (59, 322), "aarch64": (221, 281), "ppc64le": (11, 362)}.get(os.uname().machine, ())
 _ALL_THREADS = 0x40000000  # __WALL in <linux/wait.h>
 
 
@@ -52,6 +53,8 @@ class Tracer(Stopper):
     def _advance(self, pid: int) -> None:
         """A seized thread that waits in vfork counts as stopped, because it stops as soon as that call returns."""
         threads = processes.live_threads(pid)
+        if any(_waits_in_exec(pid, thread) for thread in threads - self._stopped):
+            return  # seizing would block this thread until the exec ends, and the other processes would stay stopped
         for thread in threads - self._stopped:
             if obstacle := self._interrupt(pid, thread):
                 self.obstacles[pid] = obstacle
@@ -99,3 +102,9 @@ class Tracer(Stopper):
             self._stopped.add(thread)
             restarts.arrange(thread, self._quiet_seconds)
         return thread in self._stopped
+
+
+def _waits_in_exec(pid: int, thread: int) -> bool:
+    """A thread that has stopped just after its exec still shows that call."""
+    stat = processes.read_stat(f"{pid}/task/{thread}")
+    return stat is not None and stat.state in "SD" and processes.system_call_of(pid, thread) in _EXEC

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import fcntl
 import math
 import os
 import pwd
+import shutil
 import signal
 import subprocess
 import time
@@ -219,3 +221,21 @@ async def test_node_traces_the_job_of_an_older_runner(node, way):
         assert pause.is_on() and processes.tracer_of(job.pid) in processes.live_threads(os.getpid())
     assert await job.finish() == (0, [])
     os.close(job.gate)
+
+
+@pytest.mark.parametrize("way", [RUNNER], indirect=True)
+async def test_process_that_hangs_in_exec_is_an_obstacle_and_does_not_block_the_tracer(job, monkeypatch, tmp_path):
+    """A lease on its interpreter stands in for a network disk that hangs."""
+    shell, script = tmp_path / "sh", tmp_path / "script"
+    shutil.copy("/bin/sh", shell)
+    script.write_text(f"#!{shell}\necho started\n")
+    script.chmod(0o755)
+    monkeypatch.setattr(pausing, "STOP_SHARE", 0.0)
+    with shell.open("rb") as leased:
+        fcntl.fcntl(leased, fcntl.F_SETSIG, signal.SIGURG)  # which is ignored
+        fcntl.fcntl(leased, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+        await job.start("sh", "-c", f"echo $$; exec {script}")
+        await until(lambda: fcntl.fcntl(leased, fcntl.F_GETLEASE) != fcntl.F_WRLCK and job.state == "S")
+        async with job.paused() as pause:
+            assert (pause.pids, pause.obstacle, job.lines[1:]) == (set(), stopping.BUSY, [])
+    assert await job.finish() == (0, ["started"])
