@@ -9,6 +9,6 @@ decisions that have changed.
 have left on the cluster.
 
 After the submission, `grid` follows an array, and
-`bring_back` has the `job_changes` applied by `merge`, which lists them in the `ledger`. `early_download` fetches them
-while the cluster still copies them. `offline` waits for a lost connection.
+`bring_back` has the `job_changes` applied by `merge`, which lists them in `p2p.cli.ledger`. `early_download` fetches
+them while the cluster still copies them. `offline` waits for a lost connection.
 """

@@ -23,9 +23,9 @@ from p2p.cli.client import Client
 from p2p.cli.follow import Contact
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
+from p2p.cli.ledger import Ledger, started_ns
 from p2p.cli.run import earlier_runs
 from p2p.cli.run.job_changes import JobChanges, start_of
-from p2p.cli.run.ledger import Ledger, started_ns
 from p2p.cli.run.merge import Merge, Shortcut
 from p2p.cli.run.merging import moved_versions
 from p2p.cli.run.merging.apply import Merged

@@ -17,7 +17,7 @@ import typer
 
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record
-from p2p.cli import follow, local_node, short_help
+from p2p.cli import follow, ledger, local_node, short_help
 from p2p.cli.call import Answer, Call, Shown, command, flag, option, with_options
 from p2p.cli.client import Client, add_other_nodes
 from p2p.cli.complete import a_job
@@ -27,7 +27,7 @@ from p2p.cli.jobs.logs import Interrupted
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import timeline as show_timeline
 from p2p.cli.output.terminal import say
-from p2p.cli.run import grid, ledger, offline, project, streams
+from p2p.cli.run import grid, offline, project, streams
 from p2p.cli.run.bring_back import Destination
 from p2p.cli.run.early_download import EarlyDownload
 from p2p.cli.run.opening import Opening, warnings_of

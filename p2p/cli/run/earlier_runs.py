@@ -24,7 +24,7 @@ from itertools import chain, islice, takewhile, zip_longest
 from coordination.job_warnings import first_of
 from coordination.jobs.values.environment_files import LOCKS
 from coordination.jobs.values.output_paths import contains
-from p2p.cli.run.ledger import FOLDER, Brought, Ledger
+from p2p.cli.ledger import FOLDER, Brought, Ledger
 from p2p.cli.run.local_project import LocalProject
 from p2p.cli.run.run_folders import folder_of
 from p2p.system.errors import Usage

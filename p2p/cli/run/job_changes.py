@@ -22,7 +22,7 @@ from coordination.jobs.received import AnyRecord
 from coordination.jobs.records import FileTree
 from coordination.jobs.values.output_paths import contains
 from coordination.jobs.values.sources import is_in_place
-from p2p.cli.run.ledger import Ledger
+from p2p.cli.ledger import Ledger
 from p2p.cli.run.original_names import Link, Originals
 from p2p.system import portable
 from p2p.system.background import Background

@@ -14,8 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from coordination.http.link import Address
+from p2p.cli.ledger import Ledger
 from p2p.cli.run.job_changes import JobChanges, Written
-from p2p.cli.run.ledger import Ledger
 from p2p.cli.run.local_project import LocalProject
 from p2p.cli.run.merging.apply import Applier, Downloaded, Merged
 from p2p.cli.run.merging.databases import has_header, members

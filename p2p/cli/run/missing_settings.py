@@ -7,8 +7,8 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 
 from config import secret_names
+from p2p.cli.ledger import memory_of
 from p2p.cli.run import code_variables
-from p2p.cli.run.ledger import memory_of
 from p2p.cli.run.opening import Opening
 from p2p.cli.submit.working_folder import WorkingFolder
 from p2p.system.errors import Usage

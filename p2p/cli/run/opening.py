@@ -16,8 +16,8 @@ from functools import cache
 from pathlib import Path
 
 from p2p.cli import state_folder
+from p2p.cli.ledger import memory_of
 from p2p.cli.output.terminal import say
-from p2p.cli.run.ledger import memory_of
 from p2p.system.disk import write_atomically
 
 MOST_WARNED_JOBS = 200

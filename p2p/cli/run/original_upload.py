@@ -8,8 +8,8 @@ import shlex
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 from coordination.job_warnings import first_of
+from p2p.cli.ledger import Ledger
 from p2p.cli.run import earlier_runs
-from p2p.cli.run.ledger import Ledger
 from p2p.cli.run.original_names import Link, Originals
 from p2p.transfer.fetching.local_names import as_bytes
 from p2p.transfer.sending.choose import folders_above

@@ -21,9 +21,9 @@ from coordination.jobs.received import AnyRecord
 from coordination.jobs.values.start_paths import START
 from p2p.cli import job_specs, state_folder, transfers
 from p2p.cli.client import Client
+from p2p.cli.ledger import memory_of
 from p2p.cli.run.earlier_runs import is_same_program
 from p2p.cli.run.job_changes import JobChanges, start_of
-from p2p.cli.run.ledger import memory_of
 from p2p.system.disk import write_atomically
 from p2p.system.errors import CliError
 from p2p.transfer.fetching.results import Choice, left_by

@@ -18,12 +18,12 @@ from coordination.job_warnings import MOST_NAMED, first_of
 from coordination.jobs.received import as_record
 from coordination.jobs.values import ignored_files, start_paths
 from coordination.jobs.values.image_paths import DOCKER, follows_docker
-from p2p.cli import local_node, units
+from p2p.cli import ledger, local_node, units
 from p2p.cli.call import Call, JsonObject
 from p2p.cli.client import Client
 from p2p.cli.job_numbers import array_number_of
 from p2p.cli.output.terminal import say
-from p2p.cli.run import defaults, earlier_runs, ledger, missing_settings, project, shared_rows, streams
+from p2p.cli.run import defaults, earlier_runs, missing_settings, project, shared_rows, streams
 from p2p.cli.run.earlier_copies import EarlierCopies
 from p2p.cli.run.local_paths import LocalPaths
 from p2p.cli.run.opening import Opening

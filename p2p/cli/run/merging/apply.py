@@ -16,8 +16,8 @@ from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
+from p2p.cli.ledger import Brought, Ledger
 from p2p.cli.run.job_changes import JobChanges
-from p2p.cli.run.ledger import Brought, Ledger
 from p2p.cli.run.local_project import LocalProject, move, set_status
 from p2p.cli.run.merging import databases
 from p2p.cli.run.merging.moved_versions import BEFORE, MovedVersions

@@ -18,7 +18,7 @@ from itertools import count
 from pathlib import Path
 
 from coordination.wording import size_of
-from p2p.cli.run.ledger import Brought, Ledger
+from p2p.cli.ledger import Brought, Ledger
 from p2p.cli.run.local_project import LocalProject, copy, move, set_status
 from p2p.cli.run.merging import databases
 from p2p.transfer.tree import Entry

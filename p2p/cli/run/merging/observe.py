@@ -10,8 +10,8 @@ from enum import Enum, auto
 from functools import cache
 from typing import NamedTuple
 
+from p2p.cli.ledger import Brought, Ledger
 from p2p.cli.run.job_changes import JobChanges
-from p2p.cli.run.ledger import Brought, Ledger
 from p2p.cli.run.local_project import LocalProject
 from p2p.cli.run.merging import databases
 from p2p.system import portable

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from p2p.cli.ledger import Brought
 from p2p.cli.run.job_changes import Written
-from p2p.cli.run.ledger import Brought
 from p2p.cli.run.merging.observe import Origin
 
 

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from p2p.cli.ledger import Ledger, note_start, started_ns
 from p2p.cli.run import earlier_runs
 from p2p.cli.run.job_changes import JobChanges
-from p2p.cli.run.ledger import Ledger, note_start, started_ns
 from p2p.cli.run.merge import Merge
 from p2p.cli.run.merging import apply, moved_versions
 from p2p.cli.run.merging.steps import Run

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from p2p.cli.ledger import Brought, Ledger
 from p2p.cli.run import defaults, earlier_runs
-from p2p.cli.run.ledger import Brought, Ledger
 from p2p.system.errors import Usage
 from p2p.transfer.sending.choose import choose
 
