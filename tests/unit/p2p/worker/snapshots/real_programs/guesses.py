@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import sys
+from functools import cache
 from random import Random
 
 from p2p.runner.linux import processes
@@ -11,6 +12,7 @@ from p2p.transfer.content import CHUNK_BYTES
 from p2p.worker.snapshots import formats, names
 from p2p.worker.snapshots.doubts import judge
 from p2p.worker.snapshots.doubts.evidence import Doubt
+from p2p.worker.snapshots.doubts.open_files import OpenFiles
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.instant.pause_choice import PauseChoice
 from p2p.worker.snapshots.instant.tries import Instants
@@ -55,7 +57,13 @@ def _coin(random):
 def _by_path(random, answers):
     """Gives each path the same answer each time, as the functions of `names` do."""
     salt = random.random()
-    return lambda path: Random(f"{salt} {path}").choice(answers)
+    return cache(lambda path: Random(f"{salt} {path}").choice(answers))
+
+
+def _series(random):
+    """Puts a path into its real series, into one of its own, or into that of its whole folder."""
+    choose = _by_path(random, [names.series_of, bytes, lambda path: names.parent_of(path) + b"/#"])
+    return lambda path: choose(path)(path)
 
 
 def _name_classifiers(random):
@@ -79,13 +87,15 @@ def _replace_everywhere(monkeypatch, replacements):
 
 def randomize_classifiers(monkeypatch, random):
     """Everything that the node concludes from a file's name, format or earlier behaviour."""
-    of_formats = [
+    others = [
+        (names.series_of, _series(random)),
         (formats.stays_open, _coin(random)),
         (formats.is_whole, lambda *arguments: random.choice([True, False, None])),
     ]
-    _replace_everywhere(monkeypatch, [*_name_classifiers(random), *of_formats])
+    _replace_everywhere(monkeypatch, [*_name_classifiers(random), *others])
     for method in ("is_log", "is_rewritten", "is_repeated", "is_rotated"):
         monkeypatch.setattr(Growth, method, _coin(random))
+    monkeypatch.setattr(OpenFiles, "is_stream", _coin(random))
 
 
 def randomize_reading(monkeypatch, random):

@@ -30,6 +30,8 @@ def _habits_of_saver(program, saver):
             yield "daemon with a map"
     if saver.tool_folder:
         yield "repository" if saver.tool_folder == ".git" else "cache"
+    if program.savers == [program.learner] and _is_busy(program, saver):
+        yield "only a learner"
     if program.is_followed and kind is savers.EditedLog:
         yield "source of an edited log"
 
@@ -45,5 +47,5 @@ def all_habits():
         *(f"{kind.__name__}: {variant}" for kind in with_variants for variant in kind.VARIANTS),
         *(f"needs pauses under {launcher}" for launcher in launchers.LAUNCHERS),
         *(f"in a {host}" for host in HOSTS),
-        *("daemon with a map", "repository", "cache", "source of an edited log"),
+        *("daemon with a map", "repository", "cache", "source of an edited log", "only a learner"),
     }

@@ -50,6 +50,8 @@ class Program:
         self.is_followed = self.output != "." and random.random() < 0.25
 
     def _draw_kinds(self, random):
+        if self.seed % 29 == 0:  # the node rarely finds a state without drafts if other savers keep writing
+            return [Learner]
         kinds = [KINDS[self.seed % len(KINDS)], *random.choices(KINDS, k=random.choice([0, 1, 1, 2, 3]))]
         if self.launcher != launchers.NONE and random.random() < 0.7:
             kinds.append(savers.MappedTable)

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from p2p.transfer.durable import delete
 from p2p.worker.snapshots.places import plain_path
 from p2p.worker.snapshots.restore import contents_of
+
 from .contents import SPARSE_BYTES
 from .node import Node
 

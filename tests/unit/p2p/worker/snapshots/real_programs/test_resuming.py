@@ -29,7 +29,8 @@ from tests.unit.p2p.worker.snapshots.real_programs.watched import WatchedAttempt
 
 pytestmark = pytest.mark.system
 
-CI_SEEDS = (283, 738, 1256, 2261, 2324, 2402, 2467, 3095, 3664, 3772, 3776, 3823)  # few that have all `habits`
+# Few and cheap seeds that have all `habits`. A change to the draws needs new ones.
+CI_SEEDS = (283, 738, 1256, 2261, 2324, 2402, 2467, 3095, 3664, 3772, 3776, 3823, 3973)
 CAMPAIGN_SEEDS = int(os.environ.get("P2P_CAMPAIGN", "150"))
 # Each with the cause that the queue records.
 INTERRUPTIONS = {
