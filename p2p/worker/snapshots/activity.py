@@ -101,6 +101,7 @@ class Activity:
 
     def _note_changes(self, before: Listing, now: float, *, is_due: bool) -> None:
         self._tops = self.places.tops()
+        self._earlier.note_deletions(before, self.listing)
         vanished = self._vanished(before)
         changes: list[Change] = self.places.job.act(list, self._changes(before, vanished, now))
         self.rhythm.note(changes, looked=self.looked, now=now, is_due=is_due)
@@ -211,9 +212,10 @@ class Activity:
 
     def before_drafts(self, drafts: Set[bytes]) -> Earlier | None:
         """See `EarlierState.before`. Nothing shows whether a mapped file has changed since, but SQLite's index
-        of its write-ahead log does not matter, because it is rebuilt."""
+        of its write-ahead log does not matter, because it is rebuilt. The folders that a job follows cannot be turned
+        back with the rest."""
         indexes = {path for path in self.mapped if path.endswith(b"-shm") and path[:-4] + b"-wal" in self.listing}
-        if not drafts or not self.mapped - indexes <= drafts:
+        if not drafts or self.places.job.spec.follows or not self.mapped - indexes <= drafts:
             return None
         return self._earlier.before(drafts, self.listing, self._tops)
 

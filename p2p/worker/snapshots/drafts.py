@@ -48,6 +48,7 @@ class EarlierState:
     def __init__(self, places: Places, growth: Growth) -> None:
         self._places, self._growth = places, growth
         self._state: Earlier | None = None
+        self._deletion_ns = 0  # when a scan last found that a file had been deleted
 
     def remember(self, listing: Listing, entries: Mapping[bytes, Entry]) -> None:
         """The `listing` is known to be a real state, in which some files had these `entries`."""
@@ -55,6 +56,12 @@ class EarlierState:
 
     def forget(self) -> None:
         self._state = None
+
+    def note_deletions(self, before: Listing, now: Listing) -> None:
+        """Takes two successive scans. A file that was renamed is not deleted."""
+        gone = {before[path].inode for path in before.keys() - now.keys()}
+        if gone and not gone <= {stamp.inode for stamp in now.values()}:
+            self._deletion_ns = time.time_ns()
 
     def note_scan(self, listing: Listing, tops: Listing, began_ns: int) -> None:
         """A scan shows a real state if nothing has changed since shortly before it began."""
@@ -124,4 +131,5 @@ class EarlierState:
             return stamp.ctime_ns < born_ns
 
         is_recent = time.time_ns() - born_ns < timing.DEADLINE_SECONDS * SECOND_NS
-        return is_recent and all(is_earlier(path, stamp) for path, stamp in others.items())
+        is_after_deletions = self._deletion_ns < born_ns  # which leave no trace but the directory's time
+        return is_recent and is_after_deletions and all(is_earlier(path, stamp) for path, stamp in others.items())

@@ -209,6 +209,18 @@ def test_log_that_was_also_edited_is_not_cut_back(job, has_ended):
     assert read(job.next_attempt().out) in (before, read(job.out))
 
 
+def test_draft_stays_if_a_file_may_have_been_deleted_after_its_creation(job):
+    job.write("notes", b"1")
+    job.run(30)
+    job.write("shard-1", b"rows")
+    job.watcher._activity.look()
+    job.watcher._activity.forget_earlier()
+    next_tick(job.folder)
+    job.write("shard-2.part", b"rows")
+    job.delete("shard-1")
+    assert "shard-2.part" in read(job.next_attempt(job.end().taken).out)
+
+
 @pytest.mark.parametrize(("mapped", "is_left_out"), [("counter", False), ("games-shm", True)])
 def test_draft_stays_beside_a_mapped_file_other_than_the_index_of_a_database(job, mapped, is_left_out):
     job.mapped.add(mapped)

@@ -102,3 +102,16 @@ def test_file_that_no_try_can_capture_holds_up_no_other(source, follower, monkey
     assert follower.get(source.saved({"model.pt": b"1"})) == {"tasks": b"0000\n", "model.pt": b"1"}
     source.publish()
     assert "'out/tasks' kept changing" in source.out_folder.lateness()
+
+
+def test_followers_log_is_not_cut_back_beside_a_folder_without_the_games_that_it_names(source, follower):
+    follower.get(source.saved({"1": b"1", "2": b"2"}))
+    follower.write("../checkpoint/used.log", b"0\n")
+    follower.write("../checkpoint/shard-1", b"rows")
+    follower.run(30)
+    follower.delete("1")
+    follower.write("../checkpoint/shard-2.part", b"half")
+    follower.write("../checkpoint/used.log", b"1\n", "ab")
+    follower.end()
+    resumed = follower.resumed()
+    assert ("1" in read(resumed.out)) == (read(resumed.out / "../checkpoint")["used.log"] == b"0\n")
