@@ -122,7 +122,7 @@ class Download:
         turn: Callable[[bool], bool] = lambda is_idle: True,
         needs_stripes: Callable[[str], bool] = lambda node: False,
     ) -> None:
-        """`done` is called with the bytes received for new parts, by one thread at a time. Ending `links` cancels the download.
+        """`done` gets the bytes received for new parts, from one thread at a time. Ending `links` cancels the download.
         `turn` gets whether no request is open, and returns whether the next one may be sent now. `on_data` is
         also called while a part is incomplete. `needs_stripes` is whether one connection to a node is too slow."""
         self._arrival, self._links, self._pace, self._done = arrival, links or Links(), pace or Pace(), done
