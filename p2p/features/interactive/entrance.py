@@ -19,7 +19,8 @@ from coordination.errors import Refused
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.address import CONNECTED
 from p2p.runner.client import RunnerClient
-from p2p.runner.containers.channel import Channel, address, entrance_address
+from p2p.runner.containers.channel import address, entrance_address
+from p2p.runner.json_lines import Channel
 from p2p.runner.linux.processes import Peer, peer_of, read_stat
 from p2p.runner.protocol import RunnerError
 from p2p.startup import import_path

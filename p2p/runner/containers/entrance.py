@@ -13,7 +13,8 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from p2p.runner.containers.channel import Channel, entrance_address
+from p2p.runner.containers.channel import entrance_address
+from p2p.runner.json_lines import Channel
 from p2p.runner.linux.processes import host_folder
 
 INIT = "p2p.runner.containers.init"

@@ -24,8 +24,9 @@ from typing import Any
 
 from p2p.runner.confinement import restriction
 from p2p.runner.containers import entry_points, hub_home, unkept
-from p2p.runner.containers.channel import TERM_MAIN, Channel, address, pause_address
+from p2p.runner.containers.channel import TERM_MAIN, address, pause_address
 from p2p.runner.containers.entrance import Entrance
+from p2p.runner.json_lines import Channel
 from p2p.runner.linux import process_tree, processes
 from p2p.runner.pauses.server import PauseServer
 from p2p.system.exit_codes import NOT_RUNNABLE, of_failed_start

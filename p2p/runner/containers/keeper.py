@@ -25,8 +25,9 @@ from p2p.runner.confinement import restriction
 from p2p.runner.confinement.policy import Policy
 from p2p.runner.containers import mount_points
 from p2p.runner.containers import record as records
-from p2p.runner.containers.channel import TERM_MAIN, TERM_OTHERS, Channel, address
+from p2p.runner.containers.channel import TERM_MAIN, TERM_OTHERS, address
 from p2p.runner.containers.record import Record
+from p2p.runner.json_lines import Channel
 from p2p.runner.linux import processes
 from p2p.system.exit_codes import NOT_RUNNABLE
 

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from p2p.runner.containers.channel import Channel
+from p2p.runner.json_lines import Channel
 from p2p.runner.linux import processes
 from p2p.runner.pauses import alarm, restarts
 from p2p.runner.pauses.tracer import Tracer

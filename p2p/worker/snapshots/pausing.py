@@ -18,7 +18,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from p2p.runner.client import RunnerClient
-from p2p.runner.containers.channel import Channel, pause_address
+from p2p.runner.containers.channel import pause_address
+from p2p.runner.json_lines import Channel
 from p2p.runner.linux import groups
 from p2p.runner.linux.processes import Stat, is_exiting, peer_of, read_stat
 from p2p.runner.pauses.freezer import Freezer, freezer_in
