@@ -202,9 +202,8 @@ class JobSnapshots:
             await self._files.run(resuming.set_arguments, job, contents, initial)
         attempt = await self._attempt(job)
         await self._files.run(self._start_from, attempt, contents, self._is_alone(job), then)
-        attempt.copies.note_restored(
-            large_objects(entry for path, entry in contents.entries.items() if path in contents.own)
-        )
+        own = [entry for path, entry in contents.entries.items() if path in contents.own]
+        attempt.copies.note_restored(await self._files.run(large_objects, own, self._files.store) if own else {})
 
     def _is_alone(self, job: LocalJob) -> bool:
         """Whether no other attempt of the job runs on this node, or has files that are not stored yet."""

@@ -269,7 +269,7 @@ class Restore:
             aside.mkdir(parents=True, exist_ok=True)
             draft = aside / secrets.token_hex(8)
         elif self._room is not None and entry.size >= LARGE_BYTES:
-            by_node(self._room.make, entry.size, [self._lend])
+            by_node(self._room.make, by_node(self._store.data_bytes, entry), [self._lend])
             self._large.append(entry)
         with _writable(draft.parent):
             if entry.is_link:

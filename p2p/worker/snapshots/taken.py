@@ -10,6 +10,7 @@ from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from p2p.filestore.additions import Addition
 from p2p.filestore.loans import LARGE_BYTES
+from p2p.filestore.store import Store
 from p2p.transfer.tree import Entry, Tree
 from p2p.worker.snapshots.activity import Period
 from p2p.worker.snapshots.places import Place
@@ -48,8 +49,10 @@ class Final(NamedTuple):
     deferred: Addition | None = None  # the `outputs`, if they are not in the store yet; see `Watcher.finish`
 
 
-def large_objects(entries: Iterable[Entry]) -> dict[str, int]:
-    return {entry.object: entry.size for entry in entries if entry.size >= LARGE_BYTES}
+def large_objects(entries: Iterable[Entry], store: Store) -> dict[str, int]:
+    """Their sizes without holes. Blocks."""
+    sizes = {entry.object: store.data_bytes(entry) for entry in entries if entry.size >= LARGE_BYTES}
+    return {id: size for id, size in sizes.items() if size >= LARGE_BYTES}
 
 
 def summary(tree: Tree) -> Outputs | None:

@@ -300,7 +300,8 @@ class Watcher:
         period = activity.taken(files.listing, is_doubtful=self._was_overdue, entries=entries)
         # Closing a file changes no timestamp, but may end a doubt or let followers have the file.
         activity.has_minor_changes |= self._was_overdue or bool(files.flaws or (self._job.spec.followed and unfinished))
-        return Taken(snapshot, activity.looked, period, self.saved_at, large_objects(files.entries.values()))
+        large = large_objects(files.entries.values(), self.capture.store)
+        return Taken(snapshot, activity.looked, period, self.saved_at, large)
 
     def _to_withhold(self, doubt: Doubt | None) -> set[bytes]:
         """Followers have no fallback, so they wait for a save that is open, and otherwise for a second deadline."""

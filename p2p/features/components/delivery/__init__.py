@@ -3,6 +3,7 @@
 source_folder.py        decides when a source's folder becomes a new edition
 source_files.py         decides how each of its files is read, or that it is withheld
 source_streams.py       reads its growing files and databases for one edition
+growing_files.py        brings the growing ones to one instant
 truncations.py          tells an append from a rewrite
 cutting.py              reads a growing file or a database as pieces
 editions.py             the model of an edition: versions of files, and their pieces

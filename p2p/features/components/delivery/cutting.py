@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator, Sequence
+from functools import cached_property, partial
 from typing import NamedTuple
 
 from p2p.features.components.delivery.editions import EMPTY, Piece, Read, Version
@@ -14,6 +15,7 @@ from p2p.features.components.sqlite.committed import HEADER_BYTES, Committed
 from p2p.filestore.store import Store
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.content import CHUNK_BYTES, digest_of, read_fully
+from p2p.transfer.holes import is_hole, write_end
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots.storing.files import Changed, Files
 
@@ -50,8 +52,13 @@ class Cutter:
         if self.store.content.size(piece.object) != piece.size:
             self._make_room(piece.size)
             path = self._folder / piece.object
-            path.write_bytes(data)
+            with path.open("wb") as file:
+                write_end(file.fileno(), data, 0)
             self.sources[piece.object] = path
+
+    @cached_property
+    def _zeros(self) -> Piece:
+        return self.stage(bytes(CHUNK_BYTES))
 
     def has(self, version: Version) -> bool:
         """Whether all of its pieces are staged or stored. Call it as the node."""
@@ -66,7 +73,8 @@ class Cutter:
         for offset, length in [*_ranges(0, large, CHUNK_BYTES), *_ranges(large, size, SMALL_BYTES)]:
             piece = known.get(offset, EMPTY)
             if piece.size != length:
-                piece = self.stage(_exactly(reader(handle), offset, length))
+                is_zeros = length == CHUNK_BYTES and is_hole(handle, offset, length)
+                piece = self._zeros if is_zeros else self.stage(_exactly(reader(handle), offset, length))
             pieces.append(piece)
         return tuple(pieces) or (EMPTY,)
 
@@ -107,11 +115,15 @@ def reader(handle: int) -> Read:
     return lambda offset, length: read_fully(handle, length, offset)
 
 
+def is_in_file(piece: Piece, offset: int, handle: int) -> bool:
+    return piece.is_at(offset, reader(handle), partial(is_hole, handle))
+
+
 def extends(handle: int, now: Stamp, previous: Cut) -> bool:
     """Whether a file still starts with its previous version. It reads all of that."""
     if not seems_to_extend(handle, now, previous):
         return False
-    return all(piece.is_at(offset, reader(handle)) for offset, piece in previous.version.by_offset().items())
+    return all(is_in_file(piece, offset, handle) for offset, piece in previous.version.by_offset().items())
 
 
 def seems_to_extend(handle: int, now: Stamp, previous: Cut) -> bool:
@@ -119,7 +131,7 @@ def seems_to_extend(handle: int, now: Stamp, previous: Cut) -> bool:
     if now.inode != previous.stamp.inode or now.size < previous.version.size:
         return False
     last = previous.version.pieces[-1]
-    return last.is_at(previous.version.size - last.size, reader(handle))
+    return is_in_file(last, previous.version.size - last.size, handle)
 
 
 def lacks_pages(state: Committed) -> bool:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from p2p.features.components.delivery.cutting import reader
+from p2p.features.components.delivery.cutting import is_in_file
 from p2p.features.components.delivery.editions import Version
 from p2p.features.components.delivery.ledger import Row
 from p2p.runner.confinement.behalf import by_node
@@ -124,4 +124,4 @@ def has_content(path: Path, version: Version, start: int = 0) -> bool:
         if handle is None or version.is_link or os.fstat(handle).st_size != version.size:
             return False
         pieces = version.by_offset().items()
-        return all(offset + piece.size <= start or piece.is_at(offset, reader(handle)) for offset, piece in pieces)
+        return all(offset + piece.size <= start or is_in_file(piece, offset, handle) for offset, piece in pieces)

@@ -102,6 +102,9 @@ class _Publisher:
                 self._has_news.clear()
                 await self._announce()
                 await wait_for_event(self._has_news, max(ANNOUNCE_SECONDS, copies / ANNOUNCEMENTS_PER_SECOND))
+            await cancel_all([watching])
+            if self._folder is not None:
+                await self._files.run(self._folder.close)
         finally:
             await cancel_all([watching])
 

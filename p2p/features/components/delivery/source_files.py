@@ -30,8 +30,6 @@ from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.followed import Inherited
 from p2p.worker.snapshots.storing.files import Changed
 
-CATCH_UP_ROUNDS = 20  # to reach the end of a growing file
-
 
 class _Seen(NamedTuple):
     """What the content of a file showed when it had this stamp, which was first seen `at` that time."""
@@ -251,11 +249,12 @@ class SourceFiles:
 
     # -- reading. These raise Changed, Locked and OSError --------------------------------------------------------------
 
-    def read(self, path: bytes, cutter: Cutter, *, is_final: bool) -> Cut:
+    def read(self, path: bytes, cutter: Cutter, *, is_final: bool, is_edited: bool) -> Cut:
+        """Unless it `is_edited`, a growing file is assumed to start with its last version. The caller must check it."""
         try:
             if self.is_database(path):
                 return self._read_database(path, cutter)
-            return self._read_growing(path, cutter, is_final=is_final)
+            return self._read_growing(path, cutter, is_final=is_final, is_edited=is_edited)
         except Locked:
             raise
         except (Busy, FileNotFoundError, NotADirectoryError):
@@ -286,46 +285,28 @@ class SourceFiles:
         version = Version(pieces, state.stamp.mode, saved_ns, kind, identity=self.identity(path))
         return Cut(state.stamp, version, state.overlaid)
 
-    def _read_growing(self, path: bytes, cutter: Cutter, *, is_final: bool) -> Cut:
+    def _read_growing(self, path: bytes, cutter: Cutter, *, is_final: bool, is_edited: bool) -> Cut:
         seen = self._seen[path]
         stamp = seen.stamp
         previous = self._previous(path)
         is_settled = is_final or self._activity.looked - seen.at >= timing.LONGEST_QUIET_SECONDS
         is_complete = names.is_event_log(path) or (is_settled and path not in self._open)  # even without a last newline
-        is_unchanged = previous is not None and previous.stamp == stamp and not is_final
+        is_unchanged = previous is not None and previous.stamp == stamp and not (is_final or is_edited)
         if previous is not None and is_unchanged and (previous.version.size == stamp.size or not is_complete):
             return previous
         with open_quietly(self._activity.places.locate(path)) as handle:
-            if previous is not None and cutting.seems_to_extend(handle, stamp, previous):
-                with suppress(Changed):
-                    return self._read_to_end(path, handle, cutter, previous.version, is_complete=is_complete)
-            return self._read_to_end(path, handle, cutter, None, is_complete=is_complete)
-
-    def _read_to_end(
-        self, path: bytes, handle: int, cutter: Cutter, extended: Version | None, *, is_complete: bool
-    ) -> Cut:
-        """Assumes that the file starts with the version that it has `extended`. Once it has reached the file's end, it
-        reads all of it again. Equal readings prove that the file had this content at that length."""
-        seen = self._seen[path]
-        is_appended = extended is not None and self._is_appended(path)
-        has_lines = path in self._open or (is_appended and seen.is_text and _had_lines(handle, self.cuts[path]))
-        kind = Kind.LINES if has_lines else Kind.WHOLE
-        stamp = seen.stamp
-        for _ in range(CATCH_UP_ROUNDS):
+            extended = None
+            if previous is not None and not is_edited and cutting.seems_to_extend(handle, stamp, previous):
+                extended = previous.version
+            is_appended = extended is not None and self._is_appended(path)
+            has_lines = path in self._open or (is_appended and seen.is_text and _had_lines(handle, self.cuts[path]))
             size = stamp.size
             if has_lines and not is_complete:
                 size = max(cutting.line_start(cutting.reader(handle), size), extended.size if extended else 0)
             pieces = cutter.file(handle, size, extended, grows=True)
-            extended = Version(
-                pieces, stamp.mode, stamp.mtime_ns, kind, identity=seen.identity, is_appended=is_appended
-            )
-            now = Stamp.of(os.fstat(handle))
-            if now == stamp and cutting.extends(handle, now, Cut(stamp, extended)):
-                return Cut(stamp, extended)
-            if now == stamp or not has_lines or now.inode != stamp.inode or now.size < stamp.size:
-                break
-            stamp = now
-        raise Changed
+        kind = Kind.LINES if has_lines else Kind.WHOLE
+        version = Version(pieces, stamp.mode, stamp.mtime_ns, kind, identity=seen.identity, is_appended=is_appended)
+        return Cut(stamp, version)
 
     def _is_appended(self, path: bytes) -> bool:
         """Whether the program has been seen to append to a file that starts with its last version."""

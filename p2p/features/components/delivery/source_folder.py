@@ -6,6 +6,7 @@ The folder is judged as a job's files are for a snapshot (`p2p.worker.snapshots.
 from __future__ import annotations
 
 import math
+import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Set
 from typing import NamedTuple
@@ -37,7 +38,6 @@ from p2p.worker.snapshots.writers import JobWriters
 
 SCAN_SHARE = 0.2  # of one core
 PAUSE_SHARE = 0.1
-LOCKED = "stays locked and has no journal, as with locking_mode=EXCLUSIVE and journal_mode=OFF or MEMORY"
 
 
 class Made(NamedTuple):
@@ -80,6 +80,7 @@ class SourceFolder:
         self._unread: dict[bytes, Withheld] = {}  # the files that the newest edition could not capture
         self._waits_since = math.inf
         self._obstacle = ""
+        self._stepping = threading.Lock()
         self.newest: Made | None = None
         self.current_at = -math.inf  # `newest` has all that could be delivered at this time
 
@@ -98,6 +99,10 @@ class SourceFolder:
 
     def step(self, due_in: float) -> float:
         """Scans the folder, and makes an edition if one is due and possible. Returns the seconds until the next."""
+        with self._stepping:
+            return self._step(due_in)
+
+    def _step(self, due_in: float) -> float:
         cpu = thread_time()
         self._activity.look(is_due=due_in <= 0)
         self._pace.note_scan(thread_time() - cpu)
@@ -139,6 +144,11 @@ class SourceFolder:
         self._streams.is_final = True
         self._make(set)
         return True
+
+    def close(self) -> None:
+        """Deletes the copies of a failed try. It waits for a `step` that is still running."""
+        with self._stepping:
+            self._instants.start_over()
 
     def _forget_lost(self) -> None:
         """The store drops a tree that is damaged, or whose lent file the program has rewritten."""
@@ -206,7 +216,7 @@ class SourceFolder:
         subject = Subject(lambda: self._choose(judge()), lambda path, now: False, self._ignores, self._streams)
         is_late = self._activity.looked - self._waits_since >= timing.FOLLOWED_QUIET_SECONDS
         with self._instants.captured(subject, accepts_flaws=is_late and not self._streams.is_final) as files:
-            unread = files.flaws | dict.fromkeys(self._streams.locked, LOCKED)
+            unread = files.flaws | self._streams.unread
             unread = {path: reason for path, reason in unread.items() if path in self._activity.listing}
             cuts = self._unchanged | self._streams.cuts | self._whole_files(files)
             cuts = {path: cut for path, cut in cuts.items() if path not in unread}

@@ -1,14 +1,15 @@
 """The part of an edition that is read in pieces: growing files and databases. Blocks.
 
-Each of them proves its own state while it is read, so it may change during the rest of the capture.
+They prove their own states while they are read, so they may change during the rest of the capture.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Set
 from contextlib import contextmanager
 
 from p2p.features.components.delivery.cutting import Cut, Cutter
+from p2p.features.components.delivery.growing_files import GrowingFile
 from p2p.features.components.delivery.source_files import SourceFiles
 from p2p.features.components.sqlite.committed import Locked
 from p2p.worker.snapshots import timing
@@ -17,6 +18,9 @@ from p2p.worker.snapshots.instant.subject import Pieces, Postponed
 from p2p.worker.snapshots.places import user_path
 from p2p.worker.snapshots.storing.capture import Capture
 from p2p.worker.snapshots.storing.files import Changed, Files
+from p2p.worker.snapshots.storing.mirror import CATCH_UP_ROUNDS
+
+LOCKED = "stays locked and has no journal, as with locking_mode=EXCLUSIVE and journal_mode=OFF or MEMORY"
 
 
 class Streams(Pieces):
@@ -32,7 +36,8 @@ class Streams(Pieces):
         self.listed_ns = 0  # the last change that the listing shows
         self.cuts: dict[bytes, Cut] = {}
         self.has_new_rows = False
-        self.locked: dict[bytes, float] = {}  # the databases that every try has found locked, and since when
+        self.unread: dict[bytes, str] = {}  # the files that no further try would help, each with the reason
+        self._locked: dict[bytes, float] = {}  # the databases that every try has found locked, and since when
 
     def choose(self, paths: Iterable[bytes]) -> set[bytes]:
         """Returns those of the paths that are read in pieces."""
@@ -45,7 +50,7 @@ class Streams(Pieces):
     def reading(self, scratch: Files) -> Iterator[None]:
         """Raises Postponed while a lock may be that of a transaction. A pause would not end it."""
         self._activity.places.job.act(self._read, Cutter(self._capture.store, scratch, self._capture.make_room))
-        for path, since in self.locked.items():
+        for path, since in self._locked.items():
             if self._activity.looked - since < timing.FIRST_QUIET_SECONDS:
                 raise Postponed(f"{user_path(path)} is locked")
         databases = filter(self._files.is_database, self.cuts)
@@ -53,15 +58,53 @@ class Streams(Pieces):
         yield
 
     def _read(self, cutter: Cutter) -> None:
-        were_locked = self.locked
-        self.cuts, self._changed, self.locked = {}, set(), {}
+        """A file that turns out not to start with its last version is read again from its start."""
+        self._read_all(cutter, edited=set())
+        if edited := {path for path in self._changed if not self._files.is_database(path)}:
+            self._read_all(cutter, edited)
+
+    def _read_all(self, cutter: Cutter, edited: Set[bytes]) -> None:
+        were_locked = self._locked
+        self.cuts, self._changed, self.unread, self._locked = {}, set(), {}, {}
+        growing: dict[bytes, GrowingFile] = {}
         for path in sorted(self.paths):
-            try:
-                self.cuts[path] = self._files.read(path, cutter, is_final=self.is_final)
-            except Changed:
-                self._changed.add(path)
-            except Locked:
-                self.locked[path] = were_locked.get(path, self._activity.looked)
+            with self._noting_problem(path):
+                try:
+                    cut = self._files.read(path, cutter, is_final=self.is_final, is_edited=path in edited)
+                except Locked:
+                    self._locked[path], self.unread[path] = were_locked.get(path, self._activity.looked), LOCKED
+                    continue
+                if self._files.is_database(path):
+                    self.cuts[path] = cut
+                else:
+                    location = self._activity.places.locate(path)
+                    growing[path] = GrowingFile(location, cut, is_proven=cut is self._files.cuts.get(path))
+        self._catch_up(growing)
+        for path in growing.keys() - self._changed - self.unread.keys():
+            with self._noting_problem(path):
+                self.cuts[path] = growing[path].finish(cutter)
+
+    def _catch_up(self, growing: Mapping[bytes, GrowingFile]) -> None:
+        for _ in range(CATCH_UP_ROUNDS):
+            moving = set()
+            for path in growing.keys() - self._changed - self.unread.keys():
+                with self._noting_problem(path):
+                    if growing[path].catch_up():
+                        moving.add(path)
+            if not moving:
+                return
+        self._changed |= moving
+
+    @contextmanager
+    def _noting_problem(self, path: bytes) -> Iterator[None]:
+        try:
+            yield
+        except Changed:
+            self._changed.add(path)
+        except OSError as error:
+            if self.is_final:
+                raise
+            self.unread[path] = f"cannot be stored: {error.strerror or error}"
 
     def changed(self) -> set[bytes]:
         return self._changed

@@ -41,7 +41,7 @@ class Reading:
         self._reservation = reservation
         self._is_busy = is_busy
         self._sources = capture.sources(files)
-        self._copier = Copier(capture.mirror, self._sources)
+        self._copier = Copier(capture.mirror, self._sources, skips_damaged=True)
         self.changed = self._copier.changed
         self.pause = Pause()
         self._sort_files()
@@ -61,7 +61,14 @@ class Reading:
         elsewhere = {*self._busy, *self._lent}
         self._resting = [path for path in unknown if path not in elsewhere]
         self._stored_maps = (self._activity.mapped & listing.keys()).difference(unknown, left_out)
+        self._tops = self._list_tops()
         self._capture.mirror.drop(self._capture.mirror.copies.keys() - {*self._busy, *self._resting})
+
+    def _list_tops(self) -> Listing:
+        """The directories of the places, which the listing may lack. They matter only if a file can advance."""
+        places = self._activity.places
+        tops = places.tops() if self._busy else {}
+        return {place.prefix: tops[place.prefix] for place in places.all if place.prefix in tops}
 
     def _act(self, work: Callable[..., T], *arguments: object) -> T:
         writes = self._capture.mirror.folder.path() if self._busy or self._resting else None
@@ -112,6 +119,8 @@ class Reading:
             is_copied = path in stamps and now.inode == before.inode and self._subject.may_advance(path, now)
             if now != before and not is_copied and self._matters(path, now):
                 self.changed.add(path)
+        if self.unsettled and self._list_tops() != self._tops:  # a file that neither scan has seen may have existed
+            self.changed.update(self.unsettled)
         self._files.listing = self._files.listing | stamps
 
     def _matters(self, path: bytes, now: Stamp) -> bool:

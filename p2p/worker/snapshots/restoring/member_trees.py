@@ -16,7 +16,7 @@ from pathlib import Path
 from p2p.filestore.node_files import NodeFiles
 from p2p.system.job_user import acting
 from p2p.system.tasks import cancel_all
-from p2p.transfer.content import read_fully
+from p2p.transfer.content import read_sparse
 from p2p.transfer.download import Unavailable
 from p2p.transfer.incoming import BadPart
 from p2p.transfer.tree import Tree
@@ -48,11 +48,12 @@ async def bring(files: NodeFiles, job: LocalJob, root: str) -> None:
     earlier = attempt_folder(job.folder.parent, job.id, job.attempt - 1)
     if not files.store.has(root) and await files.run(earlier.is_dir):
         with suppress(Unavailable, OSError):  # the download waits for nodes that are away, and reports any problem
-            await files.run(_take_files, files, job, await files.listed_anywhere(root), earlier)
+            tree, data_bytes = await files.listed_anywhere(root), await files.data_bytes_of(root)
+            await files.run(_take_files, files, job, tree, data_bytes, earlier)
     await files.ensure(root)
 
 
-def _take_files(files: NodeFiles, job: LocalJob, tree: Tree, earlier: Path) -> None:
+def _take_files(files: NodeFiles, job: LocalJob, tree: Tree, data_bytes: int, earlier: Path) -> None:
     places = Places(job)
     large = [entry for entry in tree.entries if entry.is_file and entry.size >= LEAST_BYTES]
     large = [entry._replace(path=entry.path.removeprefix(UNRETURNED)) for entry in large]
@@ -60,14 +61,15 @@ def _take_files(files: NodeFiles, job: LocalJob, tree: Tree, earlier: Path) -> N
     if not large:
         return
     arrival = files.store.receive(tree)
-    files.make_room(arrival.missing_bytes)
+    arrival.data_bytes = data_bytes
+    arrival.reserve(files.make_room)
     for entry in large:
         path = Path(os.fsdecode(places.locate(entry.path)))
         path = earlier / path.relative_to(job.folder) if path.is_relative_to(job.folder) else path
         with suppress(OSError, BadPart), _opened(path, entry.size, job) as handle:
-            for number in filter(arrival.is_missing, arrival.parts.of_objects([entry.object])):
+            for number in filter(arrival.is_missing, arrival.parts.to_copy([entry.object])):
                 part = arrival.parts[number]
-                arrival.write(number, read_fully(handle, part.length, part.offset))
+                arrival.write(number, read_sparse(handle, part.length, part.offset))
 
 
 @contextmanager

@@ -36,7 +36,7 @@ from p2p.worker.snapshots.storing.data_sizes import DataSizes
 from p2p.worker.snapshots.storing.files import Changed, Files, StagingFolder
 from p2p.worker.snapshots.storing.mirror import Copier, Mirror
 from p2p.worker.snapshots.storing.saves import Saves
-from p2p.worker.snapshots.storing.sources import Sources, is_as_listed
+from p2p.worker.snapshots.storing.sources import DAMAGE, Sources, is_as_listed
 from p2p.worker.snapshots.volume import Volume
 
 STAGING = "staging"  # in the store's folder
@@ -273,7 +273,12 @@ class Capture:
 
     def _lend(self, files: Files, path: bytes) -> Entry:
         stamp, handle = files.listing[path], files.lent[path]
-        size, digests = lending.hash_lent(handle, lambda: self.is_aborted)
+        try:
+            size, digests = lending.hash_lent(handle, lambda: self.is_aborted)
+        except OSError as error:
+            if error.errno not in DAMAGE or self._places.job.ended:
+                raise
+            raise Changed(f"{user_path(path)} cannot be read", [path]) from None  # the next try copies it, or skips it
         entry = Entry(path, stat.S_IFREG | (stamp.mode & 0o777), size, digests)
         if entry.size != stamp.size or not is_as_listed(handle, stamp, self._places.locate(path)):
             if os.fstat(handle).st_ino == stamp.inode:

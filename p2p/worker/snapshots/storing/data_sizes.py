@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from p2p.transfer.content import CHUNK_BYTES
+from p2p.filestore.loans import LARGE_BYTES
 from p2p.transfer.holes import data_bytes
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.places import Listing, Places
@@ -19,7 +19,7 @@ class DataSizes:
 
     def without_holes(self, listing: Listing) -> Listing:
         """The listing, with the bytes of each file's data as its size."""
-        large = {path: stamp for path, stamp in listing.items() if stamp.size > CHUNK_BYTES and stamp.is_file}
+        large = {path: stamp for path, stamp in listing.items() if stamp.size >= LARGE_BYTES and stamp.is_file}
         if not large:
             return listing
         measured = self._measured

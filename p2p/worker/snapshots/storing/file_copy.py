@@ -10,9 +10,9 @@ from pathlib import Path
 
 from p2p.system.job_user import as_node
 from p2p.system.syscalls import copy_range
-from p2p.transfer.content import CHUNK_BYTES, count_chunks, read_fully
+from p2p.transfer.content import CHUNK_BYTES, count_chunks, read_fully, read_sparse
 from p2p.transfer.durable import write_behind
-from p2p.transfer.holes import BLOCK_BYTES, data_ranges
+from p2p.transfer.holes import BLOCK_BYTES, data_ranges, write_fully
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots.storing.files import Changed
 
@@ -51,7 +51,7 @@ class FileCopy:
 
     def copy_header(self, source: int) -> None:
         with self._target() as target:
-            _write(target, memoryview(read_fully(source, min(self.size, BLOCK_BYTES), 0)), 0)
+            write_fully(target, read_fully(source, min(self.size, BLOCK_BYTES), 0), 0)
 
     def chunks(self, source: int) -> set[int]:
         """The numbers of the chunks in which the file or the copy has data."""
@@ -69,17 +69,17 @@ class FileCopy:
         offset = number * CHUNK_BYTES
         length = min(CHUNK_BYTES, self.size - offset)
         next(data_ranges(source, offset, offset + 1), None)
-        new = read_fully(source, length, offset)
+        new = read_sparse(source, length, offset)
         if len(new) < length:
             raise Changed
         with self._target() as target:
-            old = read_fully(target, length, offset)
+            old = read_sparse(target, length, offset)
             if new == old:
                 return False
             self.exact = None
             self.rewritten.add(number)
             for start, end in _differences(old, new):
-                _write(target, memoryview(new)[start:end], offset + start)
+                write_fully(target, memoryview(new)[start:end], offset + start)
                 if not is_hurried:
                     write_behind(target, offset + start, end - start)
         return True
@@ -92,13 +92,6 @@ class FileCopy:
             yield target
         finally:
             os.close(target)
-
-
-def _write(target: int, data: memoryview, offset: int) -> None:
-    while data:
-        length = os.pwrite(target, data, offset)
-        data = data[length:]
-        offset += length
 
 
 def _differences(old: bytes, new: bytes) -> Iterator[tuple[int, int]]:

@@ -11,9 +11,9 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 
-from p2p.system.syscalls import copy_range
 from p2p.transfer import project_manifest
 from p2p.transfer.content import CHUNK_BYTES, digest_of
+from p2p.transfer.holes import copy_data
 from p2p.transfer.project_manifest import ABOVE, OUTPUT_DIR, ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
@@ -129,9 +129,7 @@ class Files:
         copy = self.staging / name
         with ExitStack() as stack:
             source = self.lent.get(entry.path) or stack.enter_context(self.sources[entry.object].open("rb")).fileno()
-            target, offset = stack.enter_context(copy.open("wb")).fileno(), 0
-            while length := copy_range(source, target, offset, min(size - offset, CHUNK_BYTES)):
-                offset += length
+            copy_data(source, stack.enter_context(copy.open("wb")).fileno(), 0, size)
         return self._scanned(copy)._replace(path=entry.path, mode=entry.mode)
 
     def below(self, prefix: bytes, without: Collection[bytes] = ()) -> list[Entry]:

@@ -21,7 +21,7 @@ from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots.places import Listing
 from p2p.worker.snapshots.storing.file_copy import FileCopy
 from p2p.worker.snapshots.storing.files import Changed, StagingFolder
-from p2p.worker.snapshots.storing.sources import Sources
+from p2p.worker.snapshots.storing.sources import DAMAGE, Sources
 
 CATCH_UP_ROUNDS = 20  # to find the same stamps twice in a row
 
@@ -55,9 +55,12 @@ class Mirror:
 
 
 class Copier:
-    """One try. Call its methods on the job's behalf. They add to `changed` the files whose copies are not proven."""
+    """One try. Call its methods on the job's behalf. They add to `changed` the files whose copies are not proven.
 
-    def __init__(self, mirror: Mirror, sources: Sources) -> None:
+    With `skips_damaged`, a file whose disk reports an error counts as unreadable. Otherwise they raise OSError."""
+
+    def __init__(self, mirror: Mirror, sources: Sources, *, skips_damaged: bool = False) -> None:
+        self._skips_damaged = skips_damaged
         self._mirror = mirror
         self._sources = sources
         self._confirmed: dict[bytes, set[int]] = {}  # the chunks of busy files that were read after the instant
@@ -113,7 +116,7 @@ class Copier:
     def _refresh(self, paths: Iterable[bytes]) -> None:
         for path in paths:
             try:
-                with self._sources.opened(path) as source:
+                with self._noting_damage(path), self._sources.opened(path) as source:
                     if source is not None:
                         self._read_again(self._mirror.copy_of(path, self._sources.listing[path].inode), source)
             except Changed:
@@ -195,6 +198,17 @@ class Copier:
     @contextmanager
     def _noting_change(self, path: bytes) -> Iterator[None]:
         try:
-            yield
+            with self._noting_damage(path):
+                yield
         except Changed:
             self.changed.add(path)
+
+    @contextmanager
+    def _noting_damage(self, path: bytes) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            if not self._skips_damaged or error.errno not in DAMAGE:
+                raise
+            self._sources.note_unreadable(path, error)
+            self._mirror.drop([path])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 from collections.abc import Callable, Iterable, Iterator
@@ -12,6 +13,9 @@ from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Listing, Places
 from p2p.worker.snapshots.storing.files import Changed, Files
+
+DAMAGE = (errno.EIO, errno.EBADMSG, errno.EUCLEAN)  # a file system reports a failed checksum in one of these ways
+_REPLACED = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO)  # the last two: by a link, or by a socket
 
 
 class Sources:
@@ -35,7 +39,7 @@ class Sources:
     def pin(self, paths: Iterable[bytes]) -> None:
         """Keeps these files open, so that the job can replace or delete them while they are read."""
         for path in paths:
-            with suppress(Changed):  # the next use notices that too
+            with suppress(Changed, OSError):  # the next use notices that too
                 self._keep_open(path)
 
     def open_lent(self, paths: Iterable[bytes]) -> set[bytes]:
@@ -58,20 +62,28 @@ class Sources:
     def opened(self, path: bytes) -> Iterator[int | None]:
         """A descriptor, or None if the file is unreadable. Raises Changed if it has been deleted or replaced."""
         with ExitStack() as stack:
-            yield self._pinned[path] if path in self._pinned else self._open(path, stack)
+            if path in self._files.skipped:
+                yield None
+            else:
+                yield self._pinned[path] if path in self._pinned else self._open(path, stack)
 
     def _open(self, path: bytes, stack: ExitStack) -> int | None:
         try:
             handle = stack.enter_context(open_quietly(self._places.locate(path)))
         except PermissionError as error:
-            self._files.skipped[path] = f"{_relative(path)} cannot be read: {error.strerror}"
+            self.note_unreadable(path, error)
             return None
-        except (FileNotFoundError, NotADirectoryError):
-            raise Changed from None
+        except OSError as error:
+            if error.errno in _REPLACED:
+                raise Changed from None
+            raise
         status = os.fstat(handle)
         if status.st_ino != self.listing[path].inode or not stat.S_ISREG(status.st_mode):
             raise Changed
         return handle
+
+    def note_unreadable(self, path: bytes, error: OSError) -> None:
+        self._files.skipped[path] = f"{_relative(path)} cannot be read: {error.strerror}"
 
     def is_as_listed(self, path: bytes, handle: int) -> bool:
         listed, now = self.listing[path], Stamp.of(os.fstat(handle))

@@ -54,6 +54,9 @@ class Member(Node):
     async def holders(self, roots):
         return {root: self.holding for root in roots if root not in self.lost}
 
+    async def data_bytes_of(self, root):
+        return (await self.listed_anywhere(root)).size
+
     async def listed_anywhere(self, root):
         return self.remote.tree(root)
 

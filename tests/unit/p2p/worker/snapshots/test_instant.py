@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import itertools
 import mmap
 import os
@@ -94,7 +95,7 @@ def before_each_read(monkeypatch, job, write):
             write()
         return read_fully(handle, length, offset)
 
-    monkeypatch.setattr(file_copy, "read_fully", write_and_read)
+    monkeypatch.setattr(file_copy, "read_sparse", write_and_read)
 
 
 def overwrite(job, name, offset, data):
@@ -275,3 +276,44 @@ def test_failed_tries_leave_no_copies_behind(job, table):
     assert any((job.store.folder / STAGING).iterdir())
     job.end()
     assert not any((job.store.folder / STAGING).iterdir())
+
+
+def test_file_that_exists_only_between_the_scans_is_noticed_in_the_top_folder(job, monkeypatch):
+    """The listing has no stamp for $P2P_OUTPUT_DIR itself."""
+    job.out = job.job.outputs_folder
+    catch_up, is_first = mirror.Copier.catch_up, [True]
+
+    def catch_half_an_update(copier, paths):
+        if not is_first:
+            return catch_up(copier, paths)
+        job.write("undo", b"1")
+        job.write("a.log", b"1\n", "ab")
+        stamps = catch_up(copier, paths)
+        job.write("b.log", b"1\n", "ab")
+        job.delete("undo")
+        is_first.clear()
+        return stamps
+
+    for name in ("a.log", "b.log"):
+        job.write(name, b"0\n")
+    job.advance(0.5)
+    monkeypatch.setattr(mirror.Copier, "catch_up", catch_half_an_update)
+    job.run(10)
+    restored = read(job.next_attempt(job.snapshots[0]).job.outputs_folder)
+    assert restored["a.log"] == restored["b.log"]
+
+
+def test_file_on_a_damaged_part_of_the_disk_does_not_prevent_snapshots(job, monkeypatch):
+    copy_range = file_copy.copy_range
+
+    def fail_for_one(source, target, offset, length):
+        if os.path.samestat(os.fstat(source), (job.out / "damaged").stat()):
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return copy_range(source, target, offset, length)
+
+    monkeypatch.setattr(file_copy, "copy_range", fail_for_one)
+    for name in ("damaged", "model.pt"):
+        job.write(name, b"1")
+    job.run(30)
+    assert set(read(job.next_attempt().out)) == {"model.pt"}
+    assert "'out/damaged' could not be read" in job.watcher.problem

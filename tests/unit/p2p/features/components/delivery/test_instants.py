@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import mmap
+import os
 import sqlite3
 import subprocess
 import sys
@@ -11,7 +12,7 @@ from contextlib import closing
 
 import pytest
 
-from p2p.features.components.delivery import cutting
+from p2p.features.components.delivery import cutting, growing_files
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.worker.snapshots.storing import mirror
 from tests.unit.p2p.worker.snapshots.attempt import PID, read
@@ -115,3 +116,44 @@ def test_followers_log_is_not_cut_back_beside_a_folder_without_the_games_that_it
     follower.end()
     resumed = follower.resumed()
     assert ("1" in read(resumed.out)) == (read(resumed.out / "../checkpoint")["used.log"] == b"0\n")
+
+
+def test_followers_own_sparse_file_keeps_its_holes(follower):
+    follower.write("index", b"first")
+    os.truncate(follower.out / "index", 1 << 34)
+    follower.checkpoint()
+    with (follower.resumed().out / "index").open("rb") as restored:
+        status = os.fstat(restored.fileno())
+        assert (restored.read(5), status.st_size, status.st_blocks * 512 < 3 * CHUNK_BYTES) == (b"first", 1 << 34, True)
+
+
+def test_growing_files_arrive_with_lengths_that_they_had_together(source, follower, monkeypatch):
+    def play():
+        for name in ("a-results", "z-done"):
+            source.write(name, b"1\n", "ab")
+
+    source.appending = {"a-results", "z-done"}
+    play()
+    source.publish(10)
+    games, catch_up = [play] * 3, growing_files.GrowingFile.catch_up
+    monkeypatch.setattr(
+        growing_files.GrowingFile, "catch_up", lambda file: (catch_up(file), games and games.pop()())[0]
+    )
+    play()
+    source.publish(10)
+    for number in range(len(source.editions)):
+        files = follower.get(source.save(number))
+        assert files["a-results"] == files["z-done"]
+
+
+def test_growing_file_that_does_not_fit_holds_up_no_other(source, follower):
+    def make_room(size):
+        if size >= CHUNK_BYTES:
+            raise OSError("there is no room")
+
+    source.out_folder.capture.make_room = make_room
+    source.appending.add("games")
+    source.write("games", b"1\n" * CHUNK_BYTES)
+    assert follower.get(source.saved({"model.pt": b"1"})) == {"model.pt": b"1"}
+    source.publish()
+    assert "'out/games' cannot be stored: there is no room" in source.out_folder.lateness()
