@@ -11,7 +11,8 @@ from tests.unit.p2p.worker.snapshots.real_programs.program import Program
 
 pytestmark = pytest.mark.campaign("crashes")
 
-SEEDS = (1, 9, 29, 38)  # without a followed folder, and without a daemon, which `destroy` would not find
+# Each has `--output out`, no followed folder, and no daemon, which `destroy` would not find.
+SEEDS = (9, 19, 26, 38)
 
 
 @pytest.fixture(scope="module")

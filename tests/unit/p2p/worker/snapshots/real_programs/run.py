@@ -33,6 +33,7 @@ class Run:
         self._group = os.getpid()
 
     def undisturbed(self):
+        self._make_output_folder()
         for saver in self._program.savers:
             saver.resume(Disk(self._log, lambda: None, saver.mask))
             for step in range(int(self._program.steps_file(saver).read_text())):
@@ -45,6 +46,7 @@ class Run:
         if self._program.handles_sigterm:
             signal.signal(signal.SIGTERM, self._note_stop)
         self._log_first_state()
+        self._make_output_folder()
         children = [self._fork(self._work, "child"), self._fork(self._work_in_children, "child for each step")]
         daemon = self._start_daemon()
         thread = threading.Thread(target=self._or_crash, args=(self._work, "thread"))
@@ -59,6 +61,9 @@ class Run:
     def _log_first_state(self):
         self._log.write([self._program.state_of(Path())])
         self._log.write({name: times for name, times in self._program.times_of(Path()).items() if Path(name).is_file()})
+
+    def _make_output_folder(self):
+        Disk(self._log, lambda: None, mask=0o027).make_folder(self._program.output)
 
     def _note_stop(self, number, frame):
         self._is_stopped = True
@@ -135,10 +140,8 @@ def _erase_environment():
 
 def main():
     attempt = os.environ.get("P2P_ATTEMPT")
-    program = Program(int(sys.argv[1]), Path(sys.argv[2]))
-    run = Run(program, attempt)
+    run = Run(Program(int(sys.argv[1]), Path(sys.argv[2])), attempt)
     os.umask(0o002)
-    Path(program.output).mkdir(0o750, exist_ok=True)
     if attempt:
         run.as_job()
     else:
