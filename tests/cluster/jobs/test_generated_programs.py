@@ -8,11 +8,12 @@ from p2p import Client
 from p2p.worker.snapshots.timing import DEADLINE_SECONDS
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 from tests.unit.p2p.worker.snapshots.real_programs.program import Program
+from tests.unit.p2p.worker.snapshots.real_programs.states import without_modes
 
 pytestmark = pytest.mark.campaign("crashes")
 
 # Each has `--output out`, no followed folder, and no daemon, which `destroy` would not find.
-SEEDS = (9, 19, 26, 38)
+SEEDS = (9, 13, 26, 38)
 
 
 @pytest.fixture(scope="module")
@@ -45,4 +46,5 @@ def test_program_resumes_on_another_machine_to_the_result_of_a_shell(cluster, se
     restored = program.history(finished["attempt"]).first_state()
     assert program.history(record["snapshot"]["attempt"]).number_of(restored) > 0
     Client(survivor.url).fetch(job, tmp_path / "fetched")
-    assert program.returned(program.state_of(tmp_path / "fetched")) == program.returned(program.undisturbed_result())
+    fetched = program.state_of(tmp_path / "fetched")
+    assert without_modes(fetched) == without_modes(program.undisturbed_result())  # `fetch` applies the user's umask

@@ -93,5 +93,9 @@ def state_of(folder, databases):
     return present(state)
 
 
+def without_modes(state):
+    return {name: fingerprint.partition(", mode ")[0] for name, fingerprint in state.items()}
+
+
 def present(state):
     return {name: value for name, value in state.items() if value is not None}
