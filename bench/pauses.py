@@ -79,7 +79,7 @@ def measure(variant: str, megabytes: int, snapshots: int, seconds: float) -> Run
             return record
 
         wait_until(lambda: running_record() and (notes / "started").exists(), seconds=PATIENCE_SECONDS, every=0.5)
-        started, seen, warnings = time.monotonic(), set(), set()
+        started, seen, warnings = time.monotonic(), set[float](), set[str]()
         while time.monotonic() < started + seconds and not 0 < snapshots <= len(seen):
             time.sleep(1)
             record = running_record()
