@@ -36,6 +36,7 @@ class Request(NamedTuple):
     quiet_seconds: float  # see `restarts.arrange`
     frozen: Sequence[int] = ()  # of these processes; they are traced only for `restarts`
     user: Sequence[int] = ()  # the uid and gid of the job, if they are not the node's
+    known: Sequence[int] = ()  # see `Stopper.stop`
 
 
 class Response(NamedTuple):
@@ -96,7 +97,7 @@ class Holder:
         processes.set_name(THREAD_NAME)
         try:
             with job_user.acting(_user_of(request)):
-                tracer.stop(_to_trace(request), began + request.stop_seconds)
+                tracer.stop(_to_trace(request), began + request.stop_seconds, request.known)
             thread = threading.get_native_id() if tracer.seized else 0
             node.send(Response(sorted(tracer.paused), list(tracer.obstacles.items()), thread)._asdict())
             if tracer.paused:

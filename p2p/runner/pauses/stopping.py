@@ -27,9 +27,11 @@ class Stopper(ABC):
         self.paused: set[int] = set()
         self.obstacles: dict[int, str] = {}  # by pid. A process that has exited is in neither
 
-    def stop(self, requested: Iterable[Sequence[int]], deadline: float) -> None:
-        """Takes pids with their start times. Also stops the children that these processes create meanwhile."""
-        waiting = {pid: _Waiting(start, _children(pid)) for pid, start in requested}
+    def stop(self, requested: Iterable[Sequence[int]], deadline: float, known: Sequence[int] = ()) -> None:
+        """Takes pids with their start times. Also stops their children that the caller could not choose: those that
+        are not `known`, or without that list those that are created meanwhile."""
+        spared = frozenset(known)
+        waiting = {pid: _Waiting(start, spared or _children(pid)) for pid, start in requested}
         interval = FIRST_CHECK_SECONDS
         while True:
             is_late = time.monotonic() >= deadline

@@ -200,7 +200,7 @@ class LocalJob:
     pace: Pace | None = None  # once its metrics have been read
     outcome: Outcome = field(default_factory=Outcome)
     paused_at: float = -math.inf  # monotonic; when the last pause of any of its processes ended
-    pausing: threading.Lock = field(default_factory=threading.Lock, compare=False)  # see `JobWriters`
+    pausing: threading.Lock = field(default_factory=threading.Lock, compare=False)  # see `Pauser`
     # Cached, because they are read whenever any job starts or finishes.
     key: Key = field(init=False)
     shape: Shape = field(init=False)

@@ -54,6 +54,8 @@ class Activity:
         self.rhythm = Rhythm(started, is_followed=bool(places.job.spec.followed))
         self.growth, self.is_adopted = Growth(places), is_adopted
         self._earlier = EarlierState(places, self.growth)
+        # The folders that a job follows cannot be turned back with the rest.
+        self._may_leave_out_drafts = places.is_whole_job and not places.job.spec.follows
         self._steady: set[bytes] = set()  # the series whose files had the same size in two successive snapshots
         self.listing: Listing = {}
         self._tops: Listing = {}
@@ -91,7 +93,7 @@ class Activity:
         self.listing = self.list_files()
         if self.listing != before:
             self._note_changes(before, min(self._clock(), latest), is_due=is_due)
-        if self._temporary <= self._base.keys():
+        if self._may_leave_out_drafts and self._temporary <= self._base.keys():
             self._earlier.note_scan(self.listing, self._tops, began_ns)
         self.looked = began
         if self.rhythm.pending_saves(self.open_files.streams):
@@ -212,10 +214,9 @@ class Activity:
 
     def before_drafts(self, drafts: Set[bytes]) -> Earlier | None:
         """See `EarlierState.before`. Nothing shows whether a mapped file has changed since, but SQLite's index
-        of its write-ahead log does not matter, because it is rebuilt. The folders that a job follows cannot be turned
-        back with the rest."""
+        of its write-ahead log does not matter, because it is rebuilt."""
         indexes = {path for path in self.mapped if path.endswith(b"-shm") and path[:-4] + b"-wal" in self.listing}
-        if not drafts or self.places.job.spec.follows or not self.mapped - indexes <= drafts:
+        if not (drafts and self._may_leave_out_drafts) or not self.mapped - indexes <= drafts:
             return None
         return self._earlier.before(drafts, self.listing, self._tops)
 

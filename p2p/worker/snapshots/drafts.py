@@ -26,7 +26,7 @@ from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Listing, Places
 
 SECOND_NS = 1_000_000_000
-MOST_READ_BYTES = 64 << 20  # of one log, by one scan
+MOST_READ_BYTES = 16 << 20  # of all logs, by one scan
 
 
 def tick_ns(timestamp_ns: int) -> int:
@@ -79,13 +79,14 @@ class EarlierState:
 
     def _contents_of(self, logs: Listing, before: Earlier) -> dict[bytes, bytes]:
         """Assumes that each log has only grown. If it has not, its digests are wrong, and no copy will match them."""
-        contents = {}
-        for path, stamp in logs.items():
+        contents, left_bytes = {}, MOST_READ_BYTES
+        for path, stamp in sorted(logs.items(), key=lambda item: item[1].size):
             old = before.listing.get(path)
             has_grown = old is not None and path in before.contents and old.size < stamp.size
             chunks = old.size // CHUNK_BYTES if old is not None and has_grown else 0
-            if stamp.size - chunks * CHUNK_BYTES > MOST_READ_BYTES:
+            if stamp.size - chunks * CHUNK_BYTES > left_bytes:
                 continue
+            left_bytes -= stamp.size - chunks * CHUNK_BYTES
             with suppress(OSError), open_quietly(self._places.locate(path)) as handle:
                 offsets = range(chunks * CHUNK_BYTES, stamp.size, CHUNK_BYTES)
                 new = b"".join(digest_of(read_fully(handle, min(CHUNK_BYTES, stamp.size - at), at)) for at in offsets)

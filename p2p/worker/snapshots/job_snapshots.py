@@ -43,7 +43,7 @@ from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.new_work import NewWork
 from p2p.worker.snapshots.pausing import Pauser
 from p2p.worker.snapshots.places import OneFolder, Places
-from p2p.worker.snapshots.possible_writers import possible_writers
+from p2p.worker.snapshots.possible_writers import PossibleWriters
 from p2p.worker.snapshots.received import NOTHING, Received
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring import resuming, same_path, snapshot_restore
@@ -165,7 +165,8 @@ class JobSnapshots:
         self._files.make_room(size)
 
     def writers(self, job: LocalJob) -> JobWriters:
-        return JobWriters(lambda: possible_writers(job, self._running, self._runner_pid()), self._pauser(job), job.user)
+        candidates = PossibleWriters(job, lambda: self._running, self._runner_pid)
+        return JobWriters(candidates.find, self._pauser(job), job.user, candidates.may_be_foreign)
 
     def members(self, job: LocalJob) -> JobWriters:
         """Only the processes that are known to be the job's, because a delivery pauses all of them."""

@@ -55,22 +55,23 @@ class Pauser:
         self._intervals = deque[float](maxlen=MOST_RESTARTS)  # the seconds before each of the last pauses
 
     @contextmanager
-    def paused(self, processes: Sequence[Stat]) -> Iterator[Pause]:
-        """Pauses the processes until the block ends, or for `LIMIT_SECONDS`. Pauses of one job take turns."""
+    def paused(self, processes: Sequence[Stat], known: Sequence[int] = ()) -> Iterator[Pause]:
+        """Pauses the processes until the block ends, or for `LIMIT_SECONDS`. Pauses of one job take turns. `known` are
+        the pids among which they were chosen, so that a newer child is paused with its parent."""
         with self._job.pausing, ExitStack() as stack:
             if not processes:
                 yield Pause()
             elif not self._job.spec.may_be_paused:
                 yield Pause(obstacle=NOT_ALLOWED)
             else:
-                yield self._pause({process.pid: process.start for process in processes}, stack)
+                yield self._pause({process.pid: process.start for process in processes}, known, stack)
 
-    def _pause(self, starts: dict[int, int], stack: ExitStack) -> Pause:
+    def _pause(self, starts: dict[int, int], known: Sequence[int], stack: ExitStack) -> Pause:
         job, began = self._job, time.monotonic()
         self._intervals.append(began - job.paused_at)
         stop_by, deadline = began + LIMIT_SECONDS * STOP_SHARE, began + LIMIT_SECONDS
         afterwards = stack.enter_context(ExitStack())
-        freezer = self._freeze(starts, stop_by, deadline, stack)
+        freezer = self._freeze(starts, known, stop_by, deadline, stack)
         frozen, moved = (freezer.paused, freezer.moved) if freezer else (set(), set())
         request = Request(
             *job.key,
@@ -80,6 +81,7 @@ class Pauser:
             quiet_seconds=max(self._intervals),
             frozen=sorted(frozen),
             user=() if job.user is None else (job.user.uid, job.user.gid),
+            known=known,
         )
         trace = self._trace(request, deadline, stack)
         if moved or trace.may_have_stopped:
@@ -96,7 +98,9 @@ class Pauser:
     def _note_pause(self) -> None:
         self._job.paused_at = time.monotonic()
 
-    def _freeze(self, starts: dict[int, int], stop_by: float, deadline: float, stack: ExitStack) -> Freezer | None:
+    def _freeze(
+        self, starts: dict[int, int], known: Sequence[int], stop_by: float, deadline: float, stack: ExitStack
+    ) -> Freezer | None:
         found = {pid: groups.membership(pid) for pid in starts}
         inside = {pid: group for pid, group in found.items() if groups.is_of(group, *self._job.key)}
         if len(set(inside.values())) != 1:
@@ -106,7 +110,7 @@ class Pauser:
             freezer = stack.enter_context(freezer_in(folder, deadline))
         except (groups.Unusable, OSError):  # the processes are traced instead
             return None
-        freezer.stop([(pid, starts[pid]) for pid in inside], stop_by)
+        freezer.stop([(pid, starts[pid]) for pid in inside], stop_by, known)
         return freezer
 
     def _trace(self, request: Request, deadline: float, stack: ExitStack) -> _Trace:

@@ -247,7 +247,9 @@ class Watcher:
         """A change to any other file may be the start of a save, which has not been judged."""
         activity = self._activity
         has_grown = now.size > activity.listing[path].size
-        return activity.open_files.is_stream(path) or (has_grown and activity.growth.is_log(path))
+        if activity.open_files.is_stream(path) or (has_grown and activity.growth.is_log(path)):
+            return True
+        return now.size > 0 and names.series_of(path) in activity.rhythm.status_files()
 
     def _choose(self) -> Listing:
         self._state = state = self._judge()

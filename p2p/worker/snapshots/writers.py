@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.runner.linux.processes import Stat
+from p2p.runner.linux.processes import Stat, live_threads
 from p2p.system.job_user import JobUser, acting
 from p2p.system.syscalls import file_system_type
 from p2p.worker.folders.folder_scan import open_quietly
@@ -35,19 +35,24 @@ class Descriptor(NamedTuple):
 
 class JobWriters:
     """`members` lists the processes that may belong to the job, which runs as `user` if that is not the node's. Without
-    a `pauser`, nothing is paused."""
+    a `pauser`, nothing is paused. A process that `may_be_foreign` is paused only if it has one of the job's files."""
 
     def __init__(
-        self, members: Callable[[], Sequence[Stat]], pauser: Pauser | None = None, user: JobUser | None = None
+        self,
+        members: Callable[[], Sequence[Stat]],
+        pauser: Pauser | None = None,
+        user: JobUser | None = None,
+        may_be_foreign: Callable[[int], bool] = lambda pid: False,
     ) -> None:
         self.processes = members
+        self.may_be_foreign = may_be_foreign
         self._pauser = pauser
         self._user = user
 
     def at_present(self) -> JobWriters:
         """The processes that exist now, for several queries. Finding them reads every process of the machine."""
         members = self.processes()
-        return JobWriters(lambda: members, self._pauser, self._user)
+        return JobWriters(lambda: members, self._pauser, self._user, self.may_be_foreign)
 
     def inspecting(self, pid: int) -> AbstractContextManager[None]:
         return inspecting(pid, self._user)
@@ -58,8 +63,8 @@ class JobWriters:
         folder = os.fsencode(os.path.realpath(places.folder))
         found: dict[bytes, bool] = {}
         for process in self.processes():
-            with self.inspecting(process.pid):
-                for link, shown, appends in open_for_writing(process.pid):
+            with self.inspecting(thread := _live_thread(process)):
+                for link, shown, appends in open_for_writing(thread):
                     location = _on_host(shown, link, folder, places.is_in_image)
                     for top, prefix in tops:
                         if location == top or location.startswith(top + b"/"):
@@ -70,7 +75,8 @@ class JobWriters:
     def has_open(self, file: os.stat_result) -> bool:
         """Whether a process has this file open, in any mode."""
         for process in self.processes():
-            with self.inspecting(process.pid), suppress(OSError), os.scandir(f"/proc/{process.pid}/fd") as entries:
+            thread = _live_thread(process)
+            with self.inspecting(thread), suppress(OSError), os.scandir(f"/proc/{thread}/fd") as entries:
                 for entry in entries:
                     with suppress(OSError):
                         if os.path.samestat(entry.stat(), file):
@@ -84,8 +90,8 @@ class JobWriters:
         the inodes may differ, and then the end of the path must do."""
         by_name = defaultdict[bytes, set[tuple[bytes, int, int]]](set)
         for process in self.processes():
-            with self.inspecting(process.pid):
-                for shown, inode in _writable_maps(process.pid):
+            with self.inspecting(thread := _live_thread(process)):
+                for shown, inode in _writable_maps(thread):
                     by_name[name_of(shown)].add((shown, inode, process.pid))
         if not by_name:
             return {}
@@ -97,22 +103,29 @@ class JobWriters:
         return {path: pids[stamp.inode] for path, stamp in listing.items() if stamp.is_file and stamp.inode in pids}
 
     def holders(self, listing: Listing) -> set[int]:
-        """The pids that have any of these files open or mapped for writing."""
-        pids = set[int]().union(*self.mapped_files(listing).values())
+        """The pids that have any of these files open for writing."""
+        pids = set()
         inodes = {stamp.inode for stamp in listing.values()}
         for process in self.processes():
-            with self.inspecting(process.pid):
-                for descriptor in open_for_writing(process.pid):
+            with self.inspecting(thread := _live_thread(process)):
+                for descriptor in open_for_writing(thread):
                     with suppress(OSError):
                         if Path(descriptor.link).stat().st_ino in inodes:
                             pids.add(process.pid)
         return pids
 
-    def paused(self, processes: Sequence[Stat] | None = None) -> AbstractContextManager[Pause]:
-        """Pauses these processes, by default all, as far as that is possible without the job seeing it."""
+    def paused(
+        self, processes: Sequence[Stat] | None = None, known: Sequence[int] = ()
+    ) -> AbstractContextManager[Pause]:
+        """Pauses these processes, by default all. See `Pauser.paused`."""
         if self._pauser is None:
             return nullcontext(Pause())
-        return self._pauser.paused(self.processes() if processes is None else processes)
+        return self._pauser.paused(self.processes() if processes is None else processes, known)
+
+
+def _live_thread(process: Stat) -> int:
+    """Once the main thread has exited, /proc shows the process's descriptors and maps only for its other threads."""
+    return process.pid if process.alive else min(live_threads(process.pid), default=process.pid)
 
 
 def inspecting(pid: int, user: JobUser | None) -> AbstractContextManager[None]:

@@ -11,7 +11,7 @@ from p2p.worker.snapshots.places import user_path
 from p2p.worker.snapshots.writers import JobWriters
 
 TRIES_UNPAUSED = 2  # at least
-UNPAUSED_SECONDS = 2.0  # at least, from the first failed try
+UNPAUSED_SECONDS = 2.0  # at least, from the first failed try to the last
 TRIES_PAUSED = 5  # then the node has nothing better to try
 
 
@@ -24,6 +24,7 @@ class Failures:
         self.changing: set[bytes] = set()
         self.is_thorough = False  # a pause must last until the `changing` files are read completely
         self._first_at = math.inf
+        self._last_at = -math.inf
         self._last_changed = b""
         self._pauses = 0
         self._why_not_paused = ""
@@ -42,14 +43,16 @@ class Failures:
     def obstacle(self) -> str:
         return f"{user_path(self._last_changed) if self._last_changed else 'a file'} {self.phrase}"
 
-    def needs_pause(self, now: float) -> bool:
-        return self.count >= TRIES_UNPAUSED and now - self._first_at >= UNPAUSED_SECONDS
+    @property
+    def needs_pause(self) -> bool:
+        return self.count >= TRIES_UNPAUSED and self._last_at - self._first_at >= UNPAUSED_SECONDS
 
     def note(self, paths: Set[bytes], now: float) -> None:
         if not self.count:
             self._first_at = now
             self.choice.start_observing()
         self.count += 1
+        self._last_at = now
         self.changing |= paths
         self._last_changed = max(paths, default=b"")  # a file comes after its directory
 

@@ -1,8 +1,8 @@
 """Chooses the processes to pause for a capture: as few as make the files hold still. Blocks.
 
-A pause can make a system call fail with EINTR, so it starts with the processes that have the changing files open or
-mapped. If the files change anyway, it adds those that have lately written to a disk, and then all that have run. A
-launcher that only waits for its child is in none of these groups.
+A pause can make a system call fail with EINTR, so it starts with the processes that have the changing files mapped, or
+have them open and have lately run. If the files change anyway, it adds those that have lately written to a disk, and
+then all that have run. A launcher that only waits for its child is in none of these groups, even if it holds a log.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ class PauseChoice:
         self._writers = writers
         self._weakest = Suspicion.HOLDS  # that still leads to a pause
         self._earlier: dict[tuple[int, int], _Counters] = {}  # by pid and start time
+        self.known: list[int] = []  # the pids among which it has last chosen
 
     def start_observing(self) -> None:
         self._earlier = {(process.pid, process.start): self._counters(process) for process in self._writers.processes()}
@@ -47,19 +48,25 @@ class PauseChoice:
 
     def processes(self, changing: Listing) -> list[Stat]:
         writers = self._writers.at_present()
-        holders = writers.holders(changing)
-        suspicions = {process: self._suspicion(process, holders) for process in writers.processes()}
+        self.known = [process.pid for process in writers.processes()]
+        mappers, holders = set[int]().union(*writers.mapped_files(changing).values()), writers.holders(changing)
+        suspicions = {process: self._suspicion(process, mappers, holders) for process in writers.processes()}
         strongest = min(suspicions.values(), default=Suspicion.NONE)
         weakest = min(max(self._weakest, strongest), Suspicion.HAS_RUN)
         return [process for process, suspicion in suspicions.items() if suspicion <= weakest]
 
-    def _suspicion(self, process: Stat, holders: set[int]) -> Suspicion:
-        if process.pid in holders:
+    def _suspicion(self, process: Stat, mappers: set[int], holders: set[int]) -> Suspicion:
+        """Only a pause proves that a process does not write through its map, however idle it seems."""
+        if process.pid in mappers:
             return Suspicion.HOLDS
         earlier, now = self._earlier.get((process.pid, process.start)), self._counters(process)
-        if earlier is None or earlier.written != now.written:
-            return Suspicion.HAS_WRITTEN
-        return Suspicion.NONE if earlier == now else Suspicion.HAS_RUN
+        if earlier == now:
+            return Suspicion.NONE
+        if process.pid in holders:
+            return Suspicion.HOLDS
+        if self._writers.may_be_foreign(process.pid):
+            return Suspicion.NONE
+        return Suspicion.HAS_WRITTEN if earlier is None or earlier.written != now.written else Suspicion.HAS_RUN
 
     def _counters(self, process: Stat) -> _Counters:
         folder = Path(f"/proc/{process.pid}")

@@ -44,11 +44,12 @@ class Reading:
         self._copier = Copier(capture.mirror, self._sources, skips_damaged=True)
         self.changed = self._copier.changed
         self.pause = Pause()
+        self._at_instant: Listing = {}  # the busy files
         self._sort_files()
 
     @property
-    def unsettled(self) -> Set[bytes]:
-        return self._copier.unsettled
+    def too_recent(self) -> Set[bytes]:
+        return self._copier.too_recent
 
     def _sort_files(self) -> None:
         """Each list has the newest file first. A mapped file is busy whatever the guess, because its stamp proves
@@ -104,24 +105,35 @@ class Reading:
         self._sort_files()
         outlast_tick(self._files.listing)
 
+    def advance_busy(self) -> None:
+        """In place of `choose_again`, takes only the present stamps of the busy files."""
+        stamps = self._act(self._sources.present_stamps, self._busy)
+        self._files.listing = self._files.listing | stamps
+        outlast_tick(stamps)
+
     def find_instant(self, scratch: Files) -> None:
         """Afterwards the listing has the stamps of the instant."""
-        pieces, listed = self._subject.pieces, self._activity.listing
+        pieces = self._subject.pieces
         if not self.pause.pids:
             self.changed.update(self.unsteady())
         self._act(self._sources.pin, [*self._busy[:PINNED], *self._resting[:PINNED]])
         with pieces.reading(scratch):
-            stamps = self._act(self._copier.catch_up, self._busy)
-            again = self._activity.list_files()
+            self._at_instant = self._act(self._copier.catch_up, self._busy)
             self.changed.update(pieces.changed())
+        self._files.listing = self._files.listing | self._at_instant
+
+    def scan_again(self) -> None:
+        """Whatever both scans find has existed at the instant between them."""
+        listed, again = self._activity.listing, self._activity.list_files()
         for path in listed.keys() | again.keys():
             before, now = listed.get(path, UNKNOWN), again.get(path, UNKNOWN)
-            is_copied = path in stamps and now.inode == before.inode and self._subject.may_advance(path, now)
-            if now != before and not is_copied and self._matters(path, now):
+            if now == before or not self._matters(path, now):
+                continue
+            if not (path in self._at_instant and now.inode == before.inode and self._subject.may_advance(path, now)):
                 self.changed.add(path)
-        if self.unsettled and self._list_tops() != self._tops:  # a file that neither scan has seen may have existed
-            self.changed.update(self.unsettled)
-        self._files.listing = self._files.listing | stamps
+        advanced = [path for path, stamp in self._at_instant.items() if stamp != listed[path]]
+        if advanced and self._list_tops() != self._tops:  # a file that neither scan has seen may have existed
+            self.changed.update(advanced)
 
     def _matters(self, path: bytes, now: Stamp) -> bool:
         is_lacking = path in self._reservation.left_out or path in self._files.skipped

@@ -19,6 +19,7 @@ from p2p.worker.snapshots.storing.files import Changed, Files
 from p2p.worker.snapshots.writers import JobWriters
 
 PAUSE_AGAIN_SECONDS = 0.2
+SLOW_SCAN_SECONDS = LIMIT_SECONDS / 4  # two such scans and their judgement would use up a pause
 KEEP_SECONDS = 30.0  # the copies of a failed try take space, so they wait only this long for the next
 
 
@@ -35,6 +36,7 @@ class Instants:
         self._pauses = Budget(pause_share, PAUSE_AGAIN_SECONDS)
         self._failures = Failures(writers)
         self._tried_at = -math.inf
+        self._scan_seconds = 0.0
 
     @property
     def failures(self) -> int:
@@ -48,7 +50,7 @@ class Instants:
 
     def tidy(self) -> None:
         """Call it after each scan."""
-        if self._clock() - self._tried_at > KEEP_SECONDS:
+        if self._clock() - max(self._tried_at, self._pauses.next_at) > KEEP_SECONDS:
             self._capture.mirror.discard()
 
     @contextmanager
@@ -59,7 +61,7 @@ class Instants:
         pauses have not helped either. `Files.flaws` then names them."""
         capture, failures = self._capture, self._failures
         listing = subject.choose()
-        pauses = failures.needs_pause(self._clock())
+        pauses = failures.needs_pause
         if pauses and self._clock() < self._pauses.next_at:
             raise Postponed(failures.obstacle)
         reservation = self._reserve(listing, accepts_flaws=accepts_flaws)
@@ -78,35 +80,52 @@ class Instants:
                 raise
             finally:
                 capture.mirror.discard()  # the store may have linked the copies
-            capture.distrust([*reading.unsettled, *files.flaws.keys() & files.entries.keys()])
+            capture.distrust([*reading.too_recent, *files.flaws.keys() & files.entries.keys()])
         self.start_over()
 
     def _read(self, reading: Reading, scratch: Files, *, pauses: bool, must_prove: bool) -> None:
         """Raises Changed if a file has changed that it `must_prove`."""
         failures, began = self._failures, self._clock()
+
+        def has_failed() -> bool:
+            return must_prove and bool(reading.changed)
+
+        # The scans of a very large folder stay outside the pause, which then helps only with writes in place.
+        scans_outside = pauses and self._scan_seconds > SLOW_SCAN_SECONDS
         with ExitStack() as stack:
             if pauses:
                 reading.prepare_pause(scratch)
                 reading.pause = stack.enter_context(self._paused(failures.changing | reading.unsteady()))
             else:
                 reading.copy_first()
-            if pauses or self._clock() - began > timing.MOMENT_SECONDS:
+            if scans_outside:
+                reading.advance_busy()
+            elif pauses or self._clock() - began > timing.MOMENT_SECONDS:
                 self._activity.look()
                 reading.choose_again()
             reading.find_instant(scratch)
-            if not (must_prove and reading.changed):
+            if not scans_outside:
+                self._scan_again(reading)
+            if not has_failed():
                 reading.copy_urgent(failures.changing if failures.is_thorough else set())
             if pauses:
                 failures.note_pause(reading.pause, has_helped=not reading.changed)
-        if not (must_prove and reading.changed):
+        if scans_outside:
+            self._scan_again(reading)
+        if not has_failed():
             reading.copy_rest()
-        if must_prove and reading.changed:
+        if has_failed():
             if pauses:
                 reading.refresh()
-            if pauses and not reading.pause.pids:  # such tries are rarely better than the last, and may be costly
+            if pauses and not reading.pause.pids:  # without a pause, another try soon would only cost as much again
                 self._pauses.spend(began, self._clock(), timing.LONGEST_QUIET_SECONDS)
             failures.note(reading.changed, self._clock())
             raise Changed(failures.obstacle, reading.changed)
+
+    def _scan_again(self, reading: Reading) -> None:
+        began = self._clock()
+        reading.scan_again()
+        self._scan_seconds = self._clock() - began
 
     def _reserve(self, listing: Listing, *, accepts_flaws: bool) -> Reservation:
         """A mapped file that has not changed needs no new copy. None may be lent."""
@@ -125,7 +144,7 @@ class Instants:
     def _paused(self, paths: Set[bytes]) -> Iterator[Pause]:
         listing = self._activity.listing
         processes = self._failures.choice.processes({path: listing[path] for path in paths & listing.keys()})
-        with self._writers.paused(processes) as pause:
+        with self._writers.paused(processes, self._failures.choice.known) as pause:
             began = self._clock()
             try:
                 yield pause

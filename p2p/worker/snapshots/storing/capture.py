@@ -134,7 +134,7 @@ class Capture:
 
     def _make_room_for(self, listing: Listing, lent: set[bytes], lent_if_full: set[bytes]) -> set[bytes]:
         """Returns the files to lend."""
-        staged = {path: copy.size for path, copy in self.mirror.copies.items()}
+        staged = {path: copy.data_bytes() for path, copy in self.mirror.copies.items()}
         missing = (max(stamp.size - staged.get(path, 0), 0) for path, stamp in listing.items() if path not in lent)
         try:
             self.make_room(sum(missing))

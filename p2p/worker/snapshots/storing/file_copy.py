@@ -12,7 +12,7 @@ from p2p.system.job_user import as_node
 from p2p.system.syscalls import copy_range
 from p2p.transfer.content import CHUNK_BYTES, count_chunks, read_fully, read_sparse
 from p2p.transfer.durable import write_behind
-from p2p.transfer.holes import BLOCK_BYTES, data_ranges, write_fully
+from p2p.transfer.holes import BLOCK_BYTES, data_bytes, data_ranges, write_fully
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots.storing.files import Changed
 
@@ -28,6 +28,10 @@ class FileCopy:
         self.exact: Stamp | None = None  # with which the file is known to have the content of this copy
         self.is_steady = False  # the last two readings were equal
         self.rewritten: set[int] = set()  # the numbers of the chunks in which a reading has found a difference
+
+    def data_bytes(self) -> int:
+        with self._target() as target:
+            return data_bytes(target, self.size)
 
     def resize(self, source: int, size: int, check: Callable[[], None]) -> None:
         """Copies the file from the end of this copy up to `size`, or cuts the copy. Calls `check` after each chunk."""

@@ -65,7 +65,7 @@ class Copier:
         self._sources = sources
         self._confirmed: dict[bytes, set[int]] = {}  # the chunks of busy files that were read after the instant
         self.changed: set[bytes] = set()
-        self.unsettled: set[bytes] = set()  # busy files whose stamps are too new to show another write
+        self.too_recent: set[bytes] = set()  # busy files whose stamps are too new to show another write
         self.grown: set[bytes] = set()
 
     def copy_resting(self, paths: Iterable[bytes]) -> None:
@@ -91,7 +91,7 @@ class Copier:
 
     def _check_stamp(self, path: bytes, source: int) -> None:
         self._sources.check_aborted()
-        if path in self.unsettled or not self._sources.is_as_listed(path, source):
+        if path in self.too_recent or not self._sources.is_as_listed(path, source):
             raise Changed
 
     def copy_unpaused(self, paths: Iterable[bytes]) -> None:
@@ -144,7 +144,7 @@ class Copier:
             if not moving:
                 break
         self.changed.update(moving)
-        self.unsettled = {path for path, stamp in stamps.items() if stamp != self._sources.listing[path]}
+        self.too_recent = {path for path, stamp in stamps.items() if stamp != self._sources.listing[path]}
         return stamps
 
     def _follow(self, path: bytes, stamps: Listing) -> bool:

@@ -82,6 +82,15 @@ class Sources:
             raise Changed
         return handle
 
+    def present_stamps(self, paths: Iterable[bytes]) -> Listing:
+        """Of those files that have not been deleted or replaced."""
+        stamps = {}
+        for path in paths:
+            with suppress(Changed, OSError), self.opened(path) as handle:
+                if handle is not None:
+                    stamps[path] = Stamp.of(os.fstat(handle))
+        return stamps
+
     def note_unreadable(self, path: bytes, error: OSError) -> None:
         self._files.skipped[path] = f"{_relative(path)} cannot be read: {error.strerror}"
 

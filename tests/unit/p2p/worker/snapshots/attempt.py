@@ -100,7 +100,7 @@ class Attempt:
         return set()
 
     @contextmanager
-    def paused(self, processes=None):
+    def paused(self, processes=None, known=()):
         if self.pause_obstacle:
             yield Pause(obstacle=self.pause_obstacle)
             return

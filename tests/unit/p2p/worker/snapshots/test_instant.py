@@ -13,6 +13,7 @@ import pytest
 from p2p.filestore.loans import LARGE_BYTES
 from p2p.transfer.content import CHUNK_BYTES, read_fully
 from p2p.worker.folders.folder_scan import Stamp
+from p2p.worker.snapshots.pausing import LIMIT_SECONDS
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.storing import file_copy, mirror
 from p2p.worker.snapshots.storing.capture import STAGING
@@ -143,8 +144,8 @@ def test_write_to_another_chunk_after_the_pause_leads_to_a_longer_one(job, table
     paused = job.paused
 
     @contextmanager
-    def write_afterwards(processes):
-        with paused(processes) as pause:
+    def write_afterwards(*arguments):
+        with paused(*arguments) as pause:
             yield pause
         if not job.snapshots:
             table[(job.pauses + 4) * CHUNK_BYTES] = ord("2")
@@ -317,3 +318,16 @@ def test_file_on_a_damaged_part_of_the_disk_does_not_prevent_snapshots(job, monk
     job.run(30)
     assert set(read(job.next_attempt().out)) == {"model.pt"}
     assert "'out/damaged' could not be read" in job.watcher.problem
+
+
+def test_folder_whose_scans_are_too_slow_for_a_pause_is_scanned_outside_it(job, table, monkeypatch):
+    list_files, scans_in_pause = job.places.list, []
+
+    def list_slowly():
+        job.now += LIMIT_SECONDS / 2
+        scans_in_pause.extend([job.now] * job.is_paused)
+        return list_files()
+
+    monkeypatch.setattr(job.places, "list", list_slowly)
+    job.run(30)
+    assert (scans_in_pause, job.watcher.problem, len(counters(job))) == ([], "", 1)

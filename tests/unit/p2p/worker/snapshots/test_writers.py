@@ -13,12 +13,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from p2p.runner.linux.processes import mark_of, name_of, read_stat
+from p2p.runner.linux.processes import children, mark_of, name_of, read_stat
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots import writers
 from p2p.worker.snapshots.instant.pause_choice import PauseChoice
-from p2p.worker.snapshots.possible_writers import possible_writers
+from p2p.worker.snapshots.pausing import Pauser
+from p2p.worker.snapshots.possible_writers import PossibleWriters
 from p2p.worker.snapshots.writers import JobWriters
 from tests.support.nodes import wait_until
 from tests.unit.p2p.worker.snapshots.attempt import Attempt
@@ -38,6 +39,14 @@ while input():
     print(flush=True)
 """
 RUNS_WHEN_ASKED = "while print(flush=True) or input(): pass"
+OUTLIVES_ITS_MAIN_THREAD = """
+import ctypes, mmap, threading
+table = mmap.mmap((file := open("table", "r+b")).fileno(), 0)
+threading.Thread(target=input).start()
+print(flush=True)
+ctypes.CDLL(None).pthread_exit(0)
+"""
+HAS_A_CHILD = "import subprocess; child = subprocess.Popen(['cat']); print(flush=True); child.wait()"
 INSPECTS_ANOTHER_USER = """
 import sys
 from p2p.system.job_user import JobUser
@@ -110,29 +119,56 @@ def test_root_without_the_capability_to_trace_sees_the_files_of_its_jobs_user(tm
             assert file.name in subprocess.check_output([*command, str(process.pid)], text=True).split()
 
 
-def test_pauses_widen_from_the_holders_of_the_files_and_never_reach_a_process_that_waits(job):
-    attempt, holder = job
-    programs = (WRITES_WHEN_ASKED, RUNS_WHEN_ASKED, RUNS_WHEN_ASKED)
+def test_pauses_widen_from_the_holders_of_the_files_and_never_reach_a_process_that_waits(tmp_path):
+    attempt = Attempt(tmp_path)
+    attempt.write("train.log", b"")
     with ExitStack() as stack:
-        writer, runner, waiter = (stack.enter_context(started(program, cwd=attempt.out)) for program in programs)
-        for process in (writer, runner, waiter):
+        log = stack.enter_context((attempt.out / "train.log").open("ab"))
+        holder, launcher = (stack.enter_context(started(RUNS_WHEN_ASKED, stderr=log)) for _ in range(2))
+        writer = stack.enter_context(started(WRITES_WHEN_ASKED, cwd=attempt.out))
+        runner, stranger = (stack.enter_context(started(RUNS_WHEN_ASKED)) for _ in range(2))
+        everybody = (holder, launcher, writer, runner, stranger)
+        for process in everybody:
             stack.callback(process.kill)
-        wait_until(lambda: "pipe" in Path(f"/proc/{waiter.pid}/wchan").read_text())
-        choice = PauseChoice(JobWriters(lambda: [read_stat(one.pid) for one in (holder, writer, runner, waiter)]))
+        wait_until(lambda: "pipe" in Path(f"/proc/{launcher.pid}/wchan").read_text())
+        choice = PauseChoice(
+            JobWriters(
+                lambda: [read_stat(process.pid) for process in everybody],
+                may_be_foreign=lambda pid: pid == stranger.pid,
+            )
+        )
         choice.start_observing()
-        for process in (writer, runner):
+        for process in (holder, writer, runner, stranger):
             process.stdin.write(b"1\n")
             process.stdin.flush()
             process.stdout.readline()
-        wait_until(lambda: "pipe" in Path(f"/proc/{runner.pid}/wchan").read_text())
+            wait_until(lambda pid=process.pid: "pipe" in Path(f"/proc/{pid}/wchan").read_text())
         chosen = []
         for _ in range(4):
             chosen.append({process.pid for process in choice.processes(attempt.places.list())})
             choice.widen()
     assert chosen[0] == {holder.pid}
     assert chosen[1] <= {holder.pid, writer.pid}  # tmpfs counts no written bytes
-    assert chosen[2] == chosen[3] >= {holder.pid, writer.pid, runner.pid}
-    assert waiter.pid not in chosen[3]
+    assert chosen[2] == chosen[3] == {holder.pid, writer.pid, runner.pid}
+
+
+def test_map_of_a_process_whose_main_thread_has_exited_is_found(tmp_path):
+    attempt = Attempt(tmp_path)
+    attempt.write("table", b"1")
+    with started(OUTLIVES_ITS_MAIN_THREAD, cwd=attempt.out) as process:
+        wait_until(lambda: not read_stat(process.pid).alive)
+        found = JobWriters(lambda: [read_stat(process.pid)]).mapped_files(attempt.places.list())
+        process.kill()
+    assert found == {b"declared/out/table": {process.pid}}
+
+
+def test_child_that_was_created_after_the_choice_is_paused_with_its_parent(tmp_path):
+    job = Attempt(tmp_path).job
+    with started(HAS_A_CHILD) as parent:
+        (child,) = children(parent.pid)
+        for known, expected in (([parent.pid, child], {parent.pid}), ([parent.pid], {parent.pid, child})):
+            with Pauser(job).paused([read_stat(parent.pid)], known) as pause:
+                assert pause.pids == expected
 
 
 def test_daemon_is_a_possible_writer_unless_it_names_another_running_job(tmp_path):
@@ -143,5 +179,6 @@ def test_daemon_is_a_possible_writer_unless_it_names_another_running_job(tmp_pat
         job.pid, without_variables, with_wrong_ones, of_other_job = map(int, runner.stdout.readline().split())
         other.pid = os.getpid()
         wait_until(lambda: name_of(of_other_job) == "cat" and mark_of(of_other_job))
-        found = {process.pid for process in possible_writers(job, [job, other], runner.pid)}
-    assert found == {job.pid, without_variables, with_wrong_ones}
+        candidates = PossibleWriters(job, lambda: [job, other], lambda: runner.pid)
+        found = {process.pid: candidates.may_be_foreign(process.pid) for process in candidates.find()}
+    assert found == {job.pid: False, without_variables: True, with_wrong_ones: True}

@@ -143,7 +143,7 @@ def test_growing_files_arrive_with_lengths_that_they_had_together(source, follow
     source.publish(10)
     for number in range(len(source.editions)):
         files = follower.get(source.save(number))
-        assert files["a-results"] == files["z-done"]
+        assert files.get("a-results") == files.get("z-done")
 
 
 def test_growing_file_that_does_not_fit_holds_up_no_other(source, follower):
