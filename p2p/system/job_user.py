@@ -12,7 +12,7 @@ import os
 import platform
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -20,6 +20,7 @@ from typing import NamedTuple
 # The C library's setgroups changes all threads, so the system call is made directly.
 _SETGROUPS = {"x86_64": 116, "aarch64": 159, "riscv64": 159, "ppc64le": 81}
 _PROTECTED_HARDLINKS = Path("/proc/sys/fs/protected_hardlinks")
+_CAP_SYS_PTRACE = 1 << 19
 
 
 class Unusable(Exception):
@@ -81,6 +82,22 @@ _thread = _Thread()
 def acting(user: JobUser | None) -> AbstractContextManager[None]:
     """Gives this thread the file permissions of `user`. Does nothing for None. Never await or log inside it."""
     return nullcontext() if user is None else _as(user)
+
+
+@contextmanager
+def acting_as_owner(pid: int) -> Iterator[None]:
+    """Lets root read the files of another user's process in /proc without CAP_SYS_PTRACE, which a container lacks by
+    default. Does nothing if that is needless or impossible."""
+    with ExitStack() as stack:
+        with suppress(OSError):
+            if os.geteuid() == 0 and (owner := Path(f"/proc/{pid}/fd").stat()).st_uid != 0 and not _may_trace_all():
+                stack.enter_context(_as(JobUser("", owner.st_uid, owner.st_gid, (), "")))
+        yield
+
+
+def _may_trace_all() -> bool:
+    effective = Path("/proc/self/status").read_bytes().partition(b"\nCapEff:")[2].split()[0]
+    return bool(int(effective, 16) & _CAP_SYS_PTRACE)
 
 
 def current() -> JobUser | None:

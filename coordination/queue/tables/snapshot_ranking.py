@@ -5,7 +5,7 @@ doubtful: then the previous first may stay there. An overdue snapshot always ran
 than the work of one deadline. An undoubted snapshot of an earlier save is kept too, in case the first cannot be loaded.
 
 A *flawed* snapshot lacks a file, or has one that is not proven to be a real state. It never displaces a complete one,
-and outranks one that has state only if its other files have new work.
+and outranks one that has state only if its other files have new work. If it is unproven, that must be much work.
 
 Voters apply these rules, so a change needs a new entry level.
 """
@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 MAX_KEPT = 3  # besides the complete ones that flawed ones would displace
+WORTH_A_RISK_MS = 600_000  # less work is repeated, because an unproven file can give a wrong result
 # Why a snapshot is set aside in favour of another one. It stays until the job has saved new work.
 DOUBTED = "doubted"
 FAILED_TO_RESUME = "failed"
@@ -105,8 +106,12 @@ def is_passed_over(new: Ranked, first: Ranked | None) -> bool:
 
 def _advances(flawed: Ranked, complete: Ranked) -> bool:
     """Work may go unrecognized, and a file may stay unreadable for the whole job. Beside files that are only
-    unreadable, any new state therefore counts."""
-    return flawed.save > complete.save or (flawed.has_new_state and not flawed.is_unproven)
+    unreadable, any new state therefore counts. So does any work of a later attempt, or a job whose machines are
+    short-lived would never advance."""
+    if not flawed.is_unproven:
+        return flawed.save > complete.save or flawed.has_new_state
+    attempt, saved_ms = complete.save
+    return flawed.save >= (attempt, saved_ms + WORTH_A_RISK_MS)
 
 
 def _with_reserves(first: Ranked, aside: Sequence[Ranked], older: Sequence[Ranked]) -> list[Ranked]:

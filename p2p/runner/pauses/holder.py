@@ -6,7 +6,6 @@ side, or at its limit. The holder sends an empty string before any process resum
 
 from __future__ import annotations
 
-import os
 import socket
 import threading
 import time
@@ -18,7 +17,6 @@ from p2p.runner.json_lines import Channel
 from p2p.runner.linux import processes
 from p2p.runner.pauses import alarm, restarts
 from p2p.runner.pauses.tracer import Tracer
-from p2p.system import job_user
 from p2p.system.syscalls import first_ready
 
 REQUEST_SECONDS = 5.0
@@ -35,7 +33,6 @@ class Request(NamedTuple):
     limit_seconds: float  # of the whole pause
     quiet_seconds: float  # see `restarts.arrange`
     frozen: Sequence[int] = ()  # of these processes; they are traced only for `restarts`
-    user: Sequence[int] = ()  # the uid and gid of the job, if they are not the node's
     known: Sequence[int] = ()  # see `Stopper.stop`
 
 
@@ -79,7 +76,7 @@ class Holder:
             self._close()
 
     def _supervise(self, node: Channel, request: Request) -> None:
-        tracer = Tracer(_user_of(request), request.quiet_seconds)
+        tracer = Tracer(request.quiet_seconds)
         thread = threading.Thread(target=self._trace, args=(node, request, tracer), name="tracer", daemon=True)
         with alarm.waking_after(request.limit_seconds):
             thread.start()
@@ -96,8 +93,7 @@ class Holder:
             return
         processes.set_name(THREAD_NAME)
         try:
-            with job_user.acting(_user_of(request)):
-                tracer.stop(_to_trace(request), began + request.stop_seconds, request.known)
+            tracer.stop(_to_trace(request), began + request.stop_seconds, request.known)
             thread = threading.get_native_id() if tracer.seized else 0
             node.send(Response(sorted(tracer.paused), list(tracer.obstacles.items()), thread)._asdict())
             if tracer.paused:
@@ -116,13 +112,6 @@ def is_traced(pid: int) -> bool:
     """Whether a pause has stopped this process, and not a debugger."""
     tracer = processes.tracer_of(pid)
     return bool(tracer) and processes.name_of(tracer) == THREAD_NAME
-
-
-def _user_of(request: Request) -> job_user.JobUser | None:
-    """None in a container's init, which runs as that user already."""
-    if not request.user or os.geteuid() != 0:
-        return None
-    return job_user.JobUser("", request.user[0], request.user[1], (), "")
 
 
 def _to_trace(request: Request) -> list[tuple[int, int]]:

@@ -14,7 +14,7 @@ from contextlib import suppress
 from p2p.runner.linux import processes
 from p2p.runner.pauses import ptrace, restarts
 from p2p.runner.pauses.stopping import Stopper, vfork_child
-from p2p.system.job_user import JobUser
+from p2p.system import job_user
 
 DEBUGGED = "it runs under a debugger"
 SEIZE_TRIES = 5
@@ -23,12 +23,11 @@ _ALL_THREADS = 0x40000000  # __WALL in <linux/wait.h>
 
 
 class Tracer(Stopper):
-    """Belongs to one thread, which must exit after `resume`. `user` is that of the processes, if this process is
-    root's and they are not. `quiet_seconds` is for `restarts.arrange`."""
+    """Belongs to one thread, which must exit after `resume`. `quiet_seconds` is for `restarts.arrange`."""
 
-    def __init__(self, user: JobUser | None, quiet_seconds: float) -> None:
+    def __init__(self, quiet_seconds: float) -> None:
         super().__init__()
-        self._user, self._quiet_seconds = user, quiet_seconds
+        self._quiet_seconds = quiet_seconds
         self.seized: dict[int, int] = {}  # the pid of each thread
         self._stopped: set[int] = set()  # threads
 
@@ -51,6 +50,10 @@ class Tracer(Stopper):
                     os.waitid(os.P_PID, thread, os.WEXITED | os.WNOHANG | _ALL_THREADS)
 
     def _advance(self, pid: int) -> None:
+        with job_user.acting_as_owner(pid):
+            self._stop_threads(pid)
+
+    def _stop_threads(self, pid: int) -> None:
         """A seized thread that waits in vfork counts as stopped, because it stops as soon as that call returns."""
         threads = processes.live_threads(pid)
         if any(_waits_in_exec(pid, thread) for thread in threads - self._stopped):
@@ -86,9 +89,9 @@ class Tracer(Stopper):
         try:
             ptrace.seize(thread)
         except PermissionError:
-            if self._user is None:
+            if (owner := job_user.current()) is None:
                 raise
-            with ptrace.real_ids(self._user.uid, self._user.gid):
+            with ptrace.real_ids(owner.uid, owner.gid):
                 ptrace.seize(thread)
 
     def _waits_in_vfork(self, pid: int, thread: int) -> bool:

@@ -29,6 +29,7 @@ def _set(text: bytes) -> frozenset[bytes]:
     return frozenset(text.split())
 
 
+REPOSITORIES = _set(b".git .hg .svn .jj .bzr")
 _MODEL_FORMATS = _set(b"pt pth ckpt safetensors distcp keras h5 hdf5")
 _ARRAY_FORMATS = _set(b"pt pth ckpt safetensors distcp keras bin pkl pickle npy npz msgpack joblib onnx zip tar")
 _LOG_FORMATS = _set(b"log out err csv tsv jsonl ndjson")
@@ -191,8 +192,11 @@ def is_numbered(path: bytes) -> bool:
 
 def series_of(path: bytes) -> bytes:
     """The path without its counters, times and random parts: ``checkpoint-500/model.pt`` is ``checkpoint-#/model.pt``.
-    Successive saves write the same series."""
-    return b"/".join(map(_pattern, path.split(b"/")))
+    Successive saves write the same series. A repository is one series, because each commit writes other names."""
+    parts = path.split(b"/")
+    if not REPOSITORIES.isdisjoint(parts):
+        parts = parts[: next(n for n, part in enumerate(parts, 1) if part in REPOSITORIES)]
+    return b"/".join(map(_pattern, parts))
 
 
 @lru_cache(maxsize=4_096)

@@ -80,7 +80,6 @@ class Pauser:
             limit_seconds=deadline - time.monotonic(),
             quiet_seconds=max(self._intervals),
             frozen=sorted(frozen),
-            user=() if job.user is None else (job.user.uid, job.user.gid),
             known=known,
         )
         trace = self._trace(request, deadline, stack)

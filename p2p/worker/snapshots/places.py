@@ -23,7 +23,7 @@ from p2p.transfer.sending.choose import MARKS, NEVER_SENT, OF_ENVIRONMENT
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_layout import FOLLOW
 from p2p.worker.folders.folder_scan import NODE_MARKS, Stamp, walk
-from p2p.worker.snapshots.names import Role, is_checkpoint, name_of, parent_of, role_of
+from p2p.worker.snapshots.names import REPOSITORIES, Role, is_checkpoint, name_of, parent_of, role_of
 from p2p.worker.snapshots.omitted import BYTECODE, WHY, Omitted, given_to
 from p2p.worker.workspace import ignored_copies, image_layout
 
@@ -31,7 +31,6 @@ OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
 HISTORY = b"metrics"  # beside them in the tree of a snapshot: `p2p.features.experiments.metrics.history`
 RECEIVED = b"received/"  # likewise, the start of the paths of `received`
 UNRETURNED = b"unreturned/"  # likewise, before each of `Places.unreturned`, so that clients and older nodes ignore it
-REPOSITORIES = frozenset((b".git", b".hg", b".svn", b".jj", b".bzr"))
 _NOT_SOURCE = frozenset(map(os.fsencode, NEVER_SENT))
 _OF_NODE_LOGS = frozenset(name for name in _NOT_SOURCE if name.endswith(b".log.written"))
 _OF_ENVIRONMENT = frozenset(map(os.fsencode, OF_ENVIRONMENT))

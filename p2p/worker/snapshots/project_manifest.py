@@ -24,7 +24,8 @@ from p2p.worker.folders.file_times import Wanted
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.reports.small_files import opened, write_new
 from p2p.worker.snapshots import statuses
-from p2p.worker.snapshots.places import DECLARED, REPOSITORIES, Listing, Places, keeps_project
+from p2p.worker.snapshots.names import REPOSITORIES
+from p2p.worker.snapshots.places import DECLARED, Listing, Places, keeps_project
 from p2p.worker.snapshots.volume import Given, Spellings, Volume
 
 FILE = "project.manifest"  # in the attempt's folder: that of the upload

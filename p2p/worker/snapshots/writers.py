@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2p.runner.linux.processes import Stat, live_threads
-from p2p.system.job_user import JobUser, acting
+from p2p.system.job_user import JobUser, acting, acting_as_owner
 from p2p.system.syscalls import file_system_type
 from p2p.worker.folders.folder_scan import open_quietly
 from p2p.worker.snapshots.names import name_of
@@ -129,12 +129,12 @@ def _live_thread(process: Stat) -> int:
 
 
 def inspecting(pid: int, user: JobUser | None) -> AbstractContextManager[None]:
-    """Gives this thread the permissions to read the process's files in /proc. For those of the jobs' `user`, root
-    would need CAP_SYS_PTRACE, which a container lacks by default."""
+    """Gives this thread the permissions to read the process's files in /proc. The jobs' `user` keeps its groups,
+    which it may need to reach the job's files."""
     with suppress(OSError):
         if user is not None and Path(f"/proc/{pid}/fd").stat().st_uid == user.uid:
             return acting(user)
-    return nullcontext()
+    return acting_as_owner(pid)
 
 
 def _writable_maps(pid: int) -> Iterator[tuple[bytes, int]]:

@@ -27,16 +27,16 @@ class Failures:
         self._last_at = -math.inf
         self._last_changed = b""
         self._pauses = 0
-        self._why_not_paused = ""
+        self._why_futile = ""  # why another pause would not help
 
     @property
     def is_exhausted(self) -> bool:
-        return self._pauses >= TRIES_PAUSED or bool(self._why_not_paused)
+        return self._pauses >= TRIES_PAUSED or bool(self._why_futile)
 
     @property
     def phrase(self) -> str:
         """Follows the name of a file that has changed."""
-        because = f" (its program could not be paused: {self._why_not_paused})" if self._why_not_paused else ""
+        because = f" ({self._why_futile})" if self._why_futile else ""
         return f"kept changing while it was copied{because}"
 
     @property
@@ -59,9 +59,11 @@ class Failures:
     def note_pause(self, pause: Pause, *, has_helped: bool) -> None:
         """Call it just before the pause ends. If the try then fails, the pause was too short."""
         self._pauses += 1
-        self._why_not_paused = "" if has_helped else pause.obstacle
+        self._why_futile = ""
+        if pause.obstacle and not has_helped:
+            self._why_futile = f"its program could not be paused: {pause.obstacle}"
         if pause.pids and not pause.is_on():
-            self._why_not_paused = f"the copy takes over {LIMIT_SECONDS:g} s"
+            self._why_futile = f"a pause of {LIMIT_SECONDS:g} s is too short to copy it"
         elif has_helped:
             self.is_thorough = True
         else:

@@ -7,6 +7,7 @@ from time import sleep, time_ns
 from typing import TypeVar
 
 from p2p.filestore.loans import LARGE_BYTES
+from p2p.runner.confinement.behalf import by_node
 from p2p.worker.folders.folder_scan import UNKNOWN, Stamp
 from p2p.worker.snapshots import timing
 from p2p.worker.snapshots.activity import Activity
@@ -156,7 +157,7 @@ class Reading:
         if path not in self._activity.mapped:
             return True
         mappers = self._activity.mappers.get(path)
-        return mappers is not None and mappers <= self.pause.pids and self.pause.is_on()
+        return mappers is not None and mappers <= self.pause.pids and by_node(self.pause.is_on)
 
     def copy_rest(self) -> None:
         self._act(self._copier.confirm_rest, self._busy, self._is_unwritable)

@@ -70,13 +70,14 @@ class FileCopy:
     def update(self, source: int, number: int, *, is_hurried: bool = False) -> bool:
         """Makes one chunk equal to the file's, and returns whether it differed. Waits for the disk unless
         `is_hurried`."""
-        offset = number * CHUNK_BYTES
-        length = min(CHUNK_BYTES, self.size - offset)
-        next(data_ranges(source, offset, offset + 1), None)
-        new = read_sparse(source, length, offset)
-        if len(new) < length:
-            raise Changed
+        chunk = number * CHUNK_BYTES, min((number + 1) * CHUNK_BYTES, self.size)
         with self._target() as target:
+            ranges = [*data_ranges(source, *chunk), *data_ranges(target, *chunk)]
+            offset = min((start for start, _ in ranges), default=0)
+            length = max((end for _, end in ranges), default=0) - offset
+            new = read_sparse(source, length, offset)
+            if len(new) < length:
+                raise Changed
             old = read_sparse(target, length, offset)
             if new == old:
                 return False

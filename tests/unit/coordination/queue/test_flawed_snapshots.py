@@ -10,7 +10,7 @@ import pytest
 from coordination.leader.snapshots.offers import GANG_INTERVAL_MS, Candidate, SnapshotOffer, SnapshotOffers
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
-from coordination.queue.tables.snapshot_ranking import MAX_KEPT, Ranked, first_of, switched, with_new
+from coordination.queue.tables.snapshot_ranking import MAX_KEPT, WORTH_A_RISK_MS, Ranked, first_of, switched, with_new
 from coordination.queue.tables.snapshots import COMPLETED, recorded
 from coordination.reads.files.live_snapshots import live_trees
 from tests.support.platforms.builds import LATEST_RELEASE, unpack
@@ -19,13 +19,18 @@ from tests.unit.coordination.drive import Queue, connection, new_job
 from tests.unit.coordination.leader.test_first_copies import written_by_release
 from tests.unit.coordination.queue.test_earlier_builds import applied
 from tests.unit.coordination.queue.test_files_of_jobs import A, B, C, D
-from tests.unit.coordination.queue.test_snapshot_ranking import DOUBT, NO_STATE, OVERDUE, keeping, state
+from tests.unit.coordination.queue.test_snapshot_ranking import DOUBT, NO_STATE, OVERDUE, keeping
+from tests.unit.coordination.queue.test_snapshot_ranking import state as state_after_ms
 from tests.unit.coordination.queue.test_snapshots import Job
 
 E = "e" * 64
 UNREADABLE = {"flaw": "'key' could not be read", "doubt": "'key' could not be read", "is_overdue": True}
 UNPROVEN = {**UNREADABLE, "is_unproven": True}
 NEW_STATE = {"has_new_state": True}
+
+
+def state(root, save, **fields):
+    return state_after_ms(root, save * WORTH_A_RISK_MS, **fields)
 
 
 def with_flaws(now, attempt, *members):
@@ -54,6 +59,11 @@ def saves(fields, *roots):
 ORDERS = {
     "new work": ([state(A, 1), *saves(UNPROVEN, B, C, D)], [D, C, A]),
     "doubtful complete one": ([state(A, 1, **OVERDUE), *saves(UNPROVEN, B, C, D)], [D, C, A]),
+    "little new work": ([state(A, 1), state_after_ms(B, 2 * WORTH_A_RISK_MS - 1, **UNPROVEN)], [A, B]),
+    "little new work beside an unreadable file": (
+        [state(A, 1), state_after_ms(B, WORTH_A_RISK_MS + 1, **UNREADABLE)],
+        [B, A],
+    ),
     "no new work": ([state(A, 1), state(B, 1, **UNPROVEN), state(C, 0, **UNPROVEN, **NEW_STATE)], [A, C]),
     "only older work": ([state(A, 1), state(B, 3), state(C, 2, **UNPROVEN)], [B, C, A]),
     "no state": ([state(A, 0, **NO_STATE), state(B, 0, **UNPROVEN), state(C, 0, **UNPROVEN)], [C, B, A]),
@@ -84,6 +94,14 @@ def test_fallback_is_the_complete_snapshot_unless_files_are_only_unreadable(job,
     job.keep(state(D, 0), attempt=2)  # the restored files, and a longer log
     job.fail_before_saving(2)
     assert job.next_attempt()[0] == fallback
+
+
+def test_job_whose_machines_are_short_lived_advances_with_unproven_snapshots(job):
+    job.keep(state(A, 1))
+    job.end()
+    job.next_attempt()
+    job.keep(state_after_ms(B, 1, **UNPROVEN), attempt=2)
+    assert recorded(job.reader._execute, 1)[0].members[0].whole.root == B
 
 
 def test_passed_over_snapshot_gives_a_warning_with_its_flaw(job):
@@ -125,7 +143,7 @@ def test_random_flawed_snapshots_never_displace_a_complete_one():
             save = (0, 0)
             for is_exit in [False] * dice.randrange(6) + [True] * dice.randrange(2):
                 number += 1
-                save = (attempt, number) if dice.random() < 0.4 else save
+                save = (attempt, number * WORTH_A_RISK_MS) if dice.random() < 0.4 else save
                 new = Ranked(number, attempt, save, dice.random() < 0.9, dice.random() < doubt_rate, not is_exit)
                 if dice.random() < flaw_rate:
                     new = new._replace(is_flawed=True, is_unproven=dice.random() < 0.5)

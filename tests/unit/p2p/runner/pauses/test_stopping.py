@@ -15,7 +15,6 @@ import pytest
 
 from p2p.runner.linux import processes
 from p2p.runner.pauses import stopping
-from p2p.system.job_user import JobUser
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.snapshots import pausing
 from p2p.worker.snapshots.pausing import Pause
@@ -204,9 +203,6 @@ async def test_root_without_the_capability_pauses_a_job_of_another_user(node):
         job = Job(node, RUNNER)
         become = f"setpriv --reuid={user.pw_uid} --regid={user.pw_gid} --clear-groups"
         await job.start("sh", "-c", f"exec {become} sh -c 'echo $$; read line' < gate")
-        async with job.paused() as pause:
-            assert pause.obstacle == "this system does not allow tracing it (Operation not permitted)"
-        job.local.user = JobUser.named("nobody")
         await job.pause_often(2)
         assert await job.finish() == (0, [])
         os.close(job.gate)

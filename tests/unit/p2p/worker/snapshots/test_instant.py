@@ -11,9 +11,12 @@ from contextlib import contextmanager
 import pytest
 
 from p2p.filestore.loans import LARGE_BYTES
+from p2p.runner.confinement import landlock
+from p2p.runner.linux.processes import is_exiting
+from p2p.system.reach import Reach
 from p2p.transfer.content import CHUNK_BYTES, read_fully
 from p2p.worker.folders.folder_scan import Stamp
-from p2p.worker.snapshots.pausing import LIMIT_SECONDS
+from p2p.worker.snapshots.pausing import LIMIT_SECONDS, Pause
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.storing import file_copy, mirror
 from p2p.worker.snapshots.storing.capture import STAGING
@@ -140,6 +143,14 @@ def test_job_is_paused_only_for_the_chunks_that_change(job, table, monkeypatch):
     assert len(counters(job)) == 1
 
 
+@pytest.mark.skipif(not landlock.version(), reason="needs Landlock")
+def test_pause_of_a_confined_job_is_checked_with_the_rights_of_the_node(job, table, monkeypatch):
+    job.job.reach = Reach((), (job.job.directory,))
+    monkeypatch.setattr(Pause, "is_on", lambda pause: job.is_paused and not is_exiting(os.getpid()))
+    job.run(12)
+    assert len(counters(job)) == 1
+
+
 def test_write_to_another_chunk_after_the_pause_leads_to_a_longer_one(job, table, monkeypatch):
     paused = job.paused
 
@@ -252,6 +263,18 @@ def test_sparse_file_takes_only_the_space_of_its_data(job):
     with job.store.object_path(entry.object).open("rb") as stored:
         assert os.pread(stored.fileno(), 6, 1 << 35) == b"second"
         assert max(os.fstat(stored.fileno()).st_blocks * 512, *reserved, job.watcher.capture.saves.size) < CHUNK_BYTES
+
+
+def test_holes_between_scattered_rows_are_not_compared(job, monkeypatch):
+    lengths, read_sparse = [], file_copy.read_sparse
+    monkeypatch.setattr(file_copy, "read_sparse", lambda *where: lengths.append(where[1]) or read_sparse(*where))
+    job.mapped.add("replay")
+    job.write("replay", b"")
+    for row in range(20):
+        overwrite(job, "replay", row * 2 * CHUNK_BYTES + 100_000, b"row")
+    job.run(12)
+    assert job.snapshots
+    assert 0 < max(lengths) < CHUNK_BYTES / 4
 
 
 def test_file_that_does_not_fit_is_left_out_at_the_deadline_until_it_fits(job):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+import itertools
 import os
 import time
 
@@ -164,3 +166,19 @@ def test_open_file_in_a_cache_causes_no_doubt_unless_it_is_named_like_a_checkpoi
     attempt.start(attempt.write_slowly(name, b"x" * 10_000, 100))
     attempt.run(12)
     assert bool(attempt.snapshots) != is_in_doubt
+
+
+def test_program_that_commits_with_each_save_gets_a_snapshot_in_each_slot(attempt):
+    def train():
+        for epoch in itertools.count():
+            yield 3.5
+            for kind in ("blob", "tree", "commit"):
+                name = hashlib.sha256(f"{kind} {epoch}".encode()).hexdigest()
+                attempt.write(f"configs/.git/objects/{name[:2]}/{name[2:40]}", name.encode())
+            attempt.write("configs/.git/refs/heads/main", name.encode())
+            attempt.write(f"epoch-{epoch}.pt", b"weights")
+
+    attempt.start(train())
+    attempt.run(120)
+    assert len(attempt.snapshots) >= 13
+    assert not any(taken.snapshot.doubt for taken in attempt.snapshots)

@@ -49,9 +49,8 @@ ctypes.CDLL(None).pthread_exit(0)
 HAS_A_CHILD = "import subprocess; child = subprocess.Popen(['cat']); print(flush=True); child.wait()"
 INSPECTS_ANOTHER_USER = """
 import sys
-from p2p.system.job_user import JobUser
 from p2p.worker.snapshots.writers import inspecting, open_for_writing
-with inspecting(int(sys.argv[1]), JobUser("nobody", 65534, 65534, (), "/")):
+with inspecting(int(sys.argv[1]), None):
     print(*(descriptor.shown.decode() for descriptor in open_for_writing(int(sys.argv[1]))))
 """
 # Becomes a subreaper as the runner does, and starts a job whose daemons have these variables.
@@ -107,7 +106,7 @@ def test_file_that_is_only_read_is_not_open_for_writing_where_every_link_is_writ
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can run a process as another user")
-def test_root_without_the_capability_to_trace_sees_the_files_of_its_jobs_user(tmp_path):
+def test_root_without_the_capability_to_trace_sees_the_files_of_another_user(tmp_path):
     """As in a container."""
     with (tmp_path / "model.pt").open("wb") as file:
         as_nobody = {"user": 65534, "group": 65534, "cwd": "/", "pass_fds": [file.fileno()]}
