@@ -71,6 +71,7 @@ class Activity:
         self.open_files = OpenFiles()
         self.mapped: set[bytes] = set()  # for writing since the last snapshot, so that their stamps prove nothing
         self.mappers: dict[bytes, set[int]] = {}  # the pids that had each file mapped at the last check
+        self._maybe_mapped: set[bytes] = set()  # then, by a process whose maps cannot be read
         self._temporary: set[bytes] = set()
         self._stop: Stop | None = None
 
@@ -157,7 +158,8 @@ class Activity:
         found = writers.open_files(self.places)
         mappers = writers.mapped_files(self.listing)
         self.mappers = {path: pids for path, pids in mappers.items() if self._may_be_written(path)}
-        self.mapped.update(self.mappers)
+        self._maybe_mapped = self._written_files() if writers.hides_maps() else set()
+        self.mapped.update(self.mappers, self._maybe_mapped)
         self.open = {path: found[path] for path in found if path in self.listing and self.listing[path].is_file}
         self.open |= dict.fromkeys(self.mappers, False)
         for path, appends in self.open.items():
@@ -170,6 +172,9 @@ class Activity:
         closed = (were_saving.keys() - self.open.keys()) & self.listing.keys()
         self.rhythm.touch((path for path in closed if self.listing[path].size == were_saving[path]), now)
 
+    def _written_files(self) -> set[bytes]:
+        return {path for path, stamp in self.listing.items() if stamp.is_file and self.at_start.get(path) != stamp}
+
     def _may_be_written(self, mapped: bytes) -> bool:
         """Programs often map a large data set for writing, and only read it."""
         is_untouched = self.at_start.get(mapped) == self.listing[mapped]
@@ -177,7 +182,7 @@ class Activity:
 
     def forget_unmapped(self) -> None:
         """The last snapshot has what the mapped files held at the last check."""
-        self.mapped = set(self.mappers)
+        self.mapped = {*self.mappers, *self._maybe_mapped}
 
     def _opened(self, path: bytes) -> Opened:
         stays_open = formats.stays_open(self.places.locate(path))

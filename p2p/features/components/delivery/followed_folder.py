@@ -214,7 +214,7 @@ class FollowedFolder:
         waiting = []
         with ExitStack() as stack:
             if any(delivery.databases or delivery.files.needs_pause for delivery in deliveries):
-                by_node(stack.enter_context, self._writers.paused())
+                by_node(lambda: stack.enter_context(self._writers.paused()))
             stack.enter_context(self.changing)
             if self.job.ended:  # its last snapshot is being taken
                 return []

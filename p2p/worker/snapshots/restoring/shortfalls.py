@@ -38,7 +38,8 @@ def _about_files(places: Places, contents: Contents) -> Iterator[JobWarning]:
         yield warning(kind, f"{instead}: {named}", paths)
     if paths := sorted(contents.left_out - contents.flaws.keys()):
         named = first_of(list(map(user_path, paths)))
-        text = f"without what was unfinished, unreadable or not sent: {named}. Logs end where an unfinished save began"
+        text = f"without what was unfinished, unreadable, not a regular file or not sent: {named}. "
+        text += "Logs end where an unfinished save began"
         yield warning(FILES_LEFT_OUT, text, paths)
     if paths := sorted(contents.omitted):
         named = first_of(list(map(user_path, paths)))

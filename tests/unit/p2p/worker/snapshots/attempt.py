@@ -93,6 +93,9 @@ class Attempt:
     def mapped_files(self, listing):
         return {b"declared/out/" + name.encode(): {PID} for name in self.mapped}
 
+    def hides_maps(self):
+        return False
+
     def processes(self):
         return []
 

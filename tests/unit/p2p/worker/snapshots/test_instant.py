@@ -174,6 +174,13 @@ def test_map_of_a_process_that_the_pause_has_missed_is_not_trusted(job, table, m
     assert not job.snapshots
 
 
+def test_stamps_prove_nothing_while_a_process_hides_its_maps(job, table, monkeypatch):
+    job.mapped.clear()
+    monkeypatch.setattr(job, "hides_maps", lambda: True)
+    job.run(DEADLINE_SECONDS + 30)
+    assert "'out/table' kept changing" in job.watcher.problem
+
+
 def test_job_that_cannot_be_paused_gets_an_unproven_snapshot_at_the_deadline(job, table):
     job.pause_obstacle = "it runs under a debugger"
     job.write("model.pt", b"weights")

@@ -53,6 +53,16 @@ from p2p.worker.snapshots.writers import inspecting, open_for_writing
 with inspecting(int(sys.argv[1]), None):
     print(*(descriptor.shown.decode() for descriptor in open_for_writing(int(sys.argv[1]))))
 """
+ASKS_FOR_HIDDEN_MAPS = """
+import subprocess, sys
+from p2p.runner.linux.processes import read_stat
+from p2p.worker.snapshots.writers import JobWriters
+for dumpable in (1, 0):
+    program = f"import ctypes, sys; ctypes.CDLL(None).prctl(4, {dumpable}); print(flush=True); sys.stdin.read()"
+    with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        process.stdout.readline()
+        print(JobWriters(lambda: [read_stat(process.pid)._replace(cpu_seconds=1)]).hides_maps())
+"""
 # Becomes a subreaper as the runner does, and starts a job whose daemons have these variables.
 RUNNER = """
 import json, subprocess, sys
@@ -96,6 +106,21 @@ def test_file_counts_as_mapped_if_writes_reach_it(tmp_path, access):
     with (attempt.out / "a b\nc").open("r+b") as file, mmap.mmap(file.fileno(), 0, access=access):
         found = JobWriters(lambda: [read_stat(os.getpid())]).mapped_files(attempt.places.list())
     assert found == ({b"declared/out/a b\nc": {os.getpid()}} if access == mmap.ACCESS_WRITE else {})
+
+
+def test_file_that_is_mapped_under_another_name_is_found(tmp_path):
+    attempt = Attempt(tmp_path)
+    attempt.write("table", b"1")
+    os.link(attempt.out / "table", tmp_path / "live")
+    with (tmp_path / "live").open("r+b") as file, mmap.mmap(file.fileno(), 0):
+        (tmp_path / "live").unlink()
+        found = JobWriters(lambda: [read_stat(os.getpid())]).mapped_files(attempt.places.list())
+    assert found == {b"declared/out/table": {os.getpid()}}
+
+
+def test_process_that_is_not_dumpable_hides_its_maps():
+    unprivileged = ["setpriv", "--bounding-set", "-sys_ptrace,-sys_admin,-perfmon"] if os.geteuid() == 0 else []
+    assert subprocess.check_output([*unprivileged, sys.executable, "-c", ASKS_FOR_HIDDEN_MAPS]) == b"False\nTrue\n"
 
 
 def test_file_that_is_only_read_is_not_open_for_writing_where_every_link_is_writable(job, monkeypatch):

@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import sys
 import uuid
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from random import Random
 
@@ -302,6 +302,22 @@ def test_links_of_the_follower_are_not_followed(tmp_path, source, follower, is_c
     with pytest.raises(NotADirectoryError):
         follower.get(source.saved({"a": b"2"}))
     assert read(elsewhere) == {"a": b"kept"}
+
+
+@pytest.mark.skipif(not landlock.version(), reason="the kernel has no Landlock")
+def test_confined_follower_is_paused_with_the_rights_of_the_node(tmp_path, source):
+    listed = []
+
+    def paused():
+        listed.append(read_stat(os.getpid()))
+        return nullcontext()
+
+    follower = Follower(tmp_path, source.store, paused=paused)
+    follower.job.reach = Reach((), (follower.job.directory,))
+    for content in (b"1", b"2"):
+        follower.get(source.saved({"a": content, "b": content}))
+    assert listed
+    assert None not in listed
 
 
 @pytest.mark.parametrize("entry", [Entry(b"../a", 0o100644, 0, b""), Entry(b"a", 0o120777, 0, b"..")])
