@@ -30,9 +30,9 @@ FAULTS: dict[str, Fault] = {
     "a result is risked for a minute of work": Fault(
         "7a565d46",
         "coordination/queue/tables/snapshot_ranking.py",
-        "saved_ms + WORTH_A_RISK_MS",
-        "saved_ms + 1",
-        "tests/unit/coordination/queue/test_flawed_snapshots.py::test_order_of_restores",
+        "complete.at_ms + WORTH_A_RISK_MS",
+        "complete.at_ms",
+        "tests/unit/coordination/queue/test_flawed_snapshots.py::test_unproven_snapshot_must_be_ten_minutes_newer",
     ),
     "a job that failed after a pause is paused again": Fault(
         "5c8c37bd",
@@ -128,22 +128,22 @@ FAULTS: dict[str, Fault] = {
     "a map under another name is trusted": Fault(
         "0e6584ac",
         "p2p/worker/snapshots/writers.py",
-        "pids[inode].add(process.pid)",
-        "pass",
+        "if not shown.startswith(_SHARED_MEMORY):",
+        "if False:",
         "tests/unit/p2p/worker/snapshots/test_writers.py::test_file_that_is_mapped_under_another_name_is_found",
     ),
     "maps that cannot be read count as none": Fault(
         "0e6584ac",
         "p2p/worker/snapshots/activity.py",
-        "if writers.hides_maps() else",
+        "if self.hiding_maps else",
         "if False else",
-        "tests/unit/p2p/worker/snapshots/test_instant.py::test_stamps_prove_nothing_while_a_process_hides_its_maps",
+        "tests/unit/p2p/worker/snapshots/test_instant.py::test_stamps_prove_nothing_unless_a_process_that_hides_its_maps_is_paused",
     ),
-    "a confined follower gets no files": Fault(
+    "a confined follower is paused with its own rights": Fault(
         "0e6584ac",
         "p2p/features/components/delivery/followed_folder.py",
-        "by_node(lambda: stack.enter_context(self._writers.paused()))",
-        "by_node(stack.enter_context, self._writers.paused())",
+        "stack.callback(by_node, pause.close)",
+        "stack.callback(pause.close)",
         "tests/unit/p2p/features/components/delivery/test_followed_folder.py::test_confined_follower_is_paused_with_the_rights_of_the_node",
     ),
     "games that arrive twice are not reported": Fault(

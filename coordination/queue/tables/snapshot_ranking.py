@@ -5,7 +5,7 @@ doubtful: then the previous first may stay there. An overdue snapshot always ran
 than the work of one deadline. An undoubted snapshot of an earlier save is kept too, in case the first cannot be loaded.
 
 A *flawed* snapshot lacks a file, or has one that is not proven to be a real state. It never displaces a complete one,
-and outranks one that has state only if its other files have new work. If it is unproven, that must be much work.
+and outranks one that has state only if its other files have new work. If it is unproven, it must also be much newer.
 
 Voters apply these rules, so a change needs a new entry level.
 """
@@ -38,6 +38,7 @@ class Ranked(NamedTuple):
     is_unproven: bool = False
     inherits_flaw: bool = False  # it only repeats the flawed snapshot from which its attempt has started
     has_new_state: bool = False
+    at_ms: int = 0
 
     @property
     def is_doubtful(self) -> bool:
@@ -106,12 +107,11 @@ def is_passed_over(new: Ranked, first: Ranked | None) -> bool:
 
 def _advances(flawed: Ranked, complete: Ranked) -> bool:
     """Work may go unrecognized, and a file may stay unreadable for the whole job. Beside files that are only
-    unreadable, any new state therefore counts. So does any work of a later attempt, or a job whose machines are
-    short-lived would never advance."""
+    unreadable, any new state therefore counts. Beside unproven ones, time alone counts if no work was recognized."""
     if not flawed.is_unproven:
         return flawed.save > complete.save or flawed.has_new_state
-    attempt, saved_ms = complete.save
-    return flawed.save >= (attempt, saved_ms + WORTH_A_RISK_MS)
+    may_have_work = flawed.save > complete.save or not any(complete.save)
+    return may_have_work and flawed.at_ms >= complete.at_ms + WORTH_A_RISK_MS
 
 
 def _with_reserves(first: Ranked, aside: Sequence[Ranked], older: Sequence[Ranked]) -> list[Ranked]:

@@ -146,6 +146,7 @@ class Recorded(NamedTuple):
             has_doubt=bool(self.doubt),
             is_overdue=all(member.is_overdue for member in members if member.doubt),
             is_mixed=any(member.is_mixed for member in members),
+            at_ms=self.at_ms,
         )
         match self.marks:
             case [str(aside), int(attempt), int(after_ms), bool(has_state), bool(inherits_doubt), *flaw]:

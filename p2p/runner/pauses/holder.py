@@ -17,6 +17,7 @@ from p2p.runner.json_lines import Channel
 from p2p.runner.linux import processes
 from p2p.runner.pauses import alarm, restarts
 from p2p.runner.pauses.tracer import Tracer
+from p2p.system.job_user import acting_as_owner
 from p2p.system.syscalls import first_ready
 
 REQUEST_SECONDS = 5.0
@@ -115,8 +116,9 @@ def is_traced(pid: int) -> bool:
 
 
 def _to_trace(request: Request) -> list[tuple[int, int]]:
-    return [
-        (pid, start)
-        for pid, start in request.processes
-        if pid not in request.frozen or any(restarts.is_needed(pid, thread) for thread in processes.live_threads(pid))
-    ]
+    return [(pid, start) for pid, start in request.processes if pid not in request.frozen or _needs_restart(pid)]
+
+
+def _needs_restart(pid: int) -> bool:
+    with acting_as_owner(pid):
+        return any(restarts.is_needed(pid, thread) for thread in processes.live_threads(pid))

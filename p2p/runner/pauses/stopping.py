@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2p.runner.linux import processes
+from p2p.system.job_user import acting_as_owner
 from p2p.system.syscalls import ProcessHandle
 
 FIRST_CHECK_SECONDS, LONGEST_CHECK_SECONDS = 0.0002, 0.01  # between two checks of processes that have not stopped yet
@@ -74,7 +75,8 @@ def _has_exited(pid: int, start: int) -> bool:
 
 
 def _sharing_memory(pid: int) -> set[int]:
-    return {vfork_child(pid, thread) for thread in processes.live_threads(pid)} - {0}
+    with acting_as_owner(pid):
+        return {vfork_child(pid, thread) for thread in processes.live_threads(pid)} - {0}
 
 
 def _children(pid: int) -> set[int]:

@@ -71,7 +71,8 @@ class Activity:
         self.open_files = OpenFiles()
         self.mapped: set[bytes] = set()  # for writing since the last snapshot, so that their stamps prove nothing
         self.mappers: dict[bytes, set[int]] = {}  # the pids that had each file mapped at the last check
-        self._maybe_mapped: set[bytes] = set()  # then, by a process whose maps cannot be read
+        self.hiding_maps: set[int] = set()  # the pids that may have had any written file mapped then
+        self._maybe_mapped: set[bytes] = set()  # those files
         self._temporary: set[bytes] = set()
         self._stop: Stop | None = None
 
@@ -158,7 +159,8 @@ class Activity:
         found = writers.open_files(self.places)
         mappers = writers.mapped_files(self.listing)
         self.mappers = {path: pids for path, pids in mappers.items() if self._may_be_written(path)}
-        self._maybe_mapped = self._written_files() if writers.hides_maps() else set()
+        self.hiding_maps = writers.hiding_maps()
+        self._maybe_mapped = self._written_files() if self.hiding_maps else set()
         self.mapped.update(self.mappers, self._maybe_mapped)
         self.open = {path: found[path] for path in found if path in self.listing and self.listing[path].is_file}
         self.open |= dict.fromkeys(self.mappers, False)

@@ -22,6 +22,7 @@ from p2p.worker.workspace.image_layout import MIRROR
 
 WORKING_CPU_SECONDS = 0.5  # a launcher such as sudo uses less
 _WRITABLE_MAP = re.compile(rb"w[-x]s \w+ \w+:\w+ (\d+) +(/.*)")  # man 5 proc_pid_maps
+_SHARED_MEMORY = (b"/dev/", b"/memfd:", b"/SYSV", b"/anon_hugepage")
 _TIMES_ON_PAGE_FAULT = (0xEF53, 0x58465342, 0x9123683E, 0x794C7630)  # ext4, XFS, btrfs and overlayfs
 _ATTEMPT = re.compile(rb"\.[0-9]+(?=/)")  # the end of the name of an attempt's folder
 
@@ -88,32 +89,35 @@ class JobWriters:
         """The files of a listing that processes can write to through a shared memory map, each with their pids.
 
         A job may see its files under other names than the node, so they are recognized by inode. On overlayfs the
-        inodes may differ, and then the end of the path must do."""
-        by_name = defaultdict[bytes, set[tuple[bytes, int]]](set)
+        inodes may differ, and then the end of the path must do. Shared memory has inodes of its own, so there the
+        name must match too."""
+        by_name = defaultdict[bytes, set[tuple[bytes, int, int]]](set)
         pids = defaultdict[int, set[int]](set)  # by inode
         for process in self.processes():
             with self.inspecting(thread := _live_thread(process)):
                 for shown, inode in _writable_maps(thread):
-                    by_name[name_of(shown)].add((shown, process.pid))
-                    pids[inode].add(process.pid)
+                    by_name[name_of(shown)].add((shown, inode, process.pid))
+                    if not shown.startswith(_SHARED_MEMORY):
+                        pids[inode].add(process.pid)
         if not by_name:
             return {}
         for path, stamp in listing.items():
-            for shown, pid in by_name.get(name_of(path), ()):
-                if shown.endswith(b"/" + path.partition(b"/")[2]):
+            for shown, inode, pid in by_name.get(name_of(path), ()):
+                if inode == stamp.inode or shown.endswith(b"/" + path.partition(b"/")[2]):
                     pids[stamp.inode].add(pid)
         return {path: pids[stamp.inode] for path, stamp in listing.items() if stamp.is_file and stamp.inode in pids}
 
-    def hides_maps(self) -> bool:
-        """Whether the maps of a working process cannot be read, as when it has changed its user or is not dumpable."""
+    def hiding_maps(self) -> set[int]:
+        """The working processes whose maps cannot be read, as when they have changed their user or are not dumpable."""
+        pids = set()
         for process in self.processes():
             if process.cpu_seconds >= WORKING_CPU_SECONDS and not self.may_be_foreign(process.pid):
                 with self.inspecting(thread := _live_thread(process)), suppress(OSError):
                     try:
                         Path(f"/proc/{thread}/maps").open("rb").close()
                     except PermissionError:
-                        return True
-        return False
+                        pids.add(process.pid)
+        return pids
 
     def holders(self, listing: Listing) -> set[int]:
         """The pids that have any of these files open for writing."""

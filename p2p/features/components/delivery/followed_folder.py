@@ -214,7 +214,9 @@ class FollowedFolder:
         waiting = []
         with ExitStack() as stack:
             if any(delivery.databases or delivery.files.needs_pause for delivery in deliveries):
-                by_node(lambda: stack.enter_context(self._writers.paused()))
+                pause = ExitStack()
+                stack.callback(by_node, pause.close)
+                by_node(lambda: pause.enter_context(self._writers.paused()))
             stack.enter_context(self.changing)
             if self.job.ended:  # its last snapshot is being taken
                 return []

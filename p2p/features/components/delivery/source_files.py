@@ -134,7 +134,7 @@ class SourceFiles:
         return timing.LONGEST_SAVE_SECONDS if names.series_of(path) in self._written_once else timing.SHORT_SAVE_SECONDS
 
     def _has_lines(self, path: bytes) -> bool:
-        return self._seen[path].is_text and not names.is_weights(path) and path not in self._activity.mapped
+        return self._seen[path].is_text and not names.is_weights(path) and path not in self._activity.mappers
 
     def _why_open(self, path: bytes) -> str:
         if path not in self._activity.open:

@@ -156,8 +156,8 @@ class Reading:
         """Whether no write can have escaped the file's stamp since the instant, as one through a memory map does."""
         if path not in self._activity.mapped:
             return True
-        mappers = self._activity.mappers.get(path)
-        return mappers is not None and mappers <= self.pause.pids and by_node(self.pause.is_on)
+        mappers = self._activity.mappers.get(path, set()) | self._activity.hiding_maps
+        return bool(mappers) and mappers <= self.pause.pids and by_node(self.pause.is_on)
 
     def copy_rest(self) -> None:
         self._act(self._copier.confirm_rest, self._busy, self._is_unwritable)

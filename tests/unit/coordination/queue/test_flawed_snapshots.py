@@ -19,8 +19,7 @@ from tests.unit.coordination.drive import Queue, connection, new_job
 from tests.unit.coordination.leader.test_first_copies import written_by_release
 from tests.unit.coordination.queue.test_earlier_builds import applied
 from tests.unit.coordination.queue.test_files_of_jobs import A, B, C, D
-from tests.unit.coordination.queue.test_snapshot_ranking import DOUBT, NO_STATE, OVERDUE, keeping
-from tests.unit.coordination.queue.test_snapshot_ranking import state as state_after_ms
+from tests.unit.coordination.queue.test_snapshot_ranking import DOUBT, NO_STATE, OVERDUE, keeping, state
 from tests.unit.coordination.queue.test_snapshots import Job
 
 E = "e" * 64
@@ -29,16 +28,13 @@ UNPROVEN = {**UNREADABLE, "is_unproven": True}
 NEW_STATE = {"has_new_state": True}
 
 
-def state(root, save, **fields):
-    return state_after_ms(root, save * WORTH_A_RISK_MS, **fields)
-
-
 def with_flaws(now, attempt, *members):
     return replace(keeping(now, attempt, *members), knows_flaws=True)
 
 
 class FlawedJob(Job):
-    def keep(self, *members, attempt=1):
+    def keep(self, *members, attempt=1, after_ms=WORTH_A_RISK_MS):
+        self.now += after_ms
         self.apply(with_flaws(self.now, attempt, *members))
 
     def fail_before_saving(self, attempt):
@@ -59,11 +55,6 @@ def saves(fields, *roots):
 ORDERS = {
     "new work": ([state(A, 1), *saves(UNPROVEN, B, C, D)], [D, C, A]),
     "doubtful complete one": ([state(A, 1, **OVERDUE), *saves(UNPROVEN, B, C, D)], [D, C, A]),
-    "little new work": ([state(A, 1), state_after_ms(B, 2 * WORTH_A_RISK_MS - 1, **UNPROVEN)], [A, B]),
-    "little new work beside an unreadable file": (
-        [state(A, 1), state_after_ms(B, WORTH_A_RISK_MS + 1, **UNREADABLE)],
-        [B, A],
-    ),
     "no new work": ([state(A, 1), state(B, 1, **UNPROVEN), state(C, 0, **UNPROVEN, **NEW_STATE)], [A, C]),
     "only older work": ([state(A, 1), state(B, 3), state(C, 2, **UNPROVEN)], [B, C, A]),
     "no state": ([state(A, 0, **NO_STATE), state(B, 0, **UNPROVEN), state(C, 0, **UNPROVEN)], [C, B, A]),
@@ -80,7 +71,7 @@ def test_order_of_restores(job, case):
     snapshots, expected = ORDERS[case]
     for snapshot in snapshots:
         job.keep(snapshot)
-        job.keep(snapshot)  # an offer may be repeated
+        job.keep(snapshot, after_ms=0)  # an offer may be repeated
     job.end()
     assert job.next_attempt() == expected
 
@@ -96,12 +87,13 @@ def test_fallback_is_the_complete_snapshot_unless_files_are_only_unreadable(job,
     assert job.next_attempt()[0] == fallback
 
 
-def test_job_whose_machines_are_short_lived_advances_with_unproven_snapshots(job):
-    job.keep(state(A, 1))
+@pytest.mark.parametrize("saves", [(1, 2), (0, 0)], ids=["new work", "unrecognized work"])
+@pytest.mark.parametrize(("after_ms", "expected"), [(WORTH_A_RISK_MS - 1, [A, B]), (WORTH_A_RISK_MS, [B, A])])
+def test_unproven_snapshot_must_be_ten_minutes_newer(job, saves, after_ms, expected):
+    job.keep(state(A, saves[0]))
+    job.keep(state(B, saves[1], **UNPROVEN), after_ms=after_ms)
     job.end()
-    job.next_attempt()
-    job.keep(state_after_ms(B, 1, **UNPROVEN), attempt=2)
-    assert recorded(job.reader._execute, 1)[0].members[0].whole.root == B
+    assert job.next_attempt() == expected
 
 
 def test_passed_over_snapshot_gives_a_warning_with_its_flaw(job):
@@ -143,11 +135,11 @@ def test_random_flawed_snapshots_never_displace_a_complete_one():
             save = (0, 0)
             for is_exit in [False] * dice.randrange(6) + [True] * dice.randrange(2):
                 number += 1
-                save = (attempt, number * WORTH_A_RISK_MS) if dice.random() < 0.4 else save
+                save = (attempt, number) if dice.random() < 0.4 else save
                 new = Ranked(number, attempt, save, dice.random() < 0.9, dice.random() < doubt_rate, not is_exit)
                 if dice.random() < flaw_rate:
                     new = new._replace(is_flawed=True, is_unproven=dice.random() < 0.5)
-                new = new._replace(has_new_state=any(save))
+                new = new._replace(has_new_state=any(save), at_ms=number * WORTH_A_RISK_MS)
                 before, ranking = ranking, with_new(ranking, new)
                 check_arrival(before, new, ranking, seed)
             if dice.random() < 0.3:
@@ -170,7 +162,7 @@ def check_arrival(before, new, after, seed):
         assert complete_in(after) or not complete_in(before), seed
         return
     assert complete_in(before) == complete_in(after), seed
-    if first is not None and first.has_state and not first.is_flawed and not any(new.save):
+    if first is not None and first.has_state and not first.is_flawed and any(first.save) and not any(new.save):
         assert first_of(after).n == first.n, seed
     if not new.has_doubt and (first is None or first.is_flawed or not first.has_state or new.save > first.save):
         assert first_of(after).n == new.n, seed
@@ -188,7 +180,9 @@ def test_release_agrees_below_the_level_and_its_snapshots_survive_flawed_ones_af
     assert tables.items() <= applied(ROOT, entries, at_once=7)[1].items()
 
     upgraded = QueueState(path)
-    after = [with_flaws(now, 1, state(root, save, **UNPROVEN)) for save, root in enumerate((B, D, E), 4)]
+    after = [
+        with_flaws(now + WORTH_A_RISK_MS, 1, state(root, save, **UNPROVEN)) for save, root in enumerate((B, D, E), 4)
+    ]
     upgraded.apply_batch((index, 1, c.encode(command)) for index, command in enumerate(after, len(entries) + 1))
     assert [kept.members[0].whole.root for kept in recorded(connection(upgraded).execute, 1)] == [E, D, A, C]
     upgraded.close()

@@ -93,8 +93,8 @@ class Attempt:
     def mapped_files(self, listing):
         return {b"declared/out/" + name.encode(): {PID} for name in self.mapped}
 
-    def hides_maps(self):
-        return False
+    def hiding_maps(self):
+        return set()
 
     def processes(self):
         return []

@@ -174,11 +174,12 @@ def test_map_of_a_process_that_the_pause_has_missed_is_not_trusted(job, table, m
     assert not job.snapshots
 
 
-def test_stamps_prove_nothing_while_a_process_hides_its_maps(job, table, monkeypatch):
+@pytest.mark.parametrize(("pid", "is_proven"), [(PID, True), (PID + 1, False)])
+def test_stamps_prove_nothing_unless_a_process_that_hides_its_maps_is_paused(job, table, monkeypatch, pid, is_proven):
     job.mapped.clear()
-    monkeypatch.setattr(job, "hides_maps", lambda: True)
-    job.run(DEADLINE_SECONDS + 30)
-    assert "'out/table' kept changing" in job.watcher.problem
+    monkeypatch.setattr(job, "hiding_maps", lambda: {pid})
+    job.run(12)
+    assert [len(counters(job, taken)) for taken in job.snapshots] == [1] * is_proven
 
 
 def test_job_that_cannot_be_paused_gets_an_unproven_snapshot_at_the_deadline(job, table):

@@ -7,6 +7,7 @@ import mmap
 import os
 import subprocess
 import sys
+import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 from types import SimpleNamespace
@@ -61,7 +62,7 @@ for dumpable in (1, 0):
     program = f"import ctypes, sys; ctypes.CDLL(None).prctl(4, {dumpable}); print(flush=True); sys.stdin.read()"
     with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         process.stdout.readline()
-        print(JobWriters(lambda: [read_stat(process.pid)._replace(cpu_seconds=1)]).hides_maps())
+        print(bool(JobWriters(lambda: [read_stat(process.pid)._replace(cpu_seconds=1)]).hiding_maps()))
 """
 # Becomes a subreaper as the runner does, and starts a job whose daemons have these variables.
 RUNNER = """
@@ -116,6 +117,17 @@ def test_file_that_is_mapped_under_another_name_is_found(tmp_path):
         (tmp_path / "live").unlink()
         found = JobWriters(lambda: [read_stat(os.getpid())]).mapped_files(attempt.places.list())
     assert found == {b"declared/out/table": {os.getpid()}}
+
+
+def test_shared_memory_with_the_inode_of_a_file_is_not_that_file(tmp_path):
+    attempt = Attempt(tmp_path)
+    attempt.write("table", b"1")
+    with tempfile.TemporaryFile(dir="/dev/shm") as memory:
+        memory.truncate(1)
+        inode = os.fstat(memory.fileno()).st_ino
+        listing = {path: stamp._replace(inode=inode) for path, stamp in attempt.places.list().items()}
+        with mmap.mmap(memory.fileno(), 0):
+            assert not JobWriters(lambda: [read_stat(os.getpid())]).mapped_files(listing)
 
 
 def test_process_that_is_not_dumpable_hides_its_maps():

@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import sys
 import uuid
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from random import Random
 
@@ -310,7 +310,8 @@ def test_confined_follower_is_paused_with_the_rights_of_the_node(tmp_path, sourc
 
     def paused():
         listed.append(read_stat(os.getpid()))
-        return nullcontext()
+        (pause := ExitStack()).callback(lambda: listed.append(read_stat(os.getpid())))
+        return pause
 
     follower = Follower(tmp_path, source.store, paused=paused)
     follower.job.reach = Reach((), (follower.job.directory,))
