@@ -10,11 +10,13 @@ from pathlib import Path
 
 from p2p.system.job_user import as_node
 from p2p.system.syscalls import copy_range
-from p2p.transfer.content import CHUNK_BYTES, count_chunks, read_fully, read_sparse
+from p2p.transfer.content import CHUNK_BYTES, count_chunks, read_fully
 from p2p.transfer.durable import write_behind
 from p2p.transfer.holes import BLOCK_BYTES, data_bytes, data_ranges, write_fully
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots.storing.files import Changed
+
+PIECE_BYTES = 128 << 10  # compared at a time, so that both sides stay in the processor's cache
 
 
 class FileCopy:
@@ -71,22 +73,28 @@ class FileCopy:
         """Makes one chunk equal to the file's, and returns whether it differed. Waits for the disk unless
         `is_hurried`."""
         chunk = number * CHUNK_BYTES, min((number + 1) * CHUNK_BYTES, self.size)
+        differs = False
         with self._target() as target:
             ranges = [*data_ranges(source, *chunk), *data_ranges(target, *chunk)]
-            offset = min((start for start, _ in ranges), default=0)
-            length = max((end for _, end in ranges), default=0) - offset
-            new = read_sparse(source, length, offset)
-            if len(new) < length:
-                raise Changed
-            old = read_sparse(target, length, offset)
-            if new == old:
-                return False
-            self.exact = None
-            self.rewritten.add(number)
-            for start, end in _differences(old, new):
-                write_fully(target, memoryview(new)[start:end], offset + start)
-                if not is_hurried:
-                    write_behind(target, offset + start, end - start)
+            offsets = {at for start, end in ranges for at in range(start - start % PIECE_BYTES, end, PIECE_BYTES)}
+            for offset in sorted(offsets):
+                differs |= self._update_piece(source, target, offset, is_hurried=is_hurried)
+        return differs
+
+    def _update_piece(self, source: int, target: int, offset: int, *, is_hurried: bool) -> bool:
+        length = min(PIECE_BYTES, self.size - offset)
+        new = read_fully(source, length, offset)
+        if len(new) < length:
+            raise Changed
+        old = read_fully(target, length, offset)
+        if new == old:
+            return False
+        self.exact = None
+        self.rewritten.add(offset // CHUNK_BYTES)
+        for start, end in _differences(old, new):
+            write_fully(target, memoryview(new)[start:end], offset + start)
+            if not is_hurried:
+                write_behind(target, offset + start, end - start)
         return True
 
     @contextmanager

@@ -91,15 +91,16 @@ def test_mapped_data_set_that_is_only_read_is_copied_once(job, is_uploaded):
 
 
 def before_each_read(monkeypatch, job, write):
-    """Let the program `write` whenever the node is about to compare a file with its copy, unless it is paused."""
+    """Let the program `write` whenever the node is about to compare a chunk with its copy, unless it is paused."""
 
     def write_and_read(handle, length, offset):
-        if not job.is_paused and os.readlink(f"/proc/self/fd/{handle}").startswith(str(job.out)):  # noqa: PTH115
+        is_jobs_file = os.readlink(f"/proc/self/fd/{handle}").startswith(str(job.out))  # noqa: PTH115
+        if is_jobs_file and not job.is_paused and offset % CHUNK_BYTES == 0:
             job.now += 0.001
             write()
         return read_fully(handle, length, offset)
 
-    monkeypatch.setattr(file_copy, "read_sparse", write_and_read)
+    monkeypatch.setattr(file_copy, "read_fully", write_and_read)
 
 
 def overwrite(job, name, offset, data):
@@ -274,15 +275,15 @@ def test_sparse_file_takes_only_the_space_of_its_data(job):
 
 
 def test_holes_between_scattered_rows_are_not_compared(job, monkeypatch):
-    lengths, read_sparse = [], file_copy.read_sparse
-    monkeypatch.setattr(file_copy, "read_sparse", lambda *where: lengths.append(where[1]) or read_sparse(*where))
+    offsets = set()
+    monkeypatch.setattr(file_copy, "read_fully", lambda *where: offsets.add(where[2]) or read_fully(*where))
     job.mapped.add("replay")
     job.write("replay", b"")
     for row in range(20):
         overwrite(job, "replay", row * 2 * CHUNK_BYTES + 100_000, b"row")
     job.run(12)
     assert job.snapshots
-    assert 0 < max(lengths) < CHUNK_BYTES / 4
+    assert 0 < len(offsets) * file_copy.PIECE_BYTES < 20 * CHUNK_BYTES / 4
 
 
 def test_file_that_does_not_fit_is_left_out_at_the_deadline_until_it_fits(job):

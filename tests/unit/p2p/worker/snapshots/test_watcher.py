@@ -472,7 +472,7 @@ def test_a_host_file_that_changes_during_the_final_copy_is_read_again(tmp_path, 
 
 
 def test_a_host_file_that_never_stops_changing_fails_the_final_copy(tmp_path, monkeypatch):
-    job, numbers, read_fully = Attempt(tmp_path, cwd=str(tmp_path)), itertools.count(), file_copy.read_sparse
+    job, numbers, read_fully = Attempt(tmp_path, cwd=str(tmp_path)), itertools.count(), file_copy.read_fully
 
     def rewrite():
         job.advance(1)
@@ -480,7 +480,7 @@ def test_a_host_file_that_never_stops_changing_fails_the_final_copy(tmp_path, mo
 
     rewrite()
     during_the_next_copy(monkeypatch, rewrite)
-    monkeypatch.setattr(file_copy, "read_sparse", lambda *arguments: rewrite() or read_fully(*arguments))
+    monkeypatch.setattr(file_copy, "read_fully", lambda *arguments: rewrite() or read_fully(*arguments))
     with pytest.raises(Changed, match=r"model\.pt"):
         job.end(COMPLETED)
 
