@@ -44,8 +44,16 @@ def test_logs_are_cut_at_lengths_that_they_had_together(job, monkeypatch):
         write_a_row()
         return listing | {b"declared/out/done.log": Stamp.of((job.out / "done.log").stat())}
 
+    def follow_slowly(copy, source):
+        copy_header(copy, source)
+        if next(files_followed) % 2 == 0 and rows_between_two_files:
+            rows_between_two_files.pop()()
+
+    copy_header, files_followed = file_copy.FileCopy.copy_header, itertools.count()
+    rows_between_two_files = [write_a_row] * 3
     write_a_row()
     monkeypatch.setattr(job.places, "list", list_slowly)
+    monkeypatch.setattr(file_copy.FileCopy, "copy_header", follow_slowly)
     job.run(5)
     restored = read(job.next_attempt().out)
     assert restored["rows.log"] == restored["done.log"]
