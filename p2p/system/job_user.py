@@ -90,13 +90,17 @@ def acting_as_owner(pid: int) -> Iterator[None]:
     default. Does nothing if that is needless or impossible."""
     with ExitStack() as stack:
         with suppress(OSError):
-            if os.geteuid() == 0 and (owner := Path(f"/proc/{pid}/fd").stat()).st_uid != 0 and not _may_trace_all():
+            if os.geteuid() == 0 and (owner := Path(f"/proc/{pid}/fd").stat()).st_uid != 0 and not may_trace():
                 stack.enter_context(_as(JobUser("", owner.st_uid, owner.st_gid, (), "")))
         yield
 
 
-def _may_trace_all() -> bool:
-    effective = Path("/proc/self/status").read_bytes().partition(b"\nCapEff:")[2].split()[0]
+def may_trace(pid: int | str = "self") -> bool:
+    """Whether a process has CAP_SYS_PTRACE, or that is unknown."""
+    try:
+        effective = Path(f"/proc/{pid}/status").read_bytes().partition(b"\nCapEff:")[2].split()[0]
+    except (OSError, IndexError):
+        return True
     return bool(int(effective, 16) & _CAP_SYS_PTRACE)
 
 

@@ -9,7 +9,7 @@ import errno
 import os
 import shutil
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from pathlib import Path
 
@@ -28,6 +28,15 @@ def data_ranges(handle: int, start: int, end: int) -> Iterator[tuple[int, int]]:
     while start < end and (found := _next_data(handle, start, end)):
         yield found
         start = found[1]
+
+
+def pieces_with_data(handles: Iterable[int], start: int, end: int, piece_bytes: int) -> set[int]:
+    """The numbers of the pieces of this size in which any of the files may hold data between `start` and `end`."""
+    numbers: set[int] = set()
+    for handle in handles:
+        for first, stop in data_ranges(handle, start, end):
+            numbers.update(range(first // piece_bytes, (stop - 1) // piece_bytes + 1))
+    return numbers
 
 
 def _next_data(handle: int, start: int, end: int) -> tuple[int, int] | None:

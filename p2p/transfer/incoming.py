@@ -22,7 +22,7 @@ from typing import Protocol
 from p2p.system.portable import BINARY
 from p2p.transfer.content import CHUNK_BYTES, digest_of, read_sparse
 from p2p.transfer.durable import write_behind
-from p2p.transfer.holes import LEAST_BYTES, data_ranges, nonzero_ranges, write_end, write_fully, write_sparse
+from p2p.transfer.holes import LEAST_BYTES, nonzero_ranges, pieces_with_data, write_end, write_fully, write_sparse
 from p2p.transfer.packs import Drafts
 from p2p.transfer.parts import Part, Parts
 from p2p.transfer.tree import Tree
@@ -143,11 +143,8 @@ class Incoming:
         first = next(self.parts.of_objects([id]))
         with path.open("rb") as file:
             status = os.fstat(file.fileno())
-            written = {
-                first + chunk
-                for start, end in data_ranges(file.fileno(), 0, min(status.st_size, self.sizes[id]))
-                for chunk in range(start // CHUNK_BYTES, (end - 1) // CHUNK_BYTES + 1)
-            }
+            size = min(status.st_size, self.sizes[id])
+            written = {first + chunk for chunk in pieces_with_data([file.fileno()], 0, size, CHUNK_BYTES)}
             come = {number for number in written | {wanted[-1]} if self._is_there(number, file.fileno())}
         soiled = written - come
         is_writable = status.st_nlink == 1 and status.st_mode & 0o200

@@ -86,7 +86,7 @@ FAULTS: dict[str, Fault] = {
     "a process that changed its user is not paused": Fault(
         "7a565d46",
         "p2p/system/job_user.py",
-        "and not _may_trace_all():",
+        "and not may_trace():",
         "and False:",
         "tests/unit/p2p/runner/pauses/test_stopping.py::test_root_without_the_capability_pauses_a_job_of_another_user",
     ),
@@ -121,8 +121,8 @@ FAULTS: dict[str, Fault] = {
     "the holes of a map are compared": Fault(
         "7a565d46",
         "p2p/worker/snapshots/storing/file_copy.py",
-        "ranges = [*data_ranges(source, *chunk), *data_ranges(target, *chunk)]",
-        "ranges = [chunk]",
+        "pieces_with_data((source, target), *chunk, PIECE_BYTES)",
+        "range(chunk[0] // PIECE_BYTES, -(-chunk[1] // PIECE_BYTES))",
         "tests/unit/p2p/worker/snapshots/test_instant.py::test_holes_between_scattered_rows_are_not_compared",
     ),
     "a map under another name is trusted": Fault(

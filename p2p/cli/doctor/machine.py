@@ -21,6 +21,7 @@ from config.access import SettingsError, read_token
 from config.settings import Settings, load
 from p2p.cli.output.shapes import plain, plain_lines
 from p2p.system import disk_space, portable
+from p2p.system.job_user import may_trace
 
 if portable.LINUX:  # other systems have no node to examine
     import resource
@@ -34,7 +35,6 @@ MAX_NODES = 50
 NVIDIA = "0x10de"
 DISPLAY = ("0x0300", "0x0302")  # PCI classes of GPUs: VGA and 3D controllers
 TIME_ERROR = 5  # adjtimex(2): the kernel's clock is not synchronised
-CAP_SYS_PTRACE = 1 << 19
 IS_NODE = "p2p_orchestrator.py"
 
 
@@ -213,7 +213,7 @@ def _processes() -> tuple[NodeProcess, ...]:
                     command=plain(" ".join(command[:20]), 300),
                     open_files=process.num_fds() if limit is not None else None,
                     open_files_limit=limit,
-                    may_trace=_may_trace(process.pid),
+                    may_trace=may_trace(process.pid),
                 )
             )
         if len(found) >= MAX_NODES:
@@ -233,14 +233,6 @@ def _ptrace_scope() -> int:
         return int(Path("/proc/sys/kernel/yama/ptrace_scope").read_bytes())
     except (OSError, ValueError):
         return 0
-
-
-def _may_trace(pid: int) -> bool:
-    try:
-        effective = Path(f"/proc/{pid}/status").read_bytes().partition(b"\nCapEff:")[2].split()[0]
-    except (OSError, IndexError):
-        return True
-    return bool(int(effective, 16) & CAP_SYS_PTRACE)
 
 
 def _data_dirs(folder: Path, settings: Settings | None) -> tuple[DataDir, ...]:

@@ -33,7 +33,7 @@ from p2p.transfer.fetching.folder_changes import Changes, local_path
 from p2p.transfer.fetching.layout import Conflict, Layout, Placed, lay_out, parents, without_rank
 from p2p.transfer.fetching.selection import Selection
 from p2p.transfer.fetching.staging import Begin, Staging, locked
-from p2p.transfer.holes import copy_data, data_ranges
+from p2p.transfer.holes import copy_data, pieces_with_data
 from p2p.transfer.listing import Listing
 from p2p.transfer.tree import Entry
 
@@ -282,7 +282,6 @@ def _append(new: Path, local: Path) -> bool:
 
 def _start_alike(first: int, second: int, size: int) -> bool:
     """Whether two files have the same first `size` bytes. Chunks that are holes in both are not read."""
-    with_data = (found for handle in (first, second) for found in data_ranges(handle, 0, size))
-    offsets = {offset for start, end in with_data for offset in range(start - start % CHUNK_BYTES, end, CHUNK_BYTES)}
+    offsets = [number * CHUNK_BYTES for number in pieces_with_data((first, second), 0, size, CHUNK_BYTES)]
     chunks = ((min(CHUNK_BYTES, size - offset), offset) for offset in sorted(offsets))
     return all(read_sparse(first, *chunk) == read_sparse(second, *chunk) for chunk in chunks)

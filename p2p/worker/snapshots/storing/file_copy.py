@@ -10,9 +10,9 @@ from pathlib import Path
 
 from p2p.system.job_user import as_node
 from p2p.system.syscalls import copy_range
-from p2p.transfer.content import CHUNK_BYTES, count_chunks, read_fully
+from p2p.transfer.content import CHUNK_BYTES, read_fully
 from p2p.transfer.durable import write_behind
-from p2p.transfer.holes import BLOCK_BYTES, data_bytes, data_ranges, write_fully
+from p2p.transfer.holes import BLOCK_BYTES, data_bytes, data_ranges, pieces_with_data, write_fully
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots.storing.files import Changed
 
@@ -62,8 +62,7 @@ class FileCopy:
     def chunks(self, source: int) -> set[int]:
         """The numbers of the chunks in which the file or the copy has data."""
         with self._target() as target:
-            ranges = [*data_ranges(source, 0, self.size), *data_ranges(target, 0, self.size)]
-        return {number for start, end in ranges for number in range(start // CHUNK_BYTES, count_chunks(end))}
+            return pieces_with_data((source, target), 0, self.size, CHUNK_BYTES)
 
     def hot_chunks(self) -> set[int]:
         """Those that are likely to change again. A program that rewrites a file usually rewrites its header too."""
@@ -75,10 +74,8 @@ class FileCopy:
         chunk = number * CHUNK_BYTES, min((number + 1) * CHUNK_BYTES, self.size)
         differs = False
         with self._target() as target:
-            ranges = [*data_ranges(source, *chunk), *data_ranges(target, *chunk)]
-            offsets = {at for start, end in ranges for at in range(start - start % PIECE_BYTES, end, PIECE_BYTES)}
-            for offset in sorted(offsets):
-                differs |= self._update_piece(source, target, offset, is_hurried=is_hurried)
+            for piece in sorted(pieces_with_data((source, target), *chunk, PIECE_BYTES)):
+                differs |= self._update_piece(source, target, piece * PIECE_BYTES, is_hurried=is_hurried)
         return differs
 
     def _update_piece(self, source: int, target: int, offset: int, *, is_hurried: bool) -> bool:
