@@ -50,7 +50,7 @@ _BY_CAUSE = {repetition.cause: repetition for repetition in REPETITIONS}
 
 
 def pause_can_cause(cause: str, exit_code: int | None) -> bool:
-    """Whether the program has failed by itself. A negative `exit_code` is a signal."""
+    """Whether the program has failed without being killed. A negative `exit_code` is a signal."""
     code = exit_code or 0
     return cause == HUNG or (cause == "exit" and (128 - code if code < 0 else code) not in KILLED)
 

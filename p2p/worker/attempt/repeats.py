@@ -26,7 +26,7 @@ def follows_pause(job: LocalJob, at: float) -> bool:
 
 
 def about_pause(job: LocalJob, ended_ms: int | None) -> list[JobWarning]:
-    """For an attempt that has failed by itself."""
+    """For an attempt that has failed without being stopped."""
     age_seconds = 0.0 if ended_ms is None else max(time.time() - ended_ms / 1000, 0.0)
     return [job_warnings.after_pause("it")] if follows_pause(job, time.monotonic() - age_seconds) else []
 

@@ -90,7 +90,7 @@ async def test_modes_and_times_outlast_two_restores_and_the_reads_of_the_node(no
         assert (appearance(job.folder), job.outcome.restore_warnings) == (expected, [])
 
 
-@pytest.mark.parametrize("again", ["never", "at once", "after a restart"])
+@pytest.mark.parametrize("again", ["never", "immediately", "after a restart"])
 def test_snapshot_has_the_modes_and_times_from_before_the_store_linked_the_files(tmp_path, monkeypatch, again):
     monkeypatch.setattr(staging, "MEMORY_FILES", 0)
     attempt = Attempt(tmp_path)

@@ -162,19 +162,19 @@ def test_pauses_widen_from_the_holders_of_the_files_and_never_reach_a_process_th
         log = stack.enter_context((attempt.out / "train.log").open("ab"))
         holder, launcher = (stack.enter_context(started(RUNS_WHEN_ASKED, stderr=log)) for _ in range(2))
         writer = stack.enter_context(started(WRITES_WHEN_ASKED, cwd=attempt.out))
-        runner, stranger = (stack.enter_context(started(RUNS_WHEN_ASKED)) for _ in range(2))
-        everybody = (holder, launcher, writer, runner, stranger)
+        runner, foreign = (stack.enter_context(started(RUNS_WHEN_ASKED)) for _ in range(2))
+        everybody = (holder, launcher, writer, runner, foreign)
         for process in everybody:
             stack.callback(process.kill)
         wait_until(lambda: "pipe" in Path(f"/proc/{launcher.pid}/wchan").read_text())
         choice = PauseChoice(
             JobWriters(
                 lambda: [read_stat(process.pid) for process in everybody],
-                may_be_foreign=lambda pid: pid == stranger.pid,
+                may_be_foreign=lambda pid: pid == foreign.pid,
             )
         )
         choice.start_observing()
-        for process in (holder, writer, runner, stranger):
+        for process in (holder, writer, runner, foreign):
             process.stdin.write(b"1\n")
             process.stdin.flush()
             process.stdout.readline()

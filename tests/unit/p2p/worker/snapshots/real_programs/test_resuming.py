@@ -87,7 +87,7 @@ def check_snapshots(attempt, restore):
 
 
 def replace_guesses(monkeypatch, seed, doubts):
-    """Returns whether the node still chooses the processes to pause by itself."""
+    """Returns whether the node's own choice of the processes to pause still applies."""
     monkeypatch.setattr(judge, "doubt_about", doubts(Random(f"doubts {seed}")))
     if seed % 6:
         guesses.randomize_classifiers(monkeypatch, Random(f"classifiers {seed}"))
