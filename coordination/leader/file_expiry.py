@@ -1,7 +1,7 @@
 """Deletes the files of finished jobs when nodes need the space, and warns before unfetched outputs are deleted.
 
-Each node reports how many bytes it lacks beyond what it can drop itself (`p2p.filestore.keeper`). The start of a
-warning is stored in the queue, so a change of leader does not restart its day. For an explicit count limit, the
+Each node reports how many bytes it lacks beyond what it can drop itself (`p2p.filestore.freeing.keeper`). The start
+of a warning is stored in the queue, so a change of leader does not restart its day. For an explicit count limit, the
 warning starts when jobs are close to the limit, and a second alert names those that were deleted unfetched.
 """
 

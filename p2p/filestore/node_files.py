@@ -26,24 +26,25 @@ from coordination.leader.files.lost import Absence
 from coordination.leader.leases import AttemptId
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
-from p2p.filestore import bundles, local_parts, slowness
-from p2p.filestore.additions import Additions
 from p2p.filestore.backup.archive import Archive
-from p2p.filestore.bulk_copies import BundleFetches
-from p2p.filestore.cache_reports import CacheReports
 from p2p.filestore.copy_targets import Copies, CopyTarget, is_as_durable, preference
-from p2p.filestore.fetches import Fetch, Fetches
-from p2p.filestore.job_use import NO_JOBS, JobUse
+from p2p.filestore.copying import bundles
+from p2p.filestore.copying.bulk_copies import BundleFetches
+from p2p.filestore.copying.outgoing_copies import OutgoingCopies
+from p2p.filestore.copying.pushes import Pushed, Pushes
+from p2p.filestore.fetching import local_parts, slowness
+from p2p.filestore.fetching.fetches import Fetch, Fetches
+from p2p.filestore.fetching.priorities import Priority
+from p2p.filestore.freeing.job_use import NO_JOBS, JobUse
+from p2p.filestore.freeing.old_trees import OldTrees
+from p2p.filestore.freeing.package_caches import PackageCaches
+from p2p.filestore.freeing.space import FileSpace
 from p2p.filestore.leader_files import LeaderFiles
-from p2p.filestore.old_trees import OldTrees
-from p2p.filestore.outgoing_copies import OutgoingCopies
-from p2p.filestore.package_caches import PackageCaches
 from p2p.filestore.peer_addresses import PeerAddresses
-from p2p.filestore.priorities import Priority
-from p2p.filestore.pushes import Pushed, Pushes
-from p2p.filestore.report_schedule import ReportSchedule
-from p2p.filestore.space import FileSpace
-from p2p.filestore.store import Held, Incoming, Missing, Store
+from p2p.filestore.reporting.cache_reports import CacheReports
+from p2p.filestore.reporting.report_schedule import ReportSchedule
+from p2p.filestore.storing.additions import Additions
+from p2p.filestore.storing.store import Held, Incoming, Missing, Store
 from p2p.filestore.untrusted.depositor import Depositor
 from p2p.filestore.untrusted.deposits import Deposits
 from p2p.filestore.untrusted.readers import Readers

@@ -20,9 +20,9 @@ from weakref import WeakValueDictionary
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.files.cached_trees import DONE, FAILED, MAKES, WANTS, CacheOffer, Request, Turn
-from p2p.filestore.cache_entries import CacheEntry
-from p2p.filestore.keeper import size_text
+from p2p.filestore.freeing.keeper import size_text
 from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.storing.cache_entries import CacheEntry
 from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable
 

@@ -1,9 +1,8 @@
 """This node's side of leaving the cluster permanently, after a spot notice or a drain for removal.
 
 Three things happen concurrently. The node announces ``leaving`` by gossip, upon which the autopilot moves its
-leadership and its vote. Its jobs finish, or save and move. Its files are copied to nodes that stay
-(`p2p.filestore.evacuation`), and then its environments (`p2p.filestore.handover`). What remains of all this goes to the
-log and to the leader.
+leadership and its vote. Its jobs finish, or save and move. Its files are copied to nodes that stay, and then its
+environments (`p2p.filestore.leaving`). What remains of all this goes to the log and to the leader.
 
 The last snapshots of jobs come first. If a notice is too short for both, a leader records them before it hands over.
 """
@@ -20,8 +19,8 @@ from coordination.errors import Refused, in_words
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.transient import TRANSIENT_ERRORS
-from p2p.filestore.evacuation import Evacuation, Shortfall
-from p2p.filestore.handover import Handover
+from p2p.filestore.leaving.evacuation import Evacuation, Shortfall
+from p2p.filestore.leaving.handover import Handover
 from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop

@@ -2,8 +2,8 @@
 
 The leader raises the first two, because it knows which node has each tree. A loss is reported immediately. Too few
 copies are reported only after a delay, because `p2p.loops.file_copies` normally adds them soon. The disk alert means
-that `p2p.filestore.keeper` found too little to delete. The leader also runs `file_expiry` here, and raises the alert
-about running jobs whose snapshots fail.
+that `p2p.filestore.freeing.keeper` found too little to delete. The leader also runs `file_expiry` here, and raises
+the alert about running jobs whose snapshots fail.
 """
 
 from __future__ import annotations

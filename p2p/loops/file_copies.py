@@ -3,7 +3,7 @@
 Only the leader does this, based on the nodes' reports. A *survey* compares needed trees with their holders. It
 builds a backlog of trees to copy, fewest copies first, and records missing and surplus trees in `FileHolders`. The
 leader only chooses the destination (`p2p.filestore.copy_targets`), which then fetches the tree from its holders. The
-small trees of a long backlog are copied in bundles (`p2p.filestore.bulk_copies`).
+small trees of a long backlog are copied in bundles (`p2p.filestore.copying.bulk_copies`).
 
 A survey covers all trees only when the nodes have changed (`coordination.leader.survey_scope`). Otherwise, a tree
 that newly lacks copies gets a second look in the next survey, because a busy node reports its trees a moment late.
@@ -33,11 +33,11 @@ from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import State
 from p2p.cluster.membership.untrusted import is_marked
 from p2p.cluster.state_durations import is_leaving
-from p2p.filestore import slowness
-from p2p.filestore.bulk_copies import BulkCopies
 from p2p.filestore.copy_targets import SPOT, CopyTarget, preference, risk_of, transience, zones_of
+from p2p.filestore.copying.bulk_copies import BulkCopies
+from p2p.filestore.fetching import slowness
+from p2p.filestore.fetching.priorities import Priority
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.priorities import Priority
 from p2p.loops.base import Loop
 from p2p.system.ids import NodeId
 from p2p.system.tasks import cancel_all

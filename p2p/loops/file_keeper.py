@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from p2p.filestore.keeper import NO_LEADER
+from p2p.filestore.freeing.keeper import NO_LEADER
 from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 

@@ -12,13 +12,13 @@ from typing import TypeVar
 from coordination.queue.commands import PAUSED_FILE_REPORTS
 from p2p.access import untrusted
 from p2p.cluster.releases import voters_below
-from p2p.filestore import job_storage
 from p2p.filestore.backup.archive import Archive
 from p2p.filestore.backup.bucket import open_bucket
-from p2p.filestore.job_use import NO_JOBS
+from p2p.filestore.freeing.job_use import NO_JOBS
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.quota.limit import TURN_SECONDS, Quota
-from p2p.filestore.store import Store
+from p2p.filestore.storing import job_storage
+from p2p.filestore.storing.store import Store
 from p2p.filestore.tree_cache import TreeCache
 from p2p.node.job_use import WorkerUse
 from p2p.node.parts import NodeParts, StartError, log

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from p2p.filestore import job_storage
-from p2p.filestore.job_use import JobUse
-from p2p.filestore.package_caches import Deletable, PackageCaches
+from p2p.filestore.freeing.job_use import JobUse
+from p2p.filestore.freeing.package_caches import Deletable, PackageCaches
+from p2p.filestore.storing import job_storage
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.worker.confinement import homes
 from p2p.worker.launch import user_processes

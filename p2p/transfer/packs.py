@@ -1,7 +1,7 @@
 """Packs: files that hold thousands of small objects each. Blocks.
 
 Creating, naming and flushing a file costs as much as receiving 50 kB. A node therefore writes the small objects of a
-large tree into a few packs, and gives them files of their own later (`p2p.filestore.objects`).
+large tree into a few packs, and gives them files of their own later (`p2p.filestore.storing.objects`).
 
 ::
 

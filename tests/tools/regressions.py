@@ -700,7 +700,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a repair shares the link with a restore": Fault(
         "01112d77",
-        "p2p/filestore/fetches.py",
+        "p2p/filestore/fetching/fetches.py",
         "if one.priority > fetch.priority and one.left]",
         "if False]",
         "tests/unit/p2p/filestore/test_priorities.py::test_joined_fetch_takes_the_highest_priority",
@@ -735,7 +735,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a slow uplink makes a copy start again": Fault(
         "6777ef8c",
-        "p2p/filestore/outgoing_copies.py",
+        "p2p/filestore/copying/outgoing_copies.py",
         "GAIN = 1.5",
         "GAIN = 0.0",
         "tests/unit/p2p/filestore/test_outgoing_copies.py::test_two_short_trials_show_that_the_uplink_or_every_node_is_slow",
@@ -756,21 +756,21 @@ FAULTS: dict[str, Fault] = {
     ),
     "a file with one changed part is sent whole": Fault(
         "f19e9349",
-        "p2p/filestore/fetches.py",
+        "p2p/filestore/fetching/fetches.py",
         "local_parts.fill(self._store, arrival, lambda: fetch.links.ended)",
         "pass",
         "tests/unit/p2p/filestore/test_local_parts.py::test_only_changed_parts_are_downloaded_whatever_the_file_is_called",
     ),
     "concurrent trees download their common parts twice": Fault(
         "f19e9349",
-        "p2p/filestore/fetches.py",
+        "p2p/filestore/fetching/fetches.py",
         "if not _overlaps(fetch, self._ahead_of(fetch)):",
         "if True:",
         "tests/unit/p2p/filestore/test_local_parts.py::test_concurrent_trees_download_and_store_their_common_parts_once",
     ),
     "arriving trees store a common file twice": Fault(
         "f19e9349",
-        "p2p/filestore/local_parts.py",
+        "p2p/filestore/fetching/local_parts.py",
         "arrival.take_over(id, other)",
         "pass",
         "tests/unit/p2p/filestore/test_local_parts.py::test_parts_of_a_superseded_tree_are_neither_downloaded_nor_stored_again",
@@ -889,14 +889,14 @@ FAULTS: dict[str, Fault] = {
     ),
     "a learned quota deletes results": Fault(
         "e13f46bf",
-        "p2p/filestore/keeper.py",
+        "p2p/filestore/freeing/keeper.py",
         "self._room(learned=False)",
         "self._room()",
         "tests/unit/p2p/filestore/test_quota.py::test_learned_limit_deletes_no_results",
     ),
     "a learned quota deletes an only snapshot": Fault(
         "e13f46bf",
-        "p2p/filestore/job_room.py",
+        "p2p/filestore/freeing/job_room.py",
         "learned=tenant.is_retry",
         "learned=True",
         "tests/unit/p2p/worker/snapshots/test_disk_use.py::test_learned_quota_takes_an_only_snapshot_only_from_a_retry",
@@ -910,7 +910,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a hopeless request deletes all finished folders": Fault(
         "1159b1c5",
-        "p2p/filestore/job_room.py",
+        "p2p/filestore/freeing/job_room.py",
         ">= free_bytes else reserve",
         ">= 0 else reserve",
         "tests/unit/p2p/worker/agent/test_disk_room.py::test_folders_are_deleted_only_if_that_meets_the_request",
@@ -938,7 +938,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a deleted checkpoint keeps the space of the next save": Fault(
         "2d74abca",
-        "p2p/filestore/job_room.py",
+        "p2p/filestore/freeing/job_room.py",
         "tenant.trim(is_short=is_short and self._lacking(expected) > 0)",
         "pass",
         "tests/unit/p2p/worker/snapshots/test_disk_use.py::test_rotating_program_gets_the_disk_and_every_save_is_sent",
@@ -1012,14 +1012,14 @@ FAULTS: dict[str, Fault] = {
     ),
     "a changed file is served under its old digest": Fault(
         "90fb4bb2",
-        "p2p/filestore/loans.py",
+        "p2p/filestore/storing/loans.py",
         "if digest_of(chunks[-1]) != ",
         "if False and digest_of(chunks[-1]) != ",
         "tests/unit/p2p/worker/snapshots/test_disk_use.py::test_write_that_leaves_the_times_alone_is_noticed",
     ),
     "a loan counts as another node's copy": Fault(
         "f995a3b2",
-        "p2p/filestore/store.py",
+        "p2p/filestore/storing/store.py",
         " or self.loans.of(root) or ",
         " or ",
         "tests/unit/p2p/worker/snapshots/test_disk_use.py::test_loan_is_no_copy_that_another_node_may_count_on",
@@ -1736,14 +1736,14 @@ FAULTS: dict[str, Fault] = {
     # Files
     "a pack of small files counts as a copy before it is flushed": Fault(
         "0915311a",
-        "p2p/filestore/store.py",
+        "p2p/filestore/storing/store.py",
         "[*files.values(), *packs, ",
         "[*files.values(), ",
         "tests/unit/p2p/filestore/test_packs.py::test_small_files_arrive_in_a_few_packs_that_survive_a_power_cut",
     ),
     "a job gets the unflushed copies of packed files after a power cut": Fault(
         "0915311a",
-        "p2p/filestore/shared_folder.py",
+        "p2p/filestore/storing/shared_folder.py",
         "if packed or tree.root in self._unflushed:",
         "if False:",
         "tests/unit/p2p/filestore/test_packs.py::test_copies_that_a_power_cut_has_damaged_reach_no_job",
@@ -1757,7 +1757,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "two jobs that save the same weights at the same time lose them": Fault(
         "65570d3",
-        "p2p/filestore/drafts.py",
+        "p2p/filestore/storing/drafts.py",
         "{secrets.token_hex(8)}.",
         "draft.",
         "tests/unit/p2p/filestore/test_store.py::test_concurrent_adds_of_the_same_file_do_not_interfere",
@@ -2472,7 +2472,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a tree counts as stored before its name is on the disk": Fault(
         "46794d3",
-        "p2p/filestore/store.py",
+        "p2p/filestore/storing/store.py",
         "return root in self._held and root not in self._unflushed",
         "return root in self._held",
         "tests/unit/p2p/filestore/test_adding.py::test_tree_whose_name_could_not_be_flushed_is_not_reported_but_stays_whole",
@@ -2830,7 +2830,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a job gets a prefetched copy that failed its verification": Fault(
         "d1829007",
-        "p2p/filestore/ready_copies.py",
+        "p2p/filestore/storing/ready_copies.py",
         "if copy.is_sound:",
         "if True:",
         "tests/unit/p2p/worker/agent/test_prefetch.py::test_copy_of_a_corrupt_object_is_not_given_to_a_job",
@@ -3162,7 +3162,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "no other node ever confirms its copy": Fault(
         "5294e210",
-        "p2p/filestore/job_room.py",
+        "p2p/filestore/freeing/job_room.py",
         "response.read(MAX_BYTES)",
         "pass",
         "tests/unit/p2p/filestore/test_job_room.py::test_tree_is_given_up_only_if_another_node_keeps_it",
@@ -3183,14 +3183,14 @@ FAULTS: dict[str, Fault] = {
     ),
     "a full node gives up a running job's tree": Fault(
         "d2a3eed1",
-        "p2p/filestore/job_room.py",
+        "p2p/filestore/freeing/job_room.py",
         "held.used_at < self.jobs_since and ",
         "",
         "tests/unit/p2p/worker/snapshots/test_disk_use.py::test_tree_that_a_running_job_has_used_is_not_left_to_another_node",
     ),
     "a confirmed copy is deleted as surplus": Fault(
         "38989665",
-        "p2p/filestore/store.py",
+        "p2p/filestore/storing/store.py",
         "self.touch(root)\n            return True",
         "return True",
         "tests/unit/p2p/worker/snapshots/test_disk_use.py::test_copy_that_another_node_has_counted_on_is_no_longer_deleted_as_surplus",

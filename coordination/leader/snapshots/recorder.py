@@ -1,6 +1,6 @@
 """Writes the snapshots that workers offer to the journal, and drops old ones for nodes that need their space.
 
-`offers` decides which are written, and `p2p.filestore.snapshot_space` which are dropped.
+`offers` decides which are written, and `p2p.filestore.freeing.snapshot_space` which are dropped.
 """
 
 from __future__ import annotations

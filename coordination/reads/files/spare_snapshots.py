@@ -1,4 +1,4 @@
-"""Lists the snapshots that give way when a node has no room for new files (`p2p.filestore.snapshot_space`)."""
+"""Lists the snapshots that give way when a node has no room for new files (`p2p.filestore.freeing.snapshot_space`)."""
 
 from __future__ import annotations
 

@@ -36,8 +36,8 @@ from p2p.api.server.operation import CONSISTENCY, MIN_INDEX, Json
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
+from p2p.filestore.fetching.shared_work import SharedWork
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.shared_work import SharedWork
 from p2p.loops.archive import ArchiveStatus
 from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.process_watch import JobView

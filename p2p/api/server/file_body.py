@@ -1,4 +1,4 @@
-"""Sends content from this node's file store (`p2p.filestore.store`) as a response body.
+"""Sends content from this node's file store (`p2p.filestore.storing.store`) as a response body.
 
 Large pieces use sendfile. A thread first loads uncached data, because the event loop sends heartbeats and must not wait
 for a disk. Small pieces are read in batches by a thread, as is everything under TLS, where asyncio's fallback reads
@@ -21,7 +21,7 @@ from typing import IO, NamedTuple
 from aiohttp import web
 
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.system import syscalls
 from p2p.transfer.content import CHUNK_BYTES
 

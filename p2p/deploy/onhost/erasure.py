@@ -30,7 +30,12 @@ DATA = (
 # Both folders may be shared with other programs, so only these names are deleted.
 USER_DATA = ("files", "jobs", "jobs.earlier*", "setup", "uv-cache", "runner", "gpus.db*", "alerts.json")
 LOGS = ("p2p.log*", "coordination.log*", "work_queue.log*")
-LINKS = ("jobs", "setup", "uv-cache", "files/folders")  # may lead to a storage folder of `p2p.filestore.job_storage`
+LINKS = (
+    "jobs",
+    "setup",
+    "uv-cache",
+    "files/folders",
+)  # may lead to a storage folder of `p2p.filestore.storing.job_storage`
 
 
 def erase(host: LocalHost, cluster: str, files: bool = False) -> JsonObject:

@@ -23,7 +23,7 @@ from p2p.features.containers.engines import Container, Mount
 from p2p.features.containers.in_image import export
 from p2p.features.containers.in_image.export import Found, Request
 from p2p.features.containers.launch import Image
-from p2p.filestore.shared_work import SharedWork
+from p2p.filestore.fetching.shared_work import SharedWork
 from p2p.runner.linux.processes import boot_id
 from p2p.system.job_user import JobUser, acting
 from p2p.system.tasks import in_thread

@@ -15,7 +15,7 @@ from coordination.errors import Refused
 from coordination.jobs.values import images
 from coordination.jobs.values.images import Pin
 from p2p.features.containers.pulls import Client, Pulled, PullFailed
-from p2p.filestore.shared_work import SharedWork
+from p2p.filestore.fetching.shared_work import SharedWork
 from p2p.worker.agent.job_secrets import Retrying
 from p2p.worker.attempt.local_job import LocalJob
 

@@ -22,7 +22,7 @@ from p2p.features.environments.recipes import Recipe, Tool
 from p2p.features.environments.requirements import recipe as requirements
 from p2p.features.environments.scratch import Scratch, shared_variables
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.unpack import fill
+from p2p.filestore.storing.unpack import fill
 from p2p.system.job_user import acting
 from p2p.transfer.content import read_fully
 from p2p.transfer.durable import delete

@@ -14,9 +14,9 @@ from pathlib import Path
 
 from p2p.features.environments import capture
 from p2p.features.environments.result import Result
-from p2p.filestore.flush import sync_file_system
-from p2p.filestore.keeper import size_text
-from p2p.filestore.store import BadPart, Missing, Store
+from p2p.filestore.freeing.keeper import size_text
+from p2p.filestore.storing.flush import sync_file_system
+from p2p.filestore.storing.store import BadPart, Missing, Store
 from p2p.system.portable import READ_NO_FOLLOW
 from p2p.system.tasks import start_thread
 from p2p.transfer.content import CHUNK_BYTES

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import BinaryIO
 
-from p2p.filestore.job_storage import BUILD_CACHES, BUILD_CACHES_LOCK
+from p2p.filestore.storing.job_storage import BUILD_CACHES, BUILD_CACHES_LOCK
 from p2p.system import locks
 from p2p.system.packages import pip_config
 from p2p.system.packages.pip_config import FILE_VARIABLE

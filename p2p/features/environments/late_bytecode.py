@@ -24,9 +24,9 @@ from p2p.features.environments.build import Site
 from p2p.features.environments.project import digest
 from p2p.features.environments.result import Prepared, Result
 from p2p.features.environments.scratch import LOG, Scratch, shared_variables
-from p2p.filestore.store import Missing
+from p2p.filestore.storing.store import Missing
+from p2p.filestore.storing.unpack import fill
 from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
-from p2p.filestore.unpack import fill
 from p2p.runner import logs
 from p2p.system.tasks import cancel_all, wait_for_event
 from p2p.transfer.durable import delete

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from p2p.features.environments.worker import JobSetup
-from p2p.filestore.job_storage import SETUP
+from p2p.filestore.storing.job_storage import SETUP
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.node.feature import NodeFeature
 from p2p.node.parts import NodeParts

@@ -21,8 +21,8 @@ from p2p.features.environments import activation
 from p2p.features.environments.host import Python
 from p2p.features.environments.installation import Installation
 from p2p.features.environments.result import INTERPRETER, Prepared, Result
-from p2p.filestore.store import Store
-from p2p.filestore.unpack import Write
+from p2p.filestore.storing.store import Store
+from p2p.filestore.storing.unpack import Write
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Entry
 from p2p.worker.agent.inputs.copies import InputCopies

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from coordination.jobs.values.project_tools import MAX_TEXT_BYTES, decoded
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import Entry, Tree, tree_of
 

@@ -11,7 +11,7 @@ import msgpack
 
 from p2p.features.environments import modules
 from p2p.features.environments.host import Python
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.storing.store import Missing, Store
 from p2p.transfer.tree import Entry, Tree
 
 VERSION = 1  # part of every key, so a node never meets another

@@ -34,8 +34,8 @@ from p2p.features.environments.project import Project
 from p2p.features.environments.recipes import Recipe, Tool
 from p2p.features.environments.reuse import Reuse
 from p2p.features.environments.scratch import LOG
-from p2p.filestore.job_storage import BUILD_CACHES
-from p2p.filestore.shared_work import SharedWork
+from p2p.filestore.fetching.shared_work import SharedWork
+from p2p.filestore.storing.job_storage import BUILD_CACHES
 from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
 from p2p.runner import logs
 from p2p.runner.linux.posix_spawn import LOG_FLAGS

@@ -27,9 +27,9 @@ from p2p.features.environments.recipes import NoRecipe, Tool
 from p2p.features.environments.result import Prepared, Result
 from p2p.features.environments.reuse import Reuse, built_of
 from p2p.features.environments.runs import Order, Runs, SetupFailed, Unstored
-from p2p.filestore.keeper import NoRoom
+from p2p.filestore.freeing.keeper import NoRoom
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.store import Missing
+from p2p.filestore.storing.store import Missing
 from p2p.filestore.tree_cache import Cached
 from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.tree import BadTree

@@ -121,7 +121,7 @@ class _Folder:
     def flush(self) -> None:
         if portable.WINDOWS:
             return  # it cannot flush a folder, and `put` has flushed each file
-        from p2p.filestore.flush import sync_file_system
+        from p2p.filestore.storing.flush import sync_file_system
 
         with self._errors():
             sync_file_system(self._path)

@@ -22,8 +22,8 @@ from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
 from p2p.filestore.backup.archive import Archive, BadObject, Manifest, in_parallel
 from p2p.filestore.backup.save import PARALLEL_TREES, STATE, named_trees
-from p2p.filestore.flush import sync_file_system
-from p2p.filestore.store import Incoming, Store
+from p2p.filestore.storing.flush import sync_file_system
+from p2p.filestore.storing.store import Incoming, Store
 from p2p.raft.effects import Config
 from p2p.raft.journal import snapshot
 from p2p.raft.storage import CHAIN_BYTES

@@ -15,10 +15,10 @@ from weakref import WeakValueDictionary
 
 from coordination.http.link import NOT_NOW, Address, Link, LinkBroken, LinkRefused, Links
 from p2p.cluster.network import Network
-from p2p.filestore import slowness
 from p2p.filestore.copy_targets import POOL, Copies, transience
+from p2p.filestore.fetching import slowness
 from p2p.filestore.peer_addresses import PeerAddresses
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.storing.store import Missing, Store
 from p2p.transfer.parts import Parts, batches, ranges
 from p2p.transfer.sparse_body import encode
 from p2p.transfer.sparse_offer import SparseOffer

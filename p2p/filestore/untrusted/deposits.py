@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
-from p2p.filestore.store import BadPart, Incoming, Missing, Store
+from p2p.filestore.storing.store import BadPart, Incoming, Missing, Store
 from p2p.transfer.content import digest_of
 from p2p.transfer.parts import Parts
 from p2p.transfer.tree import Tree

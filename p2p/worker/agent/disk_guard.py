@@ -1,4 +1,4 @@
-"""Runs `p2p.filestore.job_room` on a worker, and gives it the folders of finished attempts to delete."""
+"""Runs `p2p.filestore.freeing.job_room` on a worker, and gives it the folders of finished attempts to delete."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-from p2p.filestore.job_room import CALM_SECONDS, JobRoom
+from p2p.filestore.freeing.job_room import CALM_SECONDS, JobRoom
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.quota.ballast import BALLAST_BYTES
 from p2p.worker.agent.logs.job_logs import JobLogs

@@ -22,7 +22,7 @@ from coordination.queue.commands import UNSPENT
 from coordination.queue.tables.files import Outputs
 from p2p.filestore.copy_targets import Copies
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.store import BadPart, Missing
+from p2p.filestore.storing.store import BadPart, Missing
 from p2p.runner.client import AttemptReport
 from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable

@@ -12,8 +12,8 @@ import time
 from collections.abc import Callable
 
 from coordination.errors import in_words
+from p2p.filestore.fetching.priorities import Priority
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.priorities import Priority
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.prefetch import EXPECTED_ERRORS, FREE_SHARE
 from p2p.worker.attempt.allocations import Allocations

@@ -4,7 +4,7 @@ A prefetch gets no secret, builds nothing, creates no folder for the job, and us
 its downloads with the real attempt, which does whatever is still missing and reports any problem.
 
 It never downloads from a suspected node. It also pulls the image, and prepares overlays and private copies
-(`p2p.filestore.ready_copies`). When a hint is withdrawn, the downloads stop and those copies are deleted.
+(`p2p.filestore.storing.ready_copies`). When a hint is withdrawn, the downloads stop and those copies are deleted.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from dataclasses import dataclass, field
 
 from coordination.errors import Refused, in_words
 from coordination.leader.next_hosts import MOST_PER_HOST, Hint
-from p2p.filestore.keeper import NoRoom, size_text
+from p2p.filestore.fetching.priorities import Priority
+from p2p.filestore.freeing.keeper import NoRoom, size_text
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.priorities import Priority
-from p2p.filestore.store import Missing
+from p2p.filestore.storing.store import Missing
 from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.download import Unavailable
 from p2p.transfer.tree import Tree

@@ -16,9 +16,9 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from signal import SIGHUP, SIGKILL, SIGTERM
 
-from p2p.filestore.job_room import JobRoom
-from p2p.filestore.loans import LARGE_BYTES
+from p2p.filestore.freeing.job_room import JobRoom
 from p2p.filestore.quota.limit import FULL_BYTES, TURN_SECONDS, Quota
+from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.runner.client import AttemptReport
 from p2p.runner.linux.processes import read_stat
 from p2p.system.tasks import wait_for_event

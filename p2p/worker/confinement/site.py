@@ -11,7 +11,7 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 from config.settings import WRITABLE, Settings
-from p2p.filestore.job_storage import JOBS
+from p2p.filestore.storing.job_storage import JOBS
 from p2p.runner.confinement import landlock
 from p2p.runner.confinement.policy import Policy
 from p2p.runner.confinement.private_mounts import TERMINALS

@@ -214,7 +214,7 @@ def _own_bytes(folder: Path) -> int:
 
 
 def _delete(folder: Path) -> None:
-    """An attempt that `p2p.filestore.job_storage` could not move is a link to a folder of the same name."""
+    """An attempt that `p2p.filestore.storing.job_storage` could not move is a link to a folder of the same name."""
     with suppress(OSError):
         folder_paths.file_of(folder, is_confined=True).unlink()
     with suppress(OSError):

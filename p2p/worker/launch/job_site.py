@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from config.settings import Settings
-from p2p.filestore import job_storage
+from p2p.filestore.storing import job_storage
 from p2p.system.disk import write_atomically
 from p2p.system.job_user import JobUser, Unusable
 from p2p.worker.confinement.site import ConfinementSite

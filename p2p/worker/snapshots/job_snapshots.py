@@ -22,9 +22,9 @@ from coordination.errors import Refused
 from coordination.leader.snapshots.offers import FUTILE
 from coordination.queue.commands import UNSPENT, Began
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
-from p2p.filestore.keeper import NO_ROOM
-from p2p.filestore.loans import LARGE_BYTES
+from p2p.filestore.freeing.keeper import NO_ROOM
 from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.runner.client import AttemptReport
 from p2p.runner.linux.processes import Stat, read_stat
 from p2p.system.tasks import cancel_all, spawn, wait_for_event

@@ -15,9 +15,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from p2p.filestore.job_room import JobRoom
-from p2p.filestore.loans import LARGE_BYTES
-from p2p.filestore.store import Store
+from p2p.filestore.freeing.job_room import JobRoom
+from p2p.filestore.storing.loans import LARGE_BYTES
+from p2p.filestore.storing.store import Store
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer import project_manifest
 from p2p.transfer.content import hash_file

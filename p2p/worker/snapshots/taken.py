@@ -8,9 +8,9 @@ from typing import NamedTuple
 
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
-from p2p.filestore.additions import Addition
-from p2p.filestore.loans import LARGE_BYTES
-from p2p.filestore.store import Store
+from p2p.filestore.storing.additions import Addition
+from p2p.filestore.storing.loans import LARGE_BYTES
+from p2p.filestore.storing.store import Store
 from p2p.transfer.tree import Entry, Tree
 from p2p.worker.snapshots.activity import Period
 from p2p.worker.snapshots.places import Place

@@ -12,8 +12,8 @@ from typing import NamedTuple
 from coordination.job_warnings import first_of
 from coordination.queue.tables import snapshot_ranking
 from coordination.queue.tables.snapshots import COMPLETED, RUNNING, Recorded, Snapshot
-from p2p.filestore.additions import Addition
-from p2p.filestore.store import BadPart
+from p2p.filestore.storing.additions import Addition
+from p2p.filestore.storing.store import BadPart
 from p2p.runner.confinement.behalf import thread_time
 from p2p.transfer.tree import BadTree
 from p2p.worker.folders.folder_scan import UNKNOWN, Stamp

@@ -23,8 +23,8 @@ from coordination.http.endpoint import Endpoint
 from coordination.http.link import Address, Link, LinkRefused, address
 from coordination.queue.tables.logs import StoredLog
 from p2p.cli.sync_models import command as sync_models
-from p2p.filestore import bundles, pushes
-from p2p.filestore.store import Store
+from p2p.filestore.copying import bundles, pushes
+from p2p.filestore.storing.store import Store
 from p2p.transfer.fetching.landing import Wanted, land
 from p2p.transfer.sending.scan import Scanned, scan
 from p2p.transfer.sending.upload import await_copies, upload

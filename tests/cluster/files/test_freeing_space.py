@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.filestore.loans import LARGE_BYTES
+from p2p.filestore.storing.loans import LARGE_BYTES
 from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 

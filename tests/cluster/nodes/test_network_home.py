@@ -19,7 +19,7 @@ from tests.support.servers.package_index import Index, make_wheel
 PROJECT = '[project]\nname = "mine"\nversion = "0"\nrequires-python = ">=3.11"\ndependencies = ["tiny-model"]\n'
 DELETE_CACHES = """
 from pathlib import Path
-from p2p.filestore.package_caches import PackageCaches
+from p2p.filestore.freeing.package_caches import PackageCaches
 print([part.delete() for part in PackageCaches([Path("uv")], Path("builds"), Path("builds.lock")).measure()])
 """
 

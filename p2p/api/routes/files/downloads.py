@@ -27,7 +27,7 @@ from p2p.api.server.file_body import Piece, send
 from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
 from p2p.api.server.relay import NO_HEADERS
 from p2p.filestore.backup.archive import Archive
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.storing.store import Missing, Store
 from p2p.transfer.tree import Entry, Tree, shown
 
 routes = Routes()

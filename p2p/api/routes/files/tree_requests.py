@@ -17,7 +17,7 @@ from coordination.errors import Refused
 from p2p.api.server.bodies import query_int, query_text
 from p2p.api.server.context import context
 from p2p.api.server.errors import Problem
-from p2p.filestore.store import BadPart
+from p2p.filestore.storing.store import BadPart
 from p2p.raft.storage.room import is_full
 from p2p.system import disk_space
 from p2p.transfer.content import digest_of

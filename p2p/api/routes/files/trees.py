@@ -38,11 +38,13 @@ from p2p.api.server.file_body import Piece, send
 from p2p.api.server.policy import ADMIN, LOCAL, MEMBER, NODE, Policy, Routes
 from p2p.api.server.relay import DIRECT, NO_HEADERS, NOT_HERE, elsewhere, relay
 from p2p.cluster.releases import voters_below
-from p2p.filestore import bundles, handover, priorities
 from p2p.filestore.backup.archive import Archive
-from p2p.filestore.cache_entries import CacheEntry
-from p2p.filestore.job_room import KEPT
-from p2p.filestore.store import Incoming, Missing, Store
+from p2p.filestore.copying import bundles
+from p2p.filestore.fetching import priorities
+from p2p.filestore.freeing.job_room import KEPT
+from p2p.filestore.leaving import handover
+from p2p.filestore.storing.cache_entries import CacheEntry
+from p2p.filestore.storing.store import Incoming, Missing, Store
 from p2p.system.tasks import in_thread
 from p2p.transfer.holes import LEAST_BYTES
 from p2p.transfer.listing import DATA_BYTES, WHOLE_BYTES, WHOLE_TREE, WITH_CONTENT
@@ -207,7 +209,7 @@ async def hold_bundle(request: web.Request) -> web.Response:
 
 @routes.post("/trees/bundle", Policy(NODE, LOCAL, held=True))
 async def take_bundle(request: web.Request) -> web.Response:
-    """Stores the small trees of the bundle in the body (`p2p.filestore.bundles`). Responds with ``{"has",
+    """Stores the small trees of the bundle in the body (`p2p.filestore.copying.bundles`). Responds with ``{"has",
     "free_bytes"}``, where `has` lists the roots of those that are verified and on this node's disk."""
     check_query(request)
     return answer(request, await context(request).files.take_bundle(await read_raw(request)))
@@ -261,7 +263,7 @@ async def verify(request: web.Request) -> web.StreamResponse:
 
 @routes.get("/trees", Policy(MEMBER, LOCAL))
 async def bundle(request: web.Request) -> web.Response:
-    """Returns this node's small trees among ?roots= as a bundle (`p2p.filestore.bundles`)."""
+    """Returns this node's small trees among ?roots= as a bundle (`p2p.filestore.copying.bundles`)."""
     files = context(request).files
     return web.Response(body=await files.run(bundles.pack, files.store, _roots_of(request)), content_type=BYTES)
 

@@ -18,7 +18,7 @@ from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.policy import LOCAL, NODE, Policy, Routes
 from p2p.filestore.node_files import HOLD_SECONDS, NodeFiles
-from p2p.filestore.store import Missing
+from p2p.filestore.storing.store import Missing
 from p2p.filestore.untrusted.deposits import Deposit
 from p2p.transfer.parts import ranges
 

@@ -19,8 +19,8 @@ from p2p.api.server.errors import Problem
 from p2p.api.server.other_nodes import from_leader
 from p2p.cluster.peer_client import PeerRefused
 from p2p.cluster.releases import is_below, voters_below
-from p2p.filestore.store import Missing
-from p2p.filestore.tree_reader import TreeReader
+from p2p.filestore.fetching.tree_reader import TreeReader
+from p2p.filestore.storing.store import Missing
 from p2p.runner.stream import Stream
 from p2p.system.ids import NodeId
 from p2p.transfer.download import Unavailable

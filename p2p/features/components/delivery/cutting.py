@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from p2p.features.components.delivery.editions import EMPTY, Piece, Read, Version
 from p2p.features.components.sqlite.committed import HEADER_BYTES, Committed
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.content import CHUNK_BYTES, digest_of, read_fully
 from p2p.transfer.holes import is_hole, write_end

@@ -17,7 +17,7 @@ from p2p.features.components.delivery.local_folder import LocalFolder, has_conte
 from p2p.features.components.delivery.plan import Plan, Write
 from p2p.features.components.sqlite import in_place, rows
 from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, Busy, is_database
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.transfer.content import digest_of, read_fully
 from p2p.worker.folders.folder_scan import open_quietly
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from coordination.leader.components.following import Serial
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.storing.store import Missing, Store
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES, chunk_length, digest_of, digests_of, object_id
 from p2p.transfer.durable import write_behind

@@ -22,7 +22,7 @@ from p2p.features.components.delivery.local_folder import LocalFolder, has_conte
 from p2p.features.components.delivery.plan import Plan, Write
 from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, is_database
 from p2p.features.components.sqlite.rows import last_rows
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.transfer.content import CHUNK_BYTES, read_fully, read_start
 from p2p.transfer.holes import LEAST_BYTES, data_ranges, may_have_holes
 from p2p.worker.folders import job_moves

@@ -30,7 +30,7 @@ from p2p.features.components.delivery.repetitions import Repetitions
 from p2p.features.components.delivery.unread_ends import UnreadEnds
 from p2p.features.components.sqlite.committed import HEADER_BYTES, Busy, is_database
 from p2p.features.components.sqlite.rows import last_rows
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.runner.confinement.behalf import by_node
 from p2p.system.syscalls import sync_file_system
 from p2p.transfer.content import hash_file

@@ -23,8 +23,8 @@ from p2p.features.components.delivery.followed_folder import FollowedFolder
 from p2p.features.components.delivery.ledger import CORRUPT, HALF_PATCHED, Row, unpacked_rows, unpacked_serials
 from p2p.features.components.delivery.local_folder import has_content, mtime_of
 from p2p.features.components.delivery.volumes import unpack
-from p2p.filestore.loans import LARGE_BYTES
-from p2p.filestore.store import Store
+from p2p.filestore.storing.loans import LARGE_BYTES
+from p2p.filestore.storing.store import Store
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import BadTree, Entry, shown

@@ -12,7 +12,7 @@ from pathlib import Path
 from p2p.features.components.delivery.cutting import line_start, reader
 from p2p.features.components.delivery.editions import EMPTY, Content, Kind, Piece, Version
 from p2p.features.components.delivery.local_folder import opened
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.content import CHUNK_BYTES
 

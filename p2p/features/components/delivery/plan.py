@@ -14,7 +14,7 @@ from p2p.features.components.delivery import lines
 from p2p.features.components.delivery.editions import Content, Edition, Kind, Version
 from p2p.features.components.delivery.ledger import DELETED_UPLOAD, LOST, Ledger, Row
 from p2p.features.components.delivery.local_folder import LocalFolder
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.worker.snapshots import names
 
 

@@ -13,7 +13,7 @@ from functools import partial
 from coordination.leader.components.following import FINAL, Announcement, Ticket
 from p2p.features.components.delivery.source_folder import Made, SourceFolder
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.store import BadPart
+from p2p.filestore.storing.store import BadPart
 from p2p.system.tasks import cancel_all, wait_for_event
 from p2p.transfer.tree import BadTree
 from p2p.worker.agent.dispatcher_client import DispatcherClient

@@ -19,8 +19,8 @@ from p2p.features.components.delivery.cutting import Cut, Cutter
 from p2p.features.components.delivery.editions import Kind, Version
 from p2p.features.components.delivery.truncations import MOST_FILES, Truncations
 from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, Busy, Locked, committed, is_database
-from p2p.filestore.loans import LARGE_BYTES
-from p2p.filestore.store import Store
+from p2p.filestore.storing.loans import LARGE_BYTES
+from p2p.filestore.storing.store import Store
 from p2p.system.syscalls import birth_time_ns
 from p2p.transfer.content import CHUNK_BYTES, hash_file
 from p2p.transfer.tree import Entry

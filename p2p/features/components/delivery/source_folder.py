@@ -18,7 +18,7 @@ from p2p.features.components.delivery.editions import Kind, Notes, Piece, Versio
 from p2p.features.components.delivery.source_files import SourceFiles, Withheld
 from p2p.features.components.delivery.source_streams import Streams
 from p2p.features.components.delivery.volumes import Volumes
-from p2p.filestore.store import BadPart
+from p2p.filestore.storing.store import BadPart
 from p2p.runner.confinement.behalf import thread_time
 from p2p.transfer.tree import BadTree
 from p2p.worker.folders.folder_scan import UNKNOWN, Stamp

@@ -14,7 +14,7 @@ import msgpack
 
 from coordination.leader.components.following import Offer, Origin
 from p2p.features.components.delivery.editions import EMPTY, Content, Edition, Notes, Piece, Version
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.transfer.tree import MAX_BYTES, BadTree, Entry, Tree, check_entry, shown, tree_of
 
 FORMAT = 1

@@ -33,9 +33,9 @@ from typing import NamedTuple
 
 import msgpack
 
-from p2p.filestore.keeper import NoRoom
-from p2p.filestore.store import Store
-from p2p.filestore.unpack import Write
+from p2p.filestore.freeing.keeper import NoRoom
+from p2p.filestore.storing.store import Store
+from p2p.filestore.storing.unpack import Write
 from p2p.runner.confinement import behalf
 from p2p.system import disk_space
 from p2p.system.reach import Reach

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from config.urls import default_path
 from coordination import job_warnings
-from p2p.filestore.package_caches import Deletable
+from p2p.filestore.freeing.package_caches import Deletable
 from p2p.runner.containers import hub_home
 from p2p.transfer.content import digest_of
 from p2p.worker.agent.inputs import hub_view

@@ -14,10 +14,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from p2p.filestore.keeper import size_text
+from p2p.filestore.freeing.keeper import size_text
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.remote_fetch import NO_ROOM, shown
-from p2p.filestore.store import Missing
+from p2p.filestore.storing.store import Missing
 from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
 from p2p.system import disk_space
 from p2p.system.tasks import cancel_all

@@ -12,8 +12,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from p2p.filestore.cache_entries import CacheEntry
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.storing.cache_entries import CacheEntry
+from p2p.filestore.storing.store import Missing, Store
 from p2p.filestore.tree_cache import Wanted
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.sending.scan import scan

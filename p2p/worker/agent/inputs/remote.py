@@ -19,9 +19,9 @@ from typing import NamedTuple
 from config.urls import is_of_hub
 from coordination.causes import INPUT_NOT_FOUND
 from coordination.jobs.lane import url_tag
+from p2p.filestore.fetching.shared_work import SharedWork
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.remote_fetch import BUSY, MISNAMED, NO_ROOM, NOT_FOUND, UNREACHABLE, Revision, shown
-from p2p.filestore.shared_work import SharedWork
 from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
 from p2p.transfer.content import digest_of
 from p2p.transfer.download import Unavailable

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from contextlib import ExitStack
 
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.transfer.download import Unavailable
 from p2p.transfer.fetching.layout import Layout, Placed, lay_out, parents
 from p2p.transfer.tree import BadTree, Tree, shown, tree_of

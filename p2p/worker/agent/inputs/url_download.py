@@ -15,7 +15,7 @@ from typing import Any
 from p2p.filestore import remote_fetch
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.remote_fetch import ANSWER, CONTENT, ORDER, WAITING, shown
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.startup import import_path
 from p2p.system import disk_space
 from p2p.transfer.download import Unavailable

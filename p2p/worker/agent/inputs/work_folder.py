@@ -21,13 +21,13 @@ from pathlib import Path
 
 from coordination import job_warnings
 from coordination.jobs.values import ignored_files
-from p2p.filestore.keeper import NoRoom
+from p2p.filestore.freeing.keeper import NoRoom
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.remote_fetch import is_remote, shown
-from p2p.filestore.shared_folder import SINGLE
-from p2p.filestore.store import Missing
+from p2p.filestore.storing.shared_folder import SINGLE
+from p2p.filestore.storing.store import Missing
+from p2p.filestore.storing.unpack import fill, unpack
 from p2p.filestore.tree_cache import TreeCache
-from p2p.filestore.unpack import fill, unpack
 from p2p.system.job_user import acting
 from p2p.transfer.durable import delete
 from p2p.transfer.sending.omitted import STEP_OUTPUT

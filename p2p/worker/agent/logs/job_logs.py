@@ -29,9 +29,9 @@ from coordination.errors import Refused
 from coordination.queue.commands import AttemptLog
 from coordination.queue.tables.logs import EMPTY
 from p2p.cluster.transient import TRANSIENT_ERRORS
-from p2p.filestore.additions import Addition
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.store import Missing
+from p2p.filestore.storing.additions import Addition
+from p2p.filestore.storing.store import Missing
 from p2p.runner.client import AttemptReport
 from p2p.system.tasks import cancel_all, spawn, wait_for_event
 from p2p.worker.agent.logs.empty_logs import EmptyLogs

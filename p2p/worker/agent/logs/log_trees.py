@@ -22,8 +22,8 @@ from typing import IO, NamedTuple
 
 import msgpack
 
-from p2p.filestore.additions import Addition
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.storing.additions import Addition
+from p2p.filestore.storing.store import Missing, Store
 from p2p.runner.masking import Mask
 from p2p.runner.stream import KeptRange, Stream
 from p2p.transfer.content import CHUNK_BYTES, digest_of, read_fully

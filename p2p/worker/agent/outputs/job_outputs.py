@@ -11,8 +11,8 @@ import os
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from coordination.queue.tables.files import Outputs
-from p2p.filestore.drafts import Content
-from p2p.filestore.store import Store
+from p2p.filestore.storing.drafts import Content
+from p2p.filestore.storing.store import Store
 from p2p.transfer.tree import BadTree, tree_of
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, may_fall_back
 from p2p.worker.attempt.local_job import LocalJob

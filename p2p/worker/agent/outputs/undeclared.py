@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination.job_warnings import FILES_NOT_KEPT, MOST_NAMED, SOME_OUTPUTS_DROPPED, JobWarning, first_of
-from p2p.filestore.keeper import size_text
+from p2p.filestore.freeing.keeper import size_text
 from p2p.runner.confinement.behalf import by_node, thread_time
 from p2p.transfer.sending.scan import Scanned, scan
 from p2p.transfer.tree import MAX_ENTRIES, shown

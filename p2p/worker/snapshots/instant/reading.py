@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Set
 from time import sleep, time_ns
 from typing import TypeVar
 
-from p2p.filestore.loans import LARGE_BYTES
+from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.runner.confinement.behalf import by_node
 from p2p.worker.folders.folder_scan import UNKNOWN, Stamp
 from p2p.worker.snapshots import timing

@@ -11,7 +11,7 @@ import posixpath
 from collections.abc import Collection, Mapping, Set
 from typing import NamedTuple
 
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.transfer.project_manifest import ABOVE, PATH, ProjectManifest
 from p2p.transfer.tree import BadTree, Tree
 from p2p.worker.attempt.local_job import LocalJob

@@ -38,7 +38,7 @@ from p2p.worker.workspace import mount_rules
 
 SCRIPT_BYTES = 64 << 10
 ASIDE = ".earlier"  # the suffix of an earlier attempt's directory that a link has replaced
-_STORAGE = re.compile(r"\.?p2p-jobs-[0-9a-f]{16}")  # see `p2p.filestore.job_storage`
+_STORAGE = re.compile(r"\.?p2p-jobs-[0-9a-f]{16}")  # see `p2p.filestore.storing.job_storage`
 
 
 def arrange(job: LocalJob, contents: Contents, *, is_alone: bool) -> list[JobWarning]:

@@ -20,9 +20,9 @@ from coordination import job_warnings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.job_warnings import JobWarning
 from coordination.jobs.values.output_paths import WHOLE_DIRECTORY
-from p2p.filestore.fetches import AGAIN_SECONDS, PATIENCE_SECONDS
+from p2p.filestore.fetching.fetches import AGAIN_SECONDS, PATIENCE_SECONDS
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.store import Missing
+from p2p.filestore.storing.store import Missing
 from p2p.system.job_user import acting
 from p2p.transfer.download import Unavailable
 from p2p.transfer.project_manifest import ABOVE

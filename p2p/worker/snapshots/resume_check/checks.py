@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import msgpack
 
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.storing.store import Missing, Store
 from p2p.runner.confinement.behalf import thread_time
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.folders.folder_scan import Stamp, read_manifest

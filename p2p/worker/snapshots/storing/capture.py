@@ -18,8 +18,8 @@ from itertools import filterfalse, zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.filestore.loans import LARGE_BYTES
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.storing.loans import LARGE_BYTES
+from p2p.filestore.storing.store import Missing, Store
 from p2p.system import disk_space
 from p2p.transfer.content import digests_of, read_chunks
 from p2p.transfer.durable import delete

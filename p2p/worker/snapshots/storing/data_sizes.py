@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from p2p.filestore.loans import LARGE_BYTES
+from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.transfer.holes import data_bytes
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.places import Listing, Places

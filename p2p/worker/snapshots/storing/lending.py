@@ -1,12 +1,12 @@
-"""Lends the large files of a job to the node's store (`p2p.filestore.loans`), instead of copying them. Blocks."""
+"""Lends a job's large files to the node's store (`p2p.filestore.storing.loans`), instead of copying them. Blocks."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 
-from p2p.filestore.loans import LARGE_BYTES, MOST, Loan, Loans, can_lend, can_stay_open
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.storing.loans import LARGE_BYTES, MOST, Loan, Loans, can_lend, can_stay_open
+from p2p.filestore.storing.store import Missing, Store
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.content import read_chunks
 from p2p.transfer.durable import write_behind

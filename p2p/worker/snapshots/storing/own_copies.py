@@ -1,7 +1,7 @@
 """Limits the disk space that an attempt's snapshots take on its own host. Blocks.
 
 Beyond the program's files, they may take the size of one save. Older snapshots are then left to the nodes that have
-copies. `p2p.filestore.job_room` asks for more when the disk is short.
+copies. `p2p.filestore.freeing.job_room` asks for more when the disk is short.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import time
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from p2p.filestore.job_room import JobRoom
+from p2p.filestore.freeing.job_room import JobRoom
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.storing.capture import Capture
 from p2p.worker.snapshots.storing.saves import ALIKE

@@ -9,7 +9,7 @@ import math
 from collections import Counter
 from collections.abc import Callable
 
-from p2p.filestore.loans import LARGE_BYTES
+from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.worker.snapshots.names import is_status, parent_of
 from p2p.worker.snapshots.places import Listing
 

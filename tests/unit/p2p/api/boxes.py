@@ -52,7 +52,7 @@ from p2p.features.interactive.entrance import Entries
 from p2p.features.interactive.routes import ENTRIES
 from p2p.features.on_node import ROUTES
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.process_watch import JobView
 from p2p.monitoring.drift.watch import DriftWatch

@@ -8,7 +8,7 @@ import socket
 from types import SimpleNamespace
 
 from p2p.api.routes.jobs.ports import local_ports
-from p2p.filestore.shared_work import SharedWork
+from p2p.filestore.fetching.shared_work import SharedWork
 
 
 async def test_simultaneous_connections_share_one_lookup_and_later_ones_look_again():

@@ -13,7 +13,7 @@ import pytest
 
 from p2p.deploy import join
 from p2p.deploy.onhost import node_client
-from p2p.filestore import job_storage
+from p2p.filestore.storing import job_storage
 from tests.unit.p2p.deploy.fake_fleet import FakeFleet
 
 QUEUE = (

@@ -14,8 +14,8 @@ from config.settings import FileSettings
 from coordination.errors import Refused
 from coordination.leader.files.cached_trees import CacheReport, Request, Turn
 from coordination.leader.files.holders import FileHolders
-from p2p.filestore.cache_reports import CacheReports
-from p2p.filestore.store import Store
+from p2p.filestore.reporting.cache_reports import CacheReports
+from p2p.filestore.storing.store import Store
 from p2p.transfer.download import Unavailable
 from p2p.transfer.tree import Tree
 

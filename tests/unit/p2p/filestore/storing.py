@@ -15,7 +15,7 @@ from collections.abc import Callable
 from itertools import count
 from pathlib import Path
 
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.transfer import packs
 from p2p.transfer.sending.scan import Scanned, scan
 from p2p.transfer.tree import Tree

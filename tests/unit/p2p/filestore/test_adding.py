@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from p2p.filestore import flush
-from p2p.filestore import store as store_module
-from p2p.filestore.loans import Loan
-from p2p.filestore.store import BadPart, Missing, Store
+from p2p.filestore.storing import flush
+from p2p.filestore.storing import store as store_module
+from p2p.filestore.storing.loans import Loan
+from p2p.filestore.storing.store import BadPart, Missing, Store
 from tests.unit.p2p.transfer.trees import in_memory
 
 EXT4 = 0xEF53

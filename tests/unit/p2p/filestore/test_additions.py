@@ -1,8 +1,8 @@
 import asyncio
 import stat
 
-from p2p.filestore.additions import Addition, Additions
-from p2p.filestore.store import BadPart, Store
+from p2p.filestore.storing.additions import Addition, Additions
+from p2p.filestore.storing.store import BadPart, Store
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import Entry, tree_of
 

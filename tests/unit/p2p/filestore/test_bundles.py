@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from p2p.filestore import bundles
-from p2p.filestore.store import Store
+from p2p.filestore.copying import bundles
+from p2p.filestore.storing.store import Store
 from p2p.transfer.sending.scan import scan
 
 
@@ -37,7 +37,7 @@ def copy(source, target, roots):
 def test_a_bundle_is_stored_without_a_flush_per_tree(source, target, monkeypatch):
     roots = [add(source, f"f{n}", str(n).encode()) for n in range(60)]
     flushes = []
-    monkeypatch.setattr("p2p.filestore.flush.unwritten_bytes", lambda: 0)
+    monkeypatch.setattr("p2p.filestore.storing.flush.unwritten_bytes", lambda: 0)
     monkeypatch.setattr(os, "fsync", flushes.append)
     assert copy(source, target, roots) == set(roots)
     assert len(flushes) == 1

@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 from config.settings import FileSettings
-from p2p.filestore import cache_limits
-from p2p.filestore.cache_entries import CacheEntry
-from p2p.filestore.cache_limits import CacheLimits
-from p2p.filestore.keeper import NoRoom
-from p2p.filestore.package_caches import PackageCaches
+from p2p.filestore.freeing import cache_limits
+from p2p.filestore.freeing.cache_limits import CacheLimits
+from p2p.filestore.freeing.keeper import NoRoom
+from p2p.filestore.freeing.package_caches import PackageCaches
+from p2p.filestore.storing.cache_entries import CacheEntry
 from tests.unit.p2p.filestore.test_keeper import HOUR, KeptStore
 from tests.unit.p2p.transfer.trees import kept, written
 

@@ -11,10 +11,10 @@ import pytest
 
 from coordination.leader.files.holders import ARCHIVE
 from p2p.cluster.network import Network
-from p2p.filestore import evacuation
-from p2p.filestore.evacuation import Evacuation, Shortfall
-from p2p.filestore.outgoing_copies import OutgoingCopies
-from p2p.filestore.store import Held
+from p2p.filestore.copying.outgoing_copies import OutgoingCopies
+from p2p.filestore.leaving import evacuation
+from p2p.filestore.leaving.evacuation import Evacuation, Shortfall
+from p2p.filestore.storing.store import Held
 
 LONG_LIVED = {"a": False, "b": False}
 

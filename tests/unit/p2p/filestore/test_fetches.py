@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from coordination.http.link import Address
-from p2p.filestore import fetches
-from p2p.filestore.fetches import Fetch, Fetches
-from p2p.filestore.store import Store
+from p2p.filestore.fetching import fetches
+from p2p.filestore.fetching.fetches import Fetch, Fetches
+from p2p.filestore.storing.store import Store
 from p2p.transfer import download
 from p2p.transfer.download import Pace
 from tests.support.patience import HUNG

@@ -14,7 +14,7 @@ from coordination.alerts import AlertBook
 from coordination.events import EventBus
 from coordination.leader.files.holders import FilesReport
 from coordination.queue import commands as c
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.loops.file_alerts import GATHER_SECONDS, PATIENCE_SECONDS, UNPROTECTED_SECONDS, FileAlertsLoop
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 

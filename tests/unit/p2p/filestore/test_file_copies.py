@@ -18,7 +18,7 @@ from coordination.queue import commands as c
 from coordination.queue.tables import changed_roots
 from p2p.cluster.membership.link_report import LinkReport
 from p2p.cluster.membership.member import State
-from p2p.filestore.priorities import Priority
+from p2p.filestore.fetching.priorities import Priority
 from p2p.loops.file_copies import LOST_AFTER, MOST_PER_NODE, REPORT_SECONDS, FileCopiesLoop
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 from tests.unit.p2p.monitoring.alerting.test_dead_nodes import Gossip
@@ -206,7 +206,7 @@ async def test_files_that_only_dead_nodes_had_are_lost_until_one_is_back(replica
 async def test_backlog_is_copied_without_further_surveys_and_fewest_copies_first(
     replicator: Replicator, monkeypatch
 ) -> None:
-    monkeypatch.setattr("p2p.filestore.bulk_copies.LEAST_COPIES", 1_000)
+    monkeypatch.setattr("p2p.filestore.copying.bulk_copies.LEAST_COPIES", 1_000)
     roots = many(100)
     for root in (*roots, C):
         replicator.name(root, copies=3)

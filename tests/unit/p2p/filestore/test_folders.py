@@ -10,9 +10,9 @@ from pathlib import Path
 import msgpack
 import pytest
 
-from p2p.filestore import shared_folder
-from p2p.filestore.store import Missing, Store
-from p2p.filestore.unpack import unpack
+from p2p.filestore.storing import shared_folder
+from p2p.filestore.storing.store import Missing, Store
+from p2p.filestore.storing.unpack import unpack
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import tree_of
 from tests.unit.p2p.transfer.trees import LARGE, bring, look, written

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from p2p.filestore.store import Store
-from p2p.filestore.unpack import unpack
+from p2p.filestore.storing.store import Store
+from p2p.filestore.storing.unpack import unpack
 from p2p.transfer import packs
 from p2p.transfer.download import Download, _Batch
 from p2p.transfer.sending.scan import Scanned, scan

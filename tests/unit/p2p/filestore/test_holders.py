@@ -12,8 +12,8 @@ import pytest
 
 from coordination.errors import Refused
 from coordination.leader.files.holders import FileHolders, FilesReport
-from p2p.filestore import report_schedule
-from p2p.filestore.report_schedule import ReportSchedule
+from p2p.filestore.reporting import report_schedule
+from p2p.filestore.reporting.report_schedule import ReportSchedule
 from p2p.loops import file_report
 from p2p.loops.file_report import FileReportLoop
 

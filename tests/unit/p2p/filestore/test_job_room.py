@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from config.settings import FileSettings
-from p2p.filestore.job_room import KEPT, JobRoom
-from p2p.filestore.keeper import Keeper
-from p2p.filestore.store import Store
+from p2p.filestore.freeing.job_room import KEPT, JobRoom
+from p2p.filestore.freeing.keeper import Keeper
+from p2p.filestore.storing.store import Store
 from tests.unit.p2p.transfer.sources import serving
 
 

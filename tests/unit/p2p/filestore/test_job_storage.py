@@ -9,8 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from p2p.filestore import job_storage
-from p2p.filestore.job_storage import FOLDERS, PROJECT_FILES
+from p2p.filestore.storing import job_storage
+from p2p.filestore.storing.job_storage import FOLDERS, PROJECT_FILES
 from p2p.worker.folders.job_folders import JobFolders
 
 

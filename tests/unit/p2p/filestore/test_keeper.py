@@ -15,11 +15,11 @@ import pytest
 
 from config.settings import FileSettings
 from coordination.errors import Refused
-from p2p.filestore import keeper
-from p2p.filestore.job_use import NO_JOBS
-from p2p.filestore.keeper import SETTLED_SECONDS, YOUNG_SECONDS, Keeper
-from p2p.filestore.space import FileSpace
-from p2p.filestore.store import Store
+from p2p.filestore.freeing import keeper
+from p2p.filestore.freeing.job_use import NO_JOBS
+from p2p.filestore.freeing.keeper import SETTLED_SECONDS, YOUNG_SECONDS, Keeper
+from p2p.filestore.freeing.space import FileSpace
+from p2p.filestore.storing.store import Store
 from p2p.loops.file_keeper import FileKeeperLoop
 from tests.support.patience import HUNG
 from tests.unit.p2p.transfer.trees import kept, written

@@ -8,11 +8,11 @@ from contextlib import ExitStack
 
 import pytest
 
-from p2p.filestore import local_parts
-from p2p.filestore.fetches import Fetches
-from p2p.filestore.keeper import COMING_SECONDS
-from p2p.filestore.priorities import Priority
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.fetching import local_parts
+from p2p.filestore.fetching.fetches import Fetches
+from p2p.filestore.fetching.priorities import Priority
+from p2p.filestore.freeing.keeper import COMING_SECONDS
+from p2p.filestore.storing.store import Missing, Store
 from p2p.filestore.untrusted.deposits import Deposit, Proofs
 from p2p.transfer import incoming
 from p2p.transfer.content import CHUNK_BYTES

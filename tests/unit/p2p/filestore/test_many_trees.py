@@ -7,8 +7,9 @@ import random
 
 import pytest
 
-from p2p.filestore import flush, keeper
-from p2p.filestore.store import Store
+from p2p.filestore.freeing import keeper
+from p2p.filestore.storing import flush
+from p2p.filestore.storing.store import Store
 from tests.unit.p2p.filestore.test_growth import lines_run
 from tests.unit.p2p.filestore.test_keeper import HOUR, KeptStore
 from tests.unit.p2p.transfer.trees import in_memory

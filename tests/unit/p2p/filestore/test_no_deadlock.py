@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from config.settings import FileSettings
-from p2p.filestore.fetches import Fetches
+from p2p.filestore.fetching.fetches import Fetches
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from tests.support.patience import HUNG
 from tests.unit.p2p.filestore.test_node_files import Cluster, Leader
 

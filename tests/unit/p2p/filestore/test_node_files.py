@@ -15,10 +15,11 @@ from coordination.errors import Refused
 from coordination.queue.commands import LEVEL
 from p2p.cluster.membership.member import State
 from p2p.cluster.peer_client import Route, routes
-from p2p.filestore import node_files, slowness
-from p2p.filestore.fetches import Fetch
+from p2p.filestore import node_files
+from p2p.filestore.fetching import slowness
+from p2p.filestore.fetching.fetches import Fetch
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.storing.store import Missing, Store
 from p2p.transfer.sending.scan import scan
 from tests.support.patience import HUNG
 from tests.unit.p2p.monitoring.alerting.test_dead_nodes import Gossip

@@ -8,8 +8,8 @@ import math
 import pytest
 
 from p2p.cluster.network import Network
-from p2p.filestore import outgoing_copies
-from p2p.filestore.outgoing_copies import OutgoingCopies
+from p2p.filestore.copying import outgoing_copies
+from p2p.filestore.copying.outgoing_copies import OutgoingCopies
 
 SIZE = 100_000_000
 SLOW = 1_250_000

@@ -11,15 +11,15 @@ from pathlib import Path
 import pytest
 
 from coordination.http.link import Links
-from p2p.filestore import objects, shared_folder
-from p2p.filestore import store as store_module
 from p2p.filestore.backup import restore
 from p2p.filestore.backup.archive import Archive, chunk_key
 from p2p.filestore.backup.bucket import open_bucket
 from p2p.filestore.backup.save import FolderSource, Saver
-from p2p.filestore.keeper import PACKED_SECONDS
-from p2p.filestore.store import Missing, Store
-from p2p.filestore.unpack import unpack
+from p2p.filestore.freeing.keeper import PACKED_SECONDS
+from p2p.filestore.storing import objects, shared_folder
+from p2p.filestore.storing import store as store_module
+from p2p.filestore.storing.store import Missing, Store
+from p2p.filestore.storing.unpack import unpack
 from p2p.transfer import packs
 from p2p.transfer.content import digest_of
 from p2p.transfer.sending.scan import Scanned, scan

@@ -9,10 +9,11 @@ from contextlib import ExitStack
 import pytest
 
 from coordination.http.link import LinkRefused
-from p2p.filestore import fetches, node_files
-from p2p.filestore.fetches import Fetches
-from p2p.filestore.priorities import Priority
-from p2p.filestore.store import Store
+from p2p.filestore import node_files
+from p2p.filestore.fetching import fetches
+from p2p.filestore.fetching.fetches import Fetches
+from p2p.filestore.fetching.priorities import Priority
+from p2p.filestore.storing.store import Store
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.download import Pace
 from tests.support.patience import HUNG

@@ -6,9 +6,9 @@ from collections import Counter
 import pytest
 
 from coordination.http.link import LinkBroken, LinkRefused
-from p2p.filestore import bundles, outgoing_copies, pushes
-from p2p.filestore.pushes import Pushes
-from p2p.filestore.store import Held
+from p2p.filestore.copying import bundles, outgoing_copies, pushes
+from p2p.filestore.copying.pushes import Pushes
+from p2p.filestore.storing.store import Held
 from tests.support.patience import HUNG
 from tests.unit.p2p.filestore.test_node_files import here  # noqa: F401
 

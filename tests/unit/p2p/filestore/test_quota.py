@@ -14,12 +14,12 @@ import pytest
 
 from config.settings import FileSettings
 from coordination.scheduling.fit import Offer
-from p2p.filestore.keeper import Keeper
-from p2p.filestore.loans import LARGE_BYTES, Loan, Loans
+from p2p.filestore.freeing.keeper import Keeper
 from p2p.filestore.quota import limit, probe
 from p2p.filestore.quota.ballast import BALLAST_BYTES
 from p2p.filestore.quota.limit import Quota
-from p2p.filestore.store import Store
+from p2p.filestore.storing.loans import LARGE_BYTES, Loan, Loans
+from p2p.filestore.storing.store import Store
 from p2p.runner.client import AttemptReport
 from p2p.system import disk_space
 from p2p.transfer.sending.scan import scan

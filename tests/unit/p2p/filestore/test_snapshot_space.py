@@ -15,8 +15,8 @@ from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.files.spare_snapshots import Spare
-from p2p.filestore.keeper import Keeper
-from p2p.filestore.snapshot_space import SnapshotSpace, choose
+from p2p.filestore.freeing.keeper import Keeper
+from p2p.filestore.freeing.snapshot_space import SnapshotSpace, choose
 from p2p.transfer.sending.scan import scan
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 from tests.unit.p2p.filestore.test_keeper import KeptStore

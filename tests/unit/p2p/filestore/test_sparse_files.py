@@ -10,14 +10,14 @@ import pytest
 from coordination.http.link import Links
 from p2p.features.components.delivery import file_updates
 from p2p.features.components.delivery.editions import Content, Piece, Version
-from p2p.filestore import local_parts
 from p2p.filestore.backup.archive import Archive
 from p2p.filestore.backup.bucket import open_bucket
 from p2p.filestore.backup.save import FolderSource, Saver
-from p2p.filestore.keeper import NoRoom
-from p2p.filestore.loans import Loan
-from p2p.filestore.store import Incoming, Store
-from p2p.filestore.unpack import unpack
+from p2p.filestore.fetching import local_parts
+from p2p.filestore.freeing.keeper import NoRoom
+from p2p.filestore.storing.loans import Loan
+from p2p.filestore.storing.store import Incoming, Store
+from p2p.filestore.storing.unpack import unpack
 from p2p.transfer import incoming
 from p2p.transfer.content import CHUNK_BYTES, digest_of
 from p2p.transfer.holes import zero_digest

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from p2p.filestore import drafts
-from p2p.filestore.store import BadPart, Missing, Store
+from p2p.filestore.storing import drafts
+from p2p.filestore.storing.store import BadPart, Missing, Store
 from p2p.transfer.sending.scan import scan
 from tests.unit.p2p.transfer.trees import LARGE, bring, kept, written
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import decode
 from tests.support.nodes import ROOT

@@ -16,7 +16,7 @@ import pytest
 
 from coordination.shared_log import LogEnd, WrittenEvents
 from p2p.api.server import file_body
-from p2p.filestore import flush
+from p2p.filestore.storing import flush
 from p2p.runner.linux import processes
 from p2p.system import syscalls
 from p2p.system.syscalls import ProcessHandle, first_ready

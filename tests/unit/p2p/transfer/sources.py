@@ -11,7 +11,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 from coordination.http.link import Address, address
-from p2p.filestore.store import Incoming, Store
+from p2p.filestore.storing.store import Incoming, Store
 from p2p.transfer.content import CHUNK_BYTES, read_fully
 from p2p.transfer.parts import Parts, ranges
 from p2p.transfer.sending.scan import scan

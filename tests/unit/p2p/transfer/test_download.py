@@ -13,7 +13,7 @@ import pytest
 
 from coordination.http import link
 from coordination.http.link import Links
-from p2p.filestore.store import Incoming, Store
+from p2p.filestore.storing.store import Incoming, Store
 from p2p.transfer import download, listing
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.download import Download, Stopped, Unavailable, fetch_tree

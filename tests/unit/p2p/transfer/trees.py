@@ -6,7 +6,7 @@ import stat
 import tempfile
 from pathlib import Path
 
-from p2p.filestore.store import Incoming, Store
+from p2p.filestore.storing.store import Incoming, Store
 from p2p.transfer.content import CHUNK_BYTES, digest_of, hash_file
 from p2p.transfer.sending.scan import Scanned, scan
 from p2p.transfer.tree import Entry, Tree, tree_of

@@ -11,8 +11,9 @@ import pytest
 from coordination.errors import Refused
 from coordination.queue.commands import LEVEL, PUSHED_TREES
 from p2p.api.routes.files import trees
-from p2p.filestore import bundles, node_files, pushes
+from p2p.filestore import node_files
 from p2p.filestore.copy_targets import ESTABLISHED
+from p2p.filestore.copying import bundles, pushes
 from p2p.transfer import listing, stripes
 from p2p.transfer.download import Pace
 from p2p.transfer.fetching.landing import Wanted, land
@@ -64,7 +65,7 @@ async def pair(tmp_path, monkeypatch):
     monkeypatch.setattr(node_files, "POLL_SECONDS", HUNG)
     monkeypatch.setattr(pushes, "RESPONSE_SECONDS", HUNG)
     monkeypatch.setattr(listing, "LATE_SECONDS", HUNG)
-    monkeypatch.setattr("p2p.filestore.fetches.NEARER_SECONDS", HUNG)
+    monkeypatch.setattr("p2p.filestore.fetching.fetches.NEARER_SECONDS", HUNG)
     async with boxes(tmp_path, "a b") as nodes:
         yield Pair(nodes, tmp_path)
 

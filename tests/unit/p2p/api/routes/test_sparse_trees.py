@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from coordination.http.link import Address, Link, Links, address
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.download import Download, fetch_listing
 from p2p.transfer.sending.scan import Scanned, scan

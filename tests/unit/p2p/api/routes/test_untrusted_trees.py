@@ -13,7 +13,7 @@ import pytest
 from coordination.errors import Refused
 from coordination.http.link import Links, address
 from coordination.leader.grants import Rights
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.filestore.untrusted import readers
 from p2p.filestore.untrusted.depositor import Depositor
 from p2p.transfer.content import CHUNK_BYTES

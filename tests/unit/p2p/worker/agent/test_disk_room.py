@@ -11,9 +11,9 @@ import pytest
 
 from config.settings import FileSettings
 from coordination.scheduling.fit import Offer
-from p2p.filestore.job_room import JobRoom
-from p2p.filestore.keeper import Keeper
-from p2p.filestore.store import Store
+from p2p.filestore.freeing.job_room import JobRoom
+from p2p.filestore.freeing.keeper import Keeper
+from p2p.filestore.storing.store import Store
 from p2p.worker.agent.disk_guard import DiskGuard, FinishedFolders
 from p2p.worker.attempt.allocations import Allocations
 from tests.support.patience import HUNG

@@ -17,9 +17,9 @@ import pytest
 from coordination.errors import Refused
 from coordination.queue.tables.logs import EMPTY
 from coordination.scheduling.fit import Offer
-from p2p.filestore.additions import Additions
 from p2p.filestore.copy_targets import Copies
-from p2p.filestore.store import Store
+from p2p.filestore.storing.additions import Additions
+from p2p.filestore.storing.store import Store
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.logs import empty_logs, job_logs

@@ -9,8 +9,8 @@ import pytest
 
 from coordination.leader.next_hosts import Hint
 from coordination.scheduling.fit import Offer
-from p2p.filestore.fetches import Fetches
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.fetching.fetches import Fetches
+from p2p.filestore.storing.store import Missing, Store
 from p2p.transfer.download import Pace
 from p2p.transfer.sending.scan import scan
 from p2p.worker.agent import prefetch

@@ -13,7 +13,7 @@ import pytest
 from p2p.features.experiments import metric_files
 from p2p.features.experiments.metrics.collector import Collector
 from p2p.features.experiments.metrics.patterns import Matcher
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.runner.confinement import behalf
 from p2p.transfer.sending.scan import scan
 from p2p.worker.agent import reach_checks

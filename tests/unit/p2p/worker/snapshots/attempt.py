@@ -8,7 +8,7 @@ import time
 from contextlib import contextmanager
 
 from coordination.queue.tables.snapshots import FAILED
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.activity import Activity

@@ -1,6 +1,6 @@
 import pytest
 
-from p2p.filestore import objects, store
+from p2p.filestore.storing import objects, store
 from p2p.worker.snapshots import watcher
 from p2p.worker.snapshots.instant import reading
 from p2p.worker.snapshots.storing import staging

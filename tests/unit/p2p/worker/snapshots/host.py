@@ -12,11 +12,11 @@ from types import SimpleNamespace
 import pytest
 
 from config.settings import FileSettings
-from p2p.filestore import job_room
-from p2p.filestore.job_room import JobRoom
-from p2p.filestore.keeper import Keeper
-from p2p.filestore.loans import LARGE_BYTES, can_stay_open
-from p2p.filestore.store import Store
+from p2p.filestore.freeing import job_room
+from p2p.filestore.freeing.job_room import JobRoom
+from p2p.filestore.freeing.keeper import Keeper
+from p2p.filestore.storing.loans import LARGE_BYTES, can_stay_open
+from p2p.filestore.storing.store import Store
 from p2p.transfer.parts import Parts
 from p2p.worker.snapshots.storing.own_copies import OwnCopies
 from tests.unit.p2p.worker.snapshots.attempt import Attempt

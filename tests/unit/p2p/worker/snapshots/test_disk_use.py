@@ -8,9 +8,9 @@ import time
 import pytest
 
 from coordination.queue.tables.snapshots import COMPLETED
-from p2p.filestore import job_room
-from p2p.filestore.keeper import NoRoom
-from p2p.filestore.store import Store
+from p2p.filestore.freeing import job_room
+from p2p.filestore.freeing.keeper import NoRoom
+from p2p.filestore.storing.store import Store
 from p2p.system import disk_space
 from p2p.transfer.sending.scan import scan
 from p2p.worker.attempt.job_spec import ClaimedSpec

@@ -10,7 +10,7 @@ import pytest
 from coordination.leader.snapshots.offers import FUTILE
 from coordination.leader.snapshots.recorder import SnapshotReceipt
 from p2p.filestore.copy_targets import ESTABLISHED, Copies
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.transfer.download import Unavailable
 from p2p.transfer.sending.scan import scan
 from p2p.worker.snapshots import snapshot_copies

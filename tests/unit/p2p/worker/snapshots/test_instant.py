@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from p2p.filestore.loans import LARGE_BYTES
+from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.runner.confinement import landlock
 from p2p.runner.linux.processes import is_exiting
 from p2p.system.reach import Reach

@@ -15,11 +15,11 @@ from coordination.leader.snapshots.recorder import SnapshotReceipt
 from coordination.queue.tables.files import Outputs, Saved
 from coordination.queue.tables.snapshots import Recorded, Snapshot
 from coordination.scheduling.fit import Offer
-from p2p.filestore.additions import Additions
 from p2p.filestore.copy_targets import Copies
-from p2p.filestore.keeper import NO_ROOM
-from p2p.filestore.loans import LARGE_BYTES
-from p2p.filestore.store import Store
+from p2p.filestore.freeing.keeper import NO_ROOM
+from p2p.filestore.storing.additions import Additions
+from p2p.filestore.storing.loans import LARGE_BYTES
+from p2p.filestore.storing.store import Store
 from p2p.runner.client import AttemptReport
 from p2p.transfer.download import Unavailable
 from p2p.worker.agent import job_files

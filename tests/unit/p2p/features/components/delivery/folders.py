@@ -10,7 +10,7 @@ from p2p.features.components.delivery.followed_folder import FollowedFolder
 from p2p.features.components.delivery.in_snapshots import ReceivedFolders
 from p2p.features.components.delivery.source_folder import SourceFolder
 from p2p.features.components.delivery.volumes import EditionReader
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.transfer.sending.scan import scan
 from p2p.worker.snapshots.activity import Activity
 from p2p.worker.snapshots.job_snapshots import FOLLOWED_SLOT_SECONDS

@@ -16,7 +16,7 @@ from coordination.leader.components.following import Origin
 from coordination.queue.tables.snapshots import COMPLETED
 from p2p.features.components.delivery import cutting
 from p2p.features.components.sqlite import in_place
-from p2p.filestore.store import Missing
+from p2p.filestore.storing.store import Missing
 from tests.unit.p2p.features.components.delivery.folders import Follower, Source, uploaded
 from tests.unit.p2p.worker.snapshots.attempt import read
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.transfer.sending.scan import scan
 from p2p.worker.agent.inputs.source_trees import combine
 

@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from p2p.filestore.store import Store
-from p2p.filestore.tree_reader import TreeReader
+from p2p.filestore.fetching.tree_reader import TreeReader
+from p2p.filestore.storing.store import Store
 from p2p.runner.logs import StreamCap
 from p2p.runner.masking import Mask
 from p2p.runner.stream import Stream

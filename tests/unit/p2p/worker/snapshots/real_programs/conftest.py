@@ -2,7 +2,7 @@ import os
 
 import pytest
 
-from p2p.filestore import objects, store
+from p2p.filestore.storing import objects, store
 from p2p.runner.linux import processes
 from p2p.worker.snapshots import watcher
 

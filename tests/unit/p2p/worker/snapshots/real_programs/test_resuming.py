@@ -13,7 +13,7 @@ from random import Random
 import pytest
 
 from coordination.queue import commands as c
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 from p2p.transfer.durable import delete
 from p2p.worker.snapshots import pausing, timing
 from p2p.worker.snapshots.doubts import judge

@@ -19,8 +19,8 @@ from contextlib import suppress
 from itertools import chain, filterfalse
 from pathlib import Path
 
-from p2p.filestore.keeper import COMING_SECONDS
-from p2p.filestore.store import BadPart, Incoming, Missing, Store
+from p2p.filestore.freeing.keeper import COMING_SECONDS
+from p2p.filestore.storing.store import BadPart, Incoming, Missing, Store
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.packs import SMALL_BYTES
 from p2p.transfer.parts import Part, Parts

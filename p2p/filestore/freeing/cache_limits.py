@@ -14,10 +14,10 @@ from contextlib import suppress
 from functools import partial
 
 from config.settings import FileSettings
-from p2p.filestore.cache_entries import CacheEntry
-from p2p.filestore.keeper import ASK_AT_ONCE, NO_LEADER
-from p2p.filestore.package_caches import Deletable, PackageCaches
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.freeing.keeper import ASK_AT_ONCE, NO_LEADER
+from p2p.filestore.freeing.package_caches import Deletable, PackageCaches
+from p2p.filestore.storing.cache_entries import CacheEntry
+from p2p.filestore.storing.store import Missing, Store
 from p2p.system import disk_space
 
 MOST_ENTRIES = 10_000

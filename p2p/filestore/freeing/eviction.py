@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterator
 
 from p2p.filestore.backup.archive import Archive, BadObject, chunk_key, in_parallel, tree_key
 from p2p.filestore.backup.bucket import BucketError
-from p2p.filestore.store import Held, Missing, Store
+from p2p.filestore.storing.store import Held, Missing, Store
 from p2p.transfer.parts import Part, Parts
 
 log = logging.getLogger(__name__)

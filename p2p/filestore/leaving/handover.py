@@ -16,9 +16,9 @@ from urllib.parse import quote
 import msgpack
 
 from coordination.http.link import LinkBroken, LinkRefused
-from p2p.filestore import slowness
-from p2p.filestore.cache_entries import CacheEntry
+from p2p.filestore.fetching import slowness
 from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.storing.cache_entries import CacheEntry
 from p2p.system.tasks import cancel_all
 
 log = logging.getLogger(__name__)

@@ -14,8 +14,8 @@ from typing import Any, Protocol, TypeVar
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
-from p2p.filestore.keeper import ASK_AT_ONCE
-from p2p.filestore.store import Store
+from p2p.filestore.freeing.keeper import ASK_AT_ONCE
+from p2p.filestore.storing.store import Store
 
 # A sweep runs after this many deleted bytes and for at most this share of the time.
 # A node that lacks space sweeps immediately (`Keeper.make_room`).

@@ -15,10 +15,10 @@ from functools import partial
 from typing import NamedTuple
 
 from coordination.leader.files.holders import ARCHIVE
-from p2p.filestore import slowness
-from p2p.filestore.bulk_copies import BulkCopies
+from p2p.filestore.copying.bulk_copies import BulkCopies
+from p2p.filestore.fetching import slowness
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.store import Held
+from p2p.filestore.storing.store import Held
 from p2p.system.tasks import cancel_all
 
 PAGE = 1_000

@@ -25,9 +25,9 @@ from itertools import takewhile
 from typing import Protocol
 
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
-from p2p.filestore.keeper import Keeper, size_text
-from p2p.filestore.loans import LARGE_BYTES
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.freeing.keeper import Keeper, size_text
+from p2p.filestore.storing.loans import LARGE_BYTES
+from p2p.filestore.storing.store import Missing, Store
 from p2p.system import disk_space
 from p2p.transfer.tree import MAX_BYTES
 

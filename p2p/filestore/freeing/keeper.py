@@ -35,9 +35,9 @@ from operator import attrgetter
 
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
-from p2p.filestore.loans import LARGE_BYTES
-from p2p.filestore.snapshot_space import SnapshotSpace
-from p2p.filestore.store import Held, Store
+from p2p.filestore.freeing.snapshot_space import SnapshotSpace
+from p2p.filestore.storing.loans import LARGE_BYTES
+from p2p.filestore.storing.store import Held, Store
 from p2p.system import disk_space
 from p2p.transfer import packs
 from p2p.transfer.download import Pace

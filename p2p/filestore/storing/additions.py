@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
-from p2p.filestore.store import BadPart, Missing, Store
+from p2p.filestore.storing.store import BadPart, Missing, Store
 from p2p.system import disk_space
 from p2p.transfer.tree import Tree
 

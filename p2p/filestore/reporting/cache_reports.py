@@ -7,7 +7,7 @@ from typing import Protocol
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.files.cached_trees import MAKES, CacheReport, Listing, Request, Turn
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 
 MOST_AT_ONCE = 100  # entries per report; at most 3 MB
 

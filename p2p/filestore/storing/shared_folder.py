@@ -22,8 +22,8 @@ from pathlib import Path
 
 import msgpack
 
-from p2p.filestore.flush import sync_file_system
-from p2p.filestore.folder_entries import Objects, Seen, create, create_all, stamp
+from p2p.filestore.storing.flush import sync_file_system
+from p2p.filestore.storing.folder_entries import Objects, Seen, create, create_all, stamp
 from p2p.system.disk import write_atomically
 from p2p.transfer.durable import delete, open_up
 from p2p.transfer.incoming import Missing

@@ -10,7 +10,7 @@ import asyncio
 import time
 from collections.abc import Callable
 
-from p2p.filestore.store import Store
+from p2p.filestore.storing.store import Store
 
 PAUSE_SECONDS = 0.5  # between the reports of a busy node
 BURST = 6  # reports that a quiet node sends without a pause

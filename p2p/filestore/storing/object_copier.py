@@ -11,7 +11,7 @@ import secrets
 from collections.abc import Callable, Collection
 from pathlib import Path
 
-from p2p.filestore.objects import ObjectFiles
+from p2p.filestore.storing.objects import ObjectFiles
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.content import CHUNK_BYTES, chunk_length, digest_of, digests_to_copy, hash_file, read_sparse
 from p2p.transfer.durable import write_behind

@@ -15,8 +15,8 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 from typing import NamedTuple
 
 from coordination.http.link import LinkBroken, LinkRefused
-from p2p.filestore.bundles import MOST_TREES, SMALL_BYTES
-from p2p.filestore.store import Held
+from p2p.filestore.copying.bundles import MOST_TREES, SMALL_BYTES
+from p2p.filestore.storing.store import Held
 from p2p.system.tasks import cancel_all
 from p2p.transfer.content import digest_of
 

@@ -11,16 +11,16 @@ from coordination.errors import Refused, in_words
 from coordination.http.link import Address
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.filestore.backup.archive import Archive
-from p2p.filestore.cache_limits import CacheLimits
-from p2p.filestore.eviction import evictable
-from p2p.filestore.job_room import JobRoom
-from p2p.filestore.job_use import JobUse
-from p2p.filestore.keeper import NO_LEADER, Keeper
+from p2p.filestore.freeing.cache_limits import CacheLimits
+from p2p.filestore.freeing.eviction import evictable
+from p2p.filestore.freeing.job_room import JobRoom
+from p2p.filestore.freeing.job_use import JobUse
+from p2p.filestore.freeing.keeper import NO_LEADER, Keeper
+from p2p.filestore.freeing.package_caches import PackageCaches
+from p2p.filestore.freeing.snapshot_space import SnapshotSpace
 from p2p.filestore.leader_files import LeaderFiles
-from p2p.filestore.package_caches import PackageCaches
 from p2p.filestore.peer_addresses import PeerAddresses
-from p2p.filestore.snapshot_space import SnapshotSpace
-from p2p.filestore.store import Held, Store
+from p2p.filestore.storing.store import Held, Store
 
 T = TypeVar("T")
 ANSWER_SECONDS = 20.0

@@ -17,7 +17,7 @@ from typing import NamedTuple
 import msgpack
 
 from coordination.http.link import Link, LinkBroken
-from p2p.filestore.store import Held, Store
+from p2p.filestore.storing.store import Held, Store
 from p2p.transfer.incoming import BadPart, Missing
 from p2p.transfer.tree import BadTree, Tree, decode
 

@@ -26,8 +26,8 @@ from itertools import groupby, islice
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.filestore.flush import sync_all
-from p2p.filestore.loans import Loans
+from p2p.filestore.storing.flush import sync_all
+from p2p.filestore.storing.loans import Loans
 from p2p.system import disk_space
 from p2p.system.portable import READ_NO_FOLLOW
 from p2p.transfer.content import CHUNK_BYTES, count_chunks, digest_of, read_chunks, read_fully, read_sparse

@@ -13,7 +13,7 @@ from contextlib import suppress
 from coordination.leader.snapshots.recorder import OldSnapshots
 from coordination.queue.commands import SpareSnapshot
 from coordination.reads.files.spare_snapshots import Spare
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.storing.store import Missing, Store
 
 
 class SnapshotSpace:

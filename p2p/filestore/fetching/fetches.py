@@ -18,10 +18,10 @@ from functools import partial
 from coordination.http.link import Address, Links
 from coordination.leader.files.holders import ARCHIVE
 from p2p.cluster.network import Network
-from p2p.filestore import local_parts, slowness
-from p2p.filestore.keeper import COMING_SECONDS
-from p2p.filestore.priorities import Priority
-from p2p.filestore.store import BadPart, Incoming, Missing, Store
+from p2p.filestore.fetching import local_parts, slowness
+from p2p.filestore.fetching.priorities import Priority
+from p2p.filestore.freeing.keeper import COMING_SECONDS
+from p2p.filestore.storing.store import BadPart, Incoming, Missing, Store
 from p2p.system import disk_space
 from p2p.system.tasks import cancel_all
 from p2p.transfer.content import CHUNK_BYTES

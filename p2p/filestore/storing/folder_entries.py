@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from p2p.filestore.objects import ObjectFiles
+from p2p.filestore.storing.objects import ObjectFiles
 from p2p.transfer.incoming import Missing
 from p2p.transfer.tree import Entry
 

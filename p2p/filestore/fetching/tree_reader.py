@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
-from p2p.filestore.store import Missing, Store
+from p2p.filestore.storing.store import Missing, Store
 from p2p.transfer.content import digest_of
 from p2p.transfer.download import Unavailable, fetch_tree
 from p2p.transfer.parts import Parts

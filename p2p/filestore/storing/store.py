@@ -37,17 +37,17 @@ from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.filestore.cache_entries import CacheEntries
-from p2p.filestore.decoded_trees import DecodedTrees
-from p2p.filestore.drafts import Content, TreeDrafts
-from p2p.filestore.flush import sync_all
-from p2p.filestore.loans import LARGE_BYTES
-from p2p.filestore.object_copier import ObjectCopier
-from p2p.filestore.objects import ObjectFiles
-from p2p.filestore.ready_copies import ReadyCopies
-from p2p.filestore.references import References
-from p2p.filestore.shared_folder import SharedFolders
-from p2p.filestore.sparse_trees import SparseTrees
+from p2p.filestore.storing.cache_entries import CacheEntries
+from p2p.filestore.storing.decoded_trees import DecodedTrees
+from p2p.filestore.storing.drafts import Content, TreeDrafts
+from p2p.filestore.storing.flush import sync_all
+from p2p.filestore.storing.loans import LARGE_BYTES
+from p2p.filestore.storing.object_copier import ObjectCopier
+from p2p.filestore.storing.objects import ObjectFiles
+from p2p.filestore.storing.ready_copies import ReadyCopies
+from p2p.filestore.storing.references import References
+from p2p.filestore.storing.shared_folder import SharedFolders
+from p2p.filestore.storing.sparse_trees import SparseTrees
 from p2p.transfer.content import digest_of, object_id, read_fully
 from p2p.transfer.durable import delete
 from p2p.transfer.holes import LEAST_BYTES

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from p2p.cluster.network import FAST_RATE, Network
-from p2p.filestore.slowness import is_much_longer
+from p2p.filestore.fetching.slowness import is_much_longer
 from p2p.system.tasks import cancel_all
 
 log = logging.getLogger(__name__)

@@ -1,4 +1,4 @@
-"""Copies a long backlog of trees in bundles (`p2p.filestore.bundles`). Runs on the event loop.
+"""Copies a long backlog of trees in bundles (`p2p.filestore.copying.bundles`). Runs on the event loop.
 
 `BulkCopies` runs on the node that plans the copies, and `BundleFetches` on the node that receives them.
 """
@@ -10,7 +10,7 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence, Set
 
-from p2p.filestore.bundles import MOST_TREES
+from p2p.filestore.copying.bundles import MOST_TREES
 from p2p.system.tasks import cancel_all
 
 LEAST_COPIES = 16  # a shorter backlog is copied tree by tree

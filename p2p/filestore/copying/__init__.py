@@ -1,0 +1,1 @@
+"""Copies trees to other nodes."""
