@@ -29,7 +29,7 @@ class Repetition(NamedTuple):
 HUB_CACHE = Repetition(
     causes.HUB_CACHE_MISS,
     job_warnings.HUB_CACHE_MISS,
-    "It missed a file in the `HF_HUB_CACHE` that `PATH=hf://` inputs set. The next attempt runs without that.",
+    "It missed a file in the `HF_HUB_CACHE` that `PATH=hf://` inputs set. It is repeated once without that.",
     {"own_hub_cache": True},
     is_lasting=False,  # the program may need its inputs in that cache as well
 )

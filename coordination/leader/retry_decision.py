@@ -28,7 +28,7 @@ from coordination.job_warnings import first_of
 from coordination.leader.failure_signs import FailureSigns
 from coordination.queue import commands as c
 from coordination.reads.saved_work import OWN_CODES, Policy, Standing
-from coordination.repetitions import KILLED, PAUSE, REPETITIONS, Repetition, pause_can_cause
+from coordination.repetitions import HUB_CACHE, KILLED, LOG_FILES, PAUSE, Repetition, pause_can_cause
 
 MAX_CRASHES, CRASH_WINDOW_MS = 20, 3_600_000  # the history of a job holds about 30 attempts
 MAX_RENEWED_ATTEMPTS = 1_000  # later attempts always count
@@ -42,6 +42,7 @@ STOPPED_WORKING = frozenset({"exit", HUNG, "no_sign_of_life"})
 CRASHES = STOPPED_WORKING | MEMORY | {"cuda_oom", DISK_QUOTA}
 INTERRUPTIONS = LOST | c.UNSPENT | {GPU_FAILED}
 _NODE_MAY_SUIT = STOPPED_WORKING | LOST | {GPU_FAILED, "timeout", "memory_limit"}
+_ADD_ONE_ATTEMPT = (LOG_FILES, PAUSE)  # `HUB_CACHE` renews the attempts instead, which released programs rely on
 
 
 class Outcome(Enum):
@@ -83,12 +84,14 @@ RULES = (
          lambda f: f.done.cause == PORT_TAKEN and f.job.attempt < MAX_RENEWED_ATTEMPTS),
     Rule("need_down", Outcome.RENEWS, "It is a component, and one that it `needs` was down, or the first had exited.",
          lambda f: f.need_down and f.job.attempt < MAX_RENEWED_ATTEMPTS, cause=NEED_DOWN),
-    *map(_rule_of, REPETITIONS),
+    *map(_rule_of, _ADD_ONE_ATTEMPT),
     Rule("listed_signal", Outcome.FAILS, "`--no-retry-on` lists its signal N as 128 + N, or its time limit as 143.",
          lambda f: f.signal_code in f.policy.listed_signals,
          ending=lambda f: _why_signal_is_final(f.done.cause, f.signal_code)),
     Rule("needs_indexes", Outcome.COUNTS, "It cannot parse the UUIDs of its GPUs. Later attempts get indexes.",
          lambda f: f.needs_indexes, cause=GPU_UUIDS),
+    Rule("hub_cache_miss", Outcome.RENEWS, HUB_CACHE.description,
+         lambda f: f.needs_own_hub_cache, cause=HUB_CACHE.cause),
     Rule("listed_code", Outcome.FAILS, "`--no-retry-on` lists its exit code.",
          lambda f: f.is_listed and not f.is_own_error, cause="exit"),  # the only cause for which the queue reads codes
     Rule("interactive", Outcome.FAILS, "It is interactive, and has started.",
@@ -165,6 +168,8 @@ def _placement(failure: Failure) -> c.Ruling:
     """When and where the next attempt may start. By default, it waits for its backoff and avoids the node."""
     done, has_saved = failure.done, failure.job.saved is not None
     ruling = c.Ruling(done.id, done.attempt, done.worker)
+    if failure.needs_own_hub_cache:  # which may be only on this node
+        return ruling._replace(at_once=True, spares=True)
     is_gpu, is_lost = done.cause == GPU_FAILED, done.cause in LOST
     gets_indexes = failure.needs_indexes and not failure.signs.node_lacks_indexes
     if failure.policy.is_service:
@@ -241,6 +246,7 @@ class Failure(NamedTuple):
         is_killed = self.done.cause == "exit" and (self.signal_code or self.exit_code) in KILLED
         is_lacking = self.signs.import_error or self.exit_code == NOT_FOUND
         is_explained = is_killed or is_lacking or self.needs_indexes or self.need_down or self.is_lapse
+        is_explained = is_explained or self.needs_own_hub_cache
         return (
             self.done.cause in STOPPED_WORKING and bool(self.done.started_ms) and not (is_explained or self.has_saved)
         )
@@ -297,20 +303,29 @@ class Failure(NamedTuple):
         return self.done.cause == "exit" and self.signs.cannot_parse_uuids and is_allowed
 
     @property
+    def needs_own_hub_cache(self) -> bool:
+        """A second renewal must not erase the failure of the first repetition, or the job would never finish."""
+        if self.done.cause != "exit" or HUB_CACHE.cause not in self.signs.suspected or self.policy.is_interactive:
+            return False
+        if self.policy.max_attempts == 1 or (self.is_listed and not self.is_own_error):  # its user forbids a retry
+            return False
+        was_repeated = any(retry.cause == HUB_CACHE.cause for retry in self.job.retries)
+        return not (was_repeated and self.job.failures) and self.job.attempt < MAX_RENEWED_ATTEMPTS
+
+    @property
     def repetition(self) -> Repetition | None:
-        """The first of the `REPETITIONS` that may help, unless the user forbids a second run. The exit codes that
+        """The first of `_ADD_ONE_ATTEMPT` that may help, unless the user forbids a second run. The exit codes that
         `run` and sbatch list stand for the program's own errors, which these are not."""
         is_listed_by_user = self.is_listed and not (self.is_own_error or self.policy.is_batch)
         if self.policy.max_attempts == 1 or self.policy.is_interactive or is_listed_by_user:
             return None
-        if self.needs_indexes or self.job.attempt >= MAX_RENEWED_ATTEMPTS:
+        if self.needs_indexes or self.needs_own_hub_cache or self.job.attempt >= MAX_RENEWED_ATTEMPTS:
             return None
-        return next(filter(self._may_help, REPETITIONS), None)
+        return next(filter(self._may_help, _ADD_ONE_ATTEMPT), None)
 
     def _may_help(self, repetition: Repetition) -> bool:
-        """One that is not lasting applies again once the job's attempts have been renewed."""
         was_tried = any(key_of(retry.cause) == repetition.cause for retry in self.job.retries)
-        if repetition.cause not in self.signs.suspected or (was_tried and (repetition.is_lasting or self.job.failures)):
+        if repetition.cause not in self.signs.suspected or was_tried:
             return False
         if repetition is PAUSE:
             return pause_can_cause(self.done.cause, self.done.exit_code) and not self.missing
@@ -346,7 +361,8 @@ class Failure(NamedTuple):
     @property
     def is_unexplained(self) -> bool:
         """Whether the program stopped working for an unknown reason, such as a fault of another member of its gang."""
-        is_known = self.is_listed or self.missing or self.needs_indexes or self.repetition not in (None, PAUSE)
+        is_known = self.is_listed or self.missing or self.needs_indexes or self.needs_own_hub_cache
+        is_known = is_known or self.repetition is LOG_FILES
         return self.done.cause in STOPPED_WORKING and self.done.retryable and not is_known
 
 

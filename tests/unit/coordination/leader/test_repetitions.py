@@ -9,7 +9,7 @@ from coordination.causes import in_words, not_counted
 from coordination.leader.leases import AttemptId
 from coordination.leader.rounds import WorkerCapacity, for_worker
 from coordination.queue import commands as c
-from coordination.repetitions import LOG_FILES, PAUSE, REPETITIONS
+from coordination.repetitions import HUB_CACHE, LOG_FILES, PAUSE, REPETITIONS
 from coordination.scheduling.fit import Offer
 from p2p.worker.agent.dispatcher_client import capacity_message, capacity_of
 from p2p.worker.attempt.job_spec import ClaimedSpec
@@ -18,6 +18,8 @@ from tests.unit.coordination.leader.test_new_leader import leading
 from tests.unit.coordination.leader.test_rulings import RUN
 from tests.unit.coordination.queue.test_files_of_jobs import A, B
 from tests.unit.coordination.queue.test_snapshot_ranking import keeping, state
+
+SLURM = '{"cpus":1.0,"features":["slurm"]}'
 
 
 class Job(Training):
@@ -56,6 +58,30 @@ async def test_failure_after_a_pause_adds_one_attempt_and_ends_the_pauses(job, c
     assert not (await job.run())[0].may_be_paused
 
 
+@pytest.mark.parametrize("others", [(), (LOG_FILES, PAUSE)], ids=["alone", "with other causes"])
+async def test_hub_cache_miss_renews_the_attempts_once(job, others):
+    job.add(max_attempts=3)
+    await job.run()
+    await job.run()
+    _, record = await job.run(HUB_CACHE, *others)
+    assert (record["reason"], record["failed_attempts"]) == ("retry: hub_cache_miss", 0)
+    assert (await job.run())[0].own_hub_cache
+    assert [(await job.run(HUB_CACHE))[1]["state"] for _ in range(2)] == ["pending", "failed"]
+
+
+async def test_batch_script_is_not_repeated_for_a_hub_cache_miss(job):
+    job.submit("a", requires=SLURM, max_attempts=3, no_retry="1-128,129-255")
+    assert (await job.run(HUB_CACHE))[1]["state"] == "failed"
+
+
+async def test_hub_cache_miss_keeps_the_node_and_the_snapshot(job):
+    job.add(**RUN)
+    await job.run(saves=[state(A, 1), state(B, 2)])
+    _, record = await job.run(HUB_CACHE)
+    assert record["state"] == "pending" and not (record["placement_hints"] or {}).get("avoid")
+    assert job.restores[0] == B
+
+
 async def test_each_cause_gets_its_own_repetition_under_run(job):
     job.add(**RUN, piped_logs=True)
     specs = [(await job.run(PAUSE, LOG_FILES))[0] for _ in range(3)]
@@ -72,8 +98,7 @@ async def test_job_that_must_not_run_twice_gets_only_the_warning(job, body):
 
 @pytest.mark.parametrize("code", [1, -6])
 async def test_batch_script_is_repeated_although_sbatch_lists_every_code(job, code):
-    requires = '{"cpus":1.0,"features":["slurm"]}'
-    job.submit("a", requires=requires, max_attempts=3, no_retry="1-128,129-255")
+    job.submit("a", requires=SLURM, max_attempts=3, no_retry="1-128,129-255")
     assert [(await job.run(PAUSE, code=code))[1]["state"] for _ in range(2)] == ["pending", "failed"]
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from config.settings import ROOT
-from coordination.causes import HUB_CACHE_MISS, RELEASED, RETRY, key_of
+from coordination.causes import RELEASED, RETRY, key_of
 from coordination.leader import attempt_ends
 from coordination.leader.retry_decision import RULES, Decision, Failure, Outcome, decide
 from coordination.queue import commands as c
@@ -74,7 +74,7 @@ def check_repetition(failure: Failure, decision: Decision, context: str) -> None
     assert failure.policy.max_attempts != 1 and not decision.ruling.switches_snapshot, context
     assert not failure.is_listed or failure.is_own_error or failure.policy.is_batch, context
     earlier = [key_of(retry.cause) for retry in failure.job.retries]
-    assert decision.rule == HUB_CACHE_MISS or decision.rule not in earlier, context
+    assert decision.rule not in earlier, context
     ordinary = decide(failure._replace(signs=failure.signs._replace(suspected=())))
     assert decision.ruling.keeps_count != ordinary.ruling.renews, context
 
