@@ -5,6 +5,8 @@ reads    ``logs``, ``status``, ``why`` and ``jobs`` from that laptop.
 leader   The leader is far from the other two hosts and the laptop.
 copies   One host downloads slowly, and jobs on another write 30 MB.
 entry    The slow host is the login's first address, and the project has 30 MB of new data.
+sites    One host is far from the others, and jobs on another write 30 MB. How many bytes does the far one receive?
+recovery The rows `copies` and `entry` after each other, each with another slow host.
 offline  The laptop is offline for three minutes during ``run``. This row runs only if it is named.
 
 Far is a round trip of 200 ms, and slow is 10 Mbit/s. A command's round trips are its extra time when it is far, divided
@@ -40,6 +42,8 @@ LARGE_BYTES = 30_000_000
 COPIED_JOBS = 8
 MOVE_SECONDS = 90
 OFFLINE_SECONDS = 180
+SETTLE_SECONDS = 90  # until the nodes have noticed a new distance
+FOLLOW_SECONDS = 30  # for the copies that are made in the background
 
 RUN = "p2pctl run -- cp a b"
 SSH = "ssh -o ControlMaster=auto -o ControlPath=~/.ssh/shared -o ControlPersist=600"
@@ -101,24 +105,51 @@ class Situations:
     def copies(self) -> list[Result]:
         worker, slow = self._followers()
         self._lab.use(worker)
-
-        def write_output() -> float:
-            program = f"head -c {LARGE_BYTES} /dev/urandom > output"
-            seconds = self._seconds(f"p2pctl run --node {worker.name} -- sh -c '{program}'")
-            self._project.path("output").unlink()
-            return seconds
-
+        write_output = partial(self._write_output, worker)
         return [self._fast_and_slow("30 MB of output beside a slow host", slow, write_output, COPIED_JOBS)]
 
     def entry(self) -> list[Result]:
         slow = self._followers()[0]
         self._lab.use(slow)
+        name = "30 MB of input with a slow first address"
+        return [self._fast_and_slow(name, slow, self._upload, max(self._rounds, 2))]
 
-        def upload() -> float:
-            self._project.write({"data.bin": os.urandom(LARGE_BYTES)})
-            return self._seconds("p2pctl run -- test -s data.bin")
+    def sites(self) -> list[Result]:
+        worker, far = self._followers()
+        self._lab.use(worker)
+        near = self._median(partial(self._write_output, worker))
+        with self._far(far):
+            time.sleep(SETTLE_SECONDS)
+            before = far.received_bytes()
+            seconds = statistics.median(self._write_output(worker) for _ in range(COPIED_JOBS))
+            time.sleep(FOLLOW_SECONDS)
+            share = (far.received_bytes() - before) / (COPIED_JOBS * LARGE_BYTES)
+        text = f"{seconds:.1f} s instead of {near:.1f}; the far host receives {share:.2f} times the outputs"
+        return [Result("30 MB of output beside a far host", text, {"near": near, "far": seconds, "crossed": share})]
 
-        return [self._fast_and_slow("30 MB of input with a slow first address", slow, upload, max(self._rounds, 2))]
+    def recovery(self) -> list[Result]:
+        """Each host is slow in turn, so the nodes remember rates that no longer hold."""
+        first, second = self._followers()
+        leader, results = self._lab.leader(), []
+        for slow, workers in ((first, (leader, second)), (second, (leader, first))):
+            self._lab.use(leader)
+            slow.limit_download(megabits=SLOW_MEGABITS)
+            seconds = [self._write_output(worker) for worker in workers for _ in range(COPIED_JOBS // 2)]
+            slow.limit_download(megabits=None)
+            text = ", ".join(f"{figure:.1f}" for figure in seconds)
+            results.append(Result(f"30 MB of output while {slow.name} is slow", f"{text} s", {"slow": seconds}))
+        self._lab.use(leader)
+        return [*results, self._fast_and_slow("then 30 MB of input through a slow host", leader, self._upload, 3)]
+
+    def _write_output(self, worker: Machine) -> float:
+        program = f"head -c {LARGE_BYTES} /dev/urandom > output"
+        seconds = self._seconds(f"p2pctl run --node {worker.name} -- sh -c '{program}'")
+        self._project.path("output").unlink()
+        return seconds
+
+    def _upload(self) -> float:
+        self._project.write({"data.bin": os.urandom(LARGE_BYTES)})
+        return self._seconds("p2pctl run -- test -s data.bin")
 
     def offline(self) -> list[Result]:
         laptop = self._lab.laptop
@@ -191,6 +222,8 @@ ROWS = {
     "leader": Situations.leader,
     "copies": Situations.copies,
     "entry": Situations.entry,
+    "sites": Situations.sites,
+    "recovery": Situations.recovery,
     "offline": Situations.offline,
 }
 

@@ -139,6 +139,10 @@ FILES_LOST = AlertType("files_lost", "files", UNRANKED, CRITICAL, None,
 FILES_FEW_COPIES = AlertType("files_few_copies", "files", UNRANKED, WARNING, None,
     "Named files or a job's files have had too few copies for five minutes. Critical if a named file has no copy.",
     "Add nodes or free disk space.")
+FILES_IN_ONE_PLACE = AlertType("files_in_one_place", "files", UNRANKED, WARNING, None,
+    "For five minutes, all copies of some files have been at one [site](../concepts/cluster.md#sites) or on one "
+    "machine, although the cluster has another.",
+    "Free disk space at the other site, or wait until its link has caught up.")
 FILES_OVER_SHARE = AlertType("files_over_share", "file_store", UNRANKED, WARNING, None,
     "Files that are still needed have exceeded `files.disk_share` of the disk for five minutes.",
     "Free space with `p2pctl jobs rm` or `p2pctl files drop`.")

@@ -66,7 +66,12 @@ class Observations:
 
     def observe_upload(self, node: Endpoint, size_bytes: int, seconds: float) -> None:
         if size_bytes >= MEASURABLE_BYTES and seconds > 0:
-            self._uploads = self._uploads | {node: _Upload(size_bytes / seconds, self._clock())}
+            upload, earlier = _Upload(size_bytes / seconds, self._clock()), self._uploads.get(node)
+            if earlier is not None and upload.bytes_per_second * MUCH_FASTER < earlier.bytes_per_second:
+                # The links have changed, so the nodes that were slow get another chance.
+                least = earlier.bytes_per_second / MUCH_FASTER
+                self._uploads = {other: seen for other, seen in self._uploads.items() if seen.bytes_per_second >= least}
+            self._uploads = self._uploads | {node: upload}
             self._save()
 
     def candidates(self, current: Endpoint, size_bytes: int) -> list[tuple[Endpoint, float]]:

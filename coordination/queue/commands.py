@@ -62,8 +62,9 @@ QUOTA_FAULTS = 29  # no new entry, but a leader of a lower level applies ``--no-
 OPEN_HOSTS = 29  # `Release.untrusted_code`; a leader of a lower level would also place members' jobs on open hosts
 KEPT_COUNTS = 30  # `Ruling.keeps_count`
 FLAWS = 30  # `KeepSnapshots.knows_flaws`
+SITE_SNAPSHOTS = 31  # `KeepSnapshots.also_keeps`
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(FLAWS, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(SITE_SNAPSHOTS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5, "untrusted_code": OPEN_HOSTS},
@@ -81,7 +82,7 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "PutFiles": {"user": TEAMS, "only_own": TEAMS},
     "DropFiles": {"user": TEAMS, "only_own": TEAMS},
     "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
-    "KeepSnapshots": {"by_attempt": RESUMING, "ranks": RANKING, "knows_flaws": FLAWS},
+    "KeepSnapshots": {"by_attempt": RESUMING, "ranks": RANKING, "knows_flaws": FLAWS, "also_keeps": SITE_SNAPSHOTS},
     "Ruling": {"switches_snapshot": RANKING, "keeps_count": KEPT_COUNTS},
     "NoteResume": {"details": WARNINGS},
     "NewJob": {"files": FILES},
@@ -394,13 +395,15 @@ class KeepSnapshots:
     those of later attempts (`attempt_snapshots`). The result lists the trees that the jobs have given up.
 
     With `ranks`, `snapshot_ranking` decides which are kept. Otherwise they are the two newest. Without `knows_flaws`,
-    a flawed snapshot ranks as a doubtful one that is overdue."""
+    a flawed snapshot ranks as a doubtful one that is overdue. An older snapshot stays at the end of its job's ranking
+    if `also_keeps` has the tree from which its first member is restored."""
 
     at_ms: int
     items: tuple[JobSnapshot, ...]
     by_attempt: bool = False
     ranks: bool = False
     knows_flaws: bool = False
+    also_keeps: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -1024,7 +1024,7 @@ class QueueState:
             if row is None or row.attempt != item.attempt or row.state == S.COMPLETED:
                 continue
             if command.ranks:
-                given_up |= ranked_snapshots.add(self._run, row.seq, item, knows_flaws=command.knows_flaws)
+                given_up |= ranked_snapshots.add(self._run, row.seq, item, command)
             else:
                 given_up |= self._snapshots.add(row.seq, item, by_attempt=command.by_attempt)
         return sorted(given_up)

@@ -10,7 +10,9 @@ The first rule that applies wins:
 4. A broken voter is removed, and so is a dead one whose replacement has caught up.
 5. A leaving voter is demoted. Without a successor the voter set shrinks, down to one voter.
 6. The vote of a spot node moves to a long-lived node: that node is promoted, then the spot node is demoted.
-7. Learners are added for free seats and as standbys, and surplus learners are dropped.
+7. A vote moves in the same way from a site whose loss would stop the queue to a site with at least two votes fewer.
+   With three sites, none then has the majority. With two, the smaller one has a copy to recover from.
+8. Learners are added for free seats and as standbys, and surplus learners are dropped.
 
 Two voters survive no failure, just like one. So a voter that makes the number even is added only when the next change
 makes it odd again. A cluster of two machines has one voter and one learner, which holds a copy.
@@ -20,6 +22,7 @@ The waits are in `p2p.cluster.autopilot_facts.Policy`, and their reasons in docs
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
@@ -54,6 +57,7 @@ def decide(
         or rules.remove_broken_voter()
         or rules.release_leaving()
         or rules.move_spot_vote()
+        or rules.spread_votes()
         or rules.add_learner()
         or rules.drop_surplus_learner()
     )
@@ -94,6 +98,8 @@ class _Rules:
         self.staying = [v for v in config.voters if not self._leaves(v)]
         # The leader remembers for a moment that a removed node had lost entries, and would not replicate to it.
         self.candidates = [m for m in eligible(config, known) if m.voter not in seen or not seen[m.voter].regressed]
+        self.votes_at = Counter(known[v].site for v in self.staying if v in known)
+        self.crowded_voters = [v for v in self.staying if self._is_crowded(v)]
         self.learners = self._ranked(known[v] for v in config.learners if self._usable(v))
         self.ready = [member for member in self.learners if self._caught_up(member.voter)]
         self.spot_voters = [v for v in self.staying if v in known and known[v].spot and known[v].wish is not True]
@@ -178,6 +184,15 @@ class _Rules:
             return None
         return self._promote(successor.voter, "takes over the vote of a spot node")
 
+    def spread_votes(self) -> Change | None:
+        if self.leaving or not self.crowded_voters or not all(map(self._responds, self.staying)):
+            return None
+        if len(self.staying) % 2 == 0:
+            is_spread = len(self.votes_at) > 1
+            return self._demote_surplus(self.crowded_voters, "is at a site with too many votes") if is_spread else None
+        successor = next(filter(self._spreads_votes, self.ready), None)
+        return self._promote(successor.voter, "takes a vote to its site") if successor is not None else None
+
     def add_learner(self) -> Change | None:
         room, policy = self._room(), self.policy
         if len(self.config.learners) >= room + EXTRA_LEARNERS:
@@ -189,7 +204,9 @@ class _Rules:
         if len(self.learners) + (0 if free_seats else restarting) >= room:
             # A long-lived node still displaces a spot node as the standby.
             spot_only = bool(self.learners) and all(m.spot and m.wish is not True for m in self.learners)
-            found = [m for m in found if spot_only and not m.spot and policy.settled(m)]
+            lasting = [m for m in found if spot_only and not m.spot and policy.settled(m)]
+            has_successor = any(map(self._spreads_votes, self.learners))
+            found = lasting or [m for m in found if not has_successor and self._spreads_votes(m)]
         if not found:
             return None
         best = self._ranked(found)[0].voter
@@ -198,8 +215,9 @@ class _Rules:
 
     def drop_surplus_learner(self) -> Change | None:
         room = self._room()
-        if len(self.learners) > room and all(member in self.ready for member in self.learners[:room]):
-            return self._remove(self.learners[-1].voter, "is not needed as a standby")
+        surplus = [member for member in self.learners[room:] if not self._spreads_votes(member)]
+        if surplus and all(member in self.ready for member in self.learners[:room]):
+            return self._remove(surplus[-1].voter, "is not needed as a standby")
         return None
 
     # -- how many are needed -------------------------------------------------------------------------------------
@@ -274,15 +292,30 @@ class _Rules:
     def _may_take_spot_vote(self, member: Member) -> bool:
         return not member.spot and member.dialable and self.policy.settled(member)
 
+    def _is_crowded(self, voter: VoterId) -> bool:
+        """Whether the loss of this voter's site would stop the queue, and its vote may move."""
+        member = self.known.get(voter)
+        if member is None or member.wish is True:
+            return False
+        return len(self.staying) - self.votes_at[member.site] < majority(len(self.staying))
+
+    def _spreads_votes(self, member: Member) -> bool:
+        """Whether a crowded site's vote should move to this member. A spot node takes only that of another one."""
+        givers = (self.known[voter] for voter in self.crowded_voters)
+        is_wanted = any(
+            self.votes_at[giver.site] >= self.votes_at[member.site] + 2 and giver.spot >= member.spot
+            for giver in givers
+        )
+        return is_wanted and len(self.staying) % 2 == 1 and member.dialable and member.has_lasted(self.policy.steady)
+
     def _ranked(self, members: Iterable[Member]) -> list[Member]:
-        """The best future voter first. The network only orders nodes for a free place, and displaces none."""
+        """The best future voter first. Within a site, the network only orders nodes for a free place."""
         members = list(members)
         others = (set(self.config.everyone) & self.known.keys()) - {member.voter for member in members}
-        zones = {self.known[voter].zone for voter in others if not self._leaves(voter) and self._alive(voter)}
+        copies_at = Counter(self.known[v].site for v in others if not self._leaves(v) and self._alive(v))
 
         def fitness(m: Member) -> tuple[int, ...]:
-            new_zone = bool(m.zone) and m.zone not in zones
-            return (m.wish is True, not m.spot, new_zone, m.priority, -m.outages, not m.is_slow)
+            return (m.wish is True, not m.spot, -copies_at[m.site], m.priority, -m.outages, not m.is_slow)
 
         equals: dict[tuple[int, ...], dict[VoterId, float | None]] = {}
         for member in members:
@@ -324,7 +357,18 @@ class _Rules:
         """Makes an even number of voters odd by demoting one of `optional`, unless another voter can be added."""
         if len(self.staying) % 2 or len(self.staying) <= self.reachable or not optional:
             return None
-        worst = min(optional, key=lambda v: (self._responds(v), not self.known[v].spot, v == self.me))
+
+        def merit(voter: VoterId) -> tuple[int, ...]:
+            member = self.known[voter]
+            return (
+                self._responds(voter),
+                not member.spot,
+                -self.votes_at[member.site],
+                voter == self.me,
+                member.priority,
+            )
+
+        worst = min(optional, key=merit)
         if not self._safe_without(worst):
             return None
         return self._hand_over(why, to_spot=False) if worst == self.me else self._demote(worst, why)

@@ -35,9 +35,8 @@ class Policy:
         return self.round_seconds + 2 * min(round_trip or 0.0, LONGEST_ROUND_TRIP_SECONDS)
 
     def settled(self, member: Member) -> bool:
-        """Whether a healthy spot node's vote may move to this member. Each recent outage doubles the wait, so a
-        flapping node takes a vote less and less often."""
-        return member.alive_for >= max(self.move_after, self.steady) * (1 << min(member.outages, MOST_DOUBLINGS))
+        """Whether a healthy spot node's vote may move to this member."""
+        return member.has_lasted(max(self.move_after, self.steady))
 
     def absence_allowed(self, member: Member | None) -> float:
         """How long a voter may be absent before it is replaced."""
@@ -54,7 +53,7 @@ class Member(NamedTuple):
     dialable: bool
     wish: bool | None  # True: asks to vote; False: never votes
     priority: int
-    zone: str
+    site: str  # see `p2p.cluster.sites`
     started_together: bool = False
     spot: bool = False
     leaving_for: float | None = None  # None unless it has announced that it leaves permanently
@@ -68,6 +67,10 @@ class Member(NamedTuple):
     @property
     def leaving(self) -> bool:
         return self.leaving_for is not None
+
+    def has_lasted(self, seconds: float) -> bool:
+        """Each recent outage doubles the wait, so a flapping node takes a vote less and less often."""
+        return self.alive_for >= seconds * (1 << min(self.outages, MOST_DOUBLINGS))
 
     @property
     def is_slow(self) -> bool:

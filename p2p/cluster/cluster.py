@@ -620,6 +620,14 @@ class Cluster:
     def voting(self) -> set[str]:
         return {node_of(voter) for voter in self.view().config.voters}
 
+    def nodes_with_journal(self) -> set[str]:
+        """The voters and learners, as far as this node's own copy of the journal names them."""
+        return {node_of(voter) for voter in self.view().config.everyone} if self.driver is not None else set()
+
+    def sites(self) -> Mapping[str, str]:
+        """The site of each trusted member (`p2p.cluster.sites`)."""
+        return self._voter_admin.sites()
+
     def known_voters(self) -> set[str]:
         """The voters that a node without a copy knows: only the leader, by gossip."""
         leader = self.leadership.leader.node

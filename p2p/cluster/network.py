@@ -1,7 +1,8 @@
 """A node's model of the network: round trips from gossip, and rates from file transfers.
 
-It only ranks nodes and sets timeouts, so every guarantee holds when it is wrong or empty. It sends nothing of its own,
-lives in memory, and may be used from any thread. See docs/internals/membership.md.
+It ranks nodes, sets timeouts and is the input of `sites`. Every guarantee about single nodes holds when it is wrong or
+empty. It sends nothing of its own, lives in memory, and may be used from any thread.
+See docs/internals/membership.md.
 """
 
 from __future__ import annotations
@@ -131,6 +132,13 @@ class Network:
         typical = statistics.median_low(round_trips_ms) / 1000 if round_trips_ms else None
         return NodeLinks(typical, report.download_rate or None, report.upload_rate or None)
 
+    def measured_round_trips(self) -> list[tuple[str, str, float]]:
+        """All that this node has measured or has been told, each with the two nodes."""
+        with self._lock:
+            own = [(self.me, peer, _shortest(samples)) for peer, samples in self._samples.items()]
+            reports = self._reports.items()
+        return own + [(node, peer, ms / 1000) for node, report in reports for peer, ms in report.round_trips_ms.items()]
+
     # -- observations --------------------------------------------------------------------------------------------------
 
     def observe_round_trip(self, peer: str, seconds: float, delay_seconds: float = 0.0) -> None:
@@ -166,12 +174,14 @@ class Network:
     # -- what gossip carries -------------------------------------------------------------------------------------------
 
     def own_report(self, is_voter: Callable[[str], bool] = lambda peer: False) -> LinkReport:
-        """It has the round trips to the voters, and to as many of the nearest nodes as fit."""
+        """It has the round trips to the voters, and to as many other nodes as fit."""
         with self._lock:
             seconds = {peer: _shortest(samples) for peer, samples in self._samples.items()}
             download_rate = _own_rate(self._rates_from, seconds)
             upload_rate = _own_rate(self._rates_to, seconds)
-        peers = sorted(seconds, key=lambda peer: (not is_voter(peer), seconds[peer]))[:MAX_PEERS]
+        nearest_first = sorted(seconds, key=seconds.__getitem__)
+        peers = [peer for peer in nearest_first if is_voter(peer)][:MAX_PEERS]
+        peers += _near_and_far([peer for peer in nearest_first if not is_voter(peer)], MAX_PEERS - len(peers))
         round_trips_ms = {peer: min(round(seconds[peer] * 1000), MAX_ROUND_TRIP_MS) for peer in peers}
         return LinkReport(self.me, round_trips_ms, download_rate, upload_rate, self.is_doubted(self.me))
 
@@ -241,6 +251,16 @@ class _Recent(Generic[Value]):
         limit = self._now() - self._seconds
         while self._entries and next(iter(self._entries.values()))[0] < limit:
             self._entries.popitem(last=False)
+
+
+def _near_and_far(nearest_first: list[str], count: int) -> list[str]:
+    """The nearest nodes show which site a node is at. The rest are taken from all distances, which shows that the
+    other sites are different ones."""
+    if len(nearest_first) <= count:
+        return nearest_first
+    far_count = count // 2
+    near, rest = nearest_first[: count - far_count], nearest_first[count - far_count :]
+    return near + [rest[(number + 1) * len(rest) // far_count - 1] for number in range(far_count)]
 
 
 def _shortest(samples: deque[_Sample]) -> float:

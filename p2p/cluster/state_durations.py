@@ -42,7 +42,7 @@ class StateDurations:
         seconds = self._clock() - since
         return (seconds, 0.0) if member.state is State.ALIVE else (0.0, seconds)
 
-    def facts(self, member: Member) -> autopilot_facts.Member:
+    def facts(self, member: Member, site: str = "") -> autopilot_facts.Member:
         """The member as the autopilot sees it. A departure counts from the first call that finds it announced."""
         history, meta, now = self._history(member), member.meta, self._clock()
         if not is_leaving(member):
@@ -56,7 +56,7 @@ class StateDurations:
             dialable=member.address is not None,
             wish=wish if isinstance(wish, bool) else None,
             priority=priority if type(priority) is int else 0,
-            zone=str(meta.get("zone") or ""),
+            site=site,
             spot=meta.get("spot") is True,
             leaving_for=None if history.leaving_since is None else now - history.leaving_since,
             stopped=member.state is State.LEFT,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Container, Coroutine, Iterable
+from collections.abc import Callable, Container, Coroutine, Iterable, Mapping
 from concurrent.futures import Future
 from typing import Annotated, Any, NamedTuple, NotRequired, TypeVar
 
@@ -23,6 +23,8 @@ from p2p.cluster.fault_tolerance import FaultTolerance
 from p2p.cluster.formation import Formation
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.membership.member import Member, State
+from p2p.cluster.membership.untrusted import is_marked
+from p2p.cluster.sites import SiteMap
 from p2p.cluster.state_durations import StateDurations, is_leaving
 from p2p.cluster.transport.gossip import Gossip
 from p2p.cluster.voter_levels import VoterLevels
@@ -44,6 +46,7 @@ SILENT_SECONDS = Timers().longest_election  # a voter that is silent for this lo
 TRANSFER_SECONDS = 2.0
 TRANSFER_ROUND_TRIPS = 8  # in addition: a transfer takes three, and a lost packet as many again
 READY_SECONDS, READY_PAUSE_SECONDS = 4.0, 0.05  # for a named target of a transfer that has just started, or lags
+SITES_SECONDS = 2.0  # between two updates of the sites, and a hundred times as long as one takes
 SUCCESSION_SECONDS = 6.0  # allows for an election on busy machines after the leader was removed
 
 
@@ -73,6 +76,7 @@ class Voters(TypedDict):
     learners: list[VoterRecord]
     voter_target: int
     autopilot: Annotated[str, says("the autopilot's current action, or why it is idle")]
+    sites: NotRequired[Annotated[dict[str, list[str]], says("the live nodes of each site; absent in older releases")]]
     fault_tolerance: NotRequired[Annotated[FaultTolerance, says("absent if the leader runs an older release")]]
 
 
@@ -119,6 +123,7 @@ class VoterAdmin:
         self.saving_until = float("-inf")  # monotonic; see `Cluster.keep_leading`
         self.autopilot_status = "not leading"
         self.formation = Formation()
+        self._site_map, self._sites_due_at = SiteMap(), float("-inf")
         self._policy = policy_of(settings)
 
     @property
@@ -230,6 +235,18 @@ class VoterAdmin:
         if len(everyone) > 1:
             spot = frozenset(filter(self._is_spot, everyone))
             self._driver().measured(Distances.among(everyone, self._gossip.network.round_trip), spot)
+        if self._me in everyone:
+            self.sites()  # a future leader must remember which nodes have been near each other
+
+    def sites(self) -> Mapping[str, str]:
+        """The site of each member. Untrusted nodes have none, because they could report any distance."""
+        members = [member for member in self._gossip.members().values() if not is_marked(member)]
+        began = time.monotonic()
+        if began >= self._sites_due_at or any(member.node not in self._site_map.sites for member in members):
+            zones = {str(member.node): str(member.meta.get("zone") or "") for member in members}
+            self._site_map.update(zones, self._gossip.network.measured_round_trips(), began)
+            self._sites_due_at = began + max(SITES_SECONDS, 100 * (time.monotonic() - began))
+        return self._site_map.sites
 
     def _is_spot(self, voter: VoterId) -> bool:
         member = self._gossip.member(node_of(voter))
@@ -286,9 +303,9 @@ class VoterAdmin:
         started_together = self.formation.started_together(known)
         self._durations.keep_only(known)
         written = self._needed_level()
-        members = []
+        members, sites = [], self.sites()
         for member in known:
-            facts = self._durations.facts(member)
+            facts = self._durations.facts(member, sites.get(member.node, ""))
             # An earlier build would halt at the first entry that it cannot read.
             wish = facts.wish if announced_number(member, "entries") >= written else False
             if member.node in self.locked_out:
@@ -370,8 +387,16 @@ class VoterAdmin:
             "learners": [self._row(view, voter) for voter in view.config.learners],
             "voter_target": self._settings.voter_target,
             "autopilot": self.autopilot_status,
+            "sites": self._live_nodes_by_site(),
             "fault_tolerance": self._fault_tolerance(view),
         }
+
+    def _live_nodes_by_site(self) -> dict[str, list[str]]:
+        members, nodes = self._gossip.members(), dict[str, list[str]]()
+        for node, site in sorted(self.sites().items()):
+            if (member := members.get(NodeId(node))) is not None and member.state.here:
+                nodes.setdefault(site, []).append(node)
+        return nodes
 
     def _fault_tolerance(self, view: View) -> fault_tolerance.FaultTolerance:
         config, known = view.config, {member.voter: member for member in self._members()}

@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 import ssl
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Container, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Container, Coroutine, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -20,18 +19,20 @@ from urllib.parse import urlencode
 
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.http.link import Address, LinkBroken, LinkRefused, Links
+from coordination.http.link import NOT_NOW, Address, LinkBroken, LinkRefused, Links
 from coordination.leader.files.holders import ARCHIVE
 from coordination.leader.files.lost import Absence
 from coordination.leader.leases import AttemptId
-from coordination.scheduling.space import shortage
+from coordination.scheduling.copies import Gap, Need
 from p2p.cluster.cluster import Cluster
 from p2p.filestore.backup.archive import Archive
-from p2p.filestore.copy_targets import Copies, CopyTarget, is_as_durable, preference
 from p2p.filestore.copying import bundles
+from p2p.filestore.copying.awaited import AwaitedTree, Copies, Senders
 from p2p.filestore.copying.bulk_copies import BundleFetches
+from p2p.filestore.copying.completions import Completions
 from p2p.filestore.copying.outgoing_copies import OutgoingCopies
-from p2p.filestore.copying.pushes import Pushed, Pushes
+from p2p.filestore.copying.pushes import Pushes
+from p2p.filestore.copying.targets import CopyTargets
 from p2p.filestore.fetching import local_parts, slowness
 from p2p.filestore.fetching.fetches import Fetch, Fetches
 from p2p.filestore.fetching.priorities import Priority
@@ -44,14 +45,13 @@ from p2p.filestore.peer_addresses import PeerAddresses
 from p2p.filestore.reporting.cache_reports import CacheReports
 from p2p.filestore.reporting.report_schedule import ReportSchedule
 from p2p.filestore.storing.additions import Additions
-from p2p.filestore.storing.store import Held, Incoming, Missing, Store
+from p2p.filestore.storing.store import Incoming, Missing, Store
 from p2p.filestore.untrusted.depositor import Depositor
 from p2p.filestore.untrusted.deposits import Deposits
 from p2p.filestore.untrusted.readers import Readers
 from p2p.system.batched_threads import BatchedThreads
-from p2p.system.tasks import cancel_all, spawn
+from p2p.system.tasks import cancel_all, spawn, wait_unless
 from p2p.transfer.download import Pace, Unavailable, fetch_listing, fetch_tree
-from p2p.transfer.listing import WHOLE_BYTES
 from p2p.transfer.parts import Parts
 from p2p.transfer.tree import Tree
 
@@ -61,7 +61,6 @@ T = TypeVar("T")
 THREADS = 16  # for serving reads and hashing
 HOLD_SECONDS = 4.0  # a slower request gets a progress response, since tunnels time out after five seconds
 POLL_SECONDS = 3.0  # the same during a copy, which fills the link and so delays the response
-LOOK_SECONDS = 0.25  # how soon a transfer notices that its caller or its tree has gone
 NODE_POLL_SECONDS, CLIENT_POLL_SECONDS = 5.0, 30.0  # a fetch waits this long for the next poll of its caller
 HEARD_SECONDS = 60.0  # how long a verification result is kept for its caller
 HOLDERS_SECONDS = 3.0  # a transfer does not wait for a slow leader, because it can try the other nodes instead
@@ -69,7 +68,6 @@ BRIEF_SECONDS = 0.3  # the same when the source is known, or this node is leavin
 MOST_GUESSES = 2  # nodes that a fetch tries after its hints, before it asks the leader
 KNOWN_TREES = 8
 ASK_THREADS = 64  # more than the leader's repairs occupy, so that the outputs of its own jobs do not wait for them
-SPACE_SECONDS = 60.0  # how long another node's reported free space stays valid
 
 
 @dataclass
@@ -119,12 +117,17 @@ class NodeFiles:
         )
         self._threads = BatchedThreads(THREADS, "files")
         self._ask_threads = ThreadPoolExecutor(ASK_THREADS, thread_name_prefix="files-ask")
-        self._depositor = Depositor(node, store, self.peers, self.network, self._ask_threads)
+        self.targets = CopyTargets(cluster, self.peers, node)
+        self.completions = Completions(
+            cluster, self.peers, self.targets, settings, lambda root: self.leader.holders([root])
+        )
+        self._depositor = Depositor(node, store, self.peers, self.targets, self.network, self._ask_threads)
         self.deposits = Deposits()
         self.readers = Readers(lambda *asked: self.leader.tree_rights(*asked))  # noqa: PLW0108 - late binding
         self._asking = Links()  # requests to other nodes that are in progress
         self._pace, self._bundles = Pace(settings.bandwidth_mb * 1e6), BundleFetches(self._fetch_bundles)
         self._pushes = Pushes(self._push_bundle, self.peers.accepts_pushes)
+        self._senders = Senders(node, store, self.targets, self._pushes, self.outgoing)
         self.fetches = Fetches(
             store,
             self._pace,
@@ -137,10 +140,8 @@ class NodeFiles:
         self._soon: set[asyncio.Task[Any]] = set()
         self._spreading: dict[tuple[str, int], asyncio.Task[list[str]]] = {}  # by root and number of copies
         self._checks: dict[str, asyncio.Task[bool]] = {}  # verifications that are running or whose result is unclaimed
-        self._slowness: dict[tuple[frozenset[str], int], dict[str, slowness.Slowness]] = {}  # by targets and size
         self._known: dict[str, _Known] = {}  # recently requested trees
         self.lacking_bytes: int | None = None  # measured by the keeper, and not yet reported to the leader
-        self._free_on: dict[str, tuple[int | None, float]] = {}  # the free space of other nodes, and when it was heard
         self.cache_reports = CacheReports(store, leader, node)
         self.archive = archive
         self.reports = ReportSchedule(store, may_pause_reports)
@@ -163,6 +164,7 @@ class NodeFiles:
         await self.fetches.stop()
         await self._bundles.stop()
         await self._pushes.stop()
+        await self.outgoing.stop()
         await cancel_all([*self._soon, *self._checks.values()])
         await self._threads.stop()
         await asyncio.to_thread(self._ask_threads.shutdown, cancel_futures=True)
@@ -387,7 +389,7 @@ class NodeFiles:
         wish, linger = (Priority.NORMAL, CLIENT_POLL_SECONDS) if priority is None else (priority, NODE_POLL_SECONDS)
         try:
             with self.fetches.wanted(fetch, wish, linger_seconds=linger):
-                await _wait_unless(fetch.task, lambda: is_gone() or time.monotonic() > until)
+                await wait_unless(fetch.task, lambda: is_gone() or time.monotonic() > until)
             if fetch.task.done():
                 fetch.task.result()
         except (Unavailable, OSError) as error:
@@ -452,11 +454,10 @@ class NodeFiles:
     async def _push_bundle(self, roots: Sequence[str], node: str) -> set[str]:
         bundle = await self.run(bundles.pack, self.store, roots)
         response = await self.ask(node, "/trees/bundle", bundle)
-        self._free_on[node] = response.get("free_bytes"), time.monotonic()
         return set(response.get("has", ()))
 
     async def spread(self, root: str, copies: int = 0, near: Collection[str] = ()) -> list[str]:
-        """Replicates a tree to `copies` nodes (0: the setting, -1: all), preferring `near`. Returns the holders.
+        """Replicates a tree to `copies` nodes (0: the setting), preferring `near`. Returns the holders.
 
         If the caller is cancelled, the work continues and the next call joins it. That call would otherwise choose
         another node, so a slow transfer would start one more copy with every poll.
@@ -485,91 +486,16 @@ class NodeFiles:
         of: Collection[tuple[str, int]] = (),
         gang: Collection[str] = (),
     ) -> Copies:
-        """As `spread`, with the reasons for missing copies. A copy on a leaving node is listed but does not count, and
-        so is one on an untrusted node. Such a node must name the attempts that the tree is `of`. Gives up as soon as
-        this node no longer has the tree. A slow copy may move to another node, but not to a host of the `gang`."""
+        """As `spread`, with the reasons for missing copies. A copy on an untrusted node is listed but does not count,
+        and such a node must name the attempts that the tree is `of`. The hosts of a `gang` are the last choice."""
         if self.peers.is_untrusted:
             return await self._depositor.deposit(root, copies, of)
-        risks = self.peers.staying()
-        wanted = len(risks) if copies < 0 else min(copies or self.settings.copies, len(risks))
-        has = {self.node} if self.store.has(root) else set()
-        candidates = [node for node in risks if node != self.node]
-        held = self.store.find(root)
-        size_bytes = held.data_bytes if held is not None else 0
-        small = held if held is not None and _is_worth_pushing(held, is_of_attempt=bool(of)) else None
-        # An attempt's tree is nearly always new, and a surplus copy of a small one costs less than asking the leader.
-        is_assumed_new = bool(of) and small is not None
-        if wanted > len(has & risks.keys()) and candidates and not is_assumed_new:
-            has |= set(await self._known_holders(root, is_brief=self.node not in risks) or ()) & set(candidates)
-        candidates = [node for node in candidates if node not in has]
-        random.shuffle(candidates)
-        zones = self.peers.zones()
-        refusals: list[str] = []
-        while (lacking := wanted - len(has & risks.keys())) > 0 and candidates:
-            holders = [CopyTarget(risks[node], zone=zones.get(node, "")) for node in has if node in risks]
-            targets = {node: CopyTarget(risks[node], self._shortage(node), zones.get(node, "")) for node in candidates}
-            ranks = {node: preference(target, holders) for node, target in targets.items()}
-            slow = self._slowness_of(candidates, size_bytes if small is None else WHOLE_BYTES)
-            if small is not None:
-                candidates.sort(key=partial(self._pushes.preference, root))
-            candidates.sort(key=lambda node: (ranks[node][0], node not in near, ranks[node], slow[node]))
-            pushes = await self._push(small, candidates[:lacking])
-            results = {node: "" for node, pushed in pushes.items() if pushed.is_stored}
-            if len(candidates) > lacking:  # otherwise one broken request would cost all of its trees their copies
-                results.update((node, pushed.failure) for node, pushed in pushes.items() if pushed.failure)
-            spare = {node: targets[node] for node in candidates[lacking:] if node not in gang}
-            giving = []
-            for node, pushed in pushes.items():
-                if node not in results:
-                    alternatives = partial(_as_durable, spare, targets[node], holders)
-                    giving.append(self._give_own(root, size_bytes, node, alternatives, spare, pushed.silent_seconds))
-            results.update(await asyncio.gather(*giving))
-            candidates = [node for node in candidates if node not in results]
-            has.update(node for node, why in results.items() if not why)
-            refusals += filter(None, results.values())
-            if not self.store.has(root):
-                return Copies(sorted(has - {self.node}), wanted, list(dict.fromkeys(refusals)))
-        return Copies(sorted(has), wanted, refusals if lacking > 0 else [])
-
-    def _slowness_of(self, targets: Collection[str], size_bytes: int) -> Mapping[str, slowness.Slowness]:
-        """The copies of one turn of the event loop share this comparison, which costs more than adding to a bundle."""
-        key = frozenset(targets), size_bytes
-        if key not in self._slowness:
-            self._slowness[key] = slowness.of_targets(self.network, targets, size_bytes)
-            asyncio.get_running_loop().call_soon(self._slowness.pop, key)
-        return self._slowness[key]
-
-    async def _push(self, small: Held | None, nodes: Sequence[str]) -> dict[str, Pushed]:
-        if small is None:
-            return dict.fromkeys(nodes, Pushed())
-        results = {node: self._pushes.push(small, node) for node in nodes}
-        return {node: await result for node, result in results.items()}
-
-    async def _give_own(
-        self,
-        root: str,
-        size_bytes: int,
-        node: str,
-        alternatives: Callable[[], Sequence[str]],
-        spare: dict[str, CopyTarget],
-        silent_seconds: float,
-    ) -> tuple[str, str]:
-        """Removes the node that gets the copy from `spare`, so that no other copy moves there."""
-        sending = self.outgoing.send(root, size_bytes, node, alternatives, silent_seconds)
-        giving = asyncio.create_task(sending, name=f"send-{root[:12]}")
-        try:
-            await _wait_unless(giving, lambda: not self.store.has(root))
-            if not giving.done():
-                return node, f"{self.node} no longer has these files"
-            node, why = giving.result()
-            spare.pop(node, None)
-            return node, why
-        finally:
-            await cancel_all([giving])
-
-    def _shortage(self, node: str) -> int:
-        free_bytes, at = self._free_on.get(node, (None, 0.0))
-        return shortage(free_bytes) if time.monotonic() - at < SPACE_SECONDS else 0
+        need = Need(copies or self.settings.copies, Gap.COPIES, preferred=frozenset(near), avoided=frozenset(gang))
+        tree = AwaitedTree(root, self._senders, is_of_attempt=bool(of))
+        known = None
+        if tree.may_have_copies(need.copies):
+            known = await self._known_holders(root, is_brief=self.node not in self.peers.staying())
+        return await tree.copy(need, known or ())
 
     async def give(self, root: str, node: str, *, priority: Priority = Priority.NORMAL) -> str:
         """Asks a node to take a copy. Returns the reason for a failure, or "". Cancelling this stops the transfer."""
@@ -587,7 +513,6 @@ class NodeFiles:
                 return str(error)
             is_under_way = bool(answer.get("took"))
             self.outgoing.note_progress(root, node, answer)
-            self._free_on[node] = answer.get("free_bytes"), time.monotonic()
             if answer.get("has"):
                 return ""
             if answer.get("why"):
@@ -595,11 +520,21 @@ class NodeFiles:
 
     async def ask(self, node: str, path: str, body: bytes = b"") -> dict[str, Any]:
         """As `_post`. Gives up when the node is declared dead, which is sooner than its connection times out."""
+        try:
+            response = await self._ask(node, path, body)
+        except (LinkBroken, LinkRefused) as error:
+            if isinstance(error, LinkBroken) or error.status == NOT_NOW:
+                self.targets.note_silence(node)
+            raise
+        self.targets.note_response(node, response)
+        return response
+
+    async def _ask(self, node: str, path: str, body: bytes) -> dict[str, Any]:
         if addresses := self.addresses([node]):
             loop, links = asyncio.get_running_loop(), Links()
             answer = loop.run_in_executor(self._ask_threads, self._post, links, addresses, path, body)
             try:
-                await _wait_unless(answer, lambda: self._asking.ended or not self.addresses([node]))
+                await wait_unless(answer, lambda: self._asking.ended or not self.addresses([node]))
                 if answer.done():
                     return answer.result()
             finally:
@@ -617,17 +552,3 @@ class NodeFiles:
                 if address is addresses[-1] or links.ended:
                     raise
         raise LinkBroken("there is no route to the node")
-
-
-def _is_worth_pushing(tree: Held, *, is_of_attempt: bool) -> bool:
-    """A push sends every file, although the target may have most of a folder that a user uploads again."""
-    return bundles.is_small(tree) and (is_of_attempt or tree.size <= WHOLE_BYTES)
-
-
-def _as_durable(targets: Mapping[str, CopyTarget], other: CopyTarget, holders: Collection[CopyTarget]) -> list[str]:
-    return [node for node, target in targets.items() if is_as_durable(target, other, holders)]
-
-
-async def _wait_unless(work: asyncio.Future[Any], is_pointless: Callable[[], bool]) -> None:
-    while not work.done() and not is_pointless():
-        await asyncio.wait([work], timeout=LOOK_SECONDS)

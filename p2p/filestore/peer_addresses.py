@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.client
 import ssl
-import time
 from collections.abc import Callable, Container, Iterable
 from dataclasses import replace
 
@@ -19,7 +18,6 @@ from p2p.cluster.membership.untrusted import is_marked
 from p2p.cluster.refused_nodes import ASKER
 from p2p.cluster.releases import is_below, level_of, voters_below
 from p2p.cluster.state_durations import is_leaving
-from p2p.filestore.copy_targets import risk_of, zones_of
 
 
 class PeerAddresses:
@@ -53,10 +51,10 @@ class PeerAddresses:
 
     def others(self) -> list[str]:
         """The other nodes that are alive, and whose release stores files."""
-        alive = (member for member in self._partners() if member.state is State.ALIVE)
+        alive = (member for member in self.partners() if member.state is State.ALIVE)
         return [str(member.node) for member in alive if level_of(member) >= FILES]
 
-    def _partners(self) -> list[Member]:
+    def partners(self) -> list[Member]:
         """The other members with which this node exchanges files. Gossip may mark an untrusted node before this node
         has its record."""
         untrusted = self._untrusted_nodes()
@@ -65,14 +63,12 @@ class PeerAddresses:
             return [one for one in members if one.address and level_of(one) >= UNTRUSTED]
         return [one for one in members if not is_marked(one)]
 
-    def staying(self) -> dict[str, int]:
-        """This node and the `others`, without those that are leaving, each with its risk (`risk_of`)."""
-        nodes, now = {self._node, *self.others()}, time.time()
-        members = (member for member in self._cluster.members() if member.node in nodes and not is_leaving(member))
-        return {str(member.node): risk_of(member, now) for member in members}
-
-    def zones(self) -> dict[str, str]:
-        return zones_of(self._cluster.members())
+    def staying(self) -> set[str]:
+        """This node and the `others`, without those that are leaving."""
+        nodes = {self._node, *self.others()}
+        return {
+            str(member.node) for member in self._cluster.members() if member.node in nodes and not is_leaving(member)
+        }
 
     def accepts_pushes(self, node: str) -> bool:
         return not is_below(self._cluster, node, PUSHED_TREES)
@@ -83,7 +79,7 @@ class PeerAddresses:
 
     def to(self, nodes: Iterable[str]) -> list[Address]:
         """The addresses of those of these nodes that are not dead, except this one, grouped by node."""
-        here = {str(member.node) for member in self._partners() if member.state.here}
+        here = {str(member.node) for member in self.partners() if member.state.here}
         return [one for node in dict.fromkeys(nodes) if node in here for one in self._to(node)]
 
     def own(self) -> Address:

@@ -162,13 +162,13 @@ class DepartureLoop(Loop):
         blocked = self._obstacle_since is not None and now - self._obstacle_since >= BLOCKED_SECONDS
         return Remaining(tuple(filter(None, [*reasons, obstacle])), blocked, bool(vote), jobs, short.files, short.bytes)
 
-    def _staying(self, order: DepartureOrder) -> dict[str, bool]:
-        """The live nodes that store files and are not leaving, and whether each is a spot machine. The nodes of pools
-        count only if there is no other, because they leave too, and often together."""
+    def _staying(self, order: DepartureOrder) -> set[str]:
+        """The live nodes that store files and are not leaving. The nodes of pools count only if there is no other,
+        because they leave too, and often together."""
         others = set(self._files.others()) - set(order.leaving)
         staying = [m for m in self._cluster.members() if m.node in others and not m.meta.get("leaving")]
         own = [m for m in staying if not m.meta.get("pool")]
-        return {str(m.node): bool(m.meta.get("spot")) for m in own or staying}
+        return {str(m.node) for m in own or staying}
 
     def _note(self, remaining: Remaining) -> None:
         """Logs progress periodically, and immediately when the node becomes safe or unsafe to stop."""

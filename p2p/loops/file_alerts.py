@@ -1,7 +1,7 @@
-"""Raises alerts for lost files, files with too few copies, and files that exceed their share of a node's disk.
+"""Raises alerts for files that are lost, have too few copies, are all in one place, or exceed their share of a disk.
 
-The leader raises the first two, because it knows which node has each tree. A loss is reported immediately. Too few
-copies are reported only after a delay, because `p2p.loops.file_copies` normally adds them soon. The disk alert means
+The leader raises the first three, because it knows which node has each tree. A loss is reported immediately. The other
+two are reported only after a delay, because `p2p.loops.file_copies` normally adds them soon. The disk alert means
 that `p2p.filestore.freeing.keeper` found too little to delete. The leader also runs `file_expiry` here, and raises
 the alert about running jobs whose snapshots fail.
 """
@@ -16,6 +16,7 @@ from typing import NamedTuple
 from coordination.alert_catalogue import (
     CRITICAL,
     FILES_FEW_COPIES,
+    FILES_IN_ONE_PLACE,
     FILES_LOST,
     FILES_OVER_SHARE,
     OUTPUTS_EXPIRING,
@@ -81,6 +82,7 @@ class FileAlertsLoop(Loop):
         self.short: int | None = None  # number of versions with too few copies; None on a follower
         self._short_since: dict[tuple[str, int], float] = {}
         self._trees_short_since: dict[str, float] = {}
+        self._in_one_place_since: dict[str, float] = {}  # by root or job
         self._over_since: float | None = None
         self._unprotected_since: dict[str, float] = {}  # by job
         dispatcher.hooks.missing_files_changed.append(self.poke)
@@ -90,6 +92,7 @@ class FileAlertsLoop(Loop):
         if not self._dispatcher.leads:
             self.short, self.interval_seconds = None, SOON_SECONDS
             self._short_since, self._trees_short_since, self._unprotected_since = {}, {}, {}
+            self._in_one_place_since = {}
         elif self._knows_holders():
             has_unprotected = self._look_at_snapshots()
             has_loss = await self._look_at_copies()
@@ -136,7 +139,10 @@ class FileAlertsLoop(Loop):
         """Returns whether a loss is reported."""
         # A new leader rechecks an active alert without repeating the delay.
         standing, now = self._alerts.names(FILES_LOST.source), self._monotonic()
-        first = now - PATIENCE_SECONDS if FILES_FEW_COPIES.name in standing and self.short is None else now
+        inherited = standing if self.short is None else ()
+        first = now - PATIENCE_SECONDS if FILES_IN_ONE_PLACE.name in inherited else now
+        in_one_place = await self._in_one_place(first, now)
+        first = now - PATIENCE_SECONDS if FILES_FEW_COPIES.name in inherited else now
         names, others = await self._short_names(first, now), await self._short_others(first, now)
         missing, holders = await all_missing(self._dispatcher), self._dispatcher.files
         if not self._dispatcher.leads:  # the next leader decides about the alerts
@@ -144,8 +150,10 @@ class FileAlertsLoop(Loop):
         breaches, now_ms = {}, self._dispatcher.now_ms()
         if names or others:
             breaches[FILES_FEW_COPIES.name] = _in_words(names, others)
-            if any(shortage(holders.free_bytes.get(node)) for node in self._alive()):
-                breaches[FILES_FEW_COPIES.name] += f". Some nodes are short of space: {FREE_SPACE}"
+        if in_one_place:
+            breaches[FILES_IN_ONE_PLACE.name] = f"the loss of one site or machine would lose: {few(in_one_place)}"
+        if any(shortage(holders.free_bytes.get(node)) for node in self._alive()):
+            breaches = {name: f"{text}. Some nodes are short of space: {FREE_SPACE}" for name, text in breaches.items()}
         # An active alert lasts until the files are found, so a new leader does not clear it and raise it again.
         lost = [one for one in missing if one.absence.state == LOST or FILES_LOST.name in standing]
         if lost:
@@ -155,6 +163,16 @@ class FileAlertsLoop(Loop):
             severity = CRITICAL if any(not one.has for one in names) else None
             self._alerts.reconcile(FILES_LOST.source, breaches, now_ms, severity=severity)
         return FILES_LOST.name in self._alerts.names(FILES_LOST.source)
+
+    async def _in_one_place(self, first: float, now: float) -> list[str]:
+        """Names the files that have been at one site, or on one machine, for too long."""
+        holders = self._dispatcher.files
+        roots, jobs = holders.in_one_place, holders.jobs_in_one_place
+        self._in_one_place_since = since = {key: self._in_one_place_since.get(key, first) for key in (*roots, *jobs)}
+        old = {key for key, at in since.items() if now - at >= PATIENCE_SECONDS}
+        old_roots, old_jobs = list(old & roots), sorted(old & jobs)
+        owners = await self._dispatcher.ask(lambda reader: reader.files.owners.of_trees(old_roots)) if old_roots else []
+        return list(dict.fromkeys([*(f"recent snapshots of {job}" for job in old_jobs), *map(str, owners)]))
 
     async def _short_others(self, first: float, now: float) -> list[Owner]:
         """The jobs and schedules whose trees have been short of copies for too long."""

@@ -1,12 +1,13 @@
-"""Restores the requested number of copies of files after a node dies or joins, or a copy becomes corrupt.
+"""Keeps every needed tree safe after a node dies or joins, a copy becomes corrupt, or a job completes at one site.
 
-Only the leader does this, based on the nodes' reports. A *survey* compares needed trees with their holders. It
-builds a backlog of trees to copy, fewest copies first, and records missing and surplus trees in `FileHolders`. The
-leader only chooses the destination (`p2p.filestore.copy_targets`), which then fetches the tree from its holders. The
-small trees of a long backlog are copied in bundles (`p2p.filestore.copying.bulk_copies`).
+Only the leader does this, based on the nodes' reports. A *survey* compares needed trees with their holders, and asks
+`coordination.scheduling.copies` what each lacks. It hands those trees to the queues of `p2p.filestore.copying`, and
+records missing and surplus trees in `FileHolders`.
 
 A survey covers all trees only when the nodes have changed (`coordination.leader.survey_scope`). Otherwise, a tree
 that newly lacks copies gets a second look in the next survey, because a busy node reports its trees a moment late.
+A name that asks for a number of copies relies on this loop to make them, so it does not wait. Neither does a folder of
+the definition.
 
 Snapshots are large and short-lived, so the older one of a job is not repaired. The host of a running attempt counts as
 a copy of the newer one, and never receives it. A snapshot's copies go to the nodes that are about to restore it.
@@ -14,11 +15,8 @@ a copy of the newer one, and never receives it. A snapshot's copies go to the no
 
 from __future__ import annotations
 
-import asyncio
-import logging
 import time
-from collections import Counter, deque
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import NamedTuple
@@ -26,61 +24,65 @@ from typing import NamedTuple
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import AWAY, LOST, UNKNOWN, Absence
+from coordination.leader.snapshots.site_copies import SiteCopies, next_site_copies
 from coordination.leader.survey_scope import SurveyScope
 from coordination.reads.files.live_snapshots import LiveTree
+from coordination.scheduling.copies import LOST_AFTER, CopyNode, Fleet, Gap, Need, Verdict, assess, need_of
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import State
 from p2p.cluster.membership.untrusted import is_marked
 from p2p.cluster.state_durations import is_leaving
-from p2p.filestore.copy_targets import SPOT, CopyTarget, preference, risk_of, transience, zones_of
-from p2p.filestore.copying.bulk_copies import BulkCopies
+from p2p.filestore.copying.queue import CopyQueue, Limits
+from p2p.filestore.copying.targets import copy_node
 from p2p.filestore.fetching import slowness
-from p2p.filestore.fetching.priorities import Priority
 from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.repairs import Repairs
 from p2p.loops.base import Loop
 from p2p.system.ids import NodeId
-from p2p.system.tasks import cancel_all
-from p2p.transfer.download import Unavailable
-
-log = logging.getLogger(__name__)
 
 INTERVAL_SECONDS = 2.0
 GATHER_SECONDS = 60.0  # the longest that a new leader waits for the report of a live node
-REFUSED_SECONDS, URGENT_SECONDS = 60.0, 10.0  # see `_pause`
 REPORT_SECONDS = 10.0  # the queue may name a new tree this long before the report of its node arrives
-LOST_AFTER = 2  # a tree is lost when its holders have been away this many times `files.replace_after_seconds`
-MOST_AT_ONCE = 32
-MOST_PER_NODE = 8
-LOOK_AHEAD = 32  # how many backlog entries may be skipped because their destinations are busy
 TREES_PER_TURN = 3_000  # one iteration is skipped between surveys per this many unsettled trees
+URGENT = Limits(in_all=32, per_target=8, per_holder=2, retry_seconds=10.0)  # for trees with too few copies
+SPREADING = Limits(in_all=12, per_target=4, per_holder=1, retry_seconds=30.0)  # for the other gaps
+CROSSING = Limits(in_all=6, per_target=2, per_holder=1, retry_seconds=30.0)  # for snapshots on their way to a site
 
 
 class Nodes(NamedTuple):
     """The members, grouped by how their copies count."""
 
-    counted: Mapping[str, int]  # with their risk; includes nodes that went away recently and may be restarting
+    counted: Mapping[str, CopyNode]  # includes nodes that went away recently and may be restarting
     targets: Set[str]
     unheard: Set[str]  # expected nodes that have not reported to this leader, and so may have any tree
     away: Set[str]
     given_up: Set[str]  # away for so long that their files are lost
+    voters: Set[str]
 
 
 @dataclass
 class _Survey:
-    """`backlog` holds (current copies, root, requested copies)."""
-
     is_full: bool
     unsettled: set[str] = field(default_factory=set)  # the trees that the next survey examines again
-    sufficient: set[tuple[frozenset[str], int]] = field(default_factory=set)  # holders and copies that need no action
-    backlog: list[tuple[int, str, int]] = field(default_factory=list)
+    verdicts: dict[tuple[frozenset[str], Need], Verdict] = field(default_factory=dict)  # most trees share a few
+    urgent: dict[str, Need] = field(default_factory=dict)  # by root
+    spreading: dict[str, Need] = field(default_factory=dict)
     missing: dict[str, Absence] = field(default_factory=dict)
     may_be_new: set[str] = field(default_factory=set)
     surplus: dict[str, int] = field(default_factory=dict)
     unclaimed_since: dict[str, float] = field(default_factory=dict)
     short: set[str] = field(default_factory=set)
-    targets: dict[str, str] = field(default_factory=dict)  # for bundles, by root
-    best_targets: dict[frozenset[str], list[str]] = field(default_factory=dict)  # by the nodes that have a tree
+    in_one_place: set[str] = field(default_factory=set)
+
+    def note_gap(self, root: str, need: Need, gap: Gap, *, is_snapshot: bool) -> None:
+        """A snapshot is soon replaced, so it cannot wait behind the copies to other sites."""
+        if gap <= Gap.VOTERS:
+            self.short.add(root)
+        if gap <= Gap.VOTERS or (is_snapshot and gap is Gap.LASTING):
+            self.urgent[root] = need._replace(up_to=max(gap, Gap.VOTERS))
+        else:
+            self.spreading[root] = need
 
 
 class FileCopiesLoop(Loop):
@@ -98,20 +100,20 @@ class FileCopiesLoop(Loop):
         super().__init__(INTERVAL_SECONDS)
         self._files, self._dispatcher, self._cluster, self._node = files, dispatcher, cluster, node
         self._monotonic = monotonic
-        self._under_way: dict[tuple[str, str], asyncio.Task[None]] = {}  # by root and node
-        self._bulk = BulkCopies(files.give_bundle, self._note_bundle)
         self.stats.update(copies_made=0, copies_refused=0)
         self._reset()
 
     def _reset(self) -> None:
         """Discards the state of an earlier term."""
         self._holders: FileHolders = self._dispatcher.files
-        self._nodes = Nodes({}, set(), set(), set(), set())
-        self._zones: Mapping[str, str] = {}
-        self._slow: Set[str] = set()
-        self._backlog: deque[tuple[int, str, int]] = deque()
-        self._bundled: dict[str, tuple[int, str, int]] = {}  # entries of the backlog, by root
-        self._refused: dict[tuple[str, str], float] = {}  # when a rejected copy may be retried
+        self._nodes = Nodes({}, set(), set(), set(), set(), set())
+        self._repairs = repairs = Repairs(self._files, self._node, self._holders, self._counted, self.stats)
+        self._snapshot_repairs = Repairs(self._files, self._node, self._holders, self._with_host, self.stats)
+        self._urgent = CopyQueue(repairs, URGENT, send_bundle=repairs.send_bundle, monotonic=self._monotonic)
+        self._spreading = CopyQueue(repairs, SPREADING, send_bundle=repairs.send_bundle, monotonic=self._monotonic)
+        self._crossing = CopyQueue(self._snapshot_repairs, CROSSING, monotonic=self._monotonic)
+        self._site_copies: Mapping[str, SiteCopies] = {}  # by job
+        self._folders_of_queue: Set[str] = frozenset()
         self._unclaimed_since: dict[str, float] = {}  # of needed trees that no node has reported
         self._live: Mapping[str, LiveTree] = {}
         self._turns_to_skip = 0
@@ -120,9 +122,8 @@ class FileCopiesLoop(Loop):
         self._unsettled: Set[str] = frozenset()
 
     async def clean_up(self) -> None:
-        self._backlog.clear()
-        await self._bulk.stop()
-        await cancel_all(self._under_way.values())
+        for queue in (self._urgent, self._spreading, self._crossing):
+            await queue.stop()
 
     @property
     def _leads(self) -> bool:
@@ -135,22 +136,26 @@ class FileCopiesLoop(Loop):
             if not self._leads:
                 return
         self._nodes = self._look_at_nodes()
-        self._zones = zones_of(self._cluster.members())
-        self._slow = slowness.slow_receivers(self._cluster.network, self._nodes.targets)
-        now = self._monotonic()
-        # A node may have rejected a copy because it was restarting, so it is retried as soon as it returns.
-        self._refused = {
-            copy: until for copy, until in self._refused.items() if until > now and copy[1] in self._nodes.targets
-        }
-        for (root, node), task in self._under_way.items():
-            if node in self._nodes.away or node not in self._nodes.counted or not self._has_source(root):
-                task.cancel()
+        self._repairs.fleet = self._snapshot_repairs.fleet = self._fleet()
         if await self._awaits_reports():
             return
         self._turns_to_skip -= 1
         if self._turns_to_skip < 0 or self._nodes != self._surveyed_nodes:
             await self._survey()
-        self._start_copies()
+
+    def _fleet(self) -> Fleet:
+        """The `Nodes`, with what changes too often to cause a full survey: their free space and their links."""
+        targets, free_bytes = self._nodes.targets, self._holders.free_bytes
+        slow = slowness.slow_receivers(self._cluster.network, targets)
+        nodes = {
+            name: node._replace(
+                shortage=shortage(free_bytes.get(name)), slowness=(name in slow,), accepts_copies=name in targets
+            )
+            for name, node in self._nodes.counted.items()
+        }
+        now = time.time()
+        leaving = {str(member.node): copy_node(member, now) for member in self._cluster.members() if is_leaving(member)}
+        return Fleet(nodes | leaving, self._nodes.voters)
 
     async def _awaits_reports(self) -> bool:
         """Whether a long first survey should wait for live nodes. It would have to be repeated after each report."""
@@ -171,9 +176,9 @@ class FileCopiesLoop(Loop):
             for node, member in members.items()
             if not member.state.here
         }
-        now = time.time()
+        now, sites = time.time(), self._cluster.sites()
         counted = {
-            node: risk_of(member, now)
+            node: copy_node(member, now)._replace(site=sites.get(node, ""))
             for node, member in members.items()
             if not is_leaving(member) and away_for.get(node, -1.0) < patience
         }
@@ -186,10 +191,10 @@ class FileCopiesLoop(Loop):
             if led_for < GATHER_SECONDS + (patience if node in away_for else 0)
         }
         self._holders.away = frozenset(away_for)
-        self._holders.safe = {node: transience(counted[node]) for node in alive - draining}
+        self._holders.safe = {node: counted[node] for node in alive - draining}
         self._holders.has_second_copies = min(self._files.settings.copies, len(alive)) > 1
         given_up = {node for node, seconds in away_for.items() if seconds >= LOST_AFTER * patience}
-        return Nodes(counted, (alive - draining) & reported, unheard, set(away_for), given_up)
+        return Nodes(counted, (alive - draining) & reported, unheard, set(away_for), given_up, self._cluster.voting())
 
     # -- the survey --------------------------------------------------------------------------------------------------
 
@@ -197,11 +202,14 @@ class FileCopiesLoop(Loop):
         changed, were_live = self._scope.take_changes(), self._live
         survey = _Survey(is_full=changed is None or self._nodes != self._surveyed_nodes)
         self._surveyed_nodes = None
-        self._live = await self._dispatcher.ask(lambda reader: reader.files.live_trees())
+        self._live, self._folders_of_queue = await self._dispatcher.ask(
+            lambda reader: (reader.files.live_trees(), reader.files.for_later_jobs())
+        )
         if changed is None or survey.is_full:
             pages = self._scope.all_pages()
         else:
-            survey.surplus = self._holders.surplus
+            survey.surplus, survey.in_one_place = self._holders.surplus, self._holders.in_one_place
+            survey.in_one_place -= changed
             for root in changed & survey.surplus.keys():
                 del survey.surplus[root]
             pages = self._scope.pages_of(chain(changed, self._unsettled, self._live, were_live))
@@ -214,63 +222,52 @@ class FileCopiesLoop(Loop):
 
     def _adopt(self, survey: _Survey) -> None:
         self._surveyed_nodes, self._unsettled = self._nodes, survey.unsettled
-        survey.backlog.sort()
-        self._cancel_all_but({root for _, root, _ in survey.backlog})
-        self._bulk.plan({root: survey.targets[root] for _, root, _ in survey.backlog if root in survey.targets})
-        self._bundled = {entry[1]: entry for entry in survey.backlog if entry[1] in self._bulk}
-        self._backlog = deque(entry for entry in survey.backlog if entry[1] not in self._bundled)
+        self._urgent.plan(dict(sorted(survey.urgent.items())))
+        self._spreading.plan(survey.spreading)
+        self._plan_site_copies()
         self._unclaimed_since = survey.unclaimed_since
-        self._holders.may_be_new = survey.may_be_new
+        self._holders.may_be_new, self._holders.in_one_place = survey.may_be_new, survey.in_one_place
         self._holders.note_survey(survey.missing, survey.short, survey.surplus)
         self._turns_to_skip = len(survey.unsettled) // TREES_PER_TURN
 
-    def _cancel_all_but(self, wanted: Set[str]) -> None:
-        for (root, node), task in self._under_way.items():
-            if root not in wanted and node not in self._holders.ever_had(root):
-                task.cancel()
-
     def _look_at(self, root: str, copies: int, survey: _Survey) -> None:
-        live, case = self._live.get(root), (self._holders.ever_had(root), copies)
         survey.surplus.pop(root, None)
-        if not live and case in survey.sufficient:
-            return
+        survey.in_one_place.discard(root)
+        live = self._live.get(root)
+        need = need_of(copies, self._files.settings.copies, is_part_of_queue=root in self._folders_of_queue)
+        is_due = survey.is_full or copies != 0 or need.on_voters or root in self._unsettled
         if not self._has_source(root):
-            host = live.host if live else None
-            is_missing = host is None or host not in self._nodes.targets or self._lacking({host}, copies) > 0
-            if is_missing and self._confirm(root, copies, survey):
-                survey.missing[root] = self._absence(root, survey)
-                if self._may_be_new(root, survey):
-                    survey.may_be_new.add(root)
+            self._look_at_absent(root, need, survey, is_due=is_due)
             return
         has = self._counted(root)
-        if copies >= 0 and len(has) > (asked := copies or self._files.settings.copies):
-            survey.surplus[root] = asked
-        if live and live.is_fallback:
+        if 0 <= need.copies < len(has):
+            survey.surplus[root] = need.copies
+        if (live and live.is_fallback) or (need.copies >= 0 and root in self._holders.archived):
+            return  # the nodes' copies of an archived tree are only a cache
+        if has and self._nodes.unheard:
+            return  # in a rolling restart the other copy is on the previous leader
+        if live and live.is_alone:
+            need = need._replace(up_to=Gap.LASTING)  # see `_plan_site_copies`
+        if (verdict := survey.verdicts.get((has, need))) is None:
+            verdict = survey.verdicts[has, need] = assess(has, need, self._repairs.fleet)
+        if verdict.gaps and verdict.gaps[-1] >= Gap.SITE:
+            survey.in_one_place.add(root)
+        if verdict.aim is not None:
+            survey.unsettled.add(root)
+            if is_due:
+                need = self._need_of_snapshot(live, has, need, self._near(live)) if live else need
+                survey.note_gap(root, need, verdict.aim, is_snapshot=live is not None)
+
+    def _look_at_absent(self, root: str, need: Need, survey: _Survey, *, is_due: bool) -> None:
+        """A host that has given its snapshot up misses it only if another node should have it."""
+        host = live.host if (live := self._live.get(root)) else None
+        if host and host in self._nodes.targets and Gap.COPIES not in assess([host], need, self._repairs.fleet).gaps:
             return
-        if copies >= 0 and root in self._holders.archived:
-            return  # the nodes' copies are only a cache
-        may_be_elsewhere = has and self._nodes.unheard  # in a rolling restart the other copy is on the previous leader
-        is_short = self._lacking(has, copies) > 0
-        if may_be_elsewhere or not (is_short or self._more_lasting(self._nodes.targets, has)):
-            if not live and root not in survey.surplus and root not in self._holders.archived:
-                survey.sufficient.add(case)
-        elif self._confirm(root, copies, survey):
-            survey.backlog.append((len(has), root, copies))
-            if is_short:
-                self._note_short(root, has, survey)
-
-    def _confirm(self, root: str, copies: int, survey: _Survey) -> bool:
-        """Notes that a tree lacks a copy, and returns whether to act now. A name that asks for a number of copies
-        relies on this loop to make them, so it does not wait."""
         survey.unsettled.add(root)
-        return survey.is_full or copies != 0 or root in self._unsettled
-
-    def _note_short(self, root: str, has: Set[str], survey: _Survey) -> None:
-        survey.short.add(root)
-        if (key := frozenset(has)) not in survey.best_targets:
-            survey.best_targets[key] = self._best_targets(has, self._nodes.targets - has)
-        if root not in self._live and (targets := survey.best_targets[key]):
-            survey.targets[root] = targets[int(root[:8], 16) % len(targets)]
+        if is_due:
+            survey.missing[root] = self._absence(root, survey)
+            if self._may_be_new(root, survey):
+                survey.may_be_new.add(root)
 
     def _may_be_new(self, root: str, survey: _Survey) -> bool:
         """Whether the queue may have named a tree just ahead of its node's report. A term's first survey cannot tell
@@ -306,131 +303,64 @@ class FileCopiesLoop(Loop):
     def _has_source(self, root: str) -> bool:
         return bool(self._holders.holders(root))
 
-    def _counted(self, root: str) -> Set[str]:
+    def _counted(self, root: str) -> frozenset[str]:
         """The nodes that count as copies. A host has the same or a newer state, even if it has given the tree up. That
         state is useless once a gang has lost a member, so the host counts only beside a copy outside the gang."""
-        has = {node for node in self._holders.ever_had(root) if node in self._nodes.counted}
+        has = self._holders.ever_had(root).intersection(self._nodes.counted)
         live = self._live.get(root)
-        if live and live.host and live.host in self._nodes.counted and live.host not in self._nodes.away:
+        if live and live.host and self._is_present(live.host):
             return has | {live.host} if has.difference(live.hosts.values()) else has
         return has
 
-    def _lacking(self, has: Set[str], copies: int) -> int:
-        possible = len(self._nodes.targets) + len(has - self._nodes.targets)
-        return (possible if copies < 0 else min(copies or self._files.settings.copies, possible)) - len(has)
+    def _is_present(self, node: str) -> bool:
+        return node in self._nodes.counted and node not in self._nodes.away
 
-    def _more_lasting(self, candidates: Set[str], has: Set[str]) -> set[str]:
-        """The candidates that are less transient than all the nodes that have a tree."""
-        risks = self._nodes.counted
-        least = transience(min((risks[node] for node in has), default=SPOT))
-        return {node for node in candidates if transience(risks[node]) < least} if least else set()
+    # -- snapshots ---------------------------------------------------------------------------------------------------
 
-    # -- copying -----------------------------------------------------------------------------------------------------
-
-    def _start_copies(self) -> None:
-        waiting: list[tuple[int, str, int]] = []
-        while self._leads and self._backlog and len(self._under_way) < MOST_AT_ONCE and len(waiting) < LOOK_AHEAD:
-            _, root, copies = entry = self._backlog.popleft()
-            if not self._start_copies_of(root, copies):
-                waiting.append(entry)
-        self._backlog.extendleft(reversed(waiting))
-
-    def _start_copies_of(self, root: str, copies: int) -> bool:
-        """Returns False if the tree must be checked again when a copy finishes."""
-        has = self._counted(root)
-        coming = {node for other, node in self._under_way if other == root}
-        candidates = {node for node in self._nodes.targets - has - coming if (root, node) not in self._refused}
-        if live := self._live.get(root):
-            candidates.discard(live.host)
-        lacking = self._lacking(has, copies)
-        if lacking <= 0 and (lasting := self._more_lasting(candidates, has)):
-            lacking, candidates = 1, lasting
-        # The holders serve the new copies, so each is limited to two at a time.
-        at_once = min(lacking, 2 * len(self._holders.holders(root)))
-        while candidates and len(coming) < at_once:
-            node = self._best(candidates, has | coming, self._near(live) if live else set())
-            if node is None or len(self._under_way) >= MOST_AT_ONCE:
-                return False
-            candidates.remove(node)
-            coming.add(node)
-            self._begin(root, node)
-        return not coming
+    def _need_of_snapshot(self, live: LiveTree, has: Set[str], need: Need, near: Iterable[str]) -> Need:
+        """The trees of a snapshot share their objects, so they all go to one node: one of those that are `near`, or
+        else one that depends only on the job. The host never receives its own snapshot."""
+        need = need._replace(preferred=frozenset(near), barred=frozenset(filter(None, [live.host])))
+        targets = sorted(assess(has, need, self._repairs.fleet).targets)
+        return need._replace(preferred=frozenset([targets[(live.seq + live.rank) % len(targets)]])) if targets else need
 
     def _near(self, live: LiveTree) -> Set[str]:
         """The nodes that get the objects of a snapshot's tree anyway: for another of its trees, or to restore it."""
-        near = {node for root, node in self._under_way if root in live.family}
-        near.update(*map(self._holders.ever_had, live.family))
+        near = set[str]().union(*map(self._holders.ever_had, live.family), *map(self._urgent.coming, live.family))
         next_hosts = self._dispatcher.rounds.planner.preferred.get(live.seq)
         return near.union(next_hosts or (() if live.host else live.hosts.values()))
 
-    def _best(self, candidates: Set[str], has: Set[str], near: Set[str]) -> str | None:
-        """None if the best candidates are busy. Waiting for them is better than a copy that must be moved later."""
-        load = Counter(node for _, node in self._under_way)
-        targets = self._best_targets(has, candidates, near)
-        best = min(targets, key=lambda node: (load[node], self._holders.count(node), node))
-        return best if load[best] < MOST_PER_NODE else None
+    def _with_host(self, root: str) -> frozenset[str]:
+        """A job needs an old snapshot only if its host is lost, so the host's site is no place for the only copy."""
+        host = live.hosts.get(live.rank) if (live := self._live.get(root)) else None
+        return self._counted(root) | {host} if host and self._is_present(host) else self._counted(root)
 
-    def _best_targets(self, has: Set[str], candidates: Set[str], near: Set[str] = frozenset()) -> list[str]:
-        """The equally good destinations for a tree that is on the nodes `has`. Distance does not count, because no job
-        waits for a repair, and a far copy survives the loss of a site."""
-        risks, free_bytes = self._nodes.counted, self._holders.free_bytes
-        holders = [CopyTarget(risks[node], zone=self._zones.get(node, "")) for node in has if node in risks]
-        ranks = {
-            node: preference(
-                CopyTarget(risks[node], shortage(free_bytes.get(node)), self._zones.get(node, "")), holders
-            )
-            for node in candidates
-        }
-        keys = {node: (rank[0], node not in near, rank, node in self._slow) for node, rank in ranks.items()}
-        best = min(keys.values(), default=None)
-        return [node for node, key in keys.items() if key == best]
-
-    def _note_bundle(self, node: str, taken: Set[str], left_out: Set[str]) -> None:
-        for root in taken:
-            self._holders.note_copy(root, node)
-        self.stats["copies_made"] += len(taken)
-        self._backlog.extend(sorted(self._bundled[root] for root in left_out & self._bundled.keys()))
-        self._start_copies()
-
-    def _begin(self, root: str, node: str) -> None:
-        task = self._under_way[root, node] = asyncio.create_task(
-            self._copy(root, node), name=f"copy-{root[:12]}-{node}"
-        )
-
-        def ended(_: asyncio.Task[None]) -> None:
-            del self._under_way[root, node]
-            self._start_copies()
-
-        task.add_done_callback(ended)
-
-    async def _copy(self, root: str, node: str) -> None:
-        why = "an unexpected error"
-        try:
-            why = await (
-                self._take(root) if node == self._node else self._files.give(root, node, priority=Priority.REPAIR)
-            )
-        except asyncio.CancelledError:
-            why = ""
-            raise
-        finally:
-            if why:
-                self._refused[root, node] = self._monotonic() + self._pause(root, node)
-        if why:
-            log.warning("%s did not accept a copy of the files %s: %s", node, root[:12], why)
-            self.stats["copies_refused"] += 1
+    def _plan_site_copies(self) -> None:
+        """Sends one snapshot of each job at a time to another site (`coordination.leader.snapshots.site_copies`)."""
+        if self._nodes.unheard:
             return
-        self._holders.note_copy(root, node)
-        self.stats["copies_made"] += 1
-
-    def _pause(self, root: str, node: str) -> float:
-        """Seconds until this copy is retried. A tree with a single copy is retried sooner."""
-        is_short_of_space = shortage(self._holders.free_bytes.get(node)) > 0
-        return URGENT_SECONDS if len(self._counted(root)) <= 1 and not is_short_of_space else REFUSED_SECONDS
-
-    async def _take(self, root: str) -> str:
-        """Like `NodeFiles.give`, with this node as the destination."""
-        try:
-            await self._files.ensure(root, priority=Priority.REPAIR)
-        except (Unavailable, OSError) as error:
-            return str(error)
-        return ""
+        fleet, need = self._repairs.fleet, Need(min(self._files.settings.copies, 2), Gap.SITE)
+        has_sites = len({node.site for node in self._nodes.counted.values()}) > 1 and need.copies > 1
+        rankings = {live.job: live.ranking for live in self._live.values()} if has_sites else {}
+        self._site_copies = next_site_copies(
+            self._site_copies,
+            {
+                job: [roots for roots in ranking if all(map(self._has_source, roots))]
+                for job, ranking in rankings.items()
+            },
+            lambda root: Gap.SITE not in assess(self._with_host(root), need, fleet).gaps,
+        )
+        needs = {}
+        for arrived, crossing in self._site_copies.values():
+            for root in crossing:
+                has, live = self._with_host(root), self._live[root]
+                if assess(has, need, fleet).aim is Gap.SITE and root not in self._holders.archived:
+                    earlier = [other for other in arrived if self._live[other].rank == live.rank]
+                    needs[root] = self._need_of_snapshot(live, has, need, chain(*map(self._holders.ever_had, earlier)))
+        self._crossing.plan(needs)
+        self._holders.site_copies = self._site_copies
+        self._holders.jobs_in_one_place = {
+            job
+            for job, (arrived, crossing) in self._site_copies.items()
+            if crossing and not (arrived and any(map(self._crossing.coming, crossing)))
+        }

@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 REAP_SECONDS = 5.0
+LOOK_SECONDS = 0.25
 
 
 def spawn(tasks: set[asyncio.Task[Any]], work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
@@ -41,6 +42,12 @@ async def wait_for_event(event: asyncio.Event, seconds: float | None) -> bool:
     except TimeoutError:
         return False
     return True
+
+
+async def wait_unless(work: asyncio.Future[Any], is_pointless: Callable[[], bool]) -> None:
+    """Waits until `work` is done, or no longer worth waiting for. It is not cancelled."""
+    while not work.done() and not is_pointless():
+        await asyncio.wait([work], timeout=LOOK_SECONDS)
 
 
 def start_thread(work: Callable[..., T], *arguments: Any, name: str = "blocking") -> Future[T]:

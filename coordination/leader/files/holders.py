@@ -6,13 +6,13 @@ here which trees are missing and which have surplus copies.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from functools import lru_cache
-from hashlib import blake2b
 from typing import NamedTuple
 
 from coordination.leader.files.cached_trees import CachedTrees
 from coordination.leader.files.lost import Absence
+from coordination.scheduling.copies import CopyNode, keepers
 
 ARCHIVE = "(archive)"  # listed among the holders of a tree that is in the archive; not a valid node id
 _NO_NODES = frozenset[str]()
@@ -50,8 +50,7 @@ class FileHolders:
         self._changed: set[str] = set()  # see `take_changes`
         self.reported: set[str] = set()  # the nodes that have sent a full list to this leader
         self.away: Set[str] = frozenset()  # the dead nodes
-        # The nodes that are alive and not leaving. The value is higher for a node that is less likely to stay.
-        self.safe: Mapping[str, int] = {}
+        self.safe: Mapping[str, CopyNode] = {}  # the nodes that are alive and not leaving
         self.cached = CachedTrees()
         # Untrusted nodes hold nothing. Placement assumes that they have the trees and tags of the jobs that they got.
         self.given: dict[str, dict[str, None]] = {}
@@ -63,6 +62,9 @@ class FileHolders:
         self.may_be_new: Set[str] = frozenset()  # the missing trees whose node's report may still be on its way
         self.surplus: dict[str, int] = {}  # required number of copies, for trees that had more
         self.short: Set[str] = frozenset()  # trees that had too few copies
+        self.in_one_place: set[str] = set()  # trees whose copies were all at one site, or on one machine
+        self.jobs_in_one_place: Set[str] = frozenset()  # jobs whose snapshots do not reach another site
+        self.site_copies: Mapping[str, Sequence[tuple[str, ...]]] | None = None  # `SiteCopies` by job, once known
         self.is_surveyed = False
         self.has_second_copies = False  # the settings ask for them, and enough nodes are alive
         self._on_missing = on_missing  # called when `missing` has changed
@@ -142,16 +144,11 @@ class FileHolders:
         return None if absence is None or self.holders(root) else absence
 
     def is_surplus(self, root: str, node: str) -> bool:
-        """Whether enough other nodes keep this tree. The holders of a tree have a fixed order and the first ones keep
-        it, so nodes that ask at the same time cannot each rely on the other."""
+        """Whether the tree is as safe on the other nodes that keep it."""
         if root not in self.surplus or node not in self.safe:
             return False
-
-        def rank(holder: str) -> tuple[int, bytes]:
-            return self.safe[holder], blake2b(f"{root}{holder}".encode(), digest_size=8).digest()
-
-        ahead = [holder for holder in self.holders(root) if holder in self.safe and rank(holder) < rank(node)]
-        return len(ahead) >= self.surplus[root]
+        holders = {holder: self.safe[holder] for holder in (*self.holders(root), node) if holder in self.safe}
+        return node not in keepers(root, holders, self.surplus[root])
 
     def holders(self, root: str) -> Set[str]:
         """The live nodes that have the tree, plus `ARCHIVE` if it is archived."""

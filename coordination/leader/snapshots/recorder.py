@@ -67,6 +67,7 @@ class SnapshotRecorder:
         """Returns the offers that have led to a new snapshot."""
         leader = self._leader
         ranks = leader.level() >= c.RANKING
+        at_other_sites = await self._at_other_sites(offers)
         chosen = [(offer, members) for offer in offers if (members := self._offers.choose(offer, now, may_mix=ranks))]
         items = tuple(
             c.JobSnapshot(
@@ -79,12 +80,24 @@ class SnapshotRecorder:
             if any(one.packed for one in members) and (ranks or not any(map(_needs_ranking, members)))
         )
         if items:
-            command = c.KeepSnapshots(now_ms, items, by_attempt=True, ranks=ranks, knows_flaws=True)
+            command = c.KeepSnapshots(
+                now_ms, items, by_attempt=True, ranks=ranks, knows_flaws=True, also_keeps=at_other_sites
+            )
             self._note_superseded(await leader.propose(command))
         for offer, members in chosen:
             self._offers.note_recorded(offer, members, now)
             self._on_recorded(offer.job, [Snapshot.unpacked(one.packed) for one in members if one.packed])
         return [offer for offer, _ in chosen]
+
+    async def _at_other_sites(self, offers: Sequence[SnapshotOffer]) -> tuple[str, ...]:
+        """The snapshots that must outlast newer ones (`site_copies`). Until a new leader knows where the trees are, it
+        keeps those that its predecessor has kept."""
+        jobs, known = sorted({offer.job for offer in offers}), self._leader.files.site_copies
+        if known is not None:
+            return tuple(roots[0] for job in jobs for roots in known.get(job, ()) if roots)
+        return await self._leader.ask(
+            lambda reader: tuple(root for job in jobs for root in reader.files.oldest_reserves(job))
+        )
 
     async def _is_futile(self, offer: SnapshotOffer) -> bool:
         """Whether a gang was given up, and has lost a member whose snapshots are all recorded. The next attempt waits

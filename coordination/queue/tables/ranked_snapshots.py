@@ -14,10 +14,18 @@ from coordination.queue import specs
 from coordination.queue.tables import attempt_snapshots, snapshot_ranking
 from coordination.queue.tables.resume_checks import Run
 from coordination.queue.tables.snapshot_ranking import DOUBTED, Ranked
-from coordination.queue.tables.snapshots import Recorded, Snapshot, SnapshotTable, marks_of, recorded, without_flaws
+from coordination.queue.tables.snapshots import (
+    Recorded,
+    Snapshot,
+    SnapshotTable,
+    marks_of,
+    recorded,
+    restorable,
+    without_flaws,
+)
 
 
-def add(run: Run, seq: int, item: c.JobSnapshot, *, knows_flaws: bool) -> set[str]:
+def add(run: Run, seq: int, item: c.JobSnapshot, command: c.KeepSnapshots) -> set[str]:
     """Records a snapshot, unless it is a repetition. Returns the trees of the snapshots that it displaces."""
     members = {rank: Snapshot.unpacked(body) for rank, body in enumerate(item.members) if body is not None}
     new = Recorded(item.attempt, item.taken_ms, members)
@@ -30,7 +38,8 @@ def add(run: Run, seq: int, item: c.JobSnapshot, *, knows_flaws: bool) -> set[st
     ranking = [snapshot.ranked for snapshot in before]
     if new.resumes and before and not before[0].resumes:
         ranking[0] = ranking[0]._replace(has_state=False)  # it would not be restored
-    ranking = snapshot_ranking.with_new(ranking, new.ranked_with_flaws if knows_flaws else new.ranked)
+    ranking = snapshot_ranking.with_new(ranking, new.ranked_with_flaws if command.knows_flaws else new.ranked)
+    ranking += _also_kept(before, ranking, command.also_keeps)
     displaced = _store(run, seq, ranking)
     if before and not before[0].marks:  # it is from before an upgrade
         attempt_snapshots.note(run, seq, before[0].attempt, before[0].at_ms, before[0].as_json())
@@ -56,6 +65,15 @@ def switch(run: Run, seq: int, attempt: int) -> None:
         _note(run, seq, fallback=specs.Fallback(attempt=attempt, switched_after=attempt, to_upload=to_upload))
     elif note := _spec(run, seq).get("fallback"):
         _note(run, seq, fallback=note | {"switched_after": attempt})
+
+
+def _also_kept(before: Sequence[Recorded], ranking: Sequence[Ranked], roots: Sequence[str]) -> list[Ranked]:
+    """The snapshots with these trees that the ranking would drop. A job that starts from its upload needs none."""
+    if not roots or snapshot_ranking.first_of(ranking) is None:
+        return []
+    best_by_root = {snapshot.roots[0]: snapshot for snapshot in reversed(restorable(before))}
+    wanted = {best_by_root[root].n for root in roots if root in best_by_root} - {kept.n for kept in ranking}
+    return [snapshot.ranked for snapshot in before if snapshot.n in wanted]
 
 
 def _is_repeated(new: Recorded, before: Sequence[Recorded]) -> bool:

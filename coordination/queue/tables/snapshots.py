@@ -178,6 +178,11 @@ class Recorded(NamedTuple):
         return next((member.doubt for member in self.members.values() if member.doubt), "")
 
     @property
+    def roots(self) -> tuple[str, ...]:
+        """The trees from which it is restored."""
+        return tuple(member.whole.root for member in self.members.values())
+
+    @property
     def adds_work(self) -> bool:
         return any(member.saved_after_ms for member in self.members.values())
 
@@ -238,6 +243,11 @@ def indispensable(snapshots: Sequence[Recorded]) -> set[int]:
     if not complete or len(complete) == len(snapshots):
         return set()
     return {complete[0].n, max(complete, key=attrgetter("attempt", "at_ms")).n}
+
+
+def restorable(snapshots: Sequence[Recorded]) -> list[Recorded]:
+    """Those that the ranking has not set aside."""
+    return [snapshot for snapshot in snapshots if not snapshot.ranked.set_aside]
 
 
 def without_flaws(members: Mapping[int, Snapshot]) -> dict[int, Snapshot]:

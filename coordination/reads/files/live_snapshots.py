@@ -7,29 +7,36 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
+from coordination.queue.tables.files import KEPT
 from coordination.queue.tables.snapshot_ranking import FAILED_TO_RESUME
-from coordination.queue.tables.snapshots import indispensable, recorded
+from coordination.queue.tables.snapshots import indispensable, recorded, restorable
 
 
 class LiveTree(NamedTuple):
-    """A tree of the member `rank` of job number `seq`. `family` are the trees with which it shares its objects.
+    """A tree of the member `rank` of a `job`. `family` are the trees with which it shares its objects.
 
     `hosts` are the nodes of the current attempt by rank. `host` is the member's, if it runs from the state in this tree
-    or a newer one, and nothing else needs the tree. `is_fallback`: only a snapshot in reserve needs it."""
+    or a newer one, and nothing else needs the tree. `is_alone`: only the job's snapshots need it. `is_fallback`: only a
+    snapshot in reserve does. `ranking` has the `Recorded.roots` of the job's restorable snapshots, the best first."""
 
+    job: str
     seq: int
     rank: int
     family: tuple[str, ...]
     hosts: Mapping[int, str]
     host: str | None
     is_fallback: bool
+    is_alone: bool
+    ranking: tuple[tuple[str, ...], ...]
 
 
-_JOBS = "SELECT seq, attempt, state, worker FROM jobs WHERE finished_ms IS NULL AND seq IN (SELECT seq FROM snapshots)"
+_JOBS = (
+    "SELECT id, seq, attempt, state, worker FROM jobs WHERE finished_ms IS NULL AND seq IN (SELECT seq FROM snapshots)"
+)
 # The same jobs, found from the other side. Finished jobs keep their snapshots, so either side may be far longer.
 _UNFINISHED = "state IN ('waiting', 'pending', 'claimed', 'running')"
 _JOBS_BY_STATE = (
-    f"SELECT seq, attempt, state, worker FROM jobs j INDEXED BY jobs_by_state WHERE {_UNFINISHED} "  # noqa: S608
+    f"SELECT id, seq, attempt, state, worker FROM jobs j INDEXED BY jobs_by_state WHERE {_UNFINISHED} "  # noqa: S608
     "AND EXISTS (SELECT 1 FROM snapshots WHERE seq = j.seq) ORDER BY seq"
 )
 _HAS_MORE_SNAPSHOTS = (
@@ -51,13 +58,21 @@ def live_trees(run: Callable[..., Any]) -> dict[str, LiveTree]:
     return dict(tree for job in run(query, ()).fetchall() for tree in _of_job(run, *job))
 
 
+def oldest_reserves(run: Callable[..., Any], job: str) -> list[str]:
+    """A tree of each snapshot that the job may keep only because it is at another site, or on its way there."""
+    rows = run("SELECT seq FROM jobs WHERE id = ?", (job,)).fetchall()
+    return [snapshot.roots[0] for (seq,) in rows for snapshot in restorable(recorded(run, seq))[KEPT:][-2:]]
+
+
 def hosts_of(run: Callable[..., Any], job: str, attempt: int) -> dict[int, str]:
     """The nodes of a gang's attempt by rank, if it is the newest."""
     query = "SELECT m.rank, m.worker FROM members m JOIN jobs j ON j.seq = m.seq WHERE j.id = ? AND m.attempt = ?"
     return dict(run(query, (job, attempt)).fetchall())
 
 
-def _of_job(run: Callable[..., Any], seq: int, attempt: int, state: str, worker: str) -> Iterator[tuple[str, LiveTree]]:
+def _of_job(
+    run: Callable[..., Any], job: str, seq: int, attempt: int, state: str, worker: str
+) -> Iterator[tuple[str, LiveTree]]:
     is_placed = state in ("claimed", "running")
     members = (run(_MEMBERS, (seq, attempt)).fetchall() or [(0, worker, state)]) if is_placed else []
     hosts = {rank: node for rank, node, _ in members}
@@ -65,6 +80,7 @@ def _of_job(run: Callable[..., Any], seq: int, attempt: int, state: str, worker:
     seen = Counter[str]()
     snapshots = recorded(run, seq)
     needed = indispensable(snapshots)
+    ranking = tuple(snapshot.roots for snapshot in restorable(snapshots))
     for age, snapshot in enumerate(snapshots):
         families = {rank: {tree.root for tree in one.trees.values()} for rank, one in snapshot.members.items()}
         newer, set_aside = set(seen), snapshot.ranked.set_aside
@@ -75,4 +91,5 @@ def _of_job(run: Callable[..., Any], seq: int, attempt: int, state: str, worker:
             for root in family - newer:
                 is_alone = not run(_HAS_OTHER_OWNER, (root, seq, age)).fetchall()
                 host = running.get(rank) if is_alone and is_continued and not age and seen[root] == 1 else None
-                yield root, LiveTree(seq, rank, tuple(family), hosts, host, is_alone and is_reserve)
+                is_fallback = is_alone and is_reserve
+                yield root, LiveTree(job, seq, rank, tuple(family), hosts, host, is_fallback, is_alone, ranking)

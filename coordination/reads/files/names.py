@@ -28,7 +28,7 @@ from coordination.queue.tables.definition import FOLDERS
 from coordination.queue.tables.files import owner_of
 from coordination.queue.tables.snapshots import SET_ASIDE, Recorded, recorded
 from coordination.reads.files import usage as file_usage
-from coordination.reads.files.live_snapshots import hosts_of, live_trees
+from coordination.reads.files.live_snapshots import hosts_of, live_trees, oldest_reserves
 from coordination.reads.files.owners import FileOwners
 from coordination.reads.files.spare_snapshots import spare_snapshots
 from coordination.responses import At, says
@@ -159,6 +159,7 @@ class FileReads:
         self.owners = FileOwners(run)
         self.spare_snapshots = partial(spare_snapshots, run)
         self.live_trees = partial(live_trees, run)
+        self.oldest_reserves = partial(oldest_reserves, run)
         self.hosts = partial(hosts_of, run)
         self.deletion = partial(deleted_files.field_of, run)
         self.usage = partial(file_usage.usage, run)

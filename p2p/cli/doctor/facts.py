@@ -120,6 +120,7 @@ class VoterFacts:
 class VotersFacts:
     voters: tuple[VoterFacts, ...]
     leader_for: float | None = None  # seconds, by the local clock
+    sites: dict[str, tuple[str, ...]] = field(default_factory=dict)  # their live nodes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

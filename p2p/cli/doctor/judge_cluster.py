@@ -146,7 +146,7 @@ def network(c: ClusterFacts) -> list[Finding] | None:
     networks = {m.node: m.network for m in c.members if m.state == "alive" and m.network}
     if not networks:
         return None
-    fix = "none if you expect this; to spread voters and copies over your sites, give each site its own label `zone`"
+    fix = "none if you expect this: docs/concepts/cluster.md#machines-that-are-far-apart"
     return [warning("network", note, fix) for note in link_notes(networks)]
 
 
@@ -268,7 +268,24 @@ def quorum(c: ClusterFacts) -> list[Finding] | None:
     if len(voters) == 1 and len(candidates) >= 3 and c.asked.uptime > YOUNG_SECONDS:
         says = f"only {voters[0]} votes, of {len(candidates)} nodes: its loss stops the queue"
         found.append(warning("quorum", says, f"p2pctl cluster voters add NODE; {see(OPERATIONS, 'Two-node clusters')}"))
-    return found + _two_nodes(c, voters)
+    return found + (_two_nodes(c, voters) or _vital_sites(c, voters))
+
+
+def _vital_sites(c: ClusterFacts, voters: list[str]) -> list[Finding]:
+    """The sites without which the voters have no majority. A cluster at one site gets no warning."""
+    sites = c.voters.sites if c.voters is not None and len(c.voters.sites) > 1 else {}
+    fix = (
+        "none with two sites; to survive the loss of either, add a node that accepts connections at a third"
+        if len(sites) == 2
+        else "a site gets a vote if one of its nodes accepts connections, may vote, and is not a spot machine"
+    )
+    found = []
+    for site, nodes in sites.items():
+        there = sorted(set(voters).intersection(nodes))
+        if len(voters) - len(there) <= len(voters) // 2:
+            says = f"losing the site {site} stops the queue: it has {len(there)} of {len(voters)} votes ({few(there)})"
+            found.append(warning("quorum", says, f"{fix}: docs/concepts/cluster.md#sites"))
+    return found
 
 
 def _two_nodes(c: ClusterFacts, voters: list[str]) -> list[Finding]:

@@ -188,6 +188,7 @@ def _voters(page: dict[str, Any]) -> VotersFacts:
             *(one(row, learner=True) for row in rows(page.get("learners"))),
         ),
         leader_for=None if since is None else time.time() - since,
+        sites={plain(site, 140): names(nodes) for site, nodes in table(page.get("sites")).items()},
     )
 
 

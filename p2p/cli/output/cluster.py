@@ -44,6 +44,7 @@ def voters(data: JsonObject) -> list[str | Table]:
         Table(("NODE", "ROLE", "STATE", "LAG", "HEARD", "DISK"), rows),
         f"{count} voter{'s' * (count != 1)} of {data['voter_target']} wanted; term {data['term']}; "
         f"autopilot: {data['autopilot']}",
+        *(f"site {site}: {few(nodes)}" for site, nodes in data.get("sites", {}).items() if len(data["sites"]) > 1),
         *_warnings(count),
         *fault_tolerance(data),
     ]

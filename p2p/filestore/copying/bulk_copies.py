@@ -19,12 +19,12 @@ RETRY_SECONDS = 10.0  # a tree may be left out of a bundle for a transient reaso
 
 class BulkCopies:
     """Sends each node one bundle at a time. `give` returns the trees of a bundle that the node has afterwards.
-    `on_bundle` is called with the node, those trees and the others, which the caller must copy one by one."""
+    `on_bundle` is called with the others, which the caller must copy one by one."""
 
     def __init__(
         self,
         give: Callable[[Sequence[str], str], Awaitable[Set[str]]],
-        on_bundle: Callable[[str, Set[str], Set[str]], None],
+        on_bundle: Callable[[Set[str]], None],
     ) -> None:
         self._give, self._on_bundle = give, on_bundle
         self._waiting: dict[str, deque[str]] = {}  # by node
@@ -60,7 +60,7 @@ class BulkCopies:
                 left_out = self._sending.pop(node) - taken
                 self._planned.difference_update(roots)
                 self._left_out |= dict.fromkeys(left_out, time.monotonic() + RETRY_SECONDS)
-                self._on_bundle(node, taken, left_out)
+                self._on_bundle(left_out)
         finally:
             self._sending.pop(node, None)
             del self._tasks[node]

@@ -3,6 +3,9 @@
 A slow copy does not show which end is at fault. It therefore continues during a *trial*, in which a second node fetches
 the same tree, and the node that would finish later is then stopped. If this node's own link is the limit, both are
 equally fast, and the first one keeps its lead.
+
+A node that was slow may have recovered, and copies avoid it. Now and then (`recheck`), a large copy therefore starts
+with a trial against such a node. No job waits for that, since the first node to finish wins.
 """
 
 from __future__ import annotations
@@ -16,8 +19,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from p2p.cluster.network import FAST_RATE, Network
+from p2p.filestore.copying.recheck import Rechecks
 from p2p.filestore.fetching.slowness import is_much_longer
-from p2p.system.tasks import cancel_all
+from p2p.system.tasks import cancel_all, spawn, wait_unless
 
 log = logging.getLogger(__name__)
 
@@ -28,6 +32,7 @@ LEAST_MEASURED_SECONDS = 1.0
 MOST_TRIALS = 2  # for one copy, unless its node is silent
 TRIAL_SECONDS = 20.0  # for the second node to report a rate
 REST_SECONDS = 120.0  # after a trial without a gain, other copies get none
+LEAST_RECHECK_BYTES = 4 << 20  # a smaller tree does not show a rate
 GAIN = 1.5  # how much sooner the second node must finish
 
 
@@ -57,6 +62,8 @@ class OutgoingCopies:
         self._now = now
         self._copies: set[_Copy] = set()
         self._rest_until = -math.inf
+        self._rechecks = Rechecks()
+        self._measuring: set[asyncio.Task[None]] = set()
 
     async def send(
         self,
@@ -71,7 +78,12 @@ class OutgoingCopies:
         copy = self._start(root, node)
         copy.heard_at -= silent_seconds
         started = [copy]
+        rechecked = self._start_recheck(root, size_bytes, node, alternatives)
         try:
+            if rechecked is not None and await self._race(copy, rechecked) is rechecked:
+                started.append(rechecked)
+                await cancel_all([copy.task])
+                copy = rechecked
             while not copy.task.done():
                 await asyncio.wait([copy.task], timeout=LOOK_SECONDS)
                 if self._needs_trial(copy, trials=len(started) - 1):
@@ -81,8 +93,37 @@ class OutgoingCopies:
                         copy = await self._trial(copy, started[-1])
             return copy.node, copy.task.result()
         finally:
+            if rechecked is not None and rechecked not in started:
+                spawn(self._measuring, self._measure(rechecked), name=f"recheck-{rechecked.node}")
             self._copies.difference_update(started)
             await cancel_all([copy.task for copy in started])
+
+    async def stop(self) -> None:
+        await cancel_all([*self._measuring, *(copy.task for copy in self._copies)])
+
+    def _start_recheck(
+        self, root: str, size_bytes: int, node: str, alternatives: Callable[[], Sequence[str]]
+    ) -> _Copy | None:
+        if size_bytes < LEAST_RECHECK_BYTES or self._now() < self._rest_until:
+            return None
+        for other in alternatives():
+            if other != node and self._is_known_as_slow(other) and self._rechecks.is_due(other, self._now()):
+                self._rechecks.note_slow(other, self._now())
+                return self._start(root, other)
+        return None
+
+    def _is_known_as_slow(self, node: str) -> bool:
+        """A far node is avoided whatever its rate."""
+        rate = self._network.rate(self._network.me, node)
+        return rate is not None and rate < SLOW_RATE and not self._network.is_far(node)
+
+    async def _measure(self, copy: _Copy) -> None:
+        """Lets a recheck that has lost its trial go on until its node has reported a rate."""
+        try:
+            await wait_unless(copy.task, lambda: copy.heard_at > copy.began_at or self._is_silent(copy))
+        finally:
+            self._copies.discard(copy)
+            await cancel_all([copy.task])
 
     def note_progress(self, root: str, node: str, response: Mapping[str, Any]) -> None:
         """Takes a response of `NodeFiles.hold`."""
@@ -105,6 +146,10 @@ class OutgoingCopies:
         # The copies to other nodes share this node's link, which is not this target's fault.
         receivers = {node, *(copy.node for copy in self._copies if copy.rate and not copy.task.done())}
         self._network.observe_transfer(self._network.me, node, size_bytes * len(receivers), seconds)
+        if not self._is_known_as_slow(node):
+            self._rechecks.note_fast(node)
+        elif size_bytes:
+            self._rechecks.note_slow(node, now)
 
     def _start(self, root: str, node: str) -> _Copy:
         task = asyncio.create_task(self._give(root, node), name=f"give-{root[:12]}")
@@ -133,14 +178,15 @@ class OutgoingCopies:
             seconds = self._network.transfer_seconds(self._network.me, node, size_bytes)
             if self._network.rate(self._network.me, node) is None:
                 seconds = max(seconds, size_bytes / FAST_RATE)
+            elif self._is_known_as_slow(node):  # it may have recovered, and a trial costs less than waiting
+                seconds = size_bytes / FAST_RATE
             if node not in asked and is_much_longer(self._seconds_left(copy), seconds):
                 return node
         return None
 
     async def _trial(self, first: _Copy, second: _Copy) -> _Copy:
         """Returns the copy that continues. The other node keeps its parts, as after any interrupted download."""
-        while (winner := self._winner(first, second)) is None:
-            await asyncio.wait([first.task, second.task], timeout=LOOK_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+        winner = await self._race(first, second)
         if winner is second:
             log.info(
                 "files %s: the copy moves from %s to %s, which is faster", first.root[:12], first.node, second.node
@@ -149,6 +195,11 @@ class OutgoingCopies:
             self._rest_until = self._now() + REST_SECONDS
         loser = first if winner is second else second
         await cancel_all([loser.task])
+        return winner
+
+    async def _race(self, first: _Copy, second: _Copy) -> _Copy:
+        while (winner := self._winner(first, second)) is None:
+            await asyncio.wait([first.task, second.task], timeout=LOOK_SECONDS, return_when=asyncio.FIRST_COMPLETED)
         return winner
 
     def _winner(self, first: _Copy, second: _Copy) -> _Copy | None:

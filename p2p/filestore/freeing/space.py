@@ -94,7 +94,7 @@ class FileSpace:
 
     def _holders(self, root: str, apart_from: Collection[str]) -> Sequence[Address]:
         async def question() -> list[Address]:
-            staying = self._files.peers.staying().keys() - apart_from
+            staying = self._files.peers.staying().difference(apart_from)
             return self._files.addresses(staying.intersection(await self._files.holders(root)))
 
         try:

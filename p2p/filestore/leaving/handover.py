@@ -9,14 +9,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Set
 from typing import Any
 from urllib.parse import quote
 
 import msgpack
 
 from coordination.http.link import LinkBroken, LinkRefused
-from p2p.filestore.fetching import slowness
+from coordination.scheduling.copies import Fleet, Gap, Need, assess
+from p2p.filestore.leaving.evacuation import fleet_after_departure
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.cache_entries import CacheEntry
 from p2p.system.tasks import cancel_all
@@ -36,17 +37,16 @@ class Handover:
         self._offered: dict[str, asyncio.Task[None]] = {}  # by root
         self._until = 0.0  # monotonic
 
-    async def survey(self, staying: Mapping[str, bool]) -> int:
+    async def survey(self, staying: Set[str]) -> int:
         """Starts the next copy, and returns how many remain. The argument and errors are those of `Evacuation`."""
         entries = self._environments() if staying else []
         holders = await self._files.leader.holders([entry.root for entry in entries]) if entries else {}
-        left = [entry for entry in entries if staying.keys().isdisjoint(holders.get(entry.root, ()))]
+        left = [entry for entry in entries if staying.isdisjoint(holders.get(entry.root, ()))]
         left = [entry for entry in left if entry.root not in self._offered or not self._offered[entry.root].done()]
         if left and left[0].root not in self._offered:
             self._until = self._until if self._offered else time.monotonic() + MOST_SECONDS
-            slow = slowness.of_targets(self._files.network, staying)
-            nodes = sorted(staying, key=lambda node: (staying[node], slow[node]))[:MOST_ASKED]
-            task = self._offered[left[0].root] = asyncio.create_task(self._offer(left[0], nodes), name="handover")
+            offering = self._offer(left[0], fleet_after_departure(self._files, staying))
+            task = self._offered[left[0].root] = asyncio.create_task(offering, name="handover")
             task.add_done_callback(lambda _: self._on_idle())
         return len(left)
 
@@ -55,9 +55,12 @@ class Handover:
         entries = (one for one in store.cached.by_id().values() if one.is_environment and store.has(one.root))
         return sorted(entries, key=lambda entry: -entry.used_at)[:MOST_ENVIRONMENTS]
 
-    async def _offer(self, entry: CacheEntry, nodes: Sequence[str]) -> None:
+    async def _offer(self, entry: CacheEntry, fleet: Fleet) -> None:
         path, why = f"/trees/cache?source={quote(self._files.node, safe='')}", ""
-        for node in nodes:
+        asked: list[str] = []
+        need = Need(1, Gap.COPIES)
+        while len(asked) < MOST_ASKED and (targets := assess([self._files.node], need, fleet, asked).targets):
+            asked.append(node := targets[0])
             try:
                 while not (answer := await self._files.ask(node, path, msgpack.packb(entry[:6])))["why"]:
                     if answer["has"]:

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import random
 import time
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection, Set
 from concurrent.futures import Executor
 from functools import partial
 from itertools import islice
@@ -14,9 +13,11 @@ from urllib.parse import quote
 from weakref import WeakValueDictionary
 
 from coordination.http.link import NOT_NOW, Address, Link, LinkBroken, LinkRefused, Links
+from coordination.scheduling.copies import LEAVING, POOL, Fleet, Gap, Need
 from p2p.cluster.network import Network
-from p2p.filestore.copy_targets import POOL, Copies, transience
-from p2p.filestore.fetching import slowness
+from p2p.filestore.copying.awaited import Copies
+from p2p.filestore.copying.queue import Alternatives, CopyQueue, Sent
+from p2p.filestore.copying.targets import CopyTargets
 from p2p.filestore.peer_addresses import PeerAddresses
 from p2p.filestore.storing.store import Missing, Store
 from p2p.transfer.parts import Parts, batches, ranges
@@ -29,9 +30,34 @@ BATCH_BYTES, BATCH_SPANS = 16 << 20, 300
 ELECTION_SECONDS, PAUSE_SECONDS = 15.0, 0.3
 
 
+class _Deposit:
+    """The `Carrier` of one tree to its first trusted node. `deposit_on` returns the holders that this node names."""
+
+    def __init__(self, fleet: Fleet, deposit_on: Callable[[str], Awaitable[Copies]]) -> None:
+        self.fleet, self._deposit_on = fleet, deposit_on
+        self.taker = ""
+        self.copies = Copies([], 0, [])
+
+    def holders(self, root: str) -> Set[str]:
+        return {self.taker} - {""}
+
+    def order_among_equals(self, root: str, node: str) -> Any:
+        return hash((root, node))
+
+    async def send(self, root: str, node: str, alternatives: Alternatives) -> Sent:
+        try:
+            self.copies = await self._deposit_on(node)
+        except (LinkBroken, LinkRefused, Missing, OSError) as error:
+            return Sent(node, str(error) if isinstance(error, LinkBroken) else f"{node}: {error}")
+        self.taker = node
+        return Sent(node)
+
+
 class Depositor:
-    def __init__(self, node: str, store: Store, peers: PeerAddresses, network: Network, threads: Executor) -> None:
-        self._network = network
+    def __init__(
+        self, node: str, store: Store, peers: PeerAddresses, targets: CopyTargets, network: Network, threads: Executor
+    ) -> None:
+        self._network, self._targets = network, targets
         self._node, self._store, self._peers, self._threads = node, store, peers, threads
         self._turns = asyncio.Semaphore(AT_ONCE)
         self._by_root: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -40,25 +66,25 @@ class Depositor:
     async def deposit(self, root: str, copies: int, attempts: Collection[tuple[str, int]]) -> Copies:
         """The tree belongs to these attempts. This node is listed among the holders, but is not one of the `copies`."""
         named = quote(",".join(f"{job}:{attempt}" for job, attempt in islice(attempts, MOST_ATTEMPTS)), safe="")
-        refusals = []
         async with self._by_root.setdefault(root, asyncio.Lock()), self._turns:
-            for address in self._peers.to(self._targets()):
-                try:
-                    nodes, wanted = await self._while_alive(address, root, named, copies)
-                except (LinkBroken, LinkRefused, Missing, OSError) as error:
-                    refusals.append(str(error) if isinstance(error, LinkBroken) else f"{address.node}: {error}")
-                    continue
-                self._last = address.node
-                refusals = ["no other trusted node accepts a copy"] if len(nodes) < wanted else []
-                return Copies(sorted({*nodes, self._node}), wanted, refusals)
-        return Copies([self._node], max(copies, 2), refusals or ["no trusted node can be reached"])
+            # A leaving node can still pass the tree on, so it is the last choice instead of none.
+            nodes = self._targets.fleet().nodes
+            leaving = frozenset(name for name, node in nodes.items() if node.risk == LEAVING)
+            fleet = Fleet({name: node._replace(risk=min(node.risk, POOL)) for name, node in nodes.items()})
+            need = Need(1, Gap.COPIES, preferred=frozenset({self._last}) - leaving, avoided=leaving)
+            deposit = _Deposit(fleet, partial(self._deposit_on, root, named, copies))
+            refusals = await CopyQueue.make(deposit, root, need)
+        if not deposit.taker:
+            return Copies([self._node], max(copies, 2), refusals or ["no trusted node can be reached"])
+        self._last = deposit.taker
+        return deposit.copies
 
-    def _targets(self) -> list[str]:
-        """A node that is leaving comes last."""
-        nodes, risks = self._peers.others(), self._peers.staying()
-        random.shuffle(nodes)
-        slow = slowness.of_targets(self._network, nodes)
-        return sorted(nodes, key=lambda node: (transience(risks.get(node, POOL + 1)), node != self._last, slow[node]))
+    async def _deposit_on(self, root: str, attempts: str, copies: int, node: str) -> Copies:
+        if not (addresses := self._peers.to([node])):
+            raise LinkBroken(f"{node} cannot be reached")
+        nodes, wanted = await self._while_alive(addresses[0], root, attempts, copies)
+        refusals = ["no other trusted node accepts a copy"] if len(nodes) < wanted else []
+        return Copies(sorted({*nodes, self._node}), wanted, refusals)
 
     async def _while_alive(self, address: Address, root: str, attempts: str, copies: int) -> tuple[list[str], int]:
         """Gives up when the node is declared dead, which is sooner than its connection times out."""

@@ -1,8 +1,9 @@
 """Prepares an attempt's files before it starts, and stores them after it finishes.
 
 `work_folder` builds the working directory, and `JobSnapshots` restores and protects what the job writes. Its outputs
-(`job_outputs`) are published with its result once they are replicated. If other nodes reject their copies, the job
-completes with a warning. If this node cannot store the outputs, the attempt fails and its error gives their location.
+(`job_outputs`) are published with its result once they are replicated. If other nodes reject their copies or stay
+away, the job completes with a warning. If this node cannot store the outputs, the attempt fails and its error gives
+their location.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from coordination.job_warnings import JobWarning
 from coordination.leader.older_voters import held_progress
 from coordination.queue.commands import UNSPENT
 from coordination.queue.tables.files import Outputs
-from p2p.filestore.copy_targets import Copies
+from p2p.filestore.copying.awaited import Copies
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import BadPart, Missing
 from p2p.runner.client import AttemptReport
@@ -179,9 +180,9 @@ class JobFiles:
         self._expect(job, report, outputs, job.outcome.project)
         if job.spec.is_like_shell:
             searching = self.outside.warnings(job, report.ended_ms)
-            copied, outside = await asyncio.gather(self._replicate(job, outputs), searching)
+            copied, outside = await asyncio.gather(self._replicate(job, report, outputs), searching)
         else:
-            copied, outside = await self._replicate(job, outputs), []
+            copied, outside = await self._replicate(job, report, outputs), []
         few_copies = [_too_few_copies(copies) for copies in copied if copies.refusals][:1]
         if not all(copies.nodes for copies in copied):  # they were lent, and the node gave them up
             outputs, few_copies = None, self._give_up(job, report, "they were given up before another node had them")
@@ -201,14 +202,20 @@ class JobFiles:
         self.expected.pop(job.key, None)
         self.snapshots.reported(job)
 
-    async def _replicate(self, job: LocalJob, outputs: Outputs | None) -> list[Copies]:
+    async def _replicate(self, job: LocalJob, report: AttemptReport, outputs: Outputs | None) -> list[Copies]:
         if outputs is None:
             return []
         self._files.on_change()
         if self.snapshots.is_futile(job):
             return []  # they are published only if the job is not retried, and the leader then has them copied
         trees, near = filter(None, (outputs, job.outcome.project)), self.snapshots.copied_to(job)
-        copying = [self._files.replicate(tree.root, near=near, of=[job.key]) for tree in trees]
+
+        def copy(root: str) -> Awaitable[Copies]:
+            """A retry does not wait for absent nodes."""
+            replicate = partial(self._files.replicate, root, near=near, of=[job.key])
+            return self._files.completions.copy(root, replicate) if completed(report) else replicate()
+
+        copying = [copy(tree.root) for tree in trees]
         # A task would start later than the copies of other jobs and of logs, and so not share their request.
         return [await copying[0]] if len(copying) == 1 else await asyncio.gather(*copying)
 

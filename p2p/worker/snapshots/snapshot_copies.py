@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence, Set
 from contextlib import suppress
 from hashlib import blake2b
 from typing import NamedTuple
@@ -19,7 +19,8 @@ from coordination.job_warnings import first_of
 from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
 from coordination.queue.tables.files import Saved
 from coordination.queue.tables.snapshots import Snapshot
-from p2p.filestore.copy_targets import Copies, transience
+from coordination.scheduling.copies import Completion
+from p2p.filestore.copying.awaited import Copies
 from p2p.filestore.node_files import NodeFiles
 from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable
@@ -33,7 +34,8 @@ SHARDS_PER_NODE = 2
 
 
 class Withdrawn(Unavailable):
-    """The store has dropped a snapshot before it was copied, because the program needed its files or their space."""
+    """A snapshot cannot be copied now, and another is to be taken. Either the store has dropped it because the program
+    needed its files or their space, or the other nodes are absent and may return."""
 
 
 class _Copied(NamedTuple):
@@ -126,12 +128,14 @@ class SnapshotCopies:
     async def _replicate(self, root: str, *, is_final: bool, is_part: bool = False) -> None:
         """A part of the whole tree may equal another job's, whose nodes have nothing else of this snapshot."""
         copies = min(self._files.settings.copies, 2)  # more are made later
-        nodes, _, refusals = await self._copy(root, copies)
+        nodes, _, refusals = made = await self._copy(root, copies)
         if not self._files.store.has(root) and not is_final:
             raise Withdrawn
         if len(nodes) < copies and self._files.others() and not is_final:
             reasons = f" ({first_of(refusals)})" if refusals else ""
             raise Unavailable(f"no other node accepts a copy{reasons}")
+        if not is_final and await self._files.completions.decide(root, made) is Completion.WAITS:
+            raise Withdrawn
         self.nodes = self.nodes if is_part else nodes
 
     async def _rescue(self, snapshot: Snapshot) -> None:
@@ -188,26 +192,26 @@ class SnapshotCopies:
 
 
 async def copy_places(files: NodeFiles, job: LocalJob, previous: Collection[str]) -> list[str]:
-    """Chooses the node that gets the copy of an attempt's snapshots, so that few bytes are sent now and at a restore.
+    """The nodes that an attempt prefers for the copy of its snapshots, so that few bytes are sent now and at a restore.
 
     A node that has the previous snapshot has most of the next one. Otherwise a gang's member prefers a node outside the
     gang: that node may replace a lost member, and its copy survives the loss of any member. It takes the copies of at
     most `SHARDS_PER_NODE` members, because they share its link. The other members use the next member's node.
 
-    For `NodeFiles.replicate`. `previous` are the nodes that have the attempt's previous snapshot.
+    These are only wishes (`Need.preferred`). `previous` are the nodes that have the attempt's previous snapshot.
     """
-    risks = files.peers.staying()
-    if warm := [node for node in previous if node != files.node and node in risks]:
+    staying = files.peers.staying()
+    if warm := [node for node in previous if node != files.node and node in staying]:
         return warm
     members = (member for snapshot in job.spec.snapshots[:1] for member in snapshot["members"])
     for root in (member["root"] for member in members if member["rank"] == job.rank):
         with suppress(Refused, OutcomeUnknown):
             holders = (await files.leader.holders([root])).get(root, ())
-            warm = [node for node in holders if node != files.node and node in risks]
+            warm = [node for node in holders if node != files.node and node in staying]
     if job.nodes == 1:
         return warm
-    ranked = _ranked(job.id, job.rank, _gang_hosts(job), risks)
-    return [node for node in ranked if node in warm][:1] or ranked[:1]
+    shared_out = _shared_out(job.id, job.rank, _gang_hosts(job), staying)
+    return [node for node in shared_out if node in warm][:1] or shared_out[:1]
 
 
 def _gang_hosts(job: LocalJob) -> Sequence[str]:
@@ -216,12 +220,12 @@ def _gang_hosts(job: LocalJob) -> Sequence[str]:
     return job.spec.gang["members"] if job.spec.gang else [member["worker"] for member in job.spec.members]
 
 
-def _ranked(job: str, rank: int, hosts: Sequence[str], risks: Mapping[str, int]) -> list[str]:
-    """The nodes for a member's copy, the best first. All members order the nodes outside the gang alike."""
+def _shared_out(job: str, rank: int, hosts: Sequence[str], staying: Set[str]) -> list[str]:
+    """The nodes for a member's copy, its own first. All members order the nodes outside the gang alike."""
 
-    def order(node: str) -> tuple[int, bytes]:
-        return transience(risks[node]), blake2b(f"{job} {node}".encode(), digest_size=8).digest()
+    def order(node: str) -> bytes:
+        return blake2b(f"{job} {node}".encode(), digest_size=8).digest()
 
-    outside, mine = sorted(risks.keys() - set(hosts), key=order), rank // SHARDS_PER_NODE
-    fellows = [node for node in (*hosts[rank + 1 :], *hosts[:rank]) if node in risks]
+    outside, mine = sorted(staying - set(hosts), key=order), rank // SHARDS_PER_NODE
+    fellows = [node for node in (*hosts[rank + 1 :], *hosts[:rank]) if node in staying]
     return [*outside[mine:], *fellows, *outside[:mine]]

@@ -20,6 +20,7 @@ from coordination import job_warnings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.job_warnings import JobWarning
 from coordination.jobs.values.output_paths import WHOLE_DIRECTORY
+from coordination.leader.files.lost import LOST
 from p2p.filestore.fetching.fetches import AGAIN_SECONDS, PATIENCE_SECONDS
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import Missing
@@ -72,6 +73,8 @@ async def restore(
     for n, source in enumerate(sources):
         own = None
         try:
+            if n:
+                await _check_not_lost(files, source)
             if job.nodes > 1 and job.spec.restore == "own" and not source.is_checkpoint:
                 of_gang = await paths_in(files, source.roots.values())
                 own = _Source({rank: root for rank, root in source.roots.items() if rank == job.rank}, of_gang=of_gang)
@@ -157,6 +160,13 @@ def _make_folders(job: LocalJob) -> None:
     if job.cwd == job.work:
         with acting(job.user):
             job.work.mkdir(exist_ok=True)
+
+
+async def _check_not_lost(files: NodeFiles, source: _Source) -> None:
+    """The snapshots of a lost site are all gone, and the job has waited for their nodes once. Raises Unavailable."""
+    for root in source.roots.values():
+        if not files.store.has(root) and (absence := await files.absence(root)) is not None and absence.state == LOST:
+            raise Unavailable(absence.about(root))
 
 
 async def _is_held(files: NodeFiles, source: _Source) -> bool:

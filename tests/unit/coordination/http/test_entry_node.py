@@ -115,6 +115,13 @@ def test_client_with_a_slow_link_tries_each_node_once(tmp_path):
     assert used == [A, B, C, C, C, C]
 
 
+def test_nodes_that_were_slow_get_another_chance_when_the_fast_one_becomes_slow(tmp_path):
+    seen = Observations(NODES, tmp_path / "seen")
+    for node, seconds in ((A, 24), (B, 24), (C, 1), (C, 24)):
+        seen.observe_upload(node, 30 * MB, seconds)
+    assert [node for node, most_bytes in seen.candidates(C, 30 * MB) if most_bytes >= 30 * MB] == [A, B]
+
+
 @pytest.mark.parametrize(("seconds", "size"), [(24, MB), (1, 9000 * MB)], ids=["short upload", "fast node"])
 def test_no_other_node_is_asked_without_need(tmp_path, seconds, size):
     seen = Observations(NODES, tmp_path / "seen")

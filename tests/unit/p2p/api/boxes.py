@@ -136,7 +136,7 @@ class FakeCluster:
         return node in self.anchors
 
     def members(self) -> list[Any]:
-        return [SimpleNamespace(node=NodeId(node), state=State.ALIVE, meta=self.meta) for node in self.ways]
+        return [SimpleNamespace(node=node, state=State.ALIVE, meta=self.meta, started_ms=0) for node in self.ways]
 
     def view(self) -> Any:
         return SimpleNamespace(config=Config(()))

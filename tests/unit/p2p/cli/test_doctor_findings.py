@@ -295,6 +295,13 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         None,
         "only n1 votes, of 3 nodes",
     ),
+    "two sites": (
+        cluster(voters=VotersFacts(voters=(), sites={"near n1": ("n1", "n2"), "home": ("n3",)})),
+        "quorum",
+        WARNING,
+        None,
+        "losing the site near n1 stops the queue: it has 2 of 3 votes (n1, n2)",
+    ),
     "lag": (
         cluster(voters=VotersFacts(voters=(VoterFacts(node="n2", state="alive", lag=7_000),), leader_for=99.0)),
         "voters",

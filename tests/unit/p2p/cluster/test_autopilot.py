@@ -30,7 +30,7 @@ def vs(names: str) -> tuple[VoterId, ...]:
 
 
 def alive(name: str, seconds: float = LONG, **more: object) -> Member:
-    told = {"dialable": True, "wish": None, "priority": 0, "zone": ""} | more
+    told = {"dialable": True, "wish": None, "priority": 0, "site": ""} | more
     return Member(v(name), seconds, 0.0, **told)  # type: ignore[arg-type]
 
 
@@ -199,12 +199,12 @@ TABLE = [
     pytest.param(
         "a",
         "",
-        [alive("b", priority=1), alive("c", wish=True), alive("d", zone="z")],
+        [alive("b", priority=1), alive("c", wish=True), alive("d", site="z")],
         [],
         ("a", "c"),
         id="requested votes first",
     ),
-    pytest.param("a", "", [alive("b", priority=1), alive("d", zone="z")], [], ("a", "d"), id="then another zone"),
+    pytest.param("a", "", [alive("b", priority=1), alive("d", site="z")], [], ("a", "d"), id="then another site"),
     pytest.param("a", "", [alive("b", priority=1), alive("c", 2 * LONG)], [], ("a", "b"), id="then priority"),
     pytest.param("a", "", [alive("b"), alive("c", 2 * LONG)], [], ("a", "c"), id="then the steadiest"),
     pytest.param("a", "", [alive("b", wish=False)], [], None, id="no willing candidate"),
@@ -353,7 +353,7 @@ SLOW = {"rate": 1e6}
         pytest.param(FAR, {"round_trip_seconds": 0.12}, "b", id="a small difference"),
         pytest.param({}, NEAR, "b", id="unknown is not far"),
         pytest.param(FAR | SLOW, NEAR | {"spot": True}, "b", id="long-lived first"),
-        pytest.param(FAR | SLOW | {"zone": "z"}, NEAR, "b", id="another zone first"),
+        pytest.param(FAR | SLOW | {"site": "z"}, NEAR, "b", id="another site first"),
         pytest.param(FAR | SLOW | {"priority": 1}, NEAR, "b", id="priority first"),
     ],
 )

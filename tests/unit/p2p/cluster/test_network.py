@@ -99,11 +99,12 @@ def test_everything_is_forgotten(network, clock):
     assert network.own_report() == LinkReport("me", {}, 0, 0)
 
 
-def test_report_of_a_large_cluster_has_the_voters_and_the_nearest_nodes(network):
+def test_report_of_a_large_cluster_has_the_voters_the_nearest_nodes_and_some_at_every_distance(network):
     for number in range(100):
         network.observe_round_trip(f"n{number}", number / 1000)
     report = network.own_report(is_voter=lambda node: node == "n99")
-    assert list(report.round_trips_ms) == ["n99", *(f"n{number}" for number in range(MAX_PEERS - 1))]
+    assert list(report.round_trips_ms) == [f"n{number}" for number in (99, *range(6), 23, 42, 60, 79, 98)]
+    assert len(report.round_trips_ms) == MAX_PEERS
 
 
 def test_remoteness_ignores_small_differences_and_ranks_a_slow_node_last(network):

@@ -819,9 +819,9 @@ async def test_replica_is_given_the_round_trips_and_the_spot_nodes() -> None:
     assert local.driver.distances.between(A, B) == 0.2
 
 
-async def test_autopilot_passes_over_the_nodes_that_the_network_shows_as_far_or_slow() -> None:
+async def test_autopilot_takes_another_site_and_passes_over_the_nodes_that_the_network_shows_as_slow() -> None:
     local = LocalNode("a", "", "abcd", young_steady_seconds=0)
-    for name, seconds in {"b": 0.2, "c": 0.001, "d": 0.001}.items():
+    for name, seconds in {"b": 0.001, "c": 0.2, "d": 0.2}.items():
         local.gossip.network.observe_round_trip(name, seconds)
         local.gossip.records[name].started_ms = ord(name)
     local.gossip.network.observe_report(LinkReport("c", {}, 1_000_000, 0))

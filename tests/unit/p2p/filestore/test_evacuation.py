@@ -10,13 +10,15 @@ from typing import Any, cast
 import pytest
 
 from coordination.leader.files.holders import ARCHIVE
+from coordination.scheduling.copies import SPOT, CopyNode, Fleet
 from p2p.cluster.network import Network
 from p2p.filestore.copying.outgoing_copies import OutgoingCopies
+from p2p.filestore.fetching import slowness
 from p2p.filestore.leaving import evacuation
 from p2p.filestore.leaving.evacuation import Evacuation, Shortfall
 from p2p.filestore.storing.store import Held
 
-LONG_LIVED = {"a": False, "b": False}
+LONG_LIVED = {"a", "b"}
 
 
 class Files:
@@ -27,7 +29,7 @@ class Files:
         self.store = self.leader = self
         self.settings = SimpleNamespace(copies=2)
         self.node = "me"
-        self.peers = SimpleNamespace(zones=dict)
+        self.targets = self
         self.network = Network(self.node)
         self.outgoing = OutgoingCopies(self.network, self.give)
         self._idle = asyncio.Event()
@@ -35,6 +37,15 @@ class Files:
 
     def held(self) -> list[Held]:
         return [Held(root, 10, 1, 0.0) for root in self.having]
+
+    def find(self, root):
+        return Held(root, 10, 1, 0.0)
+
+    def fleet(self):
+        """The nodes whose names begin with "spot" are spot machines."""
+        names = ["me", "leaver", "a", "b", "c", *(f"spot{number}" for number in range(20))]
+        links = slowness.of_targets(self.network, names)
+        return Fleet({name: CopyNode(name, SPOT * name.startswith("spot"), slowness=links[name]) for name in names})
 
     async def needed_files(self, roots: Sequence[str]) -> set[str]:
         return set(roots) - {"unneeded"}
@@ -55,7 +66,7 @@ class Files:
             self.having[root].add(node)
         return small
 
-    async def copy(self, staying: dict[str, bool]) -> Shortfall:
+    async def copy(self, staying: set[str]) -> Shortfall:
         """Run one round of copying and return the shortfall before it."""
         self._idle.clear()
         before = await self.evacuation.survey(staying)
@@ -64,7 +75,7 @@ class Files:
 
 
 async def test_trees_with_the_fewest_copies_on_staying_nodes_go_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(evacuation, "MOST_AT_ONCE", 1)
+    monkeypatch.setattr(evacuation, "LIMITS", evacuation.LIMITS._replace(in_all=1))
     files = Files(half={"a"}, safe={"a", "b"}, unneeded=set(), with_leaver={"leaver"}, zero=set())
     assert await files.copy(LONG_LIVED) == Shortfall(files=3, bytes=30, trees=3, only_here=2)
     assert [root for root, _ in files.given] == ["with_leaver", "zero", "half", "with_leaver", "zero"]
@@ -79,7 +90,7 @@ async def test_many_small_trees_are_copied_in_bundles() -> None:
 
 
 async def test_one_copy_is_enough_if_one_node_stays() -> None:
-    assert await Files(tree={"a"}).evacuation.survey({"a": False}) == Shortfall()
+    assert await Files(tree={"a"}).evacuation.survey({"a"}) == Shortfall()
 
 
 async def test_an_archived_tree_needs_no_copy() -> None:
@@ -87,12 +98,12 @@ async def test_an_archived_tree_needs_no_copy() -> None:
 
 
 async def test_nothing_is_safe_if_no_node_stays() -> None:
-    assert (await Files(tree={"leaver"}).evacuation.survey({})).only_here == 1
+    assert (await Files(tree={"leaver"}).evacuation.survey(set())).only_here == 1
 
 
 async def test_one_copy_goes_to_a_long_lived_node() -> None:
     files = Files(tree={"spot0"})
-    await files.copy({f"spot{n}": True for n in range(20)} | {"a": False})
+    await files.copy({f"spot{n}" for n in range(20)} | {"a"})
     assert files.given == [("tree", "a")]
 
 
@@ -103,13 +114,13 @@ async def test_full_node_is_skipped_and_reported_if_no_other_is_left() -> None:
     assert (await files.evacuation.survey(LONG_LIVED)).refusal == "b: no room"
     await files.evacuation.stop()
     while files.having["tree"] == {"a"}:
-        await files.copy({**LONG_LIVED, "c": False})
+        await files.copy({*LONG_LIVED, "c"})
     assert files.given == [("tree", "c")]
 
 
-@pytest.mark.parametrize(("is_spot", "target"), [(False, "b"), (True, "a")])
-async def test_slow_node_gets_copies_only_if_no_other_is_as_lasting(is_spot, target):
-    files = Files(**{f"tree-{number}": {"spot"} for number in range(4)})
+@pytest.mark.parametrize(("fast_node", "target"), [("b", "b"), ("spot1", "a")])
+async def test_slow_node_gets_copies_only_if_no_other_is_as_lasting(fast_node, target):
+    files = Files(**{f"tree-{number}": {"spot0"} for number in range(4)})
     files.network.observe_transfer("me", "a", 10_000_000, 10)
-    await files.copy({"spot": True, "a": False, "b": is_spot})
+    await files.copy({"spot0", "a", fast_node})
     assert {node for _, node in files.given} == {target}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,10 +17,12 @@ from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.reports import all_missing, surplus_on
 from coordination.queue import commands as c
 from coordination.queue.tables import changed_roots
+from coordination.scheduling.copies import LOST_AFTER
 from p2p.cluster.membership.link_report import LinkReport
 from p2p.cluster.membership.member import State
+from p2p.cluster.sites import sites_of
 from p2p.filestore.fetching.priorities import Priority
-from p2p.loops.file_copies import LOST_AFTER, MOST_PER_NODE, REPORT_SECONDS, FileCopiesLoop
+from p2p.loops.file_copies import REPORT_SECONDS, SPREADING, URGENT, FileCopiesLoop
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 from tests.unit.p2p.monitoring.alerting.test_dead_nodes import Gossip
 
@@ -34,6 +37,14 @@ def many(count: int) -> tuple[str, ...]:
 class Cluster(Gossip):
     def last_seen_age(self, node: object) -> float:
         return self.gone_for
+
+    def sites(self):
+        """By the labels, or by the `site` that a test has put into the meta in place of round trips."""
+        return sites_of(
+            {name: member.meta.get("zone") or member.meta.get("site", "") for name, member in self.known.items()},
+            (),
+            (),
+        )
 
 
 class Replicator:
@@ -79,7 +90,7 @@ class Replicator:
 
     async def survey(self) -> None:
         await self.loop.turn()
-        for _ in range(5):
+        for _ in range(10):
             await asyncio.sleep(0)
 
     async def turn(self) -> list[tuple[str, str]]:
@@ -174,14 +185,14 @@ async def test_concurrent_copies_are_limited_per_holder_and_per_target(replicato
     assert {node for _, node in [*replicator.asked, *await replicator.turn()]} == {
         f"n{number}" for number in range(2, 8)
     }
-    roots = many(MOST_PER_NODE + 1)
+    roots = many(URGENT.per_target + 1)
     for root in roots:
         replicator.name(root)
     replicator.gate.clear()
     replicator.leader.dispatcher.files.report(FilesReport("n1", "life", 2, roots))
     for node in [f"n{number}" for number in range(3, 8)]:
         replicator.cluster.known.pop(node)
-    assert len(await replicator.turn()) == MOST_PER_NODE
+    assert len(await replicator.turn()) == URGENT.per_target
 
 
 async def test_files_that_only_dead_nodes_had_are_lost_until_one_is_back(replicator: Replicator) -> None:
@@ -216,7 +227,7 @@ async def test_backlog_is_copied_without_further_surveys_and_fewest_copies_first
     await replicator.loop.turn()
     for _ in range(500):
         await asyncio.sleep(0)
-    assert sorted(replicator.asked[:2]) == [(C, "n2"), (C, "n3")]
+    assert replicator.asked[0][0] == C
     assert len(replicator.asked) == 102
 
 
@@ -402,3 +413,52 @@ async def test_old_single_copy_is_repaired_when_it_becomes_needed(replicator: Re
 async def test_every_table_with_roots_announces_them(replicator: Replicator) -> None:
     query = "SELECT t.name FROM sqlite_master t, pragma_table_info(t.name) c WHERE c.name = 'root'"
     assert {table for (table,) in replicator.leader.dispatcher.state._run(query)} == set(changed_roots.TABLES)
+
+
+def two_sites(replicator: Replicator, *roots: str, **far: object) -> None:
+    """The nodes n1 and n2 have the trees. Only n4 is at another site."""
+    for root in roots:
+        replicator.name(root)
+    replicator.join("n1", *roots, site="here")
+    replicator.join("n2", *roots, site="here")
+    replicator.join("n3", site="here")
+    replicator.join("n4", site="there", **far)
+
+
+async def test_copy_at_another_site_takes_the_place_of_a_near_one(replicator: Replicator) -> None:
+    two_sites(replicator, *many(8))
+    assert await replicator.turn() == [(root, "n4") for root in many(8)]
+    dispatcher = replicator.leader.dispatcher
+    near = [await surplus_on(dispatcher, node, many(8), named=True) for node in ("n1", "n2")]
+    assert sorted([*near[0], *near[1]]) == list(many(8))
+    assert await surplus_on(dispatcher, "n4", many(8), named=True) == set()
+    assert not dispatcher.files.in_one_place
+
+
+async def test_repair_does_not_wait_behind_the_copies_to_another_site(replicator: Replicator) -> None:
+    replicator.gate.clear()
+    two_sites(replicator, *many(10))
+    assert len(await replicator.turn()) == SPREADING.per_target
+    replicator.name(A)
+    replicator.join("n4", A, site="there")
+    assert [root for root, _ in await replicator.turn()] == [A]
+
+
+async def test_tree_is_reported_while_the_other_site_is_full_and_copied_afterwards(replicator, monkeypatch) -> None:
+    two_sites(replicator, A, free_bytes=1 << 20)
+    holders = replicator.leader.dispatcher.files
+    assert (await replicator.turn(), await replicator.turn(), holders.in_one_place) == ([], [], {A})
+    monkeypatch.setattr(survey_scope, "AUDITED", 2)
+    replicator.join("n4", site="there", free_bytes=1 << 40)
+    assert (await replicator.turn(), holders.in_one_place) == ([(A, "n4")], set())
+
+
+async def test_folder_of_the_queue_goes_to_every_voter(replicator: Replicator) -> None:
+    body = json.dumps({"name": "nightly", "cron": "0 0 * * *", "job": {"working_dir": A}})
+    replicator.leader.apply(c.PutSchedule(replicator.leader.clock.now, "nightly", body, "api", 1))
+    replicator.cluster.voters = {"n1", "n3", "n4"}
+    for node in ("n1", "n2", "n3", "n4", "n5"):
+        replicator.join(node, *([A] if node <= "n2" else []))
+    assert await replicator.turn() == [(A, "n3"), (A, "n4")]
+    replicator.cluster.voters = {"n1", "n3", "n5"}
+    assert await replicator.turn() == [(A, "n5")]

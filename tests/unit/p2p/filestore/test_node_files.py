@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from types import SimpleNamespace
@@ -126,7 +125,7 @@ async def test_spot_node_gives_its_copy_to_a_node_that_is_not_spot(here: SimpleN
 
 async def test_node_with_the_previous_snapshot_gets_the_next_although_that_has_used_its_space(here) -> None:
     here.cluster.put("n4")
-    here.files._free_on["n3"] = 1 << 30, time.monotonic()
+    here.files.targets.note_response("n3", {"free_bytes": 1 << 30})
     here.cluster.put("n2", leaving=True)
     assert await here.files.spread(here.root, near=["n3"]) == ["n1", "n3"]
 
@@ -205,7 +204,7 @@ async def test_copy_and_download_avoid_a_slow_or_far_node(here, fault):
     assert here.files.fetches._reserve(fetch, sources) == {"n2"}
 
 
-@pytest.mark.parametrize("rule", ["spot", "space", "zone", "gang"])
+@pytest.mark.parametrize("rule", ["machine", "spot", "space", "zone", "gang"])
 async def test_copy_neither_starts_on_nor_moves_to_a_faster_node_that_is_less_durable(here, rule):
     async def send(root, size_bytes, node, alternatives, silent_seconds):
         assert (node, alternatives()) == ("n3", [])
@@ -214,9 +213,10 @@ async def test_copy_neither_starts_on_nor_moves_to_a_faster_node_that_is_less_du
     here.files.outgoing.send = send
     here.cluster.network.observe_transfer("n1", "n3", 10_000_000, 100)
     for node in ("n1", "n2"):
-        here.cluster.put(node, spot=rule == "spot", zone="eu" if rule == "zone" else "")
+        labels = {"zone": "eu" * (rule == "zone"), "machine": "shared" * (rule == "machine")}
+        here.cluster.put(node, spot=rule == "spot", **labels)
     if rule == "space":
-        here.files._free_on["n2"] = 1 << 30, time.monotonic()
+        here.files.targets.note_response("n2", {"free_bytes": 1 << 30})
     options = {"near": ["n3"], "gang": ["n1", "n2"]} if rule == "gang" else {}
     assert (await here.files.replicate(here.root, **options)).nodes == ["n1", "n3"]
 

@@ -8,7 +8,7 @@ import math
 import pytest
 
 from p2p.cluster.network import Network
-from p2p.filestore.copying import outgoing_copies
+from p2p.filestore.copying import outgoing_copies, recheck
 from p2p.filestore.copying.outgoing_copies import OutgoingCopies
 
 SIZE = 100_000_000
@@ -67,6 +67,7 @@ class Sender:
 @pytest.fixture(autouse=True)
 def _no_real_waits(monkeypatch):
     monkeypatch.setattr(outgoing_copies, "LOOK_SECONDS", 0)
+    monkeypatch.setattr("p2p.system.tasks.LOOK_SECONDS", 0)
 
 
 @pytest.mark.parametrize("is_released", [False, True])
@@ -109,3 +110,24 @@ async def test_slow_copy_continues_if_the_other_node_fails(fault):
     sender = Sender(a=SLOW, b=fault)
     assert await sender.send() == ("a", "")
     assert sender.asked == ["a", "b"]
+
+
+async def test_slow_copy_moves_to_a_node_whose_link_has_recovered():
+    sender = Sender(a=SLOW, b=FAST)
+    sender.network.observe_transfer("me", "b", 10 * SLOW, 10)
+    sender.copies._rechecks.note_slow("b", 0)
+    assert await sender.send() == ("b", "")
+
+
+async def test_node_that_was_slow_is_tried_less_and_less_often_and_used_again_once_it_is_fast():
+    sender = Sender(a=FAST, b=SLOW)
+    sender.network.observe_transfer("me", "b", 10 * SLOW, 10)
+    for _ in range(20):
+        began = sender.seconds
+        assert await sender.send() == ("a", "")
+        assert sender.seconds - began <= SIZE / FAST + 1, "no copy waits for it"
+    assert 3 <= sender.asked.count("b") <= 6
+    sender.rates["b"] = 2 * FAST
+    sender.seconds += recheck.MOST_SECONDS
+    assert await sender.send() == ("b", "")
+    assert sender.network.rate("me", "b") >= FAST

@@ -9,7 +9,6 @@ from contextlib import ExitStack
 import pytest
 
 from coordination.http.link import LinkRefused
-from p2p.filestore import node_files
 from p2p.filestore.fetching import fetches
 from p2p.filestore.fetching.fetches import Fetches
 from p2p.filestore.fetching.priorities import Priority
@@ -122,7 +121,7 @@ async def test_replicate_returns_when_the_tree_is_given_up(here, monkeypatch):  
         here.files.store.drop(here.root)
         links.wait(2 * HUNG)
 
-    monkeypatch.setattr(node_files, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr("p2p.system.tasks.LOOK_SECONDS", 0.01)
     here.files._post = post
     copies = await asyncio.wait_for(here.files.replicate(here.root), HUNG)
     assert copies == ([], 2, ["n1 no longer has these files"])

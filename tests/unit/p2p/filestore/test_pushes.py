@@ -9,6 +9,7 @@ from coordination.http.link import LinkBroken, LinkRefused
 from p2p.filestore.copying import bundles, outgoing_copies, pushes
 from p2p.filestore.copying.pushes import Pushes
 from p2p.filestore.storing.store import Held
+from p2p.system.tasks import cancel_all
 from tests.support.patience import HUNG
 from tests.unit.p2p.filestore.test_node_files import here  # noqa: F401
 
@@ -23,6 +24,7 @@ class Sender:
         self.files.store.has = lambda root: True
         self.files.store.find = lambda root: Held(root, self.size_bytes, 1, 0.0)
         self.files._pushes = Pushes(self._send, lambda node: True, lambda: self.now)
+        self.files._senders = self.files._senders._replace(pushes=self.files._pushes)
         self.size_bytes = 100
         self.now = 0.0
         self.sent = []
@@ -46,6 +48,11 @@ class Sender:
     async def targets(self, roots, *near):
         async with asyncio.timeout(HUNG):
             return [copies.nodes[-1] for copies in await asyncio.gather(*(self.start(root, *near) for root in roots))]
+
+    async def until_gathered(self, node, count):
+        async with asyncio.timeout(HUNG):
+            while len(self.files._pushes._waiting[node]) < count:
+                await asyncio.sleep(0)
 
     async def freeze(self, node):
         self.frozen.add(node)
@@ -91,9 +98,8 @@ async def test_bundle_is_limited(sender, size_bytes, most):
 async def test_cancelled_callers_do_not_affect_the_others(sender):
     first = await sender.freeze("n2")
     cancelled, *others = (sender.start(root, "n2") for root in "abc")
-    await asyncio.sleep(0)
-    first.cancel()
-    cancelled.cancel()
+    await sender.until_gathered("n2", 3)
+    await cancel_all([first, cancelled])
     sender.thawed.set()
     await asyncio.gather(*others)
     assert sender.sent == [("n2", ["first"]), ("n2", ["b", "c"])]
@@ -103,7 +109,7 @@ async def test_frozen_node_neither_attracts_nor_delays_the_trees_for_others(send
     root = next(root for root, node in [(n, await sender.targets([n])) for n in range(9)] if node == ["n3"])
     sender.files._pushes._recent.clear()
     stuck = [await sender.freeze("n2"), sender.start("second", "n2")]
-    await asyncio.sleep(0)
+    await sender.until_gathered("n2", 1)
     sender.now += pushes.GATHER_SECONDS
     assert await sender.targets([root]) == ["n3"]
     sender.thawed.set()
@@ -144,3 +150,10 @@ async def test_node_that_takes_no_bundle_downloads_its_trees_for_a_while(sender,
 async def test_broken_bundle_for_the_last_node_does_not_leave_its_trees_with_one_copy(sender):
     sender.errors = {node: LinkBroken("connection reset") for node in ("n2", "n3")}
     assert await sender.targets("ab", "n2") == ["n3", "n3"]
+
+
+async def test_tree_also_goes_to_a_far_node_and_nobody_waits_for_that(sender):
+    sender.cluster.network.observe_round_trip("n3", 0.1)
+    sender.frozen.add("n3")
+    assert await sender.targets("a") == ["n2"]
+    assert sender.sent == [("n2", ["a"]), ("n3", ["a"])]

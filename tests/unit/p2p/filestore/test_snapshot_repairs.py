@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
 from coordination.queue import commands as c
 from p2p.cluster.membership.member import State
+from tests.unit.coordination.queue.test_snapshot_ranking import state
 from tests.unit.coordination.queue.test_snapshots import snapshot
 from tests.unit.p2p.filestore.test_file_copies import A, B, C, replicator  # noqa: F401 - a fixture
 
@@ -120,3 +122,57 @@ async def test_trees_of_one_snapshot_are_repaired_on_the_same_node(job):
     job.hold(n1=[A, C])
     (_, first), (_, second) = await job.turn()
     assert first == second
+
+
+class FarTraining(Training):
+    """It runs on n1, and its snapshots get their second copy on n2. Only n5 is at another site."""
+
+    def __init__(self, replicator):  # noqa: F811
+        super().__init__(replicator)
+        for node in ("n1", "n2", "n3", "n4", "n5"):
+            replicator.join(node, site="there" if node == "n5" else "here")
+        self.place("n1")
+        replicator.gate.clear()
+
+    async def offer(self, save):
+        """Returns the saves that the queue keeps, the newest first."""
+        dispatcher, root = self.leader.dispatcher, f"{save:064}"
+        for node in ("n1", "n2"):
+            dispatcher.files.note_copy(root, node)
+        candidate = Candidate(save, state(root, save), 0, 0, None)
+        await dispatcher.snapshots.offer([SnapshotOffer("a", 1, 0, 1, False, (candidate,))])
+        await self.turn()
+        live = await dispatcher.ask(lambda reader: reader.files.live_trees())
+        return [int(root) for (root,) in live[root].ranking]
+
+    async def let_copy_arrive(self):
+        self.replicator.gate.set()
+        self.replicator.gate.clear()
+        await self.turn()
+
+
+async def test_snapshots_reach_another_site_although_the_job_saves_faster(replicator):  # noqa: F811
+    job = FarTraining(replicator)
+    holders = job.leader.dispatcher.files
+    assert [await job.offer(save) for save in range(1, 5)][-1] == [4, 3, 1]
+    assert holders.jobs_in_one_place == {"a"}
+    await job.let_copy_arrive()
+    assert [await job.offer(save) for save in range(5, 8)][-1] == [7, 6, 4, 1]
+    assert not holders.jobs_in_one_place
+    await job.let_copy_arrive()
+    assert await job.offer(8) == [8, 7, 4]
+    assert [(int(root), node) for root, node in replicator.asked] == [(1, "n5"), (4, "n5"), (7, "n5")]
+
+
+async def test_new_leader_keeps_the_snapshots_at_another_site_until_it_knows_the_holders(replicator):  # noqa: F811
+    job = FarTraining(replicator)
+    for save in range(1, 5):
+        await job.offer(save)
+    job.leader.dispatcher.files.site_copies = None
+    assert await job.offer(5) == [5, 4, 1]
+
+
+async def test_cluster_at_one_site_keeps_two_snapshots(replicator):  # noqa: F811
+    job = FarTraining(replicator)
+    replicator.join("n5", site="here")
+    assert ([await job.offer(save) for save in range(1, 5)][-1], replicator.asked) == ([4, 3], [])

@@ -12,7 +12,6 @@ from coordination.errors import Refused
 from coordination.queue.commands import LEVEL, PUSHED_TREES
 from p2p.api.routes.files import trees
 from p2p.filestore import node_files
-from p2p.filestore.copy_targets import ESTABLISHED
 from p2p.filestore.copying import bundles, pushes
 from p2p.transfer import listing, stripes
 from p2p.transfer.download import Pace
@@ -38,7 +37,7 @@ class Pair:
             box.cluster.ways[other.name] = (other.address, ())
             box.cluster.meta["entries"] = LEVEL
             box.cluster.network.observe_round_trip(other.name, 0.2)
-            box.files.peers.staying = lambda: {"a": ESTABLISHED, "b": ESTABLISHED}
+            box.cluster.ways[box.name] = (box.address, ())
             box.files.leader.holders = self._holders
             box.before = self._note
 

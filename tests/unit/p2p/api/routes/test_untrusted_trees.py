@@ -108,6 +108,6 @@ async def test_depositor_sends_sparse_files(rented: Rented, tmp_path: Path) -> N
     store.add(source.tree, source.files, link=True)
     trusted, root = rented.nodes.b, source.tree.root
     way = address("b", trusted.address, token=CREDENTIAL, tls=None)
-    depositor = Depositor("rented", store, Mock(), Mock(), Mock())
+    depositor = Depositor("rented", store, Mock(), Mock(), Mock(), Mock())
     await asyncio.to_thread(depositor._send, Links(), way, root, f"{rented.own.job}:1", 1)
     assert trusted.files.store.verify(root) and trusted.files.store.used_bytes < 100_000

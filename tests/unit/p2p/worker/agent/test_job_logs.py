@@ -17,7 +17,7 @@ import pytest
 from coordination.errors import Refused
 from coordination.queue.tables.logs import EMPTY
 from coordination.scheduling.fit import Offer
-from p2p.filestore.copy_targets import Copies
+from p2p.filestore.copying.awaited import Copies
 from p2p.filestore.storing.additions import Additions
 from p2p.filestore.storing.store import Store
 from p2p.runner.client import AttemptReport

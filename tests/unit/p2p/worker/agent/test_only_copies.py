@@ -8,7 +8,7 @@ import os
 import pytest
 
 from coordination import job_warnings
-from p2p.filestore.copy_targets import Copies
+from p2p.filestore.copying.awaited import Copies
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.attempt.phases import Phase

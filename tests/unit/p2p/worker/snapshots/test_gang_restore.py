@@ -9,7 +9,7 @@ import pytest
 
 from coordination.leader.snapshots.offers import FUTILE
 from coordination.leader.snapshots.recorder import SnapshotReceipt
-from p2p.filestore.copy_targets import ESTABLISHED, Copies
+from p2p.filestore.copying.awaited import Copies
 from p2p.filestore.storing.store import Store
 from p2p.transfer.download import Unavailable
 from p2p.transfer.sending.scan import scan
@@ -137,7 +137,7 @@ async def test_member_with_own_restore_does_not_fall_back_if_its_files_are_lost_
     [("ab", "", "ba"), ("ab", "x", "xx"), ("abcd", "x", "xxda")],
 )
 async def test_copies_go_outside_the_gang_without_crowding_a_node(node, hosts, outside, places):
-    node.stay, found = dict.fromkeys(hosts + outside, ESTABLISHED), []
+    node.stay, found = set(hosts + outside), []
     for rank, node.node in enumerate(hosts):
         job = node.add(node.node, gang={"rank": rank, "members": list(hosts)})
         found += await snapshot_copies.copy_places(node, job, [])
@@ -145,7 +145,7 @@ async def test_copies_go_outside_the_gang_without_crowding_a_node(node, hosts, o
 
 
 async def test_copy_goes_to_a_node_that_has_the_previous_or_the_restored_snapshot(node):
-    node.stay, node.holding = dict.fromkeys(["n1", "n2", "n3", "n4"], ESTABLISHED), ["n1", "n2"]
+    node.stay, node.holding = {"n1", "n2", "n3", "n4"}, ["n1", "n2"]
     job = node.job(0, node.snapshot({"0": b"0"}, {"1": b"1"}))
     assert [await snapshot_copies.copy_places(node, job, previous) for previous in (["n1", "n4"], ["n1", "dead"])] == [
         ["n4"],
@@ -162,7 +162,7 @@ async def test_survivor_reports_its_result_without_copies_that_no_snapshot_can_u
 
     monkeypatch.setattr("p2p.worker.snapshots.job_snapshots.AGAIN_SECONDS", 0)
     monkeypatch.setattr("p2p.worker.snapshots.doubts.rhythm.LONGEST_QUIET_SECONDS", 0)
-    job, node.stay = node.job(0), dict.fromkeys(["n1", "n2"], ESTABLISHED)
+    job, node.stay = node.job(0), {"n1", "n2"}
     await node.save(job, name="step-1")
     node.replicate, node.offer_snapshots = never, futile
     (job.checkpoints_folder / "step-2").write_text("step-2")
@@ -178,7 +178,7 @@ async def test_next_snapshot_does_not_follow_an_outputs_tree_that_another_node_h
         return Copies(["n1", *(["n2"] if is_shared else near)], 2, [])
 
     monkeypatch.setattr("p2p.worker.snapshots.doubts.rhythm.LONGEST_QUIET_SECONDS", 0)
-    job, node.stay = node.job(0), dict.fromkeys(["n1", "n2", "n3"], ESTABLISHED)
+    job, node.stay = node.job(0), {"n1", "n2", "n3"}
     node.replicate, asked = replicate, set()
     (job.outputs_folder / "config").write_text("the same on all ranks")
     await node.save(job, name="step-1")

@@ -14,8 +14,9 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.snapshots.recorder import SnapshotReceipt
 from coordination.queue.tables.files import Outputs, Saved
 from coordination.queue.tables.snapshots import Recorded, Snapshot
+from coordination.scheduling.copies import Completion
 from coordination.scheduling.fit import Offer
-from p2p.filestore.copy_targets import Copies
+from p2p.filestore.copying.awaited import Copies
 from p2p.filestore.freeing.keeper import NO_ROOM
 from p2p.filestore.storing.additions import Additions
 from p2p.filestore.storing.loans import LARGE_BYTES
@@ -46,10 +47,11 @@ class Node:
     def __init__(self, folder):
         self.store, self.settings = Store(folder / "files"), SimpleNamespace(copies=2)
         self.additions = Additions(self.store, self.run, asyncio.create_task)
-        self.old = self.peers = self.leader = self
+        self.old = self.peers = self.leader = self.completions = self
+        self.completion = Completion.COMPLETES
         self.away, self.takes, self.older_voters, self.refusal = set(), ["n2"], [], None
         self.copied, self.discarded, self.entries, self.checkpoints = [], set(), [], []
-        self.stay, self.ranks = ["n1", "n2", "n3"], True
+        self.stay, self.ranks = {"n1", "n2", "n3"}, True
         self.allocations = Allocations("n1", Offer(node="n1", cpus=64), folder / "jobs", 64)
         self.snapshots = JobSnapshots(self, "n1")
 
@@ -70,6 +72,8 @@ class Node:
 
     async def verify(self, root): ...
 
+    async def absence(self, root): ...
+
     async def ensure(self, root):
         if root in self.away or not self.store.has(root):
             raise Unavailable("no node has it")
@@ -80,6 +84,12 @@ class Node:
     async def replicate(self, root, copies=0, near=(), of=(), gang=()):
         self.copied.append(root)
         return Copies(["n1", *self.takes], 2, [] if self.takes else ["n2: its disk is full"])
+
+    async def copy(self, root, replicate):
+        return await replicate()
+
+    async def decide(self, root, copies):
+        return self.completion
 
     async def discard(self, roots, nodes):
         needed = {tree.root for one in self.recorded[-2:] for tree in one.trees.values()}
@@ -376,3 +386,15 @@ async def test_complete_snapshot_is_recorded_before_a_flawed_one_takes_its_place
     await node.save(job, name="second")
     await node.turn()
     assert [bool(snapshot.flaw) for snapshot in node.recorded] == [False, True]
+
+
+async def test_snapshot_is_not_offered_on_one_copy_while_absent_nodes_may_return(node):
+    job = node.add("a")
+    node.takes, node.others, node.completion = [], list, Completion.WAITS
+    await node.save(job, name="step-1")
+    await node.turn()
+    assert node.recorded == []
+    node.completion = Completion.WARNS
+    await node.save(job, name="step-2")
+    await node.turn()
+    assert [snapshot.name for snapshot in node.recorded] == ["step-2"]

@@ -1,0 +1,221 @@
+"""Decides whether a tree of files is safe, and which node gets its next copy. Pure.
+
+Whatever the cluster has acknowledged must survive the loss of any one node, and shortly afterwards that of any one
+site. `assess` lists the `Gap`s that keep a tree from that, and names the nodes that can close the most urgent one.
+Completions, snapshots, repairs, deposits and departures all ask it, through `p2p.filestore.copying.queue`.
+
+A missing copy goes to a near node, because somebody usually waits for it. The copy at another site follows in the
+background, and `keepers` then lets one of the first two go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Set
+from enum import Enum, IntEnum
+from hashlib import blake2b
+from typing import NamedTuple
+
+# How likely a node is to disappear. The copies on a leaving node do not count, and it gets none.
+ESTABLISHED, NEW, SPOT, POOL, LEAVING = range(5)
+EVERY_NODE = -1  # in place of a number of copies
+LOST_AFTER = 2  # an absent node is no longer expected back after this many times `files.replace_after_seconds`
+
+
+class Gap(IntEnum):
+    """What a tree lacks, the most urgent first. A gap is open only if the fleet has a node that would close it."""
+
+    COPIES = 0  # it is on fewer nodes than it needs
+    VOTERS = 1  # it is part of the queue, and a voter lacks it
+    LASTING = 2  # all its nodes are spot machines, or all belong to pools
+    SITE = 3  # all its nodes are at one site
+    MACHINE = 4  # all its nodes run on one machine
+
+
+class CopyNode(NamedTuple):
+    """What the decision knows about a node. `site` comes from `p2p.cluster.sites`, and `zone` is the user's label."""
+
+    machine: str
+    risk: int = ESTABLISHED
+    site: str = ""
+    zone: str = ""
+    shortage: int = 0  # see `space.shortage`
+    slowness: tuple[bool, ...] = ()  # of its link, as a sort key
+    accepts_copies: bool = True  # the copies of a node that is draining or restarting count, but it gets no new ones
+
+
+class Fleet(NamedTuple):
+    nodes: Mapping[str, CopyNode]
+    voters: Set[str] = frozenset()
+
+
+class Need(NamedTuple):
+    """What a tree needs. Gaps after `up_to` are left to a later step.
+
+    `preferred` nodes have most of its content, or are about to use it. `avoided` ones get it only if no other node is
+    as lasting, and a slow copy does not move to them. `barred` ones never get it."""
+
+    copies: int
+    up_to: Gap = Gap.MACHINE
+    on_voters: bool = False
+    preferred: frozenset[str] = frozenset()
+    avoided: frozenset[str] = frozenset()
+    barred: frozenset[str] = frozenset()
+
+
+class Verdict(NamedTuple):
+    """A tree is safe if it has no `gaps`. The `targets` are equally good, and a copy on one of them closes `aim`. If it
+    turns out slow, it may move to one of the `alternatives`, of which the fastest comes first."""
+
+    gaps: tuple[Gap, ...] = ()
+    aim: Gap | None = None
+    targets: tuple[str, ...] = ()
+    alternatives: tuple[str, ...] = ()
+
+
+class Completion(Enum):
+    """What a job does once its outputs have all the copies that they can get now."""
+
+    COMPLETES = "completes"
+    WAITS = "waits for an absent node"
+    WARNS = "completes with a warning"
+
+
+def need_of(copies: int, usual_copies: int, *, is_part_of_queue: bool) -> Need:
+    """The need of a recorded tree. `copies` is what its names ask for, or 0. The folders of the definition and of
+    schedules are part of the queue, so they must survive whatever the queue survives."""
+    return Need(copies or usual_copies, on_voters=is_part_of_queue)
+
+
+def assess(holders: Collection[str], need: Need, fleet: Fleet, refusing: Collection[str] = ()) -> Verdict:
+    """`refusing` nodes have not accepted this tree. They keep a gap open, but are no targets."""
+    gaps = dict(_open_gaps(holders, need, fleet))
+    for gap, closing in gaps.items():
+        candidates = [name for name in closing if name not in refusing and name not in need.barred]
+        if gap >= Gap.SITE:  # a node keeps its last space for the files that cannot be anywhere else
+            candidates = [name for name in candidates if not fleet.nodes[name].shortage]
+        if candidates:
+            return Verdict(tuple(gaps), gap, *_ranked(candidates, holders, need, fleet))
+    return Verdict(tuple(gaps))
+
+
+def completion(
+    made: int,
+    copies: int,
+    *,
+    is_refused: bool,
+    absent_for: Collection[float],
+    waited: float,
+    since_no_leader: float,
+    patience: float,
+) -> Completion:
+    """A job does not complete on one copy while an absent node may return. Times are in seconds.
+
+    Its outputs have `made` of their `copies`, and `is_refused` if a live node would not take a missing one.
+    `absent_for` has an item for each node that does not respond. The job gives up once it has `waited` for `patience`,
+    or all of them have been absent for that long. A node without a leader cannot report the result anyway, and may
+    itself be the one that is cut off. The time therefore starts again when it has found one."""
+    if made < min(copies, 2):
+        if not since_no_leader:
+            return Completion.WAITS
+        if absent_for:
+            has_waited_enough = min(since_no_leader, max(waited, min(absent_for))) >= patience
+            return Completion.WARNS if has_waited_enough else Completion.WAITS
+    return Completion.WARNS if is_refused else Completion.COMPLETES
+
+
+def keepers(root: str, holders: Mapping[str, CopyNode], copies: int) -> set[str]:
+    """The holders that must keep a tree. It is as safe on them alone as on all.
+
+    The holders are passed over in a fixed order, so nodes that ask at the same time cannot each rely on the other."""
+
+    def safety(names: Set[str]) -> tuple[int, int, int, int]:
+        nodes = [holders[name] for name in names]
+        most = min(copies, 2)
+        sites, machines = {node.site for node in nodes}, {node.machine for node in nodes}
+        least_transient = min((transience(node.risk) for node in nodes), default=LEAVING)
+        return min(len(nodes), copies), least_transient, min(len(sites), most), min(len(machines), most)
+
+    def order(name: str) -> tuple[int, bytes]:
+        return transience(holders[name].risk), blake2b(f"{root}{name}".encode(), digest_size=8).digest()
+
+    kept = set(holders)
+    full_safety = safety(kept)
+    for name in sorted(holders, key=order, reverse=True):
+        if safety(kept - {name}) == full_safety:
+            kept.remove(name)
+    return kept
+
+
+def transience(risk: int) -> int:
+    """0 for a lasting node, 1 for a spot machine and 2 for a pool's. One copy belongs on the least transient kind."""
+    return max(risk - NEW, 0)
+
+
+def _counted(holders: Collection[str], fleet: Fleet) -> list[CopyNode]:
+    return [node for name in holders if (node := fleet.nodes.get(name)) is not None and node.risk != LEAVING]
+
+
+def _open_gaps(holders: Collection[str], need: Need, fleet: Fleet) -> Iterator[tuple[Gap, list[str]]]:
+    """Each open gap, with the nodes that would close it."""
+    counted = _counted(holders, fleet)
+    is_short = need.copies == EVERY_NODE or len(counted) < need.copies
+    if not is_short and need.up_to is Gap.COPIES:
+        return
+    others = {
+        name: node
+        for name, node in fleet.nodes.items()
+        if node.accepts_copies and node.risk != LEAVING and name not in holders
+    }
+    if is_short and others:
+        yield Gap.COPIES, list(others)
+    for gap in Gap:
+        if Gap.COPIES < gap <= need.up_to and (closing := _closing(gap, counted, others, need, fleet.voters)):
+            yield gap, closing
+
+
+def _closing(
+    gap: Gap, counted: Collection[CopyNode], others: Mapping[str, CopyNode], need: Need, voters: Set[str]
+) -> list[str]:
+    if gap is Gap.VOTERS:
+        return [name for name in others if name in voters] if need.on_voters else []
+    if gap is Gap.LASTING:
+        least = transience(min((node.risk for node in counted), default=SPOT))
+        return [name for name, node in others.items() if transience(node.risk) < least]
+
+    def place_of(node: CopyNode) -> str:
+        return node.site if gap is Gap.SITE else node.machine
+
+    places = set(map(place_of, counted))
+    if need.copies == 1 or len(places) != 1:
+        return []
+    # A pool's node may be rented for minutes, and must not draw a copy of everything that the cluster has.
+    return [name for name, node in others.items() if place_of(node) not in places and node.risk != POOL]
+
+
+def _ranked(
+    candidates: Collection[str], holders: Collection[str], need: Need, fleet: Fleet
+) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """The best candidates, and all that make the tree as safe."""
+    counted = _counted(holders, fleet)
+    machines = {fleet.nodes[name].machine for name in holders if name in fleet.nodes}  # a leaving node's may go too
+    zones, sites = {node.zone for node in counted} - {""}, {node.site for node in counted}
+    least_risk = min((node.risk for node in counted), default=POOL)
+
+    def safety(name: str) -> tuple[int, ...]:
+        """A target's risk matters only as far as it is lower than that of every holder."""
+        node = fleet.nodes[name]
+        risk = min(node.risk, least_risk)
+        return node.machine in machines, transience(risk), node.shortage, risk, node.zone in zones
+
+    safeties = {name: safety(name) for name in candidates}
+
+    def rank(name: str) -> tuple[object, ...]:
+        node = fleet.nodes[name]
+        wishes = name not in need.preferred, name in need.avoided
+        return safeties[name][:2], wishes, safeties[name], node.slowness, node.site not in sites
+
+    ranks = {name: rank(name) for name in candidates}
+    best = min(candidates, key=ranks.__getitem__)
+    targets = tuple(name for name in candidates if ranks[name] == ranks[best])
+    as_safe = (name for name in candidates if safeties[name] <= safeties[best] and name not in need.avoided)
+    return targets, tuple(sorted(as_safe, key=lambda name: fleet.nodes[name].slowness))
