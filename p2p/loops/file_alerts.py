@@ -82,7 +82,7 @@ class FileAlertsLoop(Loop):
         self.short: int | None = None  # number of versions with too few copies; None on a follower
         self._short_since: dict[tuple[str, int], float] = {}
         self._trees_short_since: dict[str, float] = {}
-        self._in_one_place_since: dict[str, float] = {}  # by root or job
+        self._in_one_place_since: dict[str, float] | None = None  # by root or job; None until this leader knows them
         self._over_since: float | None = None
         self._unprotected_since: dict[str, float] = {}  # by job
         dispatcher.hooks.missing_files_changed.append(self.poke)
@@ -92,7 +92,7 @@ class FileAlertsLoop(Loop):
         if not self._dispatcher.leads:
             self.short, self.interval_seconds = None, SOON_SECONDS
             self._short_since, self._trees_short_since, self._unprotected_since = {}, {}, {}
-            self._in_one_place_since = {}
+            self._in_one_place_since = None
         elif self._knows_holders():
             has_unprotected = self._look_at_snapshots()
             has_loss = await self._look_at_copies()
@@ -139,10 +139,8 @@ class FileAlertsLoop(Loop):
         """Returns whether a loss is reported."""
         # A new leader rechecks an active alert without repeating the delay.
         standing, now = self._alerts.names(FILES_LOST.source), self._monotonic()
-        inherited = standing if self.short is None else ()
-        first = now - PATIENCE_SECONDS if FILES_IN_ONE_PLACE.name in inherited else now
-        in_one_place = await self._in_one_place(first, now)
-        first = now - PATIENCE_SECONDS if FILES_FEW_COPIES.name in inherited else now
+        in_one_place = await self._in_one_place(now, is_active=FILES_IN_ONE_PLACE.name in standing)
+        first = now - PATIENCE_SECONDS if FILES_FEW_COPIES.name in standing and self.short is None else now
         names, others = await self._short_names(first, now), await self._short_others(first, now)
         missing, holders = await all_missing(self._dispatcher), self._dispatcher.files
         if not self._dispatcher.leads:  # the next leader decides about the alerts
@@ -159,16 +157,20 @@ class FileAlertsLoop(Loop):
         if lost:
             breaches[FILES_LOST.name] = _loss_in_words(lost)
             self._alerts.update(FILES_LOST.name, breaches[FILES_LOST.name], now_ms)
-        if holders.is_surveyed or FILES_LOST.name not in standing:
+        awaits_places = FILES_IN_ONE_PLACE.name in standing and self._in_one_place_since is None
+        if (holders.is_surveyed or FILES_LOST.name not in standing) and not awaits_places:
             severity = CRITICAL if any(not one.has for one in names) else None
             self._alerts.reconcile(FILES_LOST.source, breaches, now_ms, severity=severity)
         return FILES_LOST.name in self._alerts.names(FILES_LOST.source)
 
-    async def _in_one_place(self, first: float, now: float) -> list[str]:
+    async def _in_one_place(self, now: float, *, is_active: bool) -> list[str]:
         """Names the files that have been at one site, or on one machine, for too long."""
         holders = self._dispatcher.files
-        roots, jobs = holders.in_one_place, holders.jobs_in_one_place
-        self._in_one_place_since = since = {key: self._in_one_place_since.get(key, first) for key in (*roots, *jobs)}
+        if holders.site_copies is None:  # no survey has had the reports of all nodes
+            return []
+        roots, jobs, earlier = holders.in_one_place, holders.jobs_in_one_place, self._in_one_place_since
+        first = now - PATIENCE_SECONDS if is_active and earlier is None else now
+        self._in_one_place_since = since = {key: (earlier or {}).get(key, first) for key in (*roots, *jobs)}
         old = {key for key, at in since.items() if now - at >= PATIENCE_SECONDS}
         old_roots, old_jobs = list(old & roots), sorted(old & jobs)
         owners = await self._dispatcher.ask(lambda reader: reader.files.owners.of_trees(old_roots)) if old_roots else []

@@ -9,22 +9,21 @@ that newly lacks copies gets a second look in the next survey, because a busy no
 A name that asks for a number of copies relies on this loop to make them, so it does not wait. Neither does a folder of
 the definition.
 
-Snapshots are large and short-lived, so the older one of a job is not repaired. The host of a running attempt counts as
-a copy of the newer one, and never receives it. A snapshot's copies go to the nodes that are about to restore it.
+Snapshots are large and short-lived, so the older one of a job is not repaired. The copies of the newer one go to the
+nodes that are about to restore it (`p2p.filestore.snapshot_repairs`).
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass, field
-from itertools import chain
+from itertools import chain, islice
 from typing import NamedTuple
 
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import AWAY, LOST, UNKNOWN, Absence
-from coordination.leader.snapshots.site_copies import SiteCopies, next_site_copies
 from coordination.leader.survey_scope import SurveyScope
 from coordination.reads.files.live_snapshots import LiveTree
 from coordination.scheduling.copies import LOST_AFTER, CopyNode, Fleet, Gap, Need, Verdict, assess, need_of
@@ -38,6 +37,7 @@ from p2p.filestore.copying.targets import copy_node
 from p2p.filestore.fetching import slowness
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.repairs import Repairs
+from p2p.filestore.snapshot_repairs import SnapshotCrossings, need_of_snapshot
 from p2p.loops.base import Loop
 from p2p.system.ids import NodeId
 
@@ -45,6 +45,7 @@ INTERVAL_SECONDS = 2.0
 GATHER_SECONDS = 60.0  # the longest that a new leader waits for the report of a live node
 REPORT_SECONDS = 10.0  # the queue may name a new tree this long before the report of its node arrives
 TREES_PER_TURN = 3_000  # one iteration is skipped between surveys per this many unsettled trees
+MOST_SPREADING = 2_000  # a longer backlog for other sites would make the surveys rare, and so delay the repairs
 URGENT = Limits(in_all=32, per_target=8, per_holder=2, retry_seconds=10.0)  # for trees with too few copies
 SPREADING = Limits(in_all=12, per_target=4, per_holder=1, retry_seconds=30.0)  # for the other gaps
 CROSSING = Limits(in_all=6, per_target=2, per_holder=1, retry_seconds=30.0)  # for snapshots on their way to a site
@@ -111,8 +112,8 @@ class FileCopiesLoop(Loop):
         self._snapshot_repairs = Repairs(self._files, self._node, self._holders, self._with_host, self.stats)
         self._urgent = CopyQueue(repairs, URGENT, send_bundle=repairs.send_bundle, monotonic=self._monotonic)
         self._spreading = CopyQueue(repairs, SPREADING, send_bundle=repairs.send_bundle, monotonic=self._monotonic)
-        self._crossing = CopyQueue(self._snapshot_repairs, CROSSING, monotonic=self._monotonic)
-        self._site_copies: Mapping[str, SiteCopies] = {}  # by job
+        crossing = CopyQueue(self._snapshot_repairs, CROSSING, monotonic=self._monotonic)
+        self._crossings = SnapshotCrossings(crossing, self._holders, self._with_host)
         self._folders_of_queue: Set[str] = frozenset()
         self._unclaimed_since: dict[str, float] = {}  # of needed trees that no node has reported
         self._live: Mapping[str, LiveTree] = {}
@@ -122,7 +123,7 @@ class FileCopiesLoop(Loop):
         self._unsettled: Set[str] = frozenset()
 
     async def clean_up(self) -> None:
-        for queue in (self._urgent, self._spreading, self._crossing):
+        for queue in (self._urgent, self._spreading, self._crossings.queue):
             await queue.stop()
 
     @property
@@ -212,7 +213,8 @@ class FileCopiesLoop(Loop):
             survey.in_one_place -= changed
             for root in changed & survey.surplus.keys():
                 del survey.surplus[root]
-            pages = self._scope.pages_of(chain(changed, self._unsettled, self._live, were_live))
+            backlog = list(islice(survey.in_one_place, MOST_SPREADING))
+            pages = self._scope.pages_of(chain(changed, self._unsettled, backlog, self._live, were_live))
         async for page in pages:
             if not self._leads:
                 return
@@ -224,7 +226,8 @@ class FileCopiesLoop(Loop):
         self._surveyed_nodes, self._unsettled = self._nodes, survey.unsettled
         self._urgent.plan(dict(sorted(survey.urgent.items())))
         self._spreading.plan(survey.spreading)
-        self._plan_site_copies()
+        if not self._nodes.unheard:
+            self._crossings.plan(self._live, self._repairs.fleet, self._files.settings.copies)
         self._unclaimed_since = survey.unclaimed_since
         self._holders.may_be_new, self._holders.in_one_place = survey.may_be_new, survey.in_one_place
         self._holders.note_survey(survey.missing, survey.short, survey.surplus)
@@ -232,10 +235,11 @@ class FileCopiesLoop(Loop):
 
     def _look_at(self, root: str, copies: int, survey: _Survey) -> None:
         survey.surplus.pop(root, None)
+        was_seen = root in self._unsettled or root in survey.in_one_place
         survey.in_one_place.discard(root)
         live = self._live.get(root)
         need = need_of(copies, self._files.settings.copies, is_part_of_queue=root in self._folders_of_queue)
-        is_due = survey.is_full or copies != 0 or need.on_voters or root in self._unsettled
+        is_due = survey.is_full or copies != 0 or need.on_voters or was_seen
         if not self._has_source(root):
             self._look_at_absent(root, need, survey, is_due=is_due)
             return
@@ -247,16 +251,21 @@ class FileCopiesLoop(Loop):
         if has and self._nodes.unheard:
             return  # in a rolling restart the other copy is on the previous leader
         if live and live.is_alone:
-            need = need._replace(up_to=Gap.LASTING)  # see `_plan_site_copies`
+            need = need._replace(up_to=Gap.LASTING)  # see `SnapshotCrossings`
         if (verdict := survey.verdicts.get((has, need))) is None:
             verdict = survey.verdicts[has, need] = assess(has, need, self._repairs.fleet)
         if verdict.gaps and verdict.gaps[-1] >= Gap.SITE:
             survey.in_one_place.add(root)
-        if verdict.aim is not None:
-            survey.unsettled.add(root)
-            if is_due:
-                need = self._need_of_snapshot(live, has, need, self._near(live)) if live else need
-                survey.note_gap(root, need, verdict.aim, is_snapshot=live is not None)
+        if verdict.aim is None or (verdict.aim >= Gap.SITE and not self._may_spread(root, survey)):
+            return
+        survey.unsettled.add(root)
+        if is_due:
+            need = need_of_snapshot(live, has, need, self._repairs.fleet, self._near(live)) if live else need
+            survey.note_gap(root, need, verdict.aim, is_snapshot=live is not None)
+
+    def _may_spread(self, root: str, survey: _Survey) -> bool:
+        """Otherwise the tree waits in `in_one_place`, of which each survey examines a part."""
+        return len(survey.spreading) < MOST_SPREADING or bool(self._spreading.coming(root))
 
     def _look_at_absent(self, root: str, need: Need, survey: _Survey, *, is_due: bool) -> None:
         """A host that has given its snapshot up misses it only if another node should have it."""
@@ -315,15 +324,6 @@ class FileCopiesLoop(Loop):
     def _is_present(self, node: str) -> bool:
         return node in self._nodes.counted and node not in self._nodes.away
 
-    # -- snapshots ---------------------------------------------------------------------------------------------------
-
-    def _need_of_snapshot(self, live: LiveTree, has: Set[str], need: Need, near: Iterable[str]) -> Need:
-        """The trees of a snapshot share their objects, so they all go to one node: one of those that are `near`, or
-        else one that depends only on the job. The host never receives its own snapshot."""
-        need = need._replace(preferred=frozenset(near), barred=frozenset(filter(None, [live.host])))
-        targets = sorted(assess(has, need, self._repairs.fleet).targets)
-        return need._replace(preferred=frozenset([targets[(live.seq + live.rank) % len(targets)]])) if targets else need
-
     def _near(self, live: LiveTree) -> Set[str]:
         """The nodes that get the objects of a snapshot's tree anyway: for another of its trees, or to restore it."""
         near = set[str]().union(*map(self._holders.ever_had, live.family), *map(self._urgent.coming, live.family))
@@ -331,36 +331,6 @@ class FileCopiesLoop(Loop):
         return near.union(next_hosts or (() if live.host else live.hosts.values()))
 
     def _with_host(self, root: str) -> frozenset[str]:
-        """A job needs an old snapshot only if its host is lost, so the host's site is no place for the only copy."""
+        """See `SnapshotCrossings`."""
         host = live.hosts.get(live.rank) if (live := self._live.get(root)) else None
         return self._counted(root) | {host} if host and self._is_present(host) else self._counted(root)
-
-    def _plan_site_copies(self) -> None:
-        """Sends one snapshot of each job at a time to another site (`coordination.leader.snapshots.site_copies`)."""
-        if self._nodes.unheard:
-            return
-        fleet, need = self._repairs.fleet, Need(min(self._files.settings.copies, 2), Gap.SITE)
-        has_sites = len({node.site for node in self._nodes.counted.values()}) > 1 and need.copies > 1
-        rankings = {live.job: live.ranking for live in self._live.values()} if has_sites else {}
-        self._site_copies = next_site_copies(
-            self._site_copies,
-            {
-                job: [roots for roots in ranking if all(map(self._has_source, roots))]
-                for job, ranking in rankings.items()
-            },
-            lambda root: Gap.SITE not in assess(self._with_host(root), need, fleet).gaps,
-        )
-        needs = {}
-        for arrived, crossing in self._site_copies.values():
-            for root in crossing:
-                has, live = self._with_host(root), self._live[root]
-                if assess(has, need, fleet).aim is Gap.SITE and root not in self._holders.archived:
-                    earlier = [other for other in arrived if self._live[other].rank == live.rank]
-                    needs[root] = self._need_of_snapshot(live, has, need, chain(*map(self._holders.ever_had, earlier)))
-        self._crossing.plan(needs)
-        self._holders.site_copies = self._site_copies
-        self._holders.jobs_in_one_place = {
-            job
-            for job, (arrived, crossing) in self._site_copies.items()
-            if crossing and not (arrived and any(map(self._crossing.coming, crossing)))
-        }

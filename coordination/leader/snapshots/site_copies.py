@@ -24,11 +24,14 @@ class SiteCopies(NamedTuple):
 def next_site_copies(
     before: Mapping[str, SiteCopies], snapshots: Mapping[str, Sequence[Roots]], has_arrived: Callable[[str], bool]
 ) -> dict[str, SiteCopies]:
-    """By job. `snapshots` has those of each job that can be restored, the best first."""
-    result = {}
-    for job, ranking in snapshots.items():
+    """By job. `snapshots` has those of each job that can be restored, the best first.
+
+    The jobs take turns on the link: one whose snapshot has just arrived moves to the end of the result."""
+    result, served = dict[str, SiteCopies](), dict[str, SiteCopies]()
+    for job in (job for job in {**before, **snapshots} if job in snapshots):
+        ranking, earlier = snapshots[job], before.get(job, SiteCopies())
         newer = list(takewhile(lambda roots: not all(map(has_arrived, roots)), ranking))
         arrived = ranking[len(newer)] if len(newer) < len(ranking) else ()
-        crossing = before.get(job, SiteCopies()).crossing
-        result[job] = SiteCopies(arrived, crossing if crossing in newer else next(iter(newer), ()))
-    return result
+        crossing = earlier.crossing if earlier.crossing in newer else next(iter(newer), ())
+        (result if arrived == earlier.arrived else served)[job] = SiteCopies(arrived, crossing)
+    return result | served

@@ -153,10 +153,12 @@ async def test_snapshots_that_keep_failing_raise_an_alert_until_one_succeeds(wat
 async def test_files_that_stay_in_one_place_raise_an_alert_that_the_next_leader_keeps(watch: Watch) -> None:
     holders = watch.leader.dispatcher.files
     holders.in_one_place, holders.jobs_in_one_place = {ROOTS["data/a"]}, {"train"}
+    holders.site_copies = {}
     assert await watch.look() == await watch.look(after=PATIENCE_SECONDS - 1) == {}
     message = "the loss of one site or machine would lose: recent snapshots of train, data/a@1"
     assert await watch.look(after=1) == {"files_in_one_place": ("warning", message)}
     watch.loop = watch.another()
-    assert await watch.look()
+    for holders.site_copies in (None, {}):
+        assert await watch.look()
     holders.in_one_place, holders.jobs_in_one_place = set(), set()
     assert await watch.look() == {}

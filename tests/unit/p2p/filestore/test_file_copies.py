@@ -444,11 +444,23 @@ async def test_repair_does_not_wait_behind_the_copies_to_another_site(replicator
     assert [root for root, _ in await replicator.turn()] == [A]
 
 
-async def test_tree_is_reported_while_the_other_site_is_full_and_copied_afterwards(replicator, monkeypatch) -> None:
+async def test_survey_examines_only_a_part_of_a_long_backlog_for_another_site(replicator, monkeypatch) -> None:
+    monkeypatch.setattr("p2p.loops.file_copies.MOST_SPREADING", 5)
+    replicator.gate.clear()
+    two_sites(replicator, *many(100))
+    await replicator.turn()
+    look_at = replicator.loop._look_at = Mock(wraps=replicator.loop._look_at)
+    await replicator.survey()
+    assert look_at.call_count <= 3 * 5
+    replicator.gate.set()
+    await replicator.turn()
+    assert sorted(replicator.asked) == [(root, "n4") for root in many(100)]
+
+
+async def test_tree_is_reported_while_the_other_site_is_full_and_copied_afterwards(replicator) -> None:
     two_sites(replicator, A, free_bytes=1 << 20)
     holders = replicator.leader.dispatcher.files
     assert (await replicator.turn(), await replicator.turn(), holders.in_one_place) == ([], [], {A})
-    monkeypatch.setattr(survey_scope, "AUDITED", 2)
     replicator.join("n4", site="there", free_bytes=1 << 40)
     assert (await replicator.turn(), holders.in_one_place) == ([(A, "n4")], set())
 

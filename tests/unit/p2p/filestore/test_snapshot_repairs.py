@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
+from coordination.leader.snapshots.site_copies import next_site_copies
 from coordination.queue import commands as c
 from p2p.cluster.membership.member import State
 from tests.unit.coordination.queue.test_snapshot_ranking import state
@@ -176,3 +177,21 @@ async def test_cluster_at_one_site_keeps_two_snapshots(replicator):  # noqa: F81
     job = FarTraining(replicator)
     replicator.join("n5", site="here")
     assert ([await job.offer(save) for save in range(1, 5)][-1], replicator.asked) == ([4, 3], [])
+
+
+async def test_archived_snapshot_needs_no_other_site(replicator):  # noqa: F811
+    job = FarTraining(replicator)
+    holders = job.leader.dispatcher.files
+    holders.archived = {f"{1:064}"}
+    await job.offer(1)
+    assert (replicator.asked, holders.jobs_in_one_place) == ([], set())
+
+
+def test_jobs_take_turns_on_the_link_to_another_site():
+    by_job, arrived, served = {}, set(), []
+    for save in range(6):
+        snapshots = {job: [(f"{job}{number}",) for number in range(save, -1, -1)] for job in "abc"}
+        by_job = next_site_copies(by_job, snapshots, arrived.__contains__)
+        served.append(job := next(iter(by_job)))
+        arrived.update(by_job[job].crossing)
+    assert "".join(served) == "abcabc"

@@ -7,10 +7,12 @@ import math
 import threading
 import weakref
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.leader.files.lost import LOST, Absence
 from coordination.leader.snapshots.recorder import SnapshotReceipt
 from coordination.queue.tables.files import Outputs, Saved
 from coordination.queue.tables.snapshots import Recorded, Snapshot
@@ -210,6 +212,19 @@ async def test_the_newest_snapshot_that_some_node_has_is_restored(node, away, fo
     await node.snapshots.restore(job)
     assert (sorted(read(job.checkpoints_folder)), bool(text_of(job.outcome.restore_warnings))) == (found, bool(warning))
     assert warning in text_of(job.outcome.restore_warnings)
+
+
+async def test_job_waits_for_lost_nodes_once_however_many_snapshots_they_had(node):
+    async def absence(root):
+        return Absence(LOST) if root in node.away else None
+
+    job = node.add("a", snapshots=await node.inherited("step-1", "step-2", "step-3"))
+    node.away = {snapshot.whole.root for snapshot in node.recorded[1:]}
+    node.absence, node.ensure = absence, AsyncMock(wraps=node.ensure)
+    for root in node.away:
+        node.store.drop(root)
+    await node.snapshots.restore(job)
+    assert [call.args[0] for call in node.ensure.mock_calls] == [node.recorded[at].whole.root for at in (2, 0)]
 
 
 async def test_a_member_of_a_gang_does_not_fall_back_to_an_older_snapshot_alone(node):

@@ -1,0 +1,70 @@
+"""What the leader's copies treat differently about the snapshots of unfinished jobs. Runs on the event loop.
+
+The host of a running attempt counts as a copy of its newest snapshot, and never receives it. The trees of a snapshot
+share their objects, so they all go to one node. One snapshot of each job at a time crosses to another site
+(`coordination.leader.snapshots.site_copies`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Set
+from itertools import chain
+
+from coordination.leader.files.holders import FileHolders
+from coordination.leader.snapshots.site_copies import SiteCopies, next_site_copies
+from coordination.reads.files.live_snapshots import LiveTree
+from coordination.scheduling.copies import Fleet, Gap, Need, assess
+from p2p.filestore.copying.queue import CopyQueue
+
+
+def need_of_snapshot(live: LiveTree, holders: Set[str], need: Need, fleet: Fleet, near: Iterable[str]) -> Need:
+    """Prefers one of the nodes that are `near`, or else one that depends only on the job."""
+    need = need._replace(preferred=frozenset(near), barred=frozenset(filter(None, [live.host])))
+    targets = sorted(assess(holders, need, fleet).targets)
+    return need._replace(preferred=frozenset([targets[(live.seq + live.rank) % len(targets)]])) if targets else need
+
+
+class SnapshotCrossings:
+    """`holders` returns the nodes that count as copies of a tree, together with its job's host. A job needs an old
+    snapshot only if that host is lost, so the host's site is no place for the only copy."""
+
+    def __init__(self, queue: CopyQueue, record: FileHolders, holders: Callable[[str], Set[str]]) -> None:
+        self.queue, self._record, self._holders = queue, record, holders
+        self._by_job: Mapping[str, SiteCopies] = {}
+
+    def plan(self, live: Mapping[str, LiveTree], fleet: Fleet, copies: int) -> None:
+        """Starts the copies, and records in `FileHolders` which snapshots the queue must keep."""
+        need = Need(2, Gap.SITE)
+        has_sites = copies > 1 and len({node.site for node in fleet.nodes.values()} - {""}) > 1
+
+        def has_arrived(root: str) -> bool:
+            return root in self._record.archived or Gap.SITE not in assess(self._holders(root), need, fleet).gaps
+
+        # A snapshot that still waits for its turn gives way to a newer one.
+        begun = {
+            job: item if self._is_moving(item) else item._replace(crossing=()) for job, item in self._by_job.items()
+        }
+        self._by_job = next_site_copies(begun, self._rankings(live) if has_sites else {}, has_arrived)
+        needs = {}
+        for arrived, crossing in self._by_job.values():
+            for root in (root for root in crossing if not has_arrived(root)):
+                earlier = (other for other in arrived if live[other].rank == live[root].rank)
+                near = chain.from_iterable(map(self._record.ever_had, earlier))
+                if assess(holders := self._holders(root), need, fleet).aim is Gap.SITE:
+                    needs[root] = need_of_snapshot(live[root], holders, need, fleet, near)
+        self.queue.plan(needs)
+        self._record.site_copies = self._by_job
+        self._record.jobs_in_one_place = {
+            job for job, item in self._by_job.items() if item.crossing and not (item.arrived and self._is_moving(item))
+        }
+
+    def _is_moving(self, item: SiteCopies) -> bool:
+        return any(map(self.queue.coming, item.crossing))
+
+    def _rankings(self, live: Mapping[str, LiveTree]) -> dict[str, list[tuple[str, ...]]]:
+        """The snapshots of each job that some node still has."""
+        rankings = {tree.job: tree.ranking for tree in live.values()}
+        return {
+            job: [roots for roots in ranking if all(map(self._record.holders, roots))]
+            for job, ranking in rankings.items()
+        }
