@@ -19,7 +19,71 @@ class Fault(NamedTuple):
 
 
 FAULTS: dict[str, Fault] = {
+    # Copies and sites
+    "a job completes on one copy during an outage": Fault(
+        "a2202342",
+        "p2p/worker/agent/job_files.py",
+        "if completed(report) else replicate()",
+        "if False else replicate()",
+        "tests/cluster/files/test_single_copies.py::test_job_completes_with_a_warning_after_a_bounded_wait",
+    ),
+    "a node returns just after the copies were made": Fault(
+        "a2202342",
+        "p2p/filestore/copying/completions.py",
+        "if possible > copies.wanted and not copies.refusals",
+        "if False",
+        "tests/unit/p2p/filestore/test_completions.py::test_result_waits_until_a_node_is_back",
+    ),
+    "a snapshot is recorded on one copy during an outage": Fault(
+        "a2202342",
+        "p2p/worker/snapshots/snapshot_copies.py",
+        "is Completion.WAITS:",
+        "is None:",
+        "tests/unit/p2p/worker/snapshots/test_job_snapshots.py::test_snapshot_is_not_offered_on_one_copy_while_absent_nodes_may_return",
+    ),
+    "both copies stay at one site": Fault(
+        "a2202342",
+        "p2p/loops/file_copies.py",
+        'sites.get(node, "")',
+        '""',
+        "tests/unit/p2p/filestore/test_file_copies.py::test_copy_at_another_site_takes_the_place_of_a_near_one",
+    ),
+    "the copy at another site is deleted as surplus": Fault(
+        "a2202342",
+        "coordination/scheduling/copies.py",
+        "min(len(sites), most), ",
+        "",
+        "tests/unit/p2p/filestore/test_file_copies.py::test_copy_at_another_site_takes_the_place_of_a_near_one",
+    ),
+    "the definition's folders are not on every voter": Fault(
+        "a2202342",
+        "p2p/loops/file_copies.py",
+        "is_part_of_queue=root in self._folders_of_queue",
+        "is_part_of_queue=False",
+        "tests/unit/p2p/filestore/test_file_copies.py::test_folder_of_the_queue_goes_to_every_voter",
+    ),
+    "no snapshot of a fast job reaches another site": Fault(
+        "a2202342",
+        "coordination/leader/snapshots/recorder.py",
+        ", also_keeps=at_other_sites",
+        "",
+        "tests/unit/p2p/filestore/test_snapshot_repairs.py::test_snapshots_reach_another_site_although_the_job_saves_faster",
+    ),
+    "a link that has recovered stays unused": Fault(
+        "a2202342",
+        "p2p/filestore/copying/outgoing_copies.py",
+        "self._rechecks.is_due(other, self._now())",
+        "False",
+        "tests/unit/p2p/filestore/test_outgoing_copies.py::test_node_that_was_slow_is_tried_less_and_less_often_and_used_again_once_it_is_fast",
+    ),
     # Pauses, captures and restores
+    "a hub cache miss does not renew the attempts": Fault(
+        "842b8cd2",
+        "coordination/leader/retry_decision.py",
+        '"hub_cache_miss", Outcome.RENEWS',
+        '"hub_cache_miss", Outcome.REPEATS',
+        "tests/unit/coordination/leader/test_repetitions.py::test_hub_cache_miss_renews_the_attempts_once",
+    ),
     "a flawed snapshot deletes the complete one": Fault(
         "5c8c37bd",
         "coordination/queue/tables/snapshot_ranking.py",
@@ -630,16 +694,16 @@ FAULTS: dict[str, Fault] = {
     ),
     "snapshots alternate between two small disks": Fault(
         "07587469",
-        "p2p/filestore/node_files.py",
-        "(ranks[node][0], node not in near,",
-        "(ranks[node][:2], node not in near,",
+        "coordination/scheduling/copies.py",
+        "safeties[name][:2], wishes",
+        "safeties[name][:3], wishes",
         "tests/unit/p2p/filestore/test_node_files.py::test_node_with_the_previous_snapshot_gets_the_next_although_that_has_used_its_space",
     ),
     "the older snapshot of a job is repaired": Fault(
         "52e56341",
         "p2p/loops/file_copies.py",
-        "if live and live.is_fallback:",
-        "if False:",
+        "(live and live.is_fallback) or ",
+        "",
         "tests/unit/p2p/filestore/test_snapshot_repairs.py::test_older_snapshot_is_repaired_only_if_something_else_needs_it",
     ),
     "a member's host counts as a copy although only another member has its shard": Fault(
@@ -694,8 +758,8 @@ FAULTS: dict[str, Fault] = {
     "outputs go to a node that lacks the snapshot": Fault(
         "184922f2",
         "p2p/worker/agent/job_files.py",
-        "tree.root, near=near,",
-        "tree.root,",
+        "root, near=near,",
+        "root,",
         "tests/unit/p2p/worker/agent/test_exits.py::test_outputs_are_announced_before_any_copy_and_go_to_the_node_that_has_the_snapshot",
     ),
     "a repair shares the link with a restore": Fault(
@@ -714,23 +778,23 @@ FAULTS: dict[str, Fault] = {
     ),
     "replicate waits for a tree that was given up": Fault(
         "01112d77",
-        "p2p/filestore/node_files.py",
-        "lambda: not self.store.has(root))",
+        "p2p/filestore/copying/awaited.py",
+        "lambda: not self._senders.store.has(self._root))",
         "bool)",
         "tests/unit/p2p/filestore/test_priorities.py::test_replicate_returns_when_the_tree_is_given_up",
     ),
     "a copy goes to a slow node": Fault(
         "6777ef8c",
-        "p2p/filestore/node_files.py",
-        "ranks[node], slow[node]))",
-        "ranks[node], node))",
+        "coordination/scheduling/copies.py",
+        "safeties[name], node.slowness, node.site not in sites",
+        "safeties[name], name",
         "tests/unit/p2p/filestore/test_node_files.py::test_copy_and_download_avoid_a_slow_or_far_node",
     ),
     "a copy moves to a less durable node": Fault(
         "6777ef8c",
-        "p2p/filestore/node_files.py",
-        " if is_as_durable(target, other, holders)]",
-        "]",
+        "coordination/scheduling/copies.py",
+        "safeties[name] <= safeties[best] and ",
+        "",
         "tests/unit/p2p/filestore/test_node_files.py::test_copy_neither_starts_on_nor_moves_to_a_faster_node_that_is_less_durable",
     ),
     "a slow uplink makes a copy start again": Fault(
