@@ -15,7 +15,9 @@
     watch.py       feeds the checkers from the actual disk contents
     bugs.py        classic bugs that are injected into the real classes and must be detected
     churn.py       nodes that join and leave, with real gossip and autopilot. The scenarios are in test_churn.py
+                   and test_voter_sites.py
     sites.py       voters that are far apart, over a model of TCP. The scenarios are in test_sites.py
+    copies/        a separate simulator of where the copies of files go
     campaign.py    runs many seeds on all cores. shrink.py minimizes a failing one
 
 A schedule is a seed and a profile, and always produces the same events regardless of PYTHONHASHSEED. Run it with

@@ -6,15 +6,18 @@ gossip each have their own simulated network, and the two clocks advance in step
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
+from itertools import combinations
 from typing import Any
 
 from config.settings import ClusterSettings
 from p2p.cluster import autopilot
-from p2p.cluster.autopilot_facts import Follower
+from p2p.cluster.autopilot_facts import Follower, Member
 from p2p.cluster.membership.core import MembershipCore
 from p2p.cluster.membership.events import Changed, Effect, JoinThrough, Leave, SetMeta
 from p2p.cluster.membership.member import State, first_record
+from p2p.cluster.sites import SiteMap
 from p2p.cluster.state_durations import StateDurations, is_leaving
 from p2p.cluster.voter_admin import CHANGES_A_TURN, policy_of
 from p2p.raft.effects import Config
@@ -31,21 +34,31 @@ from tests.support.in_memory.simulated_gossip import Network
 
 STEP = 0.1
 STEPS_A_TURN = 10
+NEAR_SECONDS, FAR_SECONDS = 0.002, 0.08  # round trips within a site, and between two
 
 
 @dataclass
 class Machine:
     node: Node
     meta: dict[str, Any]
+    site: str  # where it truly is; the nodes know only labels and round trips
     durations: StateDurations = field(default_factory=StateDurations)
+    site_map: SiteMap = field(default_factory=SiteMap)
     changes_left: int = 0  # in the current autopilot iteration
 
 
 class Churn:
-    """Starts with one voter and `machines` - 1 other nodes, named n1, n2 and so on. `meta` is what they all gossip."""
+    """Starts with one voter and `machines` - 1 other nodes, named n1, n2 and so on. `meta` is what they all gossip.
+    If `machines` is a string, it has one letter for each machine, which is its site."""
 
     def __init__(
-        self, seed: int, machines: int = 3, *, wan: bool = False, meta: dict[str, Any] | None = None, **settings: Any
+        self,
+        seed: int,
+        machines: int | str = 3,
+        *,
+        wan: bool = False,
+        meta: dict[str, Any] | None = None,
+        **settings: Any,
     ) -> None:
         delay, jitter = (0.06, 0.08) if wan else (0.001, 0.002)
         profile = Profile(
@@ -67,27 +80,30 @@ class Churn:
         self._written_at = 0.0
         self._steps = 0
         self.world.told = self._on_acknowledged
-        for _ in range(machines):
-            self.add(**(meta or {}))
+        for site in [""] * machines if isinstance(machines, int) else machines:
+            self.add(site, **(meta or {}))
         self.run(20.0)
         self.voter_changes, self.longest_pause = 0, 0.0
 
     # -- machine events ------------------------------------------------------------------------------------------------
 
-    def add(self, **meta: Any) -> str:
+    def add(self, site: str = "", **meta: Any) -> str:
         """Starts a new machine and returns its name."""
         name = NodeId(f"n{len(self.machines) + 1}")
         if name not in self.world.nodes:
             self.world.nodes[name] = Node(self.world, self.watch, name, Disk(DiskId("0d"), Config()), Model(), 0)
         self.world.nodes[name].timers = self.timers
-        self.machines[name] = Machine(self.world.nodes[name], meta)
+        self.machines[name] = Machine(self.world.nodes[name], meta, site)
+        for other, machine in self.machines.items():
+            if machine.site != site:
+                self.world.net.slow |= dict.fromkeys([(name, NodeId(other)), (NodeId(other), name)], FAR_SECONDS / 2)
         self.start(name)
         return name
 
     def start(self, name: str) -> None:
         machine, now_ms = self.machines[name], int(self.gossip.now * 1000)
         node, seeds = machine.node, tuple(f"{other}:1" for other in self.running())
-        machine.durations = StateDurations(lambda: self.gossip.now)
+        machine.durations, machine.site_map = StateDurations(lambda: self.gossip.now), SiteMap()
         node.boot()
         record = first_record(
             node.name, node.disk.id, f"boot{node.boots}", started_ms=now_ms + 1, address=f"{name}:1",
@@ -131,6 +147,10 @@ class Churn:
 
     def learners(self) -> set[str]:
         return {node_of(voter) for voter in self.watch.config.learners}
+
+    def votes_by_site(self) -> list[int]:
+        """The most first."""
+        return sorted(Counter(self.machines[name].site for name in self.voters()).values(), reverse=True)
 
     def leader(self) -> str:
         return node_of(self.watch.established_at[-1][1])
@@ -177,8 +197,7 @@ class Churn:
             Follower(voter, last - p.match, now - p.contact, p.round_seconds, p.regressed, p.ready)
             for voter, p in replica.progress.items()
         ]
-        members = [machine.durations.facts(member) for member in known.values()]
-        change = autopilot.decide(node.voter, replica.config, members, followers, self.policy)
+        change = autopilot.decide(node.voter, replica.config, self._members(machine), followers, self.policy)
         if change is None:
             machine.changes_left = 0
             return
@@ -187,6 +206,24 @@ class Churn:
         self.world.note(node.name, f"autopilot: {change.why}")
         taken = node.order(Transfer(change.hand_over) if change.hand_over else Reconfigure(change.config))
         machine.changes_left = machine.changes_left - 1 if taken and not change.hand_over else 0
+
+    def _members(self, leader: Machine) -> list[Member]:
+        """As `VoterAdmin._members`. Round trips are measured only in a cluster with sites."""
+        name = leader.node.name
+        known = self.gossip.hosts[name].core.members
+        zones = {str(node): str(member.meta.get("zone") or "") for node, member in known.items()}
+        round_trips = [(a, b, seconds) for a, b in combinations(zones, 2) if (seconds := self._round_trip(a, b))]
+        leader.site_map.update(zones, round_trips, self.gossip.now)
+        return [
+            leader.durations.facts(member, leader.site_map.sites[node])._replace(
+                round_trip_seconds=self._round_trip(name, node)
+            )
+            for node, member in known.items()
+        ]
+
+    def _round_trip(self, first: str, second: str) -> float | None:
+        sites = {self.machines[first].site, self.machines[second].site}
+        return None if sites == {""} else NEAR_SECONDS if len(sites) == 1 else FAR_SECONDS
 
     def _notify_removed(self, leader: Node) -> None:
         for member in self.gossip.hosts[leader.name].core.members.values():
