@@ -10,8 +10,10 @@ background, and `keepers` then lets one of the first two go.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Set
+from collections.abc import Collection, Iterable, Mapping, Set
+from dataclasses import dataclass
 from enum import Enum, IntEnum
+from functools import cached_property
 from hashlib import blake2b
 from typing import NamedTuple
 
@@ -43,9 +45,24 @@ class CopyNode(NamedTuple):
     accepts_copies: bool = True  # the copies of a node that is draining or restarting count, but it gets no new ones
 
 
-class Fleet(NamedTuple):
+@dataclass(frozen=True)
+class Fleet:
     nodes: Mapping[str, CopyNode]
     voters: Set[str] = frozenset()
+
+    @cached_property
+    def accepting(self) -> Mapping[str, CopyNode]:
+        """The nodes that can be given a copy."""
+        return {name: node for name, node in self.nodes.items() if node.accepts_copies and node.risk != LEAVING}
+
+    @cached_property
+    def least_transience(self) -> int:
+        return transience(min((node.risk for node in self.accepting.values()), default=LEAVING))
+
+    @cached_property
+    def place_counts(self) -> Mapping[Gap, int]:
+        """The numbers of sites and of machines."""
+        return {gap: len(_places(self.nodes.values(), gap)) for gap in (Gap.SITE, Gap.MACHINE)}
 
 
 class Need(NamedTuple):
@@ -86,16 +103,37 @@ def need_of(copies: int, usual_copies: int, *, is_part_of_queue: bool) -> Need:
     return Need(copies or usual_copies, on_voters=is_part_of_queue)
 
 
-def assess(holders: Collection[str], need: Need, fleet: Fleet, refusing: Collection[str] = ()) -> Verdict:
-    """`refusing` nodes have not accepted this tree. They keep a gap open, but are no targets."""
-    gaps = dict(_open_gaps(holders, need, fleet))
-    for gap, closing in gaps.items():
-        candidates = [name for name in closing if name not in refusing and name not in need.barred]
-        if gap >= Gap.SITE:  # a node keeps its last space for the files that cannot be anywhere else
-            candidates = [name for name in candidates if not fleet.nodes[name].shortage]
-        if candidates:
-            return Verdict(tuple(gaps), gap, *_ranked(candidates, holders, need, fleet))
-    return Verdict(tuple(gaps))
+def gaps_of(holders: Collection[str], need: Need, fleet: Fleet) -> tuple[Gap, ...]:
+    """What a tree lacks. The leader asks this for every tree, so it takes no longer in a large fleet.
+
+    A site or machine keeps its gap open while its nodes accept no copies, since the tree is no safer for that."""
+    counted = _counted(holders, fleet)
+    has_all_nodes = sum(name in fleet.accepting for name in holders) == len(fleet.accepting)
+    gaps = [Gap.COPIES] if (need.copies == EVERY_NODE or len(counted) < need.copies) and not has_all_nodes else []
+    if need.up_to is Gap.COPIES:
+        return tuple(gaps)
+    if need.on_voters and any(voter in fleet.accepting and voter not in holders for voter in fleet.voters):
+        gaps.append(Gap.VOTERS)
+    if fleet.least_transience < _least_transience(counted):
+        gaps.append(Gap.LASTING)
+    for gap in (Gap.SITE, Gap.MACHINE):
+        if need.copies != 1 and len(_places(counted, gap)) == 1 < fleet.place_counts[gap]:
+            gaps.append(gap)
+    return tuple(gap for gap in gaps if gap <= need.up_to)
+
+
+def assess(holders: Collection[str], need: Need, fleet: Fleet, rejecting: Collection[str] = ()) -> Verdict:
+    """`rejecting` nodes have not accepted this tree. They keep a gap open, but are no targets."""
+    gaps = gaps_of(holders, need, fleet)
+    for gap in gaps:
+        unfit = {*holders, *rejecting, *need.barred}
+        if candidates := [name for name in _closes(gap, _counted(holders, fleet), fleet) if name not in unfit]:
+            return Verdict(gaps, gap, *_ranked(candidates, holders, need, fleet))
+    return Verdict(gaps)
+
+
+def is_at_two_sites(holders: Collection[str], fleet: Fleet) -> bool:
+    return len(_places(_counted(holders, fleet), Gap.SITE)) > 1
 
 
 def completion(
@@ -131,7 +169,7 @@ def keepers(root: str, holders: Mapping[str, CopyNode], copies: int) -> set[str]
     def safety(names: Set[str]) -> tuple[int, int, int, int]:
         nodes = [holders[name] for name in names]
         most = min(copies, 2)
-        sites, machines = {node.site for node in nodes}, {node.machine for node in nodes}
+        sites, machines = _places(nodes, Gap.SITE), _places(nodes, Gap.MACHINE)
         least_transient = min((transience(node.risk) for node in nodes), default=LEAVING)
         return min(len(nodes), copies), least_transient, min(len(sites), most), min(len(machines), most)
 
@@ -155,41 +193,28 @@ def _counted(holders: Collection[str], fleet: Fleet) -> list[CopyNode]:
     return [node for name in holders if (node := fleet.nodes.get(name)) is not None and node.risk != LEAVING]
 
 
-def _open_gaps(holders: Collection[str], need: Need, fleet: Fleet) -> Iterator[tuple[Gap, list[str]]]:
-    """Each open gap, with the nodes that would close it."""
-    counted = _counted(holders, fleet)
-    is_short = need.copies == EVERY_NODE or len(counted) < need.copies
-    if not is_short and need.up_to is Gap.COPIES:
-        return
-    others = {
-        name: node
-        for name, node in fleet.nodes.items()
-        if node.accepts_copies and node.risk != LEAVING and name not in holders
-    }
-    if is_short and others:
-        yield Gap.COPIES, list(others)
-    for gap in Gap:
-        if Gap.COPIES < gap <= need.up_to and (closing := _closing(gap, counted, others, need, fleet.voters)):
-            yield gap, closing
+def _places(nodes: Iterable[CopyNode], gap: Gap) -> set[str]:
+    """Their sites or their machines. A pool's node may be rented for minutes, so it is no place to rely on. It must not
+    draw a copy of everything that the cluster has either."""
+    return {node.site if gap is Gap.SITE else node.machine for node in nodes if node.risk < POOL}
 
 
-def _closing(
-    gap: Gap, counted: Collection[CopyNode], others: Mapping[str, CopyNode], need: Need, voters: Set[str]
-) -> list[str]:
+def _closes(gap: Gap, counted: Collection[CopyNode], fleet: Fleet) -> Iterable[str]:
+    """The nodes on which a further copy would close an open gap, if they accept it and lack the tree."""
+    if gap is Gap.COPIES:
+        return fleet.accepting
     if gap is Gap.VOTERS:
-        return [name for name in others if name in voters] if need.on_voters else []
+        return (name for name in fleet.accepting if name in fleet.voters)
     if gap is Gap.LASTING:
-        least = transience(min((node.risk for node in counted), default=SPOT))
-        return [name for name, node in others.items() if transience(node.risk) < least]
+        least = _least_transience(counted)
+        return (name for name, node in fleet.accepting.items() if transience(node.risk) < least)
+    places = _places(counted, gap)
+    # A node keeps its last space for the files that cannot be anywhere else.
+    return (name for name, node in fleet.accepting.items() if not node.shortage and _places([node], gap) - places)
 
-    def place_of(node: CopyNode) -> str:
-        return node.site if gap is Gap.SITE else node.machine
 
-    places = set(map(place_of, counted))
-    if need.copies == 1 or len(places) != 1:
-        return []
-    # A pool's node may be rented for minutes, and must not draw a copy of everything that the cluster has.
-    return [name for name, node in others.items() if place_of(node) not in places and node.risk != POOL]
+def _least_transience(nodes: Iterable[CopyNode]) -> int:
+    return transience(min((node.risk for node in nodes), default=SPOT))
 
 
 def _ranked(

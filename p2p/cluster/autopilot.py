@@ -43,12 +43,20 @@ class Change(NamedTuple):
     config: Config
     why: str
     hand_over: VoterId | None = None
+    begins_move: bool = False  # of a vote to another site, which the next change completes
 
 
 def decide(
-    me: VoterId, config: Config, members: Sequence[Member], followers: Sequence[Follower], policy: Policy
+    me: VoterId,
+    config: Config,
+    members: Sequence[Member],
+    followers: Sequence[Follower],
+    policy: Policy,
+    previous: Change | None = None,
 ) -> Change | None:
-    """Returns the next change of voters, or None. `followers` excludes the leader."""
+    """Returns the next change of voters, or None. `followers` excludes the leader. `previous` is the last change
+    with which this leader has added or removed a voter."""
+    is_moving = previous is not None and previous.begins_move and previous.config.voters == config.voters
     rules = _Rules(me, config, members, followers, policy)
     return (
         rules.hand_over_if_leaving()
@@ -57,7 +65,7 @@ def decide(
         or rules.remove_broken_voter()
         or rules.release_leaving()
         or rules.move_spot_vote()
-        or rules.spread_votes()
+        or rules.spread_votes(is_moving=is_moving)
         or rules.add_learner()
         or rules.drop_surplus_learner()
     )
@@ -184,14 +192,18 @@ class _Rules:
             return None
         return self._promote(successor.voter, "takes over the vote of a spot node")
 
-    def spread_votes(self) -> Change | None:
+    def spread_votes(self, *, is_moving: bool) -> Change | None:
+        """An even number of voters is the middle of a move, unless an operator has added one. A new leader cannot tell
+        which it is if some voter asks to vote, and then leaves it."""
         if self.leaving or not self.crowded_voters or not all(map(self._responds, self.staying)):
             return None
         if len(self.staying) % 2 == 0:
-            is_spread = len(self.votes_at) > 1
-            return self._demote_surplus(self.crowded_voters, "is at a site with too many votes") if is_spread else None
-        successor = next(filter(self._spreads_votes, self.ready), None)
-        return self._promote(successor.voter, "takes a vote to its site") if successor is not None else None
+            may_be_deliberate = any(self.known[v].wish is True for v in self.staying if v in self.known)
+            is_due = len(self.votes_at) > 1 and (is_moving or not may_be_deliberate)
+            return self._demote_surplus(self.crowded_voters, "is at a site with too many votes") if is_due else None
+        if (successor := next(filter(self._spreads_votes, self.ready), None)) is None:
+            return None
+        return self._promote(successor.voter, "takes a vote to its site")._replace(begins_move=True)
 
     def add_learner(self) -> Change | None:
         room, policy = self._room(), self.policy

@@ -8,6 +8,7 @@ joins, and `p2p.cluster.autopilot` who votes.
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 import logging
 import secrets
@@ -16,6 +17,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
+from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple, cast
 
@@ -53,6 +55,7 @@ from p2p.raft.driver import Driver, View
 from p2p.raft.effects import RoleChanged, SnapshotMeta
 from p2p.raft.messages import Append, BadMessage, Message, decode, encode
 from p2p.raft.storage import Identity
+from p2p.runner.linux.processes import boot_id
 from p2p.system.ids import ClusterId, NodeId, Term, VoterId, disk_of, node_of, voter_id
 from p2p.system.tasks import cancel_all
 
@@ -508,6 +511,8 @@ class Cluster:
             own["pool"] = self.settings.pool
         if self.settings.untrusted:
             own[untrusted.MARK] = True
+        else:
+            own["machine"] = _machine()
         return own | self._callbacks.meta()
 
     def refresh(self) -> None:
@@ -806,3 +811,9 @@ def _read_wish(folder: Path) -> bool | None:
         return {"vote": True, "no vote": False}.get((folder / WISH).read_text(encoding="ascii").strip())
     except OSError:
         return None
+
+
+@cache
+def _machine() -> str:
+    """The same for all nodes that share a kernel, also in containers. Copies go to another machine if they can."""
+    return hashlib.sha256(boot_id().encode()).hexdigest()[:8]

@@ -123,6 +123,7 @@ class VoterAdmin:
         self.saving_until = float("-inf")  # monotonic; see `Cluster.keep_leading`
         self.autopilot_status = "not leading"
         self.formation = Formation()
+        self._last_change: autopilot.Change | None = None
         self._site_map, self._sites_due_at = SiteMap(), float("-inf")
         self._policy = policy_of(settings)
 
@@ -277,6 +278,8 @@ class VoterAdmin:
                     log.info("handing the leadership over: %s", change.why)
                     await self.transfer(node_of(change.hand_over))
                     return
+                if change.config.voters != self._view.config.voters:
+                    self._last_change = change
                 await self._reconfigure(change.config)
             except (Refused, OutcomeUnknown) as error:
                 log.info("not changed (%s): %s", change.why, error)
@@ -289,7 +292,7 @@ class VoterAdmin:
             Follower(f.voter, view.last_index - f.match, f.contact_age, f.round_seconds, f.regressed, f.ready, f.is_far)
             for f in view.followers
         ]
-        return autopilot.decide(self._me, view.config, self._members(), followers, self._policy)
+        return autopilot.decide(self._me, view.config, self._members(), followers, self._policy, self._last_change)
 
     def is_leaving(self, voter: VoterId) -> bool:
         return is_leaving(self._gossip.member(node_of(voter)))

@@ -19,7 +19,7 @@ from urllib.parse import urlencode
 
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.http.link import NOT_NOW, Address, LinkBroken, LinkRefused, Links
+from coordination.http.link import Address, LinkBroken, LinkRefused, Links
 from coordination.leader.files.holders import ARCHIVE
 from coordination.leader.files.lost import Absence
 from coordination.leader.leases import AttemptId
@@ -105,7 +105,11 @@ class NodeFiles:
         """Call on the event loop. For the keyword arguments, see `PeerAddresses`, `FileSpace` and `ReportSchedule`."""
         self.store, self.leader, self.settings, self.node = store, leader, settings, node
         self.network = cluster.network
-        self.outgoing = OutgoingCopies(self.network, lambda root, to: self.give(root, to))  # noqa: PLW0108 - late binding
+        self.outgoing = OutgoingCopies(
+            self.network,
+            lambda root, to: self.give(root, to),  # noqa: PLW0108 - late binding
+            is_leaving=lambda: node not in self.peers.staying(),
+        )
         self.peers = PeerAddresses(
             cluster,
             node=node,
@@ -523,8 +527,7 @@ class NodeFiles:
         try:
             response = await self._ask(node, path, body)
         except (LinkBroken, LinkRefused) as error:
-            if isinstance(error, LinkBroken) or error.status == NOT_NOW:
-                self.targets.note_silence(node)
+            self.targets.note_failure(node, error)
             raise
         self.targets.note_response(node, response)
         return response

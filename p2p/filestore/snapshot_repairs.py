@@ -8,13 +8,16 @@ share their objects, so they all go to one node. One snapshot of each job at a t
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Set
-from itertools import chain
+from itertools import chain, islice
 
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.snapshots.site_copies import SiteCopies, next_site_copies
 from coordination.reads.files.live_snapshots import LiveTree
-from coordination.scheduling.copies import Fleet, Gap, Need, assess
+from coordination.scheduling.copies import Fleet, Gap, Need, assess, gaps_of, is_at_two_sites
 from p2p.filestore.copying.queue import CopyQueue
+
+NEED = Need(2, Gap.SITE)
+MOST_WAITING = 16  # jobs whose targets are chosen at a time, which takes long in a large fleet
 
 
 def need_of_snapshot(live: LiveTree, holders: Set[str], need: Need, fleet: Fleet, near: Iterable[str]) -> Need:
@@ -32,39 +35,45 @@ class SnapshotCrossings:
         self.queue, self._record, self._holders = queue, record, holders
         self._by_job: Mapping[str, SiteCopies] = {}
 
-    def plan(self, live: Mapping[str, LiveTree], fleet: Fleet, copies: int) -> None:
+    def plan(self, live: Mapping[str, LiveTree], fleet: Fleet, *, has_sites: bool) -> None:
         """Starts the copies, and records in `FileHolders` which snapshots the queue must keep."""
-        need = Need(2, Gap.SITE)
-        has_sites = copies > 1 and len({node.site for node in fleet.nodes.values()} - {""}) > 1
 
         def has_arrived(root: str) -> bool:
-            return root in self._record.archived or Gap.SITE not in assess(self._holders(root), need, fleet).gaps
+            return root in self._record.archived or is_at_two_sites(self._holders(root), fleet)
+
+        def can_cross(root: str) -> bool:
+            return not has_arrived(root) and gaps_of(self._holders(root), NEED, fleet)[:1] == (Gap.SITE,)
 
         # A snapshot that still waits for its turn gives way to a newer one.
         begun = {
             job: item if self._is_moving(item) else item._replace(crossing=()) for job, item in self._by_job.items()
         }
         self._by_job = next_site_copies(begun, self._rankings(live) if has_sites else {}, has_arrived)
+        due = {job: roots for job, item in self._by_job.items() if (roots := list(filter(can_cross, item.crossing)))}
+        moving = [job for job in due if self._is_moving(self._by_job[job])]
         needs = {}
-        for arrived, crossing in self._by_job.values():
-            for root in (root for root in crossing if not has_arrived(root)):
-                earlier = (other for other in arrived if live[other].rank == live[root].rank)
+        for job in [*moving, *islice((job for job in due if job not in moving), MOST_WAITING)]:
+            for root in due[job]:
+                earlier = (other for other in self._by_job[job].arrived if live[other].rank == live[root].rank)
                 near = chain.from_iterable(map(self._record.ever_had, earlier))
-                if assess(holders := self._holders(root), need, fleet).aim is Gap.SITE:
-                    needs[root] = need_of_snapshot(live[root], holders, need, fleet, near)
+                needs[root] = need_of_snapshot(live[root], self._holders(root), NEED, fleet, near)
         self.queue.plan(needs)
         self._record.site_copies = self._by_job
         self._record.jobs_in_one_place = {
-            job for job, item in self._by_job.items() if item.crossing and not (item.arrived and self._is_moving(item))
+            job for job in due if not (self._by_job[job].arrived and self._is_moving(self._by_job[job]))
         }
 
     def _is_moving(self, item: SiteCopies) -> bool:
         return any(map(self.queue.coming, item.crossing))
 
     def _rankings(self, live: Mapping[str, LiveTree]) -> dict[str, list[tuple[str, ...]]]:
-        """The snapshots of each job that some node still has."""
+        """The snapshots of each job that some node has, although it may be away."""
         rankings = {tree.job: tree.ranking for tree in live.values()}
         return {
-            job: [roots for roots in ranking if all(map(self._record.holders, roots))]
+            job: [
+                roots
+                for roots in ranking
+                if all(self._record.ever_had(root) or root in self._record.archived for root in roots)
+            ]
             for job, ranking in rankings.items()
         }

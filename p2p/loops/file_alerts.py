@@ -159,8 +159,9 @@ class FileAlertsLoop(Loop):
             self._alerts.update(FILES_LOST.name, breaches[FILES_LOST.name], now_ms)
         awaits_places = FILES_IN_ONE_PLACE.name in standing and self._in_one_place_since is None
         if (holders.is_surveyed or FILES_LOST.name not in standing) and not awaits_places:
-            severity = CRITICAL if any(not one.has for one in names) else None
-            self._alerts.reconcile(FILES_LOST.source, breaches, now_ms, severity=severity)
+            if any(not one.has for one in names):  # `reconcile` does not lower the severity
+                self._alerts.update(FILES_FEW_COPIES.name, breaches[FILES_FEW_COPIES.name], now_ms, severity=CRITICAL)
+            self._alerts.reconcile(FILES_LOST.source, breaches, now_ms)
         return FILES_LOST.name in self._alerts.names(FILES_LOST.source)
 
     async def _in_one_place(self, now: float, *, is_active: bool) -> list[str]:

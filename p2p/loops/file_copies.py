@@ -26,7 +26,7 @@ from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import AWAY, LOST, UNKNOWN, Absence
 from coordination.leader.survey_scope import SurveyScope
 from coordination.reads.files.live_snapshots import LiveTree
-from coordination.scheduling.copies import LOST_AFTER, CopyNode, Fleet, Gap, Need, Verdict, assess, need_of
+from coordination.scheduling.copies import LOST_AFTER, CopyNode, Fleet, Gap, Need, gaps_of, need_of
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import State
@@ -45,10 +45,12 @@ INTERVAL_SECONDS = 2.0
 GATHER_SECONDS = 60.0  # the longest that a new leader waits for the report of a live node
 REPORT_SECONDS = 10.0  # the queue may name a new tree this long before the report of its node arrives
 TREES_PER_TURN = 3_000  # one iteration is skipped between surveys per this many unsettled trees
-MOST_SPREADING = 2_000  # a longer backlog for other sites would make the surveys rare, and so delay the repairs
-URGENT = Limits(in_all=32, per_target=8, per_holder=2, retry_seconds=10.0)  # for trees with too few copies
-SPREADING = Limits(in_all=12, per_target=4, per_holder=1, retry_seconds=30.0)  # for the other gaps
-CROSSING = Limits(in_all=6, per_target=2, per_holder=1, retry_seconds=30.0)  # for snapshots on their way to a site
+# Of the trees that lack another site, a survey plans only so many, and fewer in a large fleet. A longer backlog would
+# make the surveys slow and rare, and so delay the repairs.
+MOST_SPREADING, SPREADING_TREES_TIMES_NODES = 2_000, 50_000
+URGENT = Limits(in_all=32, per_target=8, per_holder=2, retry_seconds=10.0)  # for the gaps up to `Gap.LASTING`
+SPREADING = Limits(in_all=12, per_target=4, per_holder=1, retry_seconds=30.0)  # for other sites and machines
+CROSSING = Limits(in_all=16, per_target=2, per_holder=1, retry_seconds=30.0)  # for snapshots on their way to a site
 
 
 class Nodes(NamedTuple):
@@ -66,7 +68,7 @@ class Nodes(NamedTuple):
 class _Survey:
     is_full: bool
     unsettled: set[str] = field(default_factory=set)  # the trees that the next survey examines again
-    verdicts: dict[tuple[frozenset[str], Need], Verdict] = field(default_factory=dict)  # most trees share a few
+    gaps: dict[tuple[frozenset[str], Need], tuple[Gap, ...]] = field(default_factory=dict)  # most trees share a few
     urgent: dict[str, Need] = field(default_factory=dict)  # by root
     spreading: dict[str, Need] = field(default_factory=dict)
     missing: dict[str, Absence] = field(default_factory=dict)
@@ -76,12 +78,11 @@ class _Survey:
     short: set[str] = field(default_factory=set)
     in_one_place: set[str] = field(default_factory=set)
 
-    def note_gap(self, root: str, need: Need, gap: Gap, *, is_snapshot: bool) -> None:
-        """A snapshot is soon replaced, so it cannot wait behind the copies to other sites."""
+    def note_gap(self, root: str, need: Need, gap: Gap) -> None:
         if gap <= Gap.VOTERS:
             self.short.add(root)
-        if gap <= Gap.VOTERS or (is_snapshot and gap is Gap.LASTING):
-            self.urgent[root] = need._replace(up_to=max(gap, Gap.VOTERS))
+        if gap <= Gap.LASTING:
+            self.urgent[root] = need._replace(up_to=Gap.LASTING)
         else:
             self.spreading[root] = need
 
@@ -213,7 +214,7 @@ class FileCopiesLoop(Loop):
             survey.in_one_place -= changed
             for root in changed & survey.surplus.keys():
                 del survey.surplus[root]
-            backlog = list(islice(survey.in_one_place, MOST_SPREADING))
+            backlog = list(islice(survey.in_one_place, self._most_spreading))
             pages = self._scope.pages_of(chain(changed, self._unsettled, backlog, self._live, were_live))
         async for page in pages:
             if not self._leads:
@@ -227,7 +228,8 @@ class FileCopiesLoop(Loop):
         self._urgent.plan(dict(sorted(survey.urgent.items())))
         self._spreading.plan(survey.spreading)
         if not self._nodes.unheard:
-            self._crossings.plan(self._live, self._repairs.fleet, self._files.settings.copies)
+            has_sites = self._files.settings.copies > 1 and len(set(self._cluster.sites().values())) > 1
+            self._crossings.plan(self._live, self._repairs.fleet, has_sites=has_sites)
         self._unclaimed_since = survey.unclaimed_since
         self._holders.may_be_new, self._holders.in_one_place = survey.may_be_new, survey.in_one_place
         self._holders.note_survey(survey.missing, survey.short, survey.surplus)
@@ -252,25 +254,29 @@ class FileCopiesLoop(Loop):
             return  # in a rolling restart the other copy is on the previous leader
         if live and live.is_alone:
             need = need._replace(up_to=Gap.LASTING)  # see `SnapshotCrossings`
-        if (verdict := survey.verdicts.get((has, need))) is None:
-            verdict = survey.verdicts[has, need] = assess(has, need, self._repairs.fleet)
-        if verdict.gaps and verdict.gaps[-1] >= Gap.SITE:
+        if (gaps := survey.gaps.get((has, need))) is None:
+            gaps = survey.gaps[has, need] = gaps_of(has, need, self._repairs.fleet)
+        if gaps and gaps[-1] >= Gap.SITE:
             survey.in_one_place.add(root)
-        if verdict.aim is None or (verdict.aim >= Gap.SITE and not self._may_spread(root, survey)):
+        if not gaps or (gaps[0] >= Gap.SITE and not self._may_spread(root, survey)):
             return
         survey.unsettled.add(root)
         if is_due:
             need = need_of_snapshot(live, has, need, self._repairs.fleet, self._near(live)) if live else need
-            survey.note_gap(root, need, verdict.aim, is_snapshot=live is not None)
+            survey.note_gap(root, need, gaps[0])
+
+    @property
+    def _most_spreading(self) -> int:
+        return min(MOST_SPREADING, SPREADING_TREES_TIMES_NODES // max(len(self._nodes.counted), 1))
 
     def _may_spread(self, root: str, survey: _Survey) -> bool:
         """Otherwise the tree waits in `in_one_place`, of which each survey examines a part."""
-        return len(survey.spreading) < MOST_SPREADING or bool(self._spreading.coming(root))
+        return len(survey.spreading) < self._most_spreading or bool(self._spreading.coming(root))
 
     def _look_at_absent(self, root: str, need: Need, survey: _Survey, *, is_due: bool) -> None:
         """A host that has given its snapshot up misses it only if another node should have it."""
         host = live.host if (live := self._live.get(root)) else None
-        if host and host in self._nodes.targets and Gap.COPIES not in assess([host], need, self._repairs.fleet).gaps:
+        if host and host in self._nodes.targets and Gap.COPIES not in gaps_of([host], need, self._repairs.fleet):
             return
         survey.unsettled.add(root)
         if is_due:
@@ -331,6 +337,6 @@ class FileCopiesLoop(Loop):
         return near.union(next_hosts or (() if live.host else live.hosts.values()))
 
     def _with_host(self, root: str) -> frozenset[str]:
-        """See `SnapshotCrossings`."""
+        """As `_counted`, but the host of a job counts for its older snapshots too."""
         host = live.hosts.get(live.rank) if (live := self._live.get(root)) else None
         return self._counted(root) | {host} if host and self._is_present(host) else self._counted(root)

@@ -25,7 +25,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/agent/job_files.py",
         "if completed(report) else replicate()",
         "if False else replicate()",
-        "tests/cluster/files/test_single_copies.py::test_job_completes_with_a_warning_after_a_bounded_wait",
+        "tests/cluster/files/test_single_copies.py::test_job_frees_its_gpu_and_completes_only_when_the_other_node_has_its_outputs",
     ),
     "a node returns just after the copies were made": Fault(
         "a2202342",

@@ -31,7 +31,8 @@ def next_site_copies(
     for job in (job for job in {**before, **snapshots} if job in snapshots):
         ranking, earlier = snapshots[job], before.get(job, SiteCopies())
         newer = list(takewhile(lambda roots: not all(map(has_arrived, roots)), ranking))
-        arrived = ranking[len(newer)] if len(newer) < len(ranking) else ()
+        # One that had arrived is still kept while its site is away, because that site may return.
+        arrived = earlier.arrived if earlier.arrived in newer else next(iter(ranking[len(newer) :]), ())
         crossing = earlier.crossing if earlier.crossing in newer else next(iter(newer), ())
         (result if arrived == earlier.arrived else served)[job] = SiteCopies(arrived, crossing)
     return result | served

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Collection, Coroutine, Set
 from functools import partial
 from typing import Any, NamedTuple
 
-from coordination.scheduling.copies import LEAVING, Fleet, Gap, Need, assess
+from coordination.scheduling.copies import LEAVING, Fleet, Gap, Need, assess, gaps_of
 from p2p.filestore.copying import bundles
 from p2p.filestore.copying.outgoing_copies import OutgoingCopies
 from p2p.filestore.copying.pushes import Pushed, Pushes
@@ -56,7 +56,7 @@ class AwaitedTree:
 
     def may_have_copies(self, copies: int) -> bool:
         """Whether it is worth asking the leader for the nodes that have the tree already."""
-        return not self._is_assumed_new and bool(assess(self._holders, Need(copies, Gap.COPIES), self.fleet).gaps)
+        return not self._is_assumed_new and bool(gaps_of(self._holders, Need(copies, Gap.COPIES), self.fleet))
 
     async def copy(self, need: Need, known_holders: Collection[str]) -> Copies:
         """Gives up when this node no longer has the tree. A copy on a leaving node is listed but does not count."""

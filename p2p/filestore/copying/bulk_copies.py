@@ -14,6 +14,7 @@ from p2p.filestore.copying.bundles import MOST_TREES
 from p2p.system.tasks import cancel_all
 
 LEAST_COPIES = 16  # a shorter backlog is copied tree by tree
+MOST_AT_ONCE = 8  # bundles, each of which occupies a thread while its node downloads
 RETRY_SECONDS = 10.0  # a tree may be left out of a bundle for a transient reason, such as a node failure
 
 
@@ -32,6 +33,7 @@ class BulkCopies:
         self._sending: dict[str, Set[str]] = {}  # by node
         self._left_out: dict[str, float] = {}  # until when
         self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._turns = asyncio.Semaphore(MOST_AT_ONCE)
 
     def plan(self, targets: Mapping[str, str]) -> None:
         """Replaces the copies that have not started. `targets` maps roots to nodes, the most urgent first."""
@@ -56,7 +58,8 @@ class BulkCopies:
             while waiting := self._waiting.get(node):
                 roots = [waiting.popleft() for _ in range(min(len(waiting), MOST_TREES))]
                 self._sending[node] = set(roots)
-                taken = await self._give(roots, node)
+                async with self._turns:
+                    taken = await self._give(roots, node)
                 left_out = self._sending.pop(node) - taken
                 self._planned.difference_update(roots)
                 self._left_out |= dict.fromkeys(left_out, time.monotonic() + RETRY_SECONDS)

@@ -54,8 +54,9 @@ class Completions:
 
     async def decide(self, root: str, copies: Copies, *, waited: float = 0.0) -> Completion:
         made = len(copies.nodes) - self._peers.is_untrusted  # the copy on such a node does not count
-        absent_for = self._absences(copies) if made < 2 else []
-        has_leader = made >= 2 or await self._has_leader(root, is_in_doubt=bool(absent_for))
+        has_enough = made >= min(self._settings.copies, 2)
+        absent_for = [] if has_enough else self._absences(copies)
+        has_leader = has_enough or await self._has_leader(root, is_in_doubt=bool(absent_for))
         now = self._monotonic()
         self._no_leader_at = self._no_leader_at if has_leader else now
         return completion(

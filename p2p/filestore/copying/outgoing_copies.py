@@ -5,7 +5,7 @@ the same tree, and the node that would finish later is then stopped. If this nod
 equally fast, and the first one keeps its lead.
 
 A node that was slow may have recovered, and copies avoid it. Now and then (`recheck`), a large copy therefore starts
-with a trial against such a node. No job waits for that, since the first node to finish wins.
+with a trial against such a node. The first node to finish wins, and the other stops once it has reported a rate.
 """
 
 from __future__ import annotations
@@ -56,10 +56,12 @@ class OutgoingCopies:
         network: Network,
         give: Callable[[str, str], Coroutine[Any, Any, str]],
         now: Callable[[], float] = time.monotonic,
+        is_leaving: Callable[[], bool] = bool,
     ) -> None:
         self._network = network
         self._give = give
         self._now = now
+        self._is_leaving = is_leaving  # then this node has no bandwidth to spare for a recheck
         self._copies: set[_Copy] = set()
         self._rest_until = -math.inf
         self._rechecks = Rechecks()
@@ -80,10 +82,13 @@ class OutgoingCopies:
         started = [copy]
         rechecked = self._start_recheck(root, size_bytes, node, alternatives)
         try:
-            if rechecked is not None and await self._race(copy, rechecked) is rechecked:
+            if rechecked is not None:
                 started.append(rechecked)
-                await cancel_all([copy.task])
-                copy = rechecked
+                if await self._race(copy, rechecked) is rechecked:
+                    await cancel_all([copy.task])
+                    copy = rechecked
+                else:
+                    spawn(self._measuring, self._measure(started.pop()), name=f"recheck-{rechecked.node}")
             while not copy.task.done():
                 await asyncio.wait([copy.task], timeout=LOOK_SECONDS)
                 if self._needs_trial(copy, trials=len(started) - 1):
@@ -93,8 +98,6 @@ class OutgoingCopies:
                         copy = await self._trial(copy, started[-1])
             return copy.node, copy.task.result()
         finally:
-            if rechecked is not None and rechecked not in started:
-                spawn(self._measuring, self._measure(rechecked), name=f"recheck-{rechecked.node}")
             self._copies.difference_update(started)
             await cancel_all([copy.task for copy in started])
 
@@ -104,7 +107,7 @@ class OutgoingCopies:
     def _start_recheck(
         self, root: str, size_bytes: int, node: str, alternatives: Callable[[], Sequence[str]]
     ) -> _Copy | None:
-        if size_bytes < LEAST_RECHECK_BYTES or self._now() < self._rest_until:
+        if size_bytes < LEAST_RECHECK_BYTES or self._now() < self._rest_until or self._is_leaving():
             return None
         for other in alternatives():
             if other != node and self._is_known_as_slow(other) and self._rechecks.is_due(other, self._now()):
@@ -118,7 +121,7 @@ class OutgoingCopies:
         return rate is not None and rate < SLOW_RATE and not self._network.is_far(node)
 
     async def _measure(self, copy: _Copy) -> None:
-        """Lets a recheck that has lost its trial go on until its node has reported a rate."""
+        """Lets a recheck that has lost its trial continue until its node has reported a rate."""
         try:
             await wait_unless(copy.task, lambda: copy.heard_at > copy.began_at or self._is_silent(copy))
         finally:

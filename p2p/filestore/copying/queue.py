@@ -52,7 +52,7 @@ class Carrier(Protocol):
 
 
 class Limits(NamedTuple):
-    """The numbers of copies at a time. `retry_seconds` is how long a node is not asked for a tree that it refused."""
+    """The numbers of copies at a time. A node that has rejected a tree is not asked for `retry_seconds`."""
 
     in_all: float = math.inf
     per_target: float = math.inf
@@ -94,7 +94,7 @@ class CopyQueue:
 
     @classmethod
     async def make(cls, carrier: Carrier, root: str, need: Need) -> list[str]:
-        """Copies one tree until it has what it needs, or every node has refused it. Returns their reasons."""
+        """Copies one tree until it has what it needs, or every node has rejected it. Returns their reasons."""
         finished = asyncio.Event()
         queue = cls(carrier, Limits(), on_progress=finished.set)
         queue.plan({root: need})
@@ -136,35 +136,39 @@ class CopyQueue:
             await cancel_all([task for copies in self._under_way.values() for task in copies.values()])
 
     def _cancel_unwanted(self) -> None:
-        """A copy to a node that has died ends with a failure of its own."""
-        leaving = {name for name, node in self._carrier.fleet.nodes.items() if node.risk == LEAVING}
+        """Cancels the copies of trees that are no longer planned, and those to nodes that are leaving."""
+        nodes = self._carrier.fleet.nodes
         for root, copies in self._under_way.items():
             for node, task in copies.items():
-                if (root not in self._needs or node in leaving) and node not in self._carrier.holders(root):
+                is_leaving = node in nodes and nodes[node].risk == LEAVING
+                if (root not in self._needs or is_leaving) and node not in self._carrier.holders(root):
                     task.cancel()
 
     def _forget_refusals(self) -> None:
-        """A node may have refused a copy because it was restarting, so it is asked again as soon as it returns."""
-        targets = {name for name, node in self._carrier.fleet.nodes.items() if node.accepts_copies}
+        """A node may have rejected a copy because it was restarting, so it is asked again as soon as it returns."""
+        targets = self._carrier.fleet.accepting
         self._refusals = {
             root: {node: refusal for node, refusal in refusals.items() if node in targets}
             for root, refusals in self._refusals.items()
             if root in self._needs
         }
 
-    def _refusing(self, root: str) -> frozenset[str]:
+    def _rejecting(self, root: str) -> frozenset[str]:
         now = self._monotonic()
         return frozenset(node for node, refusal in self._refusals.get(root, {}).items() if refusal.until > now)
 
     def _targets_for_bundles(self) -> dict[str, str]:
-        """Most trees of a long backlog have the same holders, and share one verdict."""
+        """Fewest copies first. Most trees of a long backlog have the same holders, and share one verdict. A tree that
+        prefers a node is a snapshot, which is too urgent and usually too large for a bundle."""
         verdicts: dict[tuple[frozenset[str], Need, frozenset[str]], Verdict] = {}
         targets = {}
-        for root, need in self._needs.items():
-            case = holders, _, refusing = frozenset(self._carrier.holders(root)), need, self._refusing(root)
+        for root, need in sorted(self._needs.items(), key=lambda item: len(self._carrier.holders(item[0]))):
+            if need.preferred or root in self._under_way:
+                continue
+            case = holders, _, rejecting = frozenset(self._carrier.holders(root)), need, self._rejecting(root)
             if case not in verdicts:
-                verdicts[case] = assess(holders, need, self._carrier.fleet, refusing)
-            if (nodes := verdicts[case].targets) and root not in self._under_way:
+                verdicts[case] = assess(holders, need, self._carrier.fleet, rejecting)
+            if nodes := verdicts[case].targets:
                 targets[root] = nodes[hash(root) % len(nodes)]
         return targets
 
@@ -192,10 +196,10 @@ class CopyQueue:
         holders, coming = carrier.holders(root), self.coming(root)
         if len(coming) >= self._limits.per_holder * max(len(holders), 1):
             return True
-        verdict = assess({*holders, *coming}, self._needs[root], carrier.fleet, self._refusing(root))
+        verdict = assess({*holders, *coming}, self._needs[root], carrier.fleet, self._rejecting(root))
         if not verdict.targets:
             return True
-        # Each node that has refused comes after those that have not, or two slow refusals could take turns for ever.
+        # A node that has rejected the tree before comes last, or two slow rejections could take turns for ever.
         refused = self._refusals.get(root, ())
         node = min(
             verdict.targets,
@@ -205,7 +209,7 @@ class CopyQueue:
             return False
 
         def alternatives() -> list[str]:
-            taken = {*carrier.holders(root), *self.coming(root), *self._refusing(root)}
+            taken = {*carrier.holders(root), *self.coming(root), *self._rejecting(root)}
             return [other for other in verdict.alternatives if other not in taken]
 
         task = asyncio.create_task(carrier.send(root, node, alternatives), name=f"copy-{root[:12]}-{node}")

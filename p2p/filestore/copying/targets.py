@@ -8,6 +8,7 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
+from coordination.http.link import NOT_NOW, LinkBroken, LinkRefused
 from coordination.scheduling.copies import ESTABLISHED, LEAVING, NEW, POOL, SPOT, CopyNode, Fleet
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
@@ -19,6 +20,7 @@ from p2p.system.ids import NodeId
 
 ESTABLISHED_SECONDS = 3600.0
 SPACE_SECONDS = 60.0  # how long another node's reported free space stays valid
+SILENCE_SECONDS = 120.0  # failed requests that are further apart belong to different absences
 
 
 def copy_node(member: Member, now: float) -> CopyNode:
@@ -45,17 +47,20 @@ class CopyTargets:
     def __init__(self, cluster: Cluster, peers: PeerAddresses, node: str) -> None:
         self._cluster, self._peers, self._node = cluster, peers, node
         self._free_on: dict[str, tuple[int | None, float]] = {}  # the free space of other nodes, and when it was heard
-        self._silent_since: dict[str, float] = {}  # the nodes whose last request has failed
+        self._silent: dict[str, tuple[float, float]] = {}  # when requests to a node began to fail, and last failed
         self._fleets: dict[int, Fleet] = {}  # by size
 
     def note_response(self, node: str, response: Mapping[str, Any]) -> None:
-        self._silent_since.pop(node, None)
+        self._silent.pop(node, None)
         if "free_bytes" in response:
             self._free_on[node] = response["free_bytes"], time.monotonic()
 
-    def note_silence(self, node: str) -> None:
-        """Gossip needs some seconds to notice an absence, and a node that is cut off suspects nobody."""
-        self._silent_since.setdefault(node, time.monotonic())
+    def note_failure(self, node: str, error: LinkBroken | LinkRefused) -> None:
+        """Gossip needs some seconds to notice an absence, and a node that is cut off suspects no other."""
+        now = time.monotonic()
+        if isinstance(error, LinkBroken) or error.status == NOT_NOW:
+            since, last = self._silent.get(node, (now, now))
+            self._silent[node] = since if now - last < SILENCE_SECONDS else now, now
 
     def fleet(self, size_bytes: int = slowness.TYPICAL_BYTES) -> Fleet:
         """This node and the live others, for a tree of this size. The copies of one turn of the event loop share the
@@ -86,8 +91,8 @@ class CopyTargets:
         """The nodes that do not respond and may return, each with the seconds since it last did. A node that has left
         or was removed does not return, and neither does a pool's."""
         now, members = time.monotonic(), {str(member.node): member for member in self._peers.partners()}
-        self._silent_since = {node: since for node, since in self._silent_since.items() if node in members}
-        absent = {node: now - since for node, since in self._silent_since.items()}
+        self._silent = {node: times for node, times in self._silent.items() if node in members}
+        absent = {node: now - since for node, (since, _) in self._silent.items()}
         for node, member in members.items():
             if member.state is not State.ALIVE:
                 absent[node] = self._cluster.last_seen_age(NodeId(node)) or 0.0

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Sequence, Set
 from typing import Any, NamedTuple
 
 from coordination.leader.files.holders import ARCHIVE
-from coordination.scheduling.copies import LEAVING, Fleet, Gap, Need, assess
+from coordination.scheduling.copies import LEAVING, Fleet, Gap, Need, gaps_of
 from p2p.filestore.copying.queue import Alternatives, CopyQueue, Limits, Sent
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import Held
@@ -60,7 +60,7 @@ class Evacuation:
             needed = await self._files.leader.needed_files(roots[at : at + PAGE])
             for root, nodes in (await self._files.leader.holders(list(needed))).items():
                 holders = staying & set(nodes)
-                if ARCHIVE not in nodes and (not holders or assess(holders, need, fleet).gaps):
+                if ARCHIVE not in nodes and (not holders or gaps_of(holders, need, fleet)):
                     short[root] = _Short(held[root], holders)
         self.fleet, self._short = fleet, short
         self._forget_reported()

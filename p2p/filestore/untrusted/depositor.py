@@ -82,7 +82,12 @@ class Depositor:
     async def _deposit_on(self, root: str, attempts: str, copies: int, node: str) -> Copies:
         if not (addresses := self._peers.to([node])):
             raise LinkBroken(f"{node} cannot be reached")
-        nodes, wanted = await self._while_alive(addresses[0], root, attempts, copies)
+        try:
+            nodes, wanted = await self._while_alive(addresses[0], root, attempts, copies)
+        except (LinkBroken, LinkRefused) as error:
+            self._targets.note_failure(node, error)
+            raise
+        self._targets.note_response(node, {})
         refusals = ["no other trusted node accepts a copy"] if len(nodes) < wanted else []
         return Copies(sorted({*nodes, self._node}), wanted, refusals)
 

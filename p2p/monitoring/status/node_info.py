@@ -7,7 +7,6 @@ import json
 import os
 import time
 from collections.abc import Callable, Mapping
-from functools import cache
 from typing import Annotated, Any, NamedTuple, NotRequired
 
 from typing_extensions import TypedDict
@@ -20,7 +19,6 @@ from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.monitoring.status.gpu_table import LocalGpu, gpu_rows
 from p2p.monitoring.status.job_count import AnnouncedJobCount
 from p2p.raft.storage.room import FULL
-from p2p.runner.linux.processes import boot_id
 from p2p.startup.code_digest import code_digest
 from p2p.startup.start_line import own_start_line
 from p2p.system.tls import Tls
@@ -165,7 +163,7 @@ class NodeInfo:
         """The summary that gossip carries to every node. Capabilities are in it only as a hash."""
         resources = self.capabilities()
         meta: dict[str, Any] = {"running_jobs": self._announced_jobs(), "draining": self.draining, "entries": LEVEL}
-        meta["code"], meta["machine"] = CODE, _machine()
+        meta["code"] = CODE
         if (tls := self._tls()) is not None:
             meta["cert"] = tls.certificate
         if self.leaving:
@@ -196,9 +194,3 @@ class NodeInfo:
                 "gpu_use": round(sum(used) / len(used), -1) if used else None,
             }
         return self._gpu_meta
-
-
-@cache
-def _machine() -> str:
-    """The same for all nodes that share a kernel, also in containers. Copies go to another machine if they can."""
-    return hashlib.sha256(boot_id().encode()).hexdigest()[:8]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence, Set
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from hashlib import blake2b
 from typing import NamedTuple
@@ -19,7 +19,7 @@ from coordination.job_warnings import first_of
 from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
 from coordination.queue.tables.files import Saved
 from coordination.queue.tables.snapshots import Snapshot
-from coordination.scheduling.copies import Completion
+from coordination.scheduling.copies import Completion, transience
 from p2p.filestore.copying.awaited import Copies
 from p2p.filestore.node_files import NodeFiles
 from p2p.system.tasks import cancel_all
@@ -210,7 +210,8 @@ async def copy_places(files: NodeFiles, job: LocalJob, previous: Collection[str]
             warm = [node for node in holders if node != files.node and node in staying]
     if job.nodes == 1:
         return warm
-    shared_out = _shared_out(job.id, job.rank, _gang_hosts(job), staying)
+    risks = {name: node.risk for name, node in files.targets.fleet().nodes.items() if name in staying}
+    shared_out = _shared_out(job.id, job.rank, _gang_hosts(job), risks)
     return [node for node in shared_out if node in warm][:1] or shared_out[:1]
 
 
@@ -220,12 +221,13 @@ def _gang_hosts(job: LocalJob) -> Sequence[str]:
     return job.spec.gang["members"] if job.spec.gang else [member["worker"] for member in job.spec.members]
 
 
-def _shared_out(job: str, rank: int, hosts: Sequence[str], staying: Set[str]) -> list[str]:
-    """The nodes for a member's copy, its own first. All members order the nodes outside the gang alike."""
+def _shared_out(job: str, rank: int, hosts: Sequence[str], risks: Mapping[str, int]) -> list[str]:
+    """The nodes for a member's copy, its own first. All members order the nodes outside the gang alike, and begin
+    with the lasting ones."""
 
-    def order(node: str) -> bytes:
-        return blake2b(f"{job} {node}".encode(), digest_size=8).digest()
+    def order(node: str) -> tuple[int, bytes]:
+        return transience(risks[node]), blake2b(f"{job} {node}".encode(), digest_size=8).digest()
 
-    outside, mine = sorted(staying - set(hosts), key=order), rank // SHARDS_PER_NODE
-    fellows = [node for node in (*hosts[rank + 1 :], *hosts[:rank]) if node in staying]
+    outside, mine = sorted(risks.keys() - set(hosts), key=order), rank // SHARDS_PER_NODE
+    fellows = [node for node in (*hosts[rank + 1 :], *hosts[:rank]) if node in risks]
     return [*outside[mine:], *fellows, *outside[:mine]]

@@ -16,6 +16,7 @@ from coordination.scheduling.copies import (
     Fleet,
     Gap,
     Need,
+    Verdict,
     assess,
     completion,
     keepers,
@@ -82,8 +83,16 @@ def test_next_copy(holders, need, nodes, aim, targets):
 
 def test_gap_that_no_node_will_close_does_not_hold_up_the_next():
     nodes = fleet(a1={"risk": SPOT}, a2={"risk": SPOT}, a3={}, b1={"risk": SPOT})
-    verdict = assess(["a1", "a2"], TWO, nodes, refusing=["a3"])
+    verdict = assess(["a1", "a2"], TWO, nodes, rejecting=["a3"])
     assert (verdict.gaps, verdict.targets) == ((Gap.LASTING, Gap.SITE), ("b1",))
+
+
+def test_site_that_accepts_no_copies_keeps_the_gap_open():
+    assert assess(["a1", "a2"], TWO, fleet(a1={}, a2={}, b1={"accepts_copies": False})) == Verdict((Gap.SITE,))
+
+
+def test_copy_in_a_pool_does_not_replace_a_lasting_one():
+    assert keepers("root", fleet(a1={}, a2={}, b1={"risk": POOL}).nodes, 2) == {"a1", "a2"}
 
 
 def test_keepers_of_a_safe_tree_are_safe_and_stay_the_same_while_the_others_delete_it():

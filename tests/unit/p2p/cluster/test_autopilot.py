@@ -536,3 +536,12 @@ def test_a_voter_that_died_is_replaced_after_fifteen_seconds_and_not_before() ->
         world.second()
     assert died not in world.config.everyone
     assert len(world.config.voters) == 3
+
+
+def test_even_number_of_voters_is_completed_as_a_move_only_if_no_operator_can_have_made_it() -> None:
+    members = [alive("a"), alive("b"), alive("c", site="y", wish=True), alive("d", site="z")]
+    followers = [well(name) for name in "bcd"]
+    promotion = decide(v("a"), Config(vs("a b c"), vs("d")), members, followers, POLICY)
+    assert promotion.config == Config(vs("a b c d"), ())
+    assert decide(v("a"), promotion.config, members, followers, POLICY) is None
+    assert decide(v("a"), promotion.config, members, followers, POLICY, promotion).config.voters == vs("a c d")

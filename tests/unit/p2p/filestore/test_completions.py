@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from functools import partial
 from types import SimpleNamespace
 
@@ -72,7 +73,7 @@ async def test_node_that_is_cut_off_waits_for_as_long_as_that_lasts(worker):
 
     files, give = worker.node.files, worker.node.files.give
     worker.node.leader.known, files._ask, files.give = None, unreachable, partial(NodeFiles.give, files)
-    files.targets._silent_since["n3"] = -10 * PATIENCE
+    files.targets._silent["n3"] = time.monotonic() - 10 * PATIENCE, time.monotonic()
     assert (await worker.finish({100: reconnect})).nodes == ["n1", "n3"]
 
 

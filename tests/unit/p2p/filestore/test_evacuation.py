@@ -28,7 +28,7 @@ class Files:
         self.having, self.full, self.given = holders, set[str](), list[tuple[str, str]]()
         self.store = self.leader = self
         self.settings = SimpleNamespace(copies=2)
-        self.node = "me"
+        self.node, self.bundles = "me", []
         self.targets = self
         self.network = Network(self.node)
         self.outgoing = OutgoingCopies(self.network, self.give)
@@ -61,6 +61,7 @@ class Files:
         return ""
 
     async def give_bundle(self, roots, node):
+        self.bundles.append(roots)
         small = {root for root in roots if root != "large"}
         for root in small:
             self.having[root].add(node)
@@ -87,6 +88,13 @@ async def test_many_small_trees_are_copied_in_bundles() -> None:
     while await files.evacuation.survey(LONG_LIVED) != Shortfall():
         await asyncio.sleep(0)
     assert files.given == [("large", "b")]
+
+
+async def test_bundles_begin_with_the_trees_that_no_staying_node_has() -> None:
+    files = Files(**{f"small{n}": {"a"} for n in range(250)}, without_copy=set())
+    await files.copy(LONG_LIVED)
+    assert any(bundle[0] == "without_copy" for bundle in files.bundles[:2])
+    await files.evacuation.stop()
 
 
 async def test_one_copy_is_enough_if_one_node_stays() -> None:

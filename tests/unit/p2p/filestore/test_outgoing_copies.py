@@ -131,3 +131,10 @@ async def test_node_that_was_slow_is_tried_less_and_less_often_and_used_again_on
     sender.seconds += recheck.MOST_SECONDS
     assert await sender.send() == ("b", "")
     assert sender.network.rate("me", "b") >= FAST
+
+
+async def test_recheck_shares_the_uplink_only_until_its_node_has_reported_a_rate():
+    sender = Sender(SLOW, a=FAST, b=FAST)
+    sender.network.observe_transfer("me", "b", 10 * SLOW, 10)
+    await sender.send()
+    assert sender.asked[:2] == ["a", "b"] and sender.seconds <= SIZE / SLOW + 3 * 3

@@ -195,3 +195,12 @@ def test_jobs_take_turns_on_the_link_to_another_site():
         served.append(job := next(iter(by_job)))
         arrived.update(by_job[job].crossing)
     assert "".join(served) == "abcabc"
+
+
+@pytest.mark.parametrize("state", [State.SUSPECT, State.DEAD])
+async def test_snapshot_at_another_site_is_kept_while_that_site_is_away(replicator, state):  # noqa: F811
+    job = FarTraining(replicator)
+    await job.offer(1)
+    await job.let_copy_arrive()
+    replicator.cluster.put("n5", state, site="there")
+    assert [await job.offer(save) for save in range(2, 6)][-1] == [5, 4, 1]

@@ -16,7 +16,7 @@ from coordination.leader.files.lost import LOST, Absence
 from coordination.leader.snapshots.recorder import SnapshotReceipt
 from coordination.queue.tables.files import Outputs, Saved
 from coordination.queue.tables.snapshots import Recorded, Snapshot
-from coordination.scheduling.copies import Completion
+from coordination.scheduling.copies import Completion, CopyNode, Fleet
 from coordination.scheduling.fit import Offer
 from p2p.filestore.copying.awaited import Copies
 from p2p.filestore.freeing.keeper import NO_ROOM
@@ -49,7 +49,7 @@ class Node:
     def __init__(self, folder):
         self.store, self.settings = Store(folder / "files"), SimpleNamespace(copies=2)
         self.additions = Additions(self.store, self.run, asyncio.create_task)
-        self.old = self.peers = self.leader = self.completions = self
+        self.old = self.peers = self.leader = self.completions = self.targets = self
         self.completion = Completion.COMPLETES
         self.away, self.takes, self.older_voters, self.refusal = set(), ["n2"], [], None
         self.copied, self.discarded, self.entries, self.checkpoints = [], set(), [], []
@@ -64,6 +64,9 @@ class Node:
 
     def staying(self):
         return self.stay
+
+    def fleet(self):
+        return Fleet({name: CopyNode(name) for name in self.stay})
 
     def voters_without_files(self):
         return self.older_voters
