@@ -103,6 +103,20 @@ def need_of(copies: int, usual_copies: int, *, is_part_of_queue: bool) -> Need:
     return Need(copies or usual_copies, on_voters=is_part_of_queue)
 
 
+def need_of_departure(node: str, holders: Collection[str], copies: int, fleet: Fleet) -> Need | None:
+    """What a tree needs before the leaving `node` may go, or None. `holders` are the nodes that stay.
+
+    If that node has the only copy at another site, a neighbour takes it over. That costs no traffic between the sites,
+    and the tree is never at a single one. The leader closes the other gaps afterwards."""
+    gaps = gaps_of(holders, Need(copies, Gap.SITE), fleet)
+    if not holders or Gap.COPIES in gaps:
+        return Need(copies, Gap.COPIES)
+    if Gap.SITE not in gaps or node not in fleet.nodes:
+        return None
+    elsewhere = frozenset(name for name, other in fleet.nodes.items() if other.site != fleet.nodes[node].site)
+    return Need(copies, Gap.SITE, barred=elsewhere) if elsewhere.issuperset(holders) else None
+
+
 def gaps_of(holders: Collection[str], need: Need, fleet: Fleet) -> tuple[Gap, ...]:
     """What a tree lacks. The leader asks this for every tree, so it takes no longer in a large fleet.
 

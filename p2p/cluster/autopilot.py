@@ -203,6 +203,8 @@ class _Rules:
             return self._demote_surplus(self.crowded_voters, "is at a site with too many votes") if is_due else None
         if (successor := next(filter(self._spreads_votes, self.ready), None)) is None:
             return None
+        if self.crowded_voters == [self.me]:  # so that one leader makes the whole move
+            return self._hand_over("is at a site with too many votes")
         return self._promote(successor.voter, "takes a vote to its site")._replace(begins_move=True)
 
     def add_learner(self) -> Change | None:

@@ -82,7 +82,8 @@ class _Survey:
         if gap <= Gap.VOTERS:
             self.short.add(root)
         if gap <= Gap.LASTING:
-            self.urgent[root] = need._replace(up_to=Gap.LASTING)
+            # If no node closes a later gap, the queue must still reach those after it.
+            self.urgent[root] = need._replace(up_to=Gap.LASTING) if gap is Gap.COPIES else need
         else:
             self.spreading[root] = need
 

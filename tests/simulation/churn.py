@@ -44,6 +44,7 @@ class Machine:
     site: str  # where it truly is; the nodes know only labels and round trips
     durations: StateDurations = field(default_factory=StateDurations)
     site_map: SiteMap = field(default_factory=SiteMap)
+    last_change: autopilot.Change | None = None
     changes_left: int = 0  # in the current autopilot iteration
 
 
@@ -197,13 +198,17 @@ class Churn:
             Follower(voter, last - p.match, now - p.contact, p.round_seconds, p.regressed, p.ready)
             for voter, p in replica.progress.items()
         ]
-        change = autopilot.decide(node.voter, replica.config, self._members(machine), followers, self.policy)
+        change = autopilot.decide(
+            node.voter, replica.config, self._members(machine), followers, self.policy, machine.last_change
+        )
         if change is None:
             machine.changes_left = 0
             return
         favoured = {change.hand_over} if change.hand_over else set(change.config.voters) - set(replica.config.voters)
         assert not any(is_leaving(known[node_of(voter)]) for voter in favoured), change.why
         self.world.note(node.name, f"autopilot: {change.why}")
+        if change.config.voters != replica.config.voters:
+            machine.last_change = change
         taken = node.order(Transfer(change.hand_over) if change.hand_over else Reconfigure(change.config))
         machine.changes_left = machine.changes_left - 1 if taken and not change.hand_over else 0
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from coordination.http.link import NOT_NOW, LinkBroken, LinkRefused
@@ -40,8 +40,8 @@ def _risk_of(member: Member, now: float) -> int:
 class CopyTargets:
     """The fleet as this node sees it when it sends a tree. Use on the event loop.
 
-    Only the leader knows the sites. Here, the nodes that this node has measured as far stand for all other sites,
-    unless this node has a `zone`.
+    Finding the sites costs too much for every job. The nodes that this node has measured as far therefore stand for all
+    other sites, unless this node has a `zone`.
     """
 
     def __init__(self, cluster: Cluster, peers: PeerAddresses, node: str) -> None:
@@ -82,6 +82,16 @@ class CopyTargets:
                 site=site, shortage=self._shortage(name), slowness=link
             )
         return nodes
+
+    def after_departure(self, staying: Collection[str]) -> Fleet:
+        """The fleet with its sites, in which all nodes but these are leaving."""
+        sites = self._cluster.sites()
+        return Fleet(
+            {
+                name: node._replace(site=sites.get(name, ""), risk=node.risk if name in staying else LEAVING)
+                for name, node in self.fleet().nodes.items()
+            }
+        )
 
     def _shortage(self, node: str) -> int:
         free_bytes, at = self._free_on.get(node, (None, 0.0))

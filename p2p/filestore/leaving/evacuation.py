@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Sequence, Set
+from functools import cache, partial
 from typing import Any, NamedTuple
 
 from coordination.leader.files.holders import ARCHIVE
-from coordination.scheduling.copies import LEAVING, Fleet, Gap, Need, gaps_of
+from coordination.scheduling.copies import Fleet, Gap, Need, assess, need_of_departure
 from p2p.filestore.copying.queue import Alternatives, CopyQueue, Limits, Sent
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import Held
@@ -33,12 +34,7 @@ class Shortfall(NamedTuple):
 class _Short(NamedTuple):
     held: Held
     holders: Set[str]  # staying nodes that have the tree, according to the leader
-
-
-def fleet_after_departure(files: NodeFiles, staying: Collection[str]) -> Fleet:
-    """The fleet in which all other nodes are leaving."""
-    nodes = files.targets.fleet().nodes
-    return Fleet({name: node if name in staying else node._replace(risk=LEAVING) for name, node in nodes.items()})
+    need: Need
 
 
 class Evacuation:
@@ -53,36 +49,45 @@ class Evacuation:
 
     async def survey(self, staying: Set[str]) -> Shortfall:
         """Raises Refused or OutcomeUnknown if no leader responds; the copies from the previous survey then continue."""
-        need, fleet = Need(self._files.settings.copies, Gap.COPIES), fleet_after_departure(self._files, staying)
+        fleet = self._files.targets.after_departure(staying)
+        need_of = cache(partial(need_of_departure, self._files.node, copies=self._files.settings.copies, fleet=fleet))
         held = {tree.root: tree for tree in self._files.store.held()}
         roots, short = list(held), dict[str, _Short]()
         for at in range(0, len(roots), PAGE):
             needed = await self._files.leader.needed_files(roots[at : at + PAGE])
             for root, nodes in (await self._files.leader.holders(list(needed))).items():
-                holders = staying & set(nodes)
-                if ARCHIVE not in nodes and (not holders or gaps_of(holders, need, fleet)):
-                    short[root] = _Short(held[root], holders)
+                holders = frozenset(staying & set(nodes))
+                if ARCHIVE not in nodes and (need := need_of(holders)) is not None:
+                    short[root] = _Short(held[root], holders, need)
         self.fleet, self._short = fleet, short
         self._forget_reported()
+        awaited = [tree for tree in short.values() if self._is_awaited(tree)]
         shortfall = Shortfall(
-            files=sum(tree.held.files for tree in short.values()),
-            bytes=sum(tree.held.data_bytes for tree in short.values()),
-            trees=len(short),
-            only_here=sum(not tree.holders for tree in short.values()),
-            refusal=self._common_refusal(staying),
+            files=sum(tree.held.files for tree in awaited),
+            bytes=sum(tree.held.data_bytes for tree in awaited),
+            trees=len(awaited),
+            only_here=sum(not tree.holders for tree in awaited),
+            refusal=self._common_refusal(awaited, staying),
         )
-        self._queue.plan(dict.fromkeys(sorted(short, key=lambda root: (short[root].held.data_bytes, root)), need))
+        smallest_first = sorted(short.values(), key=lambda tree: (tree.held.data_bytes, tree.held.root))
+        self._queue.plan({tree.held.root: tree.need for tree in smallest_first})
         return shortfall
+
+    def _is_awaited(self, tree: _Short) -> bool:
+        """A tree that has its number of copies keeps this node only while some neighbour may still take it."""
+        if tree.need.up_to is Gap.COPIES:
+            return True
+        return bool(assess(tree.holders, tree.need, self.fleet, self._queue.refusals(tree.held.root)).targets)
 
     def _forget_reported(self) -> None:
         since = time.monotonic() - REPORT_SECONDS
         recent = ((root, {node: at for node, at in given.items() if at > since}) for root, given in self._given.items())
         self._given = {root: given for root, given in recent if given}
 
-    def _common_refusal(self, staying: Set[str]) -> str:
+    def _common_refusal(self, trees: Sequence[_Short], staying: Set[str]) -> str:
         reason = ""
-        for root, tree in self._short.items():
-            refusals = self._queue.refusals(root)
+        for tree in trees:
+            refusals = self._queue.refusals(tree.held.root)
             for node in staying - tree.holders:
                 if not (reason := refusals.get(node, "")):
                     return ""

@@ -17,7 +17,6 @@ import msgpack
 
 from coordination.http.link import LinkBroken, LinkRefused
 from coordination.scheduling.copies import Fleet, Gap, Need, assess
-from p2p.filestore.leaving.evacuation import fleet_after_departure
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.cache_entries import CacheEntry
 from p2p.system.tasks import cancel_all
@@ -45,7 +44,7 @@ class Handover:
         left = [entry for entry in left if entry.root not in self._offered or not self._offered[entry.root].done()]
         if left and left[0].root not in self._offered:
             self._until = self._until if self._offered else time.monotonic() + MOST_SECONDS
-            offering = self._offer(left[0], fleet_after_departure(self._files, staying))
+            offering = self._offer(left[0], self._files.targets.after_departure(staying))
             task = self._offered[left[0].root] = asyncio.create_task(offering, name="handover")
             task.add_done_callback(lambda _: self._on_idle())
         return len(left)

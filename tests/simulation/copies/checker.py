@@ -35,6 +35,7 @@ class Checker:
         self._short_since: dict[Tree, dict[str, float]] = {}  # by shortfall
         self._changes, self._changes_since = Counter[Tree](), 0.0
         self._is_auditing = False
+        self._far_holders: dict[str, tuple[Node, set[Node], float]] = {}  # by job: its host, these nodes, since when
         world.on_tree.append(self._tree_changed)
         world.on_nodes.append(self._nodes_changed)
         survey.on_deleted, survey.alerts.on_raised = self._deleted, self._alert_raised
@@ -89,6 +90,15 @@ class Checker:
         for tree in self._world.needed.values():
             if node.name in tree.holders and len(tree.holders) - 1 < wanted:
                 raise Violation("unsafe departure", f"{node.name} leaves {tree.root} on too few nodes")
+            others = [holder for holder in tree.holders.values() if holder is not node and holder.kind != POOL]
+            if (
+                node.name in tree.holders
+                and len({holder.site for holder in others}) == 1
+                and others[0].site != node.site
+            ):
+                neighbours = [other for other in self._available() if other.site == node.site and other.kind != POOL]
+                if _any_roomy(neighbours) and self._calm_for() > LAG_SECONDS:
+                    raise Violation("unsafe departure", f"{node.name} leaves {tree.root} at one site")
 
     def loses(self, nodes: list[Node]) -> None:
         """Losing a machine or a site destroys no tree that has had time to reach another, unless it is reported.
@@ -164,6 +174,7 @@ class Checker:
     def saved(self, job: LongJob) -> None:
         """A snapshot must follow to another site within the time of two transfers, however fast the job saves."""
         world, host, newest = self._world, job.host, job.snapshots[0]
+        self._check_snapshot_stays_at_other_site(job)
         others = [node for node in world.nodes.values() if node is not host and node.kind != POOL]
         if len(newest.holders) < 2 and any(self._has_just_failed(host, node) for node in others):
             raise Violation("silent single copy", f"{newest.root} is only on {host.name}, and a node may return")
@@ -175,6 +186,16 @@ class Checker:
         has_alert = (IN_ONE_PLACE, job.name) in self._survey.alerts.active
         if far and late > (REPAIR_SECONDS if _any_roomy(far) else ALERT_SECONDS) and (_any_roomy(far) or not has_alert):
             raise Violation("snapshots at one site", f"none of {job.name} has crossed in {world.now - since:.0f} s")
+
+    def _check_snapshot_stays_at_other_site(self, job: LongJob) -> None:
+        """A newer snapshot never displaces the last one at another site, even while its node there is away."""
+        holders = {tree: [node for node in tree.holders.values() if node.kind != POOL] for tree in job.snapshots}
+        far = {node for nodes in holders.values() for node in nodes if node.site != job.host.site}
+        host, before, since = self._far_holders.get(job.name, (None, set(), 0.0))
+        self._far_holders[job.name] = job.host, far, since if far and before else self._world.now
+        is_known = self._world.now - since > job.interval_seconds + LAG_SECONDS and job.host.kind != POOL
+        if not far and host is job.host and is_known and any(not (node.is_lost or node.is_leaving) for node in before):
+            raise Violation("snapshot dropped", f"{job.name} no longer has a snapshot at another site")
 
     def _has_just_failed(self, host: Node, node: Node) -> bool:
         absent_for = self._world.absent_for(host, node)
@@ -204,8 +225,9 @@ class Checker:
         if tree.kind == DEFINITION:
             found[VOTER] = [node for node in others if node.name in self._votes.voters and node not in holders]
         if tree.job is None:
-            sites, machines = {node.site for node in holders}, {node.machine for node in holders}
             own = [node for node in others if node.kind != POOL]  # a rented node is no place for the cluster's files
+            lasting = [node for node in holders if node.kind != POOL]
+            sites, machines = {node.site for node in lasting}, {node.machine for node in lasting}
             found[SITE] = [node for node in own if node.site not in sites] if len(sites) == 1 else []
             found[MACHINE] = [node for node in own if node.machine not in machines] if len(machines) == 1 else []
         return {shortfall: nodes for shortfall, nodes in found.items() if nodes}

@@ -10,13 +10,12 @@ from coordination.scheduling.copies import Fleet, Gap, Need
 from p2p.filestore.leaving.evacuation import LIMITS
 from tests.simulation.copies.checker import Checker
 from tests.simulation.copies.links import Links
-from tests.simulation.copies.queue import Queue
+from tests.simulation.copies.queue import Queue, next_target
 from tests.simulation.copies.views import SETTINGS, Views
 from tests.simulation.copies.votes import Votes
 from tests.simulation.copies.world import POOL, Node, Process, Signal, Tree, World
 
 FORGET_SECONDS = 3600.0  # a lost node remains a member for this long
-EVACUATED = Need(SETTINGS.copies, Gap.COPIES)
 
 
 class Faults:
@@ -68,21 +67,29 @@ class Faults:
                     self._checker.departs(node)
                     self.lose([node], "departed")
                     return
-                for tree, holders in short.items():
-                    queue.start(tree, [node.name, *holders], EVACUATED, fleet, [node])
+                for tree, (holders, need) in short.items():
+                    queue.start(tree, [node.name, *holders], need, fleet, [node])
             yield progress if queue.under_way else world.views_changed
 
     def _fleet_after_departure(self, node: Node) -> Fleet:
         """The nodes of pools count only if no other node stays."""
-        nodes = self._views.of_worker(node).nodes
+        sites = self._views.sites
+        nodes = {
+            name: other._replace(site=sites.get(name, "")) for name, other in self._views.of_worker(node).nodes.items()
+        }
         if any(other.risk < copies.POOL for other in nodes.values()):
             rented = [name for name in nodes if self._world.nodes[name].kind == POOL]
             nodes = {**nodes, **{name: nodes[name]._replace(risk=copies.LEAVING) for name in rented}}
         return Fleet(nodes)
 
-    def _short_trees(self, node: Node, fleet: Fleet) -> dict[Tree, list[str]]:
-        """With their holders that stay."""
+    def _short_trees(self, node: Node, fleet: Fleet) -> dict[Tree, tuple[list[str], Need]]:
+        """With their holders that stay, and what they need."""
         staying = [name for name, other in fleet.nodes.items() if other.risk != copies.LEAVING]
         held = (tree for tree in self._world.needed.values() if node.name in tree.holders)
-        holders = {tree: [name for name in staying if name in tree.holders] for tree in held}
-        return {tree: has for tree, has in holders.items() if not has or copies.assess(has, EVACUATED, fleet).gaps}
+        short = {}
+        for tree in held:
+            holders = [name for name in staying if name in tree.holders]
+            need = copies.need_of_departure(node.name, holders, SETTINGS.copies, fleet)
+            if need and (need.up_to is Gap.COPIES or next_target(self._world, node, tree, holders, need, fleet, [])):
+                short[tree] = holders, need
+        return short

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from coordination.queue.tables.files import KEPT
 from coordination.scheduling import copies
-from coordination.scheduling.copies import Completion, Gap, Need
+from coordination.scheduling.copies import Completion, Fleet, Gap, Need
 from p2p.filestore.copying.completions import AGAIN_SECONDS
 from tests.simulation.copies.checker import Checker
 from tests.simulation.copies.links import Links
@@ -82,9 +82,7 @@ class Jobs:
             yield transfer.finished
             for names in [holders] if transfer.is_stored else [refusing, silent]:
                 names.append(target.name)
-            fleet = fleet._replace(
-                nodes={name: node for name, node in fleet.nodes.items() if name in self._world.nodes}
-            )
+            fleet = Fleet({name: node for name, node in fleet.nodes.items() if name in self._world.nodes})
         staying = {name for name, node in fleet.nodes.items() if node.risk != copies.LEAVING}
         is_short = len(staying.intersection(holders)) < min(AWAITED.copies, len(staying))
         return _Copies(bool(refusing) and is_short, silent)

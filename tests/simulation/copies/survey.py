@@ -10,7 +10,7 @@ from collections.abc import Callable
 from coordination.leader.snapshots import site_copies
 from coordination.leader.snapshots.site_copies import SiteCopies
 from coordination.scheduling import copies
-from coordination.scheduling.copies import CopyNode, Fleet, Gap, Need, Verdict
+from coordination.scheduling.copies import CopyNode, Fleet, Gap, Need
 from coordination.scheduling.space import shortage
 from p2p.loops.file_copies import CROSSING, INTERVAL_SECONDS, SPREADING, URGENT
 from tests.simulation.copies.alerts import FEW_COPIES, IN_ONE_PLACE, Alerts
@@ -37,7 +37,7 @@ class Survey:
         self._nodes: dict[str, CopyNode] = {}
         self._alive: set[str] = set()
         self._fleet = Fleet({})
-        self._verdicts: dict[tuple[frozenset[str], Need], Verdict] = {}
+        self._gaps: dict[tuple[frozenset[str], Need], tuple[Gap, ...]] = {}
         self._unsettled: dict[Tree, None] = {}
         self._surplus: set[Tree] = set()
         self.is_due = False
@@ -74,7 +74,7 @@ class Survey:
     def _note_change(self, tree: Tree) -> None:
         self._unsettled[tree] = None
         if tree.is_dropped:
-            self._note_gaps(tree, Verdict())
+            self._note_gaps(tree, ())
         self.request()
 
     def _after_copy(self, transfer: Transfer) -> None:
@@ -104,7 +104,7 @@ class Survey:
         shortages = {name: shortage(self._world.nodes[name].free_bytes) for name in self._nodes}
         if shortages != {name: node.shortage for name, node in self._fleet.nodes.items()}:
             nodes = {name: node._replace(shortage=shortages[name]) for name, node in self._nodes.items()}
-            self._fleet, self._verdicts = Fleet(nodes, self._fleet.voters), {}
+            self._fleet, self._gaps = Fleet(nodes, self._fleet.voters), {}
 
     def _look_at(self, tree: Tree, plans: dict[Queue, dict[Tree, Need]]) -> None:
         need, has = self._need_of(tree), self._counted(tree)
@@ -112,28 +112,27 @@ class Survey:
             self._surplus.add(tree)
             self._world.after(self._rng.choice(SURPLUS_SECONDS), self._delete_surplus, tree)
         if not self._sources(tree) or (tree.job is not None and tree is not tree.job.snapshots[0]):
-            self._note_gaps(tree, Verdict())
+            self._note_gaps(tree, ())
             return
-        verdict = self._assess(has, need._replace(up_to=Gap.LASTING) if tree.job else need)
-        self._note_gaps(tree, verdict)
-        if verdict.gaps:
+        need = need._replace(up_to=Gap.LASTING) if tree.job else need
+        gaps = self._gaps_of(has, need)
+        self._note_gaps(tree, gaps)
+        if gaps:
             self._unsettled[tree] = None
-        if verdict.aim is not None and (verdict.aim <= Gap.VOTERS or tree.job):
-            plans[self._urgent][tree] = need._replace(up_to=max(verdict.aim, Gap.VOTERS))
-        elif verdict.aim is not None:
-            plans[self._spreading][tree] = need
+            queue = self._urgent if gaps[0] <= Gap.LASTING else self._spreading
+            plans[queue][tree] = need._replace(up_to=Gap.LASTING) if gaps[0] is Gap.COPIES else need
 
-    def _note_gaps(self, tree: Tree, verdict: Verdict) -> None:
-        self.alerts.note(FEW_COPIES, tree.root, is_short=verdict.aim is not None and verdict.aim <= Gap.VOTERS)
-        self.alerts.note(IN_ONE_PLACE, tree.root, is_short=bool(verdict.gaps) and verdict.gaps[-1] >= Gap.SITE)
+    def _note_gaps(self, tree: Tree, gaps: tuple[Gap, ...]) -> None:
+        self.alerts.note(FEW_COPIES, tree.root, is_short=bool(gaps) and gaps[0] <= Gap.VOTERS)
+        self.alerts.note(IN_ONE_PLACE, tree.root, is_short=bool(gaps) and gaps[-1] >= Gap.SITE)
 
     def _need_of(self, tree: Tree) -> Need:
         return copies.need_of(0, SETTINGS.copies, is_part_of_queue=tree.kind == DEFINITION)
 
-    def _assess(self, holders: frozenset[str], need: Need) -> Verdict:
-        if (holders, need) not in self._verdicts:
-            self._verdicts[holders, need] = copies.assess(holders, need, self._fleet)
-        return self._verdicts[holders, need]
+    def _gaps_of(self, holders: frozenset[str], need: Need) -> tuple[Gap, ...]:
+        if (holders, need) not in self._gaps:
+            self._gaps[holders, need] = copies.gaps_of(holders, need, self._fleet)
+        return self._gaps[holders, need]
 
     def _sources(self, tree: Tree) -> list[Node]:
         return [node for node in tree.holders.values() if node.name in self._alive]
@@ -146,18 +145,25 @@ class Survey:
 
     def _plan_site_copies(self, needs: dict[Tree, Need]) -> None:
         def has_arrived(root: str) -> bool:
-            return Gap.SITE not in self._assess(self._counted(needed[root], with_host=True), AT_TWO_SITES).gaps
+            return copies.is_at_two_sites(self._counted(needed[root], with_host=True), self._fleet)
 
         needed, jobs = self._world.needed, self._world.long_jobs
-        rankings = {name: [(tree.root,) for tree in job.snapshots if self._sources(tree)] for name, job in jobs.items()}
-        self.site_copies = site_copies.next_site_copies(self.site_copies, rankings, has_arrived)
+        rankings = {name: [(tree.root,) for tree in job.snapshots if tree.holders] for name, job in jobs.items()}
+        has_sites = len(set(self._views.sites.values())) > 1
+        moving = {(tree.root,) for tree in self._crossing.under_way}
+        begun = {
+            job: item if item.crossing in moving else item._replace(crossing=())
+            for job, item in self.site_copies.items()
+        }
+        self.site_copies = site_copies.next_site_copies(begun, rankings if has_sites else {}, has_arrived)
+        for name in begun.keys() - self.site_copies.keys():
+            self.alerts.note(IN_ONE_PLACE, name, is_short=False)
         for name, (arrived, crossing) in self.site_copies.items():
-            trees = [needed[root] for root in crossing]
-            for tree in trees:
-                if self._assess(self._counted(tree, with_host=True), AT_TWO_SITES).aim is Gap.SITE:
-                    needs[tree] = AT_TWO_SITES
-            is_flowing = bool(arrived) and any(tree in needs for tree in trees)
-            self.alerts.note(IN_ONE_PLACE, name, is_short=bool(crossing) and not is_flowing)
+            holders = {needed[root]: self._counted(needed[root], with_host=True) for root in crossing}
+            due = [tree for tree, has in holders.items() if self._gaps_of(has, AT_TWO_SITES)[:1] == (Gap.SITE,)]
+            needs.update(dict.fromkeys(due, AT_TWO_SITES))
+            can_move = any(copies.assess(holders[tree], AT_TWO_SITES, self._fleet).targets for tree in due)
+            self.alerts.note(IN_ONE_PLACE, name, is_short=bool(due) and not (arrived and can_move))
 
     def forget(self, job: LongJob) -> None:
         self.site_copies.pop(job.name, None)

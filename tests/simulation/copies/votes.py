@@ -39,16 +39,18 @@ class Votes:
 
     def update(self) -> None:
         """Elects a leader if there is none, and makes all changes that the autopilot wants."""
-        reasons = []
-        while (leader := self.leader or self._elect()) is not None and (change := self._decide(leader)) is not None:
+        reasons, previous = [], None
+        while (leader := self.leader or self._elect()) is not None and (change := self._decide(leader, previous)):
             reasons.append(change.why)
             if len(reasons) > MOST_CHANGES:
                 raise Violation("votes oscillate", "; ".join(reasons[-8:]))
             self._world.note("autopilot", change.why)
             self._world.disturbed_at = self._world.now
+            if change.config.voters != self.config.voters:
+                previous = change
             self.adopt(change.config)
             if change.hand_over:
-                self._leader = self._world.nodes[node_of(change.hand_over)]
+                self._leader, previous = self._world.nodes[node_of(change.hand_over)], None
 
     def _present(self) -> list[Node]:
         return [self._world.nodes[name] for name in self.voters if name in self._world.nodes]
@@ -77,7 +79,7 @@ class Votes:
         self.adopt(Config((id_of(survivor.name),)))
         self._world.change("recovered from", [survivor])
 
-    def _decide(self, leader: Node) -> autopilot.Change | None:
+    def _decide(self, leader: Node, previous: autopilot.Change | None) -> autopilot.Change | None:
         members = [self._member(leader, node) for node in self._world.nodes.values()]
         silent_for = {member.voter: member.dead_for for member in members}
         followers = [
@@ -85,7 +87,7 @@ class Votes:
             for voter in self.config.everyone
             if node_of(voter) != leader.name
         ]
-        return autopilot.decide(id_of(leader.name), self.config, members, followers, self.policy)
+        return autopilot.decide(id_of(leader.name), self.config, members, followers, self.policy, previous)
 
     def _member(self, leader: Node, node: Node) -> Member:
         now, absent_for = self._world.now, self._world.absent_for(leader, node)

@@ -10,7 +10,7 @@ from typing import Any, cast
 import pytest
 
 from coordination.leader.files.holders import ARCHIVE
-from coordination.scheduling.copies import SPOT, CopyNode, Fleet
+from coordination.scheduling.copies import LEAVING, SPOT, CopyNode, Fleet
 from p2p.cluster.network import Network
 from p2p.filestore.copying.outgoing_copies import OutgoingCopies
 from p2p.filestore.fetching import slowness
@@ -41,11 +41,13 @@ class Files:
     def find(self, root):
         return Held(root, 10, 1, 0.0)
 
-    def fleet(self):
-        """The nodes whose names begin with "spot" are spot machines."""
-        names = ["me", "leaver", "a", "b", "c", *(f"spot{number}" for number in range(20))]
+    def after_departure(self, staying):
+        """The nodes whose names begin with "spot" are spot machines, and those with "far" are at another site."""
+        names = ["me", *staying]
         links = slowness.of_targets(self.network, names)
-        return Fleet({name: CopyNode(name, SPOT * name.startswith("spot"), slowness=links[name]) for name in names})
+        risks = {name: SPOT * name.startswith("spot") for name in staying} | {"me": LEAVING}
+        sites = {name: "there" if name.startswith("far") else "here" for name in names}
+        return Fleet({name: CopyNode(name, risks[name], sites[name], slowness=links[name]) for name in names})
 
     async def needed_files(self, roots: Sequence[str]) -> set[str]:
         return set(roots) - {"unneeded"}
@@ -113,6 +115,14 @@ async def test_one_copy_goes_to_a_long_lived_node() -> None:
     files = Files(tree={"spot0"})
     await files.copy({f"spot{n}" for n in range(20)} | {"a"})
     assert files.given == [("tree", "a")]
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+async def test_only_copy_at_this_site_goes_to_a_neighbour_unless_that_is_full(is_full) -> None:
+    files, staying = Files(tree={"far1", "far2"}), {"a", "far1", "far2", "far3"}
+    files.full = {"a"} if is_full else set()
+    assert (await files.copy(staying)).trees == 1
+    assert (await files.evacuation.survey(staying), files.given) == (Shortfall(), [] if is_full else [("tree", "a")])
 
 
 async def test_full_node_is_skipped_and_reported_if_no_other_is_left() -> None:
