@@ -46,7 +46,7 @@ SILENT_SECONDS = Timers().longest_election  # a voter that is silent for this lo
 TRANSFER_SECONDS = 2.0
 TRANSFER_ROUND_TRIPS = 8  # in addition: a transfer takes three, and a lost packet as many again
 READY_SECONDS, READY_PAUSE_SECONDS = 4.0, 0.05  # for a named target of a transfer that has just started, or lags
-SITES_SECONDS = 2.0  # between two updates of the sites, and a hundred times as long as one takes
+SITES_SECONDS = 2.0  # between two updates of the sites; longer if they would take more than 1 % of the time
 SUCCESSION_SECONDS = 6.0  # allows for an election on busy machines after the leader was removed
 
 
@@ -125,6 +125,7 @@ class VoterAdmin:
         self.formation = Formation()
         self._last_change: autopilot.Change | None = None
         self._site_map, self._sites_due_at = SiteMap(), float("-inf")
+        self._zones: dict[str, str] = {}  # by node, as of the last update of the sites
         self._policy = policy_of(settings)
 
     @property
@@ -241,10 +242,10 @@ class VoterAdmin:
 
     def sites(self) -> Mapping[str, str]:
         """The site of each member. Untrusted nodes have none, because they could report any distance."""
-        members = [member for member in self._gossip.members().values() if not is_marked(member)]
-        began = time.monotonic()
-        if began >= self._sites_due_at or any(member.node not in self._site_map.sites for member in members):
-            zones = {str(member.node): str(member.meta.get("zone") or "") for member in members}
+        members = (member for member in self._gossip.members().values() if not is_marked(member))
+        zones, began = {str(member.node): str(member.meta.get("zone") or "") for member in members}, time.monotonic()
+        if began >= self._sites_due_at or zones != self._zones:
+            self._zones = zones
             self._site_map.update(zones, self._gossip.network.measured_round_trips(), began)
             self._sites_due_at = began + max(SITES_SECONDS, 100 * (time.monotonic() - began))
         return self._site_map.sites

@@ -63,7 +63,9 @@ class HostFields(BaseModel):
     worker: bool | None = Field(None, description="Whether the node runs jobs (default: true)")
     spot: bool | None = Field(None, description="A short-lived machine; others are preferred for votes and files")
     resources: dict[str, Any] = Field(default_factory=dict, description="Overrides for detected resources")
-    labels: dict[str, str] = Field(default_factory=dict, description="Labels that jobs can require")
+    labels: dict[str, str] = Field(
+        default_factory=dict, description="Labels that jobs can require; `zone` names the site"
+    )
     python: str | None = Field(None, description="Interpreter (default: Python 3.11+ from PATH, or from uv)")
     reuse_packages: bool = Field(False, description="Install only this project, using the packages of `python`")
     extras: list[str] = Field(default_factory=list, description="Package extras, such as [examples]")

@@ -211,12 +211,12 @@ class FileCopiesLoop(Loop):
         if changed is None or survey.is_full:
             pages = self._scope.all_pages()
         else:
-            survey.surplus, survey.in_one_place = self._holders.surplus, self._holders.in_one_place
-            survey.in_one_place -= changed
+            survey.surplus = self._holders.surplus
             for root in changed & survey.surplus.keys():
                 del survey.surplus[root]
-            backlog = list(islice(survey.in_one_place, self._most_spreading))
-            pages = self._scope.pages_of(chain(changed, self._unsettled, backlog, self._live, were_live))
+            self._unsettled = {*self._unsettled, *islice(self._holders.in_one_place, self._most_spreading)}
+            survey.in_one_place = self._holders.in_one_place.difference(changed, self._unsettled)
+            pages = self._scope.pages_of(chain(changed, self._unsettled, self._live, were_live))
         async for page in pages:
             if not self._leads:
                 return
@@ -238,11 +238,10 @@ class FileCopiesLoop(Loop):
 
     def _look_at(self, root: str, copies: int, survey: _Survey) -> None:
         survey.surplus.pop(root, None)
-        was_seen = root in self._unsettled or root in survey.in_one_place
         survey.in_one_place.discard(root)
         live = self._live.get(root)
         need = need_of(copies, self._files.settings.copies, is_part_of_queue=root in self._folders_of_queue)
-        is_due = survey.is_full or copies != 0 or need.on_voters or was_seen
+        is_due = survey.is_full or copies != 0 or need.on_voters or root in self._unsettled
         if not self._has_source(root):
             self._look_at_absent(root, need, survey, is_due=is_due)
             return

@@ -121,4 +121,6 @@ def _usage_tables(usage: JsonObject) -> Iterator[str | Table]:
         yield "No job or name has files."
         return
     yield f"{size_of(usage['size'])} in total for one copy. Shared content is counted for each owner."
+    if waiting := usage.get("in_one_place"):
+        yield f"Waiting for a copy at another site or machine: {waiting:,} of the stored folders and snapshots."
     yield "To free space: p2pctl jobs rm JOB (add --inputs for INPUTS), or p2pctl files drop NAME"

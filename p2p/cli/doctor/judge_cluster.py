@@ -17,6 +17,7 @@ from p2p.cli.doctor.findings import (
     FAILOVER,
     OPERATIONS,
     Finding,
+    Level,
     problem,
     see,
     warning,
@@ -268,24 +269,7 @@ def quorum(c: ClusterFacts) -> list[Finding] | None:
     if len(voters) == 1 and len(candidates) >= 3 and c.asked.uptime > YOUNG_SECONDS:
         says = f"only {voters[0]} votes, of {len(candidates)} nodes: its loss stops the queue"
         found.append(warning("quorum", says, f"p2pctl cluster voters add NODE; {see(OPERATIONS, 'Two-node clusters')}"))
-    return found + (_two_nodes(c, voters) or _vital_sites(c, voters))
-
-
-def _vital_sites(c: ClusterFacts, voters: list[str]) -> list[Finding]:
-    """The sites without which the voters have no majority. A cluster at one site gets no warning."""
-    sites = c.voters.sites if c.voters is not None and len(c.voters.sites) > 1 else {}
-    fix = (
-        "none with two sites; to survive the loss of either, add a node that accepts connections at a third"
-        if len(sites) == 2
-        else "a site gets a vote if one of its nodes accepts connections, may vote, and is not a spot machine"
-    )
-    found = []
-    for site, nodes in sites.items():
-        there = sorted(set(voters).intersection(nodes))
-        if len(voters) - len(there) <= len(voters) // 2:
-            says = f"losing the site {site} stops the queue: it has {len(there)} of {len(voters)} votes ({few(there)})"
-            found.append(warning("quorum", says, f"{fix}: docs/concepts/cluster.md#sites"))
-    return found
+    return found + _two_nodes(c, voters)
 
 
 def _two_nodes(c: ClusterFacts, voters: list[str]) -> list[Finding]:
@@ -310,6 +294,26 @@ def _absence(c: ClusterFacts, voter: Member | None) -> str:
         return voter.state
     silent = c.on_member and voter.visit is not None and voter.visit.outcome is not Outcome.ANSWERED
     return "does not respond" if silent else ""
+
+
+def sites(c: ClusterFacts) -> list[Finding] | None:
+    """Names the sites without which the voters have no majority. It passes in two ways, so it says which."""
+    if c.voters is None or not c.voters.sites:
+        return None
+    if len(c.voters.sites) == 1:
+        return [Finding("sites", Level.OK, "all nodes are at one site")]
+    fix = (
+        "none with two sites; to survive the loss of either, add a node that accepts connections at a third"
+        if len(c.voters.sites) == 2
+        else "wait a minute; a site gets a vote only if it has a lasting node that accepts connections and may vote"
+    )
+    voters, found = {voter.node for voter in c.voters.voters if not voter.learner}, []
+    for site, nodes in c.voters.sites.items():
+        there = sorted(voters.intersection(nodes))
+        if len(voters) - len(there) <= len(voters) // 2:
+            says = f"losing the site {site} stops the queue: it has {len(there)} of {len(voters)} votes ({few(there)})"
+            found.append(warning("sites", says, f"{fix}: docs/concepts/cluster.md#sites"))
+    return found
 
 
 def voters(c: ClusterFacts) -> list[Finding] | None:
@@ -399,6 +403,7 @@ CHECKS: dict[str, tuple[Judge, str]] = {
     "tls": (tls, "connections are encrypted"),
     "cluster": (cluster_id, "all nodes belong to the same cluster"),
     "quorum": (quorum, "the cluster can lose a voter, or has only one"),
+    "sites": (sites, "no site has a majority of the votes"),
     "voters": (voters, "every copy of the queue is up to date"),
     "leader": (leader, "all nodes agree on the leader"),
     "leader_changes": (leader_changes, "the leader is stable"),

@@ -82,6 +82,9 @@ class FileUsage(StoredUsage):
 
     nodes: list[NodeUsage]
     silent: Annotated[list[str], says("nodes that did not respond")]
+    in_one_place: NotRequired[
+        Annotated[int, says("stored folders and jobs' snapshots that wait for a copy at another site or machine")]
+    ]
     as_of: AsOf
 
 
@@ -116,7 +119,11 @@ async def usage(request: web.Request) -> Json[FileUsage]:
     body = await node_context.dispatcher.ask(lambda reader: reader.files.usage(sizes, limit))
     spaces: Mapping[str, NodeSpace] = found
     nodes: list[NodeUsage] = [{"node": node, **spaces[node]} for node in sorted(found)]
-    return answer(request, {**body, "nodes": nodes, "silent": silent, "as_of": as_of}, as_of=as_of)
+    response: FileUsage = {**body, "nodes": nodes, "silent": silent, "as_of": as_of}
+    if node_context.dispatcher.leads:
+        holders = node_context.dispatcher.files
+        response["in_one_place"] = len(holders.in_one_place) + len(holders.jobs_in_one_place)
+    return answer(request, response, as_of=as_of)
 
 
 @routes.get("/peer/usage", Policy(NODE, LOCAL))

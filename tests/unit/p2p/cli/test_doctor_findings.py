@@ -84,6 +84,7 @@ def cluster(*members: Member, **more: Any) -> ClusterFacts:
         "voters": VotersFacts(
             voters=tuple(VoterFacts(node=n, state="alive", leads=n == "n1", lag=0, contact_age=0.1) for n in NODES),
             leader_for=900.0,
+            sites={node: (node,) for node in NODES},
         ),
         "queue": QueueFacts(active_workers=3),
         "pending": (),
@@ -296,8 +297,8 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "only n1 votes, of 3 nodes",
     ),
     "two sites": (
-        cluster(voters=VotersFacts(voters=(), sites={"near n1": ("n1", "n2"), "home": ("n3",)})),
-        "quorum",
+        cluster(voters=replace(cluster().voters, sites={"near n1": ("n1", "n2"), "home": ("n3",)})),
+        "sites",
         WARNING,
         None,
         "losing the site near n1 stops the queue: it has 2 of 3 votes (n1, n2)",

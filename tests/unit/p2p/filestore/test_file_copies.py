@@ -465,6 +465,14 @@ async def test_tree_is_reported_while_the_other_site_is_full_and_copied_afterwar
     assert (await replicator.turn(), holders.in_one_place) == ([(A, "n4")], set())
 
 
+async def test_tree_that_is_no_longer_needed_is_not_reported(replicator: Replicator) -> None:
+    two_sites(replicator, A, free_bytes=1 << 20)
+    await replicator.turn()
+    replicator.leader.dispatcher.state._run("DELETE FROM files")
+    await replicator.turn()
+    assert not replicator.leader.dispatcher.files.in_one_place
+
+
 async def test_folder_of_the_queue_goes_to_every_voter(replicator: Replicator) -> None:
     body = json.dumps({"name": "nightly", "cron": "0 0 * * *", "job": {"working_dir": A}})
     replicator.leader.apply(c.PutSchedule(replicator.leader.clock.now, "nightly", body, "api", 1))
