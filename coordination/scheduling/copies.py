@@ -4,8 +4,8 @@ Whatever the cluster has acknowledged must survive the loss of any one node, and
 site. `assess` lists the `Gap`s that keep a tree from that, and names the nodes that can close the most urgent one.
 Completions, snapshots, repairs, deposits and departures all ask it, through `p2p.filestore.copying.queue`.
 
-A missing copy goes to a near node, because somebody usually waits for it. The copy at another site follows in the
-background, and `keepers` then lets one of the first two go.
+A missing copy goes to a near node, because a job or a client usually waits for it. The copy at another site follows
+in the background, and `keepers` then lets one of the first two go.
 """
 
 from __future__ import annotations
@@ -100,7 +100,8 @@ class Completion(Enum):
 def need_of(copies: int, usual_copies: int, *, is_part_of_queue: bool) -> Need:
     """The need of a recorded tree. `copies` is what its names ask for, or 0. The folders of the definition and of
     schedules are part of the queue, so they must survive whatever the queue survives."""
-    return Need(copies or usual_copies, on_voters=is_part_of_queue)
+    is_usual = not copies or (is_part_of_queue and 0 < copies < usual_copies)
+    return Need(usual_copies if is_usual else copies, on_voters=is_part_of_queue)
 
 
 def need_of_departure(node: str, holders: Collection[str], copies: int, fleet: Fleet) -> Need | None:

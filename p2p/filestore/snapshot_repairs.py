@@ -13,7 +13,7 @@ from itertools import chain, islice
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.snapshots.site_copies import SiteCopies, next_site_copies
 from coordination.reads.files.live_snapshots import LiveTree
-from coordination.scheduling.copies import Fleet, Gap, Need, assess, gaps_of, is_at_two_sites
+from coordination.scheduling.copies import POOL, Fleet, Gap, Need, assess, gaps_of, is_at_two_sites
 from p2p.filestore.copying.queue import CopyQueue
 
 NEED = Need(2, Gap.SITE)
@@ -22,14 +22,29 @@ MOST_WAITING = 16  # jobs whose targets are chosen at a time, which takes long i
 
 def need_of_snapshot(live: LiveTree, holders: Set[str], need: Need, fleet: Fleet, near: Iterable[str]) -> Need:
     """Prefers one of the nodes that are `near`, or else one that depends only on the job."""
-    need = need._replace(preferred=frozenset(near), barred=frozenset(filter(None, [live.host])))
+    need = need._replace(preferred=frozenset(near), barred=need.barred.union(filter(None, [live.host])))
     targets = sorted(assess(holders, need, fleet).targets)
     return need._replace(preferred=frozenset([targets[(live.seq + live.rank) % len(targets)]])) if targets else need
 
 
+def holders_across_sites(live: LiveTree, holders: Set[str], fleet: Fleet) -> Set[str]:
+    """The nodes whose sites must differ for this tree to outlast the loss of a site.
+
+    A job at one site needs its snapshot only if that site is lost, so its host stands for a copy there. A gang at
+    several sites stops with any of them. Its hosts soon give up their own trees, so a member's own copy counts only if
+    no other node could take its place."""
+    host = live.hosts.get(live.rank)
+    if host is None or host not in fleet.nodes:
+        return holders
+    if len({fleet.nodes[node].site for node in live.hosts.values() if node in fleet.nodes}) == 1:
+        return {*holders, host}
+    others = holders - {host}
+    sites = {fleet.nodes[node].site for node in others if node in fleet.nodes}
+    return others if any(node.site not in sites for name, node in fleet.accepting.items() if name != host) else holders
+
+
 class SnapshotCrossings:
-    """`holders` returns the nodes that count as copies of a tree, together with its job's host. A job needs an old
-    snapshot only if that host is lost, so the host's site is no place for the only copy."""
+    """`holders` returns the `holders_across_sites` of a tree."""
 
     def __init__(self, queue: CopyQueue, record: FileHolders, holders: Callable[[str], Set[str]]) -> None:
         self.queue, self._record, self._holders = queue, record, holders
@@ -42,7 +57,7 @@ class SnapshotCrossings:
             return root in self._record.archived or is_at_two_sites(self._holders(root), fleet)
 
         def can_cross(root: str) -> bool:
-            return not has_arrived(root) and gaps_of(self._holders(root), NEED, fleet)[:1] == (Gap.SITE,)
+            return not has_arrived(root) and Gap.SITE in gaps_of(self._holders(root), NEED, fleet)
 
         # A snapshot that still waits for its turn gives way to a newer one.
         begun = {
@@ -56,7 +71,8 @@ class SnapshotCrossings:
             for root in due[job]:
                 earlier = (other for other in self._by_job[job].arrived if live[other].rank == live[root].rank)
                 near = chain.from_iterable(map(self._record.ever_had, earlier))
-                needs[root] = need_of_snapshot(live[root], self._holders(root), NEED, fleet, near)
+                holders = self._holders(root)
+                needs[root] = need_of_snapshot(live[root], holders, _elsewhere(live[root], holders, fleet), fleet, near)
         self.queue.plan(needs)
         self._record.site_copies = self._by_job
         self._record.jobs_in_one_place = {
@@ -77,3 +93,10 @@ class SnapshotCrossings:
             ]
             for job, ranking in rankings.items()
         }
+
+
+def _elsewhere(live: LiveTree, holders: Set[str], fleet: Fleet) -> Need:
+    """An old snapshot may have a single copy, and still needs no second one at that site, nor on its host."""
+    sites = {fleet.nodes[node].site for node in holders if node in fleet.nodes and fleet.nodes[node].risk < POOL}
+    here = (name for name, node in fleet.nodes.items() if node.site in sites or name == live.hosts.get(live.rank))
+    return NEED._replace(barred=frozenset(here))

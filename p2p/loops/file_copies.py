@@ -37,7 +37,7 @@ from p2p.filestore.copying.targets import copy_node
 from p2p.filestore.fetching import slowness
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.repairs import Repairs
-from p2p.filestore.snapshot_repairs import SnapshotCrossings, need_of_snapshot
+from p2p.filestore.snapshot_repairs import SnapshotCrossings, holders_across_sites, need_of_snapshot
 from p2p.loops.base import Loop
 from p2p.system.ids import NodeId
 
@@ -111,11 +111,11 @@ class FileCopiesLoop(Loop):
         self._holders: FileHolders = self._dispatcher.files
         self._nodes = Nodes({}, set(), set(), set(), set(), set())
         self._repairs = repairs = Repairs(self._files, self._node, self._holders, self._counted, self.stats)
-        self._snapshot_repairs = Repairs(self._files, self._node, self._holders, self._with_host, self.stats)
+        self._snapshot_repairs = Repairs(self._files, self._node, self._holders, self._holders_across_sites, self.stats)
         self._urgent = CopyQueue(repairs, URGENT, send_bundle=repairs.send_bundle, monotonic=self._monotonic)
         self._spreading = CopyQueue(repairs, SPREADING, send_bundle=repairs.send_bundle, monotonic=self._monotonic)
         crossing = CopyQueue(self._snapshot_repairs, CROSSING, monotonic=self._monotonic)
-        self._crossings = SnapshotCrossings(crossing, self._holders, self._with_host)
+        self._crossings = SnapshotCrossings(crossing, self._holders, self._holders_across_sites)
         self._folders_of_queue: Set[str] = frozenset()
         self._unclaimed_since: dict[str, float] = {}  # of needed trees that no node has reported
         self._live: Mapping[str, LiveTree] = {}
@@ -336,7 +336,6 @@ class FileCopiesLoop(Loop):
         next_hosts = self._dispatcher.rounds.planner.preferred.get(live.seq)
         return near.union(next_hosts or (() if live.host else live.hosts.values()))
 
-    def _with_host(self, root: str) -> frozenset[str]:
-        """As `_counted`, but the host of a job counts for its older snapshots too."""
-        host = live.hosts.get(live.rank) if (live := self._live.get(root)) else None
-        return self._counted(root) | {host} if host and self._is_present(host) else self._counted(root)
+    def _holders_across_sites(self, root: str) -> Set[str]:
+        has = self._holders.ever_had(root).intersection(self._nodes.counted)
+        return holders_across_sites(self._live[root], has, self._repairs.fleet) if root in self._live else has

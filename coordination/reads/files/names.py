@@ -130,9 +130,9 @@ _SNAPSHOT_TREES = (
     "OR (s.is_result OR j.state <> 'completed') "
     "AND s.n = (SELECT max(n) FROM snapshots newest WHERE newest.seq = s.seq))"
 )
-# A tree is kept while any of these refers to it.
-_REFERENCES = (
-    "SELECT 1 FROM outputs WHERE root = e.value UNION ALL SELECT 1 FROM files WHERE root = e.value "  # noqa: S608
+# A tree is kept while a name or any of these refers to it.
+_OF_JOBS = (
+    "SELECT 1 FROM outputs WHERE root = e.value "  # noqa: S608
     "UNION ALL SELECT 1 FROM needed_files WHERE root = e.value "
     "UNION ALL SELECT 1 FROM stored_logs WHERE root = e.value "
     "UNION ALL SELECT 1 FROM saved_files s JOIN jobs j ON j.seq = s.seq "
@@ -140,10 +140,16 @@ _REFERENCES = (
     f"UNION ALL SELECT 1 FROM {EARLIER_TREES} WHERE t.root = e.value "
     f"UNION ALL SELECT 1 FROM {_SNAPSHOT_TREES} WHERE s.root = e.value"
 )
+_REFERENCES = f"SELECT 1 FROM files WHERE root = e.value UNION ALL {_OF_JOBS}"  # noqa: S608 - a constant
+# A name that asks for a single copy must not take the second one from another owner of the same content.
+_COPIES = (
+    "SELECT CASE WHEN min(copies) < 0 THEN -1 "  # noqa: S608 - a constant
+    f"WHEN max(copies) = 1 AND (min(copies) = 0 OR EXISTS ({_OF_JOBS})) THEN 0 "
+    "ELSE coalesce(max(copies), 0) END FROM files WHERE root = e.value"
+)
 # The next two queries return one JSON value, because each row would hand over the interpreter lock.
 _WANTED_AMONG = (
-    "SELECT json_group_object(e.value, "  # noqa: S608 - constants
-    "(SELECT iif(min(copies) < 0, -1, coalesce(max(copies), 0)) FROM files WHERE root = e.value)) "
+    f"SELECT json_group_object(e.value, ({_COPIES})) "  # noqa: S608 - constants
     f"FROM json_each(?) e WHERE e.value <> '' AND EXISTS ({_REFERENCES})"
 )
 # Merges the indexes in order, and reads them only as far as the page needs.

@@ -1,7 +1,7 @@
 """Copies a tree of this node while a job or a client waits. Runs on the event loop.
 
 It gets its number of copies on the nodes that take them soonest. The leader closes its other gaps afterwards, which
-takes some seconds. A small tree of a job is therefore also pushed to a far node immediately, and nobody waits for that.
+takes some seconds. A small tree of a job is therefore also pushed to a far node immediately, without waiting for it.
 """
 
 from __future__ import annotations

@@ -49,7 +49,8 @@ class Completions:
                 return copies
             if decision is Completion.WARNS:
                 absent = [f"{node} is away" for node in sorted(self._targets.absent())] or ["the others were away"]
-                return Copies(copies.nodes, max(copies.wanted, 2), copies.refusals or absent)
+                wanted = min(copies.wanted + len(absent), self._settings.copies)
+                return copies if copies.refusals else Copies(copies.nodes, wanted, absent)
             await asyncio.sleep(AGAIN_SECONDS)
 
     async def decide(self, root: str, copies: Copies, *, waited: float = 0.0) -> Completion:

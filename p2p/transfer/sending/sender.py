@@ -150,7 +150,7 @@ class Sender:
                 except (LinkBroken, LinkRefused) as error:  # after a failover, the next node does not know the tree
                     if not tries_left or (isinstance(error, LinkRefused) and error.status not in (404, 409)):
                         raise
-        if not kept["done"]:
+        if not kept["done"] or kept.get("away"):
             self.warn(f"only {', '.join(kept['nodes'])} has it now; other nodes get a copy when they can take one")
         return Sent(scanned.tree, uploaded, kept)
 

@@ -1,4 +1,4 @@
-"""A job that finishes while the only other node is away."""
+"""A job that finishes, or an upload that arrives, while the only other node is away."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from contextlib import contextmanager
 
 import yaml
 
+from tests.support.cli import p2pctl
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 from tests.support.patience import HUNG
 
@@ -14,7 +15,7 @@ WRITE = ["sh", "-c", 'echo "$P2P_JOB_ID" > "$P2P_OUTPUT_DIR/model"']
 
 @contextmanager
 def worker_without_its_peer(folder, replace_after_seconds):
-    """n1 has one GPU and is the only voter, so the queue goes on without n2."""
+    """n1 has one GPU and is the only voter, so the queue works without n2."""
     resources = folder / "resources.yaml"
     resources.write_text(
         yaml.safe_dump({"cpus": 8, "memory_mb": 8_000, "gpus": [{"model": "T4", "memory_mb": 16_000}]})
@@ -44,9 +45,11 @@ def test_job_frees_its_gpu_and_completes_only_when_the_other_node_has_its_output
         )
 
 
-def test_job_completes_with_a_warning_after_a_bounded_wait(tmp_path):
+def test_job_after_a_bounded_wait_and_upload_warn_about_their_single_copy(tmp_path):
     with worker_without_its_peer(tmp_path, replace_after_seconds=0.5) as cluster:
         record = cluster["n1"].wait_for(cluster["n1"].submit(command=WRITE), "completed")
         assert {"nodes": ["n1"]} in [
             item["fields"] for item in record["warning_details"] if item["code"] == "few_copies"
         ]
+        (tmp_path / "model").write_text("weights")
+        assert "only n1 has it now" in p2pctl("files", "put", tmp_path / "model", "model", via=cluster["n1"]).err

@@ -83,7 +83,7 @@ class FileUsage(StoredUsage):
     nodes: list[NodeUsage]
     silent: Annotated[list[str], says("nodes that did not respond")]
     in_one_place: NotRequired[
-        Annotated[int, says("stored folders and jobs' snapshots that wait for a copy at another site or machine")]
+        Annotated[int | None, says("folders and snapshots that wait for a copy at another site or machine, if known")]
     ]
     as_of: AsOf
 
@@ -119,10 +119,9 @@ async def usage(request: web.Request) -> Json[FileUsage]:
     body = await node_context.dispatcher.ask(lambda reader: reader.files.usage(sizes, limit))
     spaces: Mapping[str, NodeSpace] = found
     nodes: list[NodeUsage] = [{"node": node, **spaces[node]} for node in sorted(found)]
-    response: FileUsage = {**body, "nodes": nodes, "silent": silent, "as_of": as_of}
-    if node_context.dispatcher.leads:
-        holders = node_context.dispatcher.files
-        response["in_one_place"] = len(holders.in_one_place) + len(holders.jobs_in_one_place)
+    holders = node_context.dispatcher.files
+    waiting = len(holders.in_one_place) + len(holders.jobs_in_one_place) if node_context.dispatcher.leads else None
+    response: FileUsage = {**body, "nodes": nodes, "silent": silent, "in_one_place": waiting, "as_of": as_of}
     return answer(request, response, as_of=as_of)
 
 

@@ -155,7 +155,7 @@ async def keep(request: web.Request) -> web.Response:
 
     Responds within seconds with ``{"nodes", "wanted", "done", "refused", "job_fields"}``, and the client polls until
     `done`. `refused` means that too few nodes accept a copy. `job_fields` lists the optional fields that every voter
-    accepts in a job with this `working_dir`.
+    accepts in a job with this `working_dir`. If there is one copy because the other nodes are away, `away` lists them.
     """
     check_query(request, "copies")
     return answer(request, await _replicate(context(request), root_of(request), _copies_of(request)))
@@ -185,7 +185,9 @@ async def _replicate(node_context: Context, root: str, copies: int) -> dict[str,
     fields += [] if voters_below(node_context.cluster, provenance.LEVEL) else ["git"]
     fields += [] if voters_below(node_context.cluster, PROJECTS) else ["project"]
     fields += [] if voters_below(node_context.cluster, CONTINUED_COPIES) else ["continues"]
-    return {"nodes": nodes, "wanted": copies, "done": done, "refused": refused, "job_fields": fields}
+    response = {"nodes": nodes, "wanted": copies, "done": done, "refused": refused, "job_fields": fields}
+    away = sorted(files.targets.absent()) if len(nodes) < min(copies, 2) else []
+    return response | {"away": away} if away else response
 
 
 @routes.post("/trees/{root}/hold", Policy(ADMIN, LOCAL, held=True))

@@ -229,6 +229,13 @@ def test_checkpoints_are_not_needed_once_the_job_has_completed(running: FileQueu
     assert not running.rows("saved_files")
 
 
+def test_name_with_one_copy_does_not_lower_the_copies_of_equal_outputs(running: FileQueue) -> None:
+    running.put(A, copies=1)
+    assert running.reader.files.wanted_copies("", 10) == [(A, 1)]
+    running.finish("a", outputs=outputs(A))
+    assert running.reader.files.wanted_copies("", 10) == [(A, 0)]
+
+
 def test_wanted_copies_lists_the_needed_trees(running: FileQueue) -> None:
     running.put(A, copies=-1)
     running.save("a", B)

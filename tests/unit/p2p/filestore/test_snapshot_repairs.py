@@ -204,3 +204,16 @@ async def test_snapshot_at_another_site_is_kept_while_that_site_is_away(replicat
     await job.let_copy_arrive()
     replicator.cluster.put("n5", state, site="there")
     assert [await job.offer(save) for save in range(2, 6)][-1] == [5, 4, 1]
+
+
+@pytest.mark.parametrize(("far_nodes", "copied"), [(["n4", "n5"], [A, B]), (["n4"], [A])])
+async def test_gang_at_two_sites_does_not_rely_on_the_copies_that_its_hosts_will_give_up(job, far_nodes, copied):
+    """Unless the host is the only node at its site."""
+    job.place("n1", "n4")
+    job.save(snapshot(A), snapshot(B))
+    trees = {"n1": [A], "n2": [A, B], "n4": [B]}
+    for node in ("n1", "n2", *far_nodes):
+        job.replicator.join(node, *trees.get(node, ()), site="there" if node in far_nodes else "here")
+    asked = await job.turn()
+    assert [root for root, node in asked if node in far_nodes] == copied and (B, "n4") not in asked
+    assert not job.leader.dispatcher.files.jobs_in_one_place
