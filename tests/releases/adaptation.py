@@ -23,6 +23,7 @@ MOVED = {
     "p2p.worker.nvml": "p2p.worker.gpu.nvml",
     "p2p.files": "p2p.transfer.sending",
     "p2p.files.content": "p2p.transfer.content",
+    "p2p.filestore.store": "p2p.filestore.storing.store",
     "p2p.tracing": "p2p.monitoring.tracing",
     "p2p.fleet": "p2p.deploy",
     "p2p.fleet.certificates": "p2p.deploy.certificates",

@@ -31,6 +31,7 @@ TEST_CODE = (
     "cluster/**/*.py",
     "runbook/*.py",
     "unit/**/file*/*.py",
+    "unit/p2p/transfer/*.py",
     "unit/p2p/worker/**/*.py",
 )
 WHOLE_MESSAGES = ("-o", "truncation_limit_lines=0", "-o", "truncation_limit_chars=0")

@@ -25,6 +25,7 @@ WHITE_BOX = {
     "test_new_job_field.py",  # edits our source
     "test_quoted_messages.py",  # searches our source
     "test_a_job_is_warned_and_puts_itself_back_into_the_queue",  # replaces `timeout`, which the node does not call
+    "test_idle_package_caches_are_deleted_or_the_log_says_why_not",  # its program imports an internal module
     "test_schemathesis_finds_nothing_on_a_running_node",  # generates requests from this build's schema
     # These wait for the content of a private file.
     "test_an_alert_outlives_its_leader_told_once_and_cleared_once",
