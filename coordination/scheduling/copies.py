@@ -119,7 +119,7 @@ def need_of_departure(node: str, holders: Collection[str], copies: int, fleet: F
 
 
 def gaps_of(holders: Collection[str], need: Need, fleet: Fleet) -> tuple[Gap, ...]:
-    """What a tree lacks. The leader asks this for every tree, so it takes no longer in a large fleet.
+    """What a tree lacks. The leader asks this for every tree, so its cost must not depend on the fleet's size.
 
     A site or machine keeps its gap open while its nodes accept no copies, since the tree is no safer for that."""
     counted = _counted(holders, fleet)

@@ -133,7 +133,7 @@ class Network:
         return NodeLinks(typical, report.download_rate or None, report.upload_rate or None)
 
     def measured_round_trips(self) -> list[tuple[str, str, float]]:
-        """All that this node has measured or has been told, each with the two nodes."""
+        """Those that this node has measured and those that others have reported, each with its two nodes."""
         with self._lock:
             own = [(self.me, peer, _shortest(samples)) for peer, samples in self._samples.items()]
             reports = self._reports.items()

@@ -159,7 +159,8 @@ class FileAlertsLoop(Loop):
             self._alerts.update(FILES_LOST.name, breaches[FILES_LOST.name], now_ms)
         awaits_places = FILES_IN_ONE_PLACE.name in standing and self._in_one_place_since is None
         if (holders.is_surveyed or FILES_LOST.name not in standing) and not awaits_places:
-            if any(not one.has for one in names):  # `reconcile` does not lower the severity
+            has_name_without_copy = any(not short.has for short in names)
+            if has_name_without_copy:  # `reconcile` does not lower the severity
                 self._alerts.update(FILES_FEW_COPIES.name, breaches[FILES_FEW_COPIES.name], now_ms, severity=CRITICAL)
             self._alerts.reconcile(FILES_LOST.source, breaches, now_ms)
         return FILES_LOST.name in self._alerts.names(FILES_LOST.source)

@@ -47,7 +47,8 @@ REPORT_SECONDS = 10.0  # the queue may name a new tree this long before the repo
 TREES_PER_TURN = 3_000  # one iteration is skipped between surveys per this many unsettled trees
 # Of the trees that lack another site, a survey plans only so many, and fewer in a large fleet. A longer backlog would
 # make the surveys slow and rare, and so delay the repairs.
-MOST_SPREADING, SPREADING_TREES_TIMES_NODES = 2_000, 50_000
+MOST_SPREADING = 2_000
+SPREADING_TREES_TIMES_NODES = 50_000
 URGENT = Limits(in_all=32, per_target=8, per_holder=2, retry_seconds=10.0)  # for the gaps up to `Gap.LASTING`
 SPREADING = Limits(in_all=12, per_target=4, per_holder=1, retry_seconds=30.0)  # for other sites and machines
 CROSSING = Limits(in_all=16, per_target=2, per_holder=1, retry_seconds=30.0)  # for snapshots on their way to a site
@@ -323,12 +324,9 @@ class FileCopiesLoop(Loop):
         state is useless once a gang has lost a member, so the host counts only beside a copy outside the gang."""
         has = self._holders.ever_had(root).intersection(self._nodes.counted)
         live = self._live.get(root)
-        if live and live.host and self._is_present(live.host):
+        if live and live.host and live.host in self._nodes.counted and live.host not in self._nodes.away:
             return has | {live.host} if has.difference(live.hosts.values()) else has
         return has
-
-    def _is_present(self, node: str) -> bool:
-        return node in self._nodes.counted and node not in self._nodes.away
 
     def _near(self, live: LiveTree) -> Set[str]:
         """The nodes that get the objects of a snapshot's tree anyway: for another of its trees, or to restore it."""

@@ -1,4 +1,4 @@
-"""A fleet at three sites, with default settings and no labels, loses a whole site for good."""
+"""A fleet at three sites, with default settings and no labels, loses a whole site permanently."""
 
 from __future__ import annotations
 

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.http.link import NOT_NOW
 from coordination.scheduling.copies import LOST_AFTER, Completion, completion
 from p2p.cluster.cluster import Cluster
 from p2p.filestore.copying.awaited import Copies
@@ -20,7 +21,7 @@ from p2p.filestore.peer_addresses import PeerAddresses
 
 AGAIN_SECONDS = 0.5
 LEADER_SECONDS = 5.0
-NO_LEADER_STATUSES = (503, 504)
+NO_LEADER_STATUSES = (NOT_NOW, 504)
 
 
 class Completions:
@@ -48,10 +49,12 @@ class Completions:
             if decision is Completion.COMPLETES or not copies.nodes:
                 return copies
             if decision is Completion.WARNS:
-                absent = [f"{node} is away" for node in sorted(self._targets.absent())] or ["the others were away"]
-                wanted = min(copies.wanted + len(absent), self._settings.copies)
-                return copies if copies.refusals else Copies(copies.nodes, wanted, absent)
+                return copies if copies.refusals else self._with_absences(copies)
             await asyncio.sleep(AGAIN_SECONDS)
+
+    def _with_absences(self, copies: Copies) -> Copies:
+        reasons = [f"{node} is away" for node in sorted(self._targets.absent())] or ["the others were away"]
+        return Copies(copies.nodes, min(copies.wanted + len(reasons), self._settings.copies), reasons)
 
     async def decide(self, root: str, copies: Copies, *, waited: float = 0.0) -> Completion:
         made = len(copies.nodes) - self._peers.is_untrusted  # the copy on such a node does not count

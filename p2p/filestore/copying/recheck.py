@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-LEAST_SECONDS, MOST_SECONDS = 10.0, 600.0
+LEAST_SECONDS = 10.0
+MOST_SECONDS = 600.0
 
 
 class _Slow(NamedTuple):

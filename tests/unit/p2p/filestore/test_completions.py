@@ -63,7 +63,7 @@ async def test_result_names_the_absent_node_after_a_bounded_wait_and_the_next_do
 
 
 async def test_node_that_is_cut_off_waits_for_as_long_as_that_lasts(worker):
-    """Such a node suspects nobody, so gossip still lists the others as alive."""
+    """Such a node suspects no other, so gossip still lists the others as alive."""
 
     async def unreachable(node, path, body):
         raise LinkBroken(f"{node} cannot be reached")

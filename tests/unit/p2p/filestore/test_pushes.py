@@ -152,7 +152,7 @@ async def test_broken_bundle_for_the_last_node_does_not_leave_its_trees_with_one
     assert await sender.targets("ab", "n2") == ["n3", "n3"]
 
 
-async def test_tree_also_goes_to_a_far_node_and_nobody_waits_for_that(sender):
+async def test_tree_also_goes_to_a_far_node_and_its_job_does_not_wait_for_that(sender):
     sender.cluster.network.observe_round_trip("n3", 0.1)
     sender.frozen.add("n3")
     assert await sender.targets("a") == ["n2"]

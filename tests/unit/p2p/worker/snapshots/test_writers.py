@@ -163,13 +163,13 @@ def test_pauses_widen_from_the_holders_of_the_files_and_never_reach_a_process_th
         holder, launcher = (stack.enter_context(started(RUNS_WHEN_ASKED, stderr=log)) for _ in range(2))
         writer = stack.enter_context(started(WRITES_WHEN_ASKED, cwd=attempt.out))
         runner, foreign = (stack.enter_context(started(RUNS_WHEN_ASKED)) for _ in range(2))
-        everybody = (holder, launcher, writer, runner, foreign)
-        for process in everybody:
+        processes = (holder, launcher, writer, runner, foreign)
+        for process in processes:
             stack.callback(process.kill)
         wait_until(lambda: "pipe" in Path(f"/proc/{launcher.pid}/wchan").read_text())
         choice = PauseChoice(
             JobWriters(
-                lambda: [read_stat(process.pid) for process in everybody],
+                lambda: [read_stat(process.pid) for process in processes],
                 may_be_foreign=lambda pid: pid == foreign.pid,
             )
         )
