@@ -180,6 +180,8 @@ FOLLOWED_WENT_BACK = _kind(
 FOLLOWED_NOT_KEPT = _kind(
     "followed_not_kept", FILES_NOT_KEPT.prefix, "Some files in the followed folder `path` are not kept.", _FILES
 )
+NOT_PUBLISHED = _kind("not_published", "", "The job has not published `name`. `reason`: publish_if, stale or dropped.")
+STALE_PUBLICATION = _kind("stale_publication", "", "The job has published `name`, although what it read is outdated.")
 MORE_MEMBERS = _kind("more_members", "", "More ranks or runs have warnings than are listed.")
 OTHER = _kind("other", "", "An earlier release reported a text that has no code.")
 LISTED_EXIT_CODE = _kind("listed_exit_code", "", "The exit code is final, by `rule`.", Trait.ENDS_RETRIES)

@@ -1,19 +1,21 @@
 """Keeps the queue stocked and training loops running, as configured in the jobs.yaml that is in force.
 
 `coordination.leader.auto_submit.population` decides which jobs are missing, and this module submits them.
-`coordination.leader.auto_submit.training_loops` runs the loops. `Populator` runs inside a node, and
+`coordination.leader.auto_submit.training_loops` runs the loops, and `coordination.leader.keeper` applies
+`keep`. `Populator` runs inside a node, and
 `get_queue_populator()` gives operators access to it from any process.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import secrets
 import threading
-from collections import defaultdict
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from http import HTTPStatus
-from typing import Annotated, Any
+from typing import Annotated
 
 from typing_extensions import TypedDict
 
@@ -24,9 +26,9 @@ from coordination.errors import InvalidInput, Refused
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.training_loops import name_of
 from coordination.leader.auto_submit.population import KindCounts, PopulatorTarget, Wanted, targets, wanted
+from coordination.leader.auto_submit.standing import Standing
 from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
 from coordination.leader.dispatcher import Dispatcher
-from coordination.reads.reader import QueueReader
 from coordination.responses import At, says
 
 WAIT_SECONDS = 0.01
@@ -80,6 +82,9 @@ class Populator:
         self._rejected: set[str] = set()  # the kinds whose jobs cannot be submitted
         self._paused: set[str] = set()  # the kinds whose jobs all fail
         self._failed_earlier: dict[str, int] | None = {}  # under earlier definitions, by kind; None: not counted yet
+        self._changed_ms = 0  # when this leader last saw the definition change
+        self._troubles: dict[str, tuple[str, ...]] = {}  # the problems of single series, by kind
+        self._trigger_changes = 0  # the queue's, when a job last completed or a version was put
         dispatcher.definitions.on_change.append(self._forget_failures)
 
     @property
@@ -102,10 +107,25 @@ class Populator:
         self.loops.on_ready = callback
         self._dispatcher.definitions.on_change.append(callback)
 
+        def check_triggers(_job: str = "") -> None:
+            changes = self._dispatcher.state.trigger_changes
+            if changes != self._trigger_changes:
+                self._trigger_changes = changes
+                if any(kind.trigger for kind in self._dispatcher.kinds.by_name.values()):
+                    callback()
+
+        self._dispatcher.hooks.job_completed.append(check_triggers)
+        self._dispatcher.hooks.files_put.append(check_triggers)
+
     def _forget_failures(self) -> None:
         """A new definition may be the fix for a paused kind, which must not wait for an hour."""
         if self.leads:
             self._failed_earlier = None
+            self._changed_ms = self._dispatcher.now_ms()
+
+    async def apply_keep(self) -> None:
+        """For a populator that is switched off, because schedules still submit jobs. Populating includes this."""
+        await self._dispatcher.keeper.run()
 
     async def populate_by_itself(self) -> int:
         """The periodic form of `populate`. `health` reports the kinds that it cannot submit."""
@@ -125,14 +145,19 @@ class Populator:
             self._filling.release()
 
     async def _populate(self, *, force: bool, by_hand: bool) -> int:
+        if self.leads:
+            await self._dispatcher.keeper.run(at_once=by_hand)
         added = await self.loops.turn(force=force)
-        counts = await self._counts()
         kinds = self._dispatcher.kinds
+        counts = await self._counts()
         errors = []
         for want in wanted(kinds, counts, force=force, totals=self._totals):
             if kinds is not self._dispatcher.kinds:
                 break  # the next turn follows immediately
             if not by_hand and self._missing_package(kinds.by_name[want.kind]):
+                continue
+            if upgrade := self._dispatcher.keeper.awaited_upgrade(want.kind):
+                self._note(want.kind, f"waits, because {upgrade}", is_paused=True)
                 continue
             try:
                 added += await self._submit(want)
@@ -144,6 +169,7 @@ class Populator:
                 errors.append(error)
             else:
                 self._note(want.kind, want.why, is_paused=want.is_paused)
+                self._troubles[want.kind] = want.problems
         self._count_added(added)
         if errors and by_hand:
             raise errors[0]
@@ -153,12 +179,15 @@ class Populator:
         if not want.jobs:
             return 0
         key = f"populator-{secrets.token_hex(12)}"
-        answer = await self._dispatcher.submitter.submit(want.jobs, batch=True, key=key, digest="", user="populator")
+        answer = await self._dispatcher.submitter.submit(
+            want.jobs, batch=True, key=key, digest="", user="populator", by="populator"
+        )
         self._added_at[want.kind] = self._dispatcher.mono_ms()
         return sum(answer["created"])
 
     def _note(self, kind: str, why: str, *, is_rejected: bool = False, is_paused: bool = False) -> None:
         self._why[kind] = why
+        self._troubles.pop(kind, None)
         self._rejected.discard(kind)
         self._paused.discard(kind)
         if is_rejected:
@@ -174,33 +203,21 @@ class Populator:
             self._added.append((now, added))
 
     async def _counts(self) -> dict[str, KindCounts]:
-        minute = self._dispatcher.now_ms() // 60_000 - 59
-
-        def read(reader: QueueReader) -> tuple[Any, ...]:
-            return reader.counts(), reader.ends_since(minute), reader.totals()
-
-        counts, ends, totals = await self._dispatcher.ask(read)
-        unfinished: defaultdict[str, int] = defaultdict(int)
-        for state, kind, _group, n in counts:
-            if state in ("waiting", "pending", "claimed", "running"):
-                unfinished[kind] += n
-        hour: defaultdict[tuple[str, str], int] = defaultdict(int)
-        for _minute, kind, what, n in ends:
-            hour[(kind, what)] += n
-        now = self._dispatcher.mono_ms()
-        failed_ever = {kind: n for (kind, what), n in totals.items() if what == "failed"}
+        dispatcher, applied = self._dispatcher, self._dispatcher.definitions.applied
+        changed_ms = max(self._changed_ms, applied.at_ms if applied else 0)
+        standing = Standing(dispatcher.kinds, dispatcher.now_ms(), changed_ms, dispatcher.keeper.held)
+        counts, failed_ever = await dispatcher.ask(standing.read)
         if self._failed_earlier is None:
             self._failed_earlier = failed_ever
-        failed_since = {kind: n - self._failed_earlier.get(kind, 0) for kind, n in failed_ever.items()}
+        now = dispatcher.mono_ms()
         return {
-            kind: KindCounts(
-                unfinished=unfinished[kind],
-                submitted_ever=totals.get((kind, "submitted"), 0),
-                completed_hour=hour[(kind, "completed")],
-                failed_hour=min(hour[(kind, "failed")], failed_since.get(kind, 0)),
-                since_added=(now - self._added_at[kind]) / 1000 if kind in self._added_at else float("inf"),
+            kind: replace(
+                found,
+                failed_hour=min(found.failed_hour, failed_ever.get(kind, 0) - self._failed_earlier.get(kind, 0)),
+                # The queue has no such time while a voter runs an older release.
+                since_added=min(found.since_added, (now - self._added_at.get(kind, -math.inf)) / 1000),
             )
-            for kind in self._dispatcher.kinds.by_name
+            for kind, found in counts.items()
         }
 
     async def health(
@@ -224,7 +241,7 @@ class Populator:
                 "items_added_hour": sum(n for at, n in self._added if at > hour),
                 "enabled": self.enabled,
                 "kinds": self._reasons(halt if self._is_switched_on else SWITCHED_OFF),
-                "problems": self._problems(self._rejected | self._paused),
+                "problems": [*self._problems(self._rejected | self._paused), *self._problems_of_series()],
                 "definition": self._dispatcher.definitions.origin,
                 "targets": kind_targets,
                 "last_error": self.last_error,
@@ -270,6 +287,14 @@ class Populator:
         stalled = [f"kind {name}: {self._why[name]}" for name in sorted(stalled_kinds & populated.keys())]
         failed = [f"the last attempt failed: {self.last_error}"] if self.last_error else []
         return [*failed, *self.loops.paused, *stalled]
+
+    def _problems_of_series(self) -> list[str]:
+        """Also about the series that only loops and schedules submit."""
+        kinds = self._dispatcher.kinds.by_name
+        populated = {name for name in self._troubles if self.enabled and name in kinds and kinds[name].populate}
+        problems = [f"kind {name}: {trouble}" for name in sorted(populated) for trouble in self._troubles[name]]
+        held = self._dispatcher.keeper.held.values()
+        return problems + [f"kind {kind}: waits, because {why}" for kind, why in held if kind not in populated]
 
     def warnings_about(self, kinds: Kinds) -> list[str]:
         """What would keep it from doing as a new definition says."""

@@ -119,6 +119,7 @@ class AnyRecord(_Sources, total=False):
     git: GitState | None
     rerun_of: str | None
     publish: str | None
+    publish_if: str | dict[str, dict[str, float]] | None
     output_paths: list[str]
     resume_with: list[str]
     restore: Literal["all", "own"]

@@ -18,7 +18,7 @@ _AFFECTS = {key: DECLARED[name].affects for key, name in STORED.items()}
 SETTINGS = (*(key for key, what in _AFFECTS.items() if what is Affects.RUN), "own_limit", "one_cpu", "given")
 # The keys of a spec that do not affect a job's outputs. Any other key counts, so a new field never gives stale results.
 NOT_IN_KEY = {key for key, what in _AFFECTS.items() if what is Affects.NOTHING}
-NOT_IN_KEY |= {*SETTINGS, "template", "publisher", "awaits", "indirect", images.BATCH}
+NOT_IN_KEY |= {*SETTINGS, "template", "publisher", "awaits", "indirect", "series", images.BATCH}
 NOT_IN_KEY |= {"untrusted_attempts", "untrusted_input", "untrusted_author", "untrusted_component"}
 PREFIX = "cache:"  # of the unique key of a job with `cache`
 TRACE_VARIABLE = "TRACEPARENT"  # differs in each request
@@ -31,7 +31,7 @@ def key_of(spec: Mapping[str, Any], array: str) -> str:
     parts = {key: value for key, value in spec.items() if key not in NOT_IN_KEY}
     parts["env"] = {name: text for name, text in spec.get("env", {}).items() if name != TRACE_VARIABLE}
     parts["inputs"] = {
-        path: one.get("root") or [one["name"], *sorted(one["published_by"])]
+        path: one.get("root") or [one["name"], *sorted(one.get("published_by", ()))]
         for path, one in spec.get("inputs", {}).items()
     }
     parts["depends_on"] = sorted(set(spec.get("depends_on", ())))

@@ -17,7 +17,7 @@ from coordination.jobs.fields import DEFAULTS
 from coordination.jobs.job import JobSpec
 from coordination.jobs.names import shortened_list
 from coordination.jobs.requirements import Requires
-from coordination.jobs.values import environment_files
+from coordination.jobs.values import choices, environment_files
 
 
 def _of_fields(model: type[JobSpec | Requires]) -> dict[str, tuple[Any, Feature]]:
@@ -40,8 +40,9 @@ _OF_COMMANDS = [  # see `of_command`
     Feature("home_program", "~ in the path of the program", level=7, all_voters=False),
 ]
 _LOCK_FILES = Feature("lock_files", "poetry.lock, pylock.toml, setup.py and other newer environment files", level=19)
+LATE_INPUTS = Feature("late_inputs", "inputs that are chosen when a job starts", level=32)
 _OF_SAVED_FILES = {"checkpoints": "checkpoint_files", "snapshots": "snapshots"}  # by key: what earlier attempts saved
-FEATURES = {feature.name: feature for feature in (*_OF_FIELDS, *_OF_COMMANDS, _LOCK_FILES)}
+FEATURES = {feature.name: feature for feature in (*_OF_FIELDS, *_OF_COMMANDS, _LOCK_FILES, LATE_INPUTS)}
 
 # Advertised like a feature, but no job waits for it: a gang gets a key only if all its members can use one.
 GANG_KEY = "gang_key"
@@ -119,11 +120,18 @@ def needed_by(job: Mapping[str, Any]) -> frozenset[str]:
                     needed.add(feature.name)
     if "environments" in needed and environment_files.is_newer(job.get("environment") or ""):
         needed.add(_LOCK_FILES.name)
+    if "files" in needed and any(map(_is_late, (job.get("inputs") or {}).values())):
+        needed.add(LATE_INPUTS.name)
     if "images" in needed:
         needed.add(ENGINE_GPUS if requires.get("gpus") else ENGINE)
     if "trusted_only" in needed:
         needed.add(TRUSTED)
     return frozenset(needed)
+
+
+def _is_late(given: str | Mapping[str, Any]) -> bool:
+    """Whether an input, as it is submitted or stored, is chosen when its job starts."""
+    return choices.is_late(given) if isinstance(given, str) else "choice" in given
 
 
 def of_node(runner_fields: Collection[str]) -> frozenset[str]:

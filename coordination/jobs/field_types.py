@@ -11,8 +11,7 @@ from config import secret_names
 from config.units import LATEST, listed, mib, moment, seconds
 from config.urls import check_http_url, default_path
 from coordination.jobs.experiments import halving
-from coordination.jobs.values import grid_syntax, image_paths, output_paths
-from coordination.jobs.values.file_names import split_version
+from coordination.jobs.values import grid_syntax, image_paths, name_params, output_paths
 from coordination.jobs.values.indexes import parse
 
 MAX_ARGUMENT_BYTES = 131_071  # Linux MAX_ARG_STRLEN without its NUL; execve rejects longer arguments
@@ -225,7 +224,7 @@ def _inside_or_all(path: str) -> str:
 
 def _input_name(text: str) -> str:
     if "://" not in text:
-        split_version(text)
+        name_params.check_input_template(text)
     check_http_url(text)
     return text
 
@@ -289,6 +288,12 @@ DependencyPattern = Annotated[
 ]
 InputName = Annotated[
     str, Field(min_length=1, max_length=2_000), AfterValidator(plain_text), AfterValidator(_input_name)
+]
+_NAME_STEP = r"[A-Za-z0-9{][A-Za-z0-9._{}-]*"
+NameTemplate = Annotated[
+    str,
+    Field(json_schema_extra={"pattern": f"^{_NAME_STEP}(/{_NAME_STEP})*$"}),
+    AfterValidator(name_params.check_name_template),
 ]
 SecretName = Annotated[str, AfterValidator(_secret_name)]
 LinkTarget = Annotated[Text, Field(max_length=4_095, pattern="^/")]

@@ -44,6 +44,7 @@ class JobSpec(DeclaredFields, defer_build=False):
 
 
 def _check_pipeline(job: JobSpec) -> None:
+    _check_needs(job, "publish")
     sources = getattr(job, "from")
     if sources and (both := sources.keys() & job.inputs.keys()):
         raise ValueError(f"from: {min(both)[:80]!r} is also the path of an input")
@@ -69,6 +70,8 @@ def _check_cache(job: JobSpec) -> None:
         raise ValueError("cache: cannot detect changes to a directory on the node; upload it with --working-dir")
     if any("://" in name for name in job.inputs.values()):
         raise ValueError("cache: cannot detect changes behind a URL; store the files with `p2pctl files put`")
+    if job.publish_if is not None:
+        raise ValueError("cache: cannot be combined with publish_if, because a reused job is not judged again")
     if job.samples is not None and job.seed is None:
         raise ValueError("cache: samples differ in each submission unless there is a seed; give one")
     if job.unique_key is not None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, BeforeValidator, Field
+from pydantic import AfterValidator, BeforeValidator, Field, WithJsonSchema
 
 from config import secret_names
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
@@ -29,6 +29,7 @@ from coordination.jobs.field_types import (
     InputPlace,
     KindName,
     LinkTarget,
+    NameTemplate,
     Number,
     OutputPath,
     Root,
@@ -52,9 +53,7 @@ from coordination.jobs.field_types import (
 )
 from coordination.jobs.limits import ENV_NAME, MAX_STDIN_CHARS
 from coordination.jobs.requirements import Requires
-from coordination.jobs.values import image_paths, images, output_paths, resume_arguments, services
-from coordination.jobs.values.file_names import NAME as FILE_NAME
-from coordination.jobs.values.file_names import check_name
+from coordination.jobs.values import image_paths, images, output_paths, publish_if, resume_arguments, services
 from coordination.jobs.values.indexes import MAX_MEMBERS
 from coordination.jobs.values.notify import normalize as normalize_notify
 from coordination.jobs.values.sources import MAX_SOURCES, by_path, is_in_place
@@ -65,7 +64,13 @@ _ReadyPath = Annotated[
     AfterValidator(services.check_ready_path),
 ]
 _UserName = Annotated[str, Field(min_length=1, max_length=MAX_USER_CHARS), AfterValidator(printable)]
-_Published = Annotated[str, Field(json_schema_extra={"pattern": f"^{FILE_NAME.pattern}$"}), AfterValidator(check_name)]
+_BOUNDS = {"type": "object", "propertyNames": {"enum": ["min", "max"]}, "additionalProperties": {"type": "number"}}
+_THRESHOLDS = {"type": "object", "additionalProperties": {"anyOf": [{"type": "number"}, _BOUNDS]}}
+_Condition = Annotated[
+    str | dict[str, dict[str, float]],
+    BeforeValidator(publish_if.normalized),
+    WithJsonSchema({"anyOf": [{"type": "string", "enum": [publish_if.HAS_OUTPUTS]}, _THRESHOLDS]}),
+]
 
 
 def _has_paths(outputs: list[Any]) -> bool:
@@ -183,7 +188,8 @@ class DeclaredFields(StrictModel, defer_build=True):
         False,
         route=Route.RECORD,
         feature=Feature("cache", "cached steps", level=12),
-        checked="there is no `unique_key`, no `cwd` on the node, no URL input, and no `samples` without a `seed`",
+        checked="there is no `unique_key`, no `cwd` on the node, no URL input, no input that is chosen at the "
+        "start, no `publish_if`, and no `samples` without a `seed`",
     )
     not_before: Annotated[Number, BeforeValidator(unix_seconds), Field(ge=0, le=LATEST), TIME_SCHEMA] | None = (
         job_field(
@@ -414,13 +420,14 @@ class DeclaredFields(StrictModel, defer_build=True):
         about_array="the job that the array was derived from",
     )
     inputs: Annotated[dict[InputPlace, InputName], BeforeValidator(inputs_by_path)] = job_field(
-        "files to place in the job's folder, by path: a name, `name@3` for that version, or a URL; a list puts each at "
-        "the path of its name",
+        "files to place in the job's folder, by path: a name, `name@3` for that version, or a URL; `name@latest`, "
+        "`name@TAG`, `name@last2000`, `name@last30d` and `name@new` are chosen when the job starts; `{param}` in a "
+        "name is replaced; a list puts each at the path of its name",
         dict,
         max_length=100,
         json_schema_extra={"x-or": [{"type": "array", "items": {"type": "string"}}, {"type": "string"}]},
         feature=_FILES,
-        checked="the named files exist",
+        checked="the named files exist, unless they are `@latest` or a window; the kind of `@new` has `populate.after`",
         in_array=True,
         in_shell=True,
     )
@@ -441,12 +448,22 @@ class DeclaredFields(StrictModel, defer_build=True):
         "node",
         in_shell=True,
     )
-    publish: _Published | None = job_field(
-        "a file name; when the job completes, its outputs become the newest version of that name, unless they equal it",
+    publish: NameTemplate | None = job_field(
+        "a file name, in which `{param}` is replaced; when the job completes, its outputs become the newest version "
+        "of that name, unless they equal it",
         route=Route.RECORD,
         feature=Feature("publish_outputs", "publishing outputs", level=12),
         per_request=True,
         checked="the name does not belong to another user; the job is neither an array nor a gang",
+        affects=Affects.NOTHING,
+    )
+    publish_if: _Condition | None = job_field(
+        "thresholds on the job's result or metrics that must all hold for `publish`: a number is a minimum, and "
+        "`{max: 0.3}` a maximum; or `has_outputs`, for a job that may leave none",
+        route=Route.RECORD,
+        feature=Feature("publish_if", "conditional publishing", level=32),
+        checked="there is a `publish`; each threshold is a finite number",
+        needs=("publish", "decides whether the job publishes, and there is no publish"),
         affects=Affects.NOTHING,
     )
     outputs: Annotated[list[OutputPath], BeforeValidator(one_or_many)] = job_field(

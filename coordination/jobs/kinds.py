@@ -7,25 +7,29 @@ add.
 from __future__ import annotations
 
 import difflib
+import math
 import os
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from copy import copy
+from itertools import islice, product
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
-from pydantic import Field, create_model
+from pydantic import Field, create_model, model_validator
 
 from config import documents, typed, units
 from config.documents import Unreadable
 from coordination.errors import InvalidInput
 from coordination.jobs import fields, kind_programs
-from coordination.jobs.field_types import Argument, Number, Scalar, ShortWord, StrictModel, Text, Whole
+from coordination.jobs.field_types import Argument, NameTemplate, Number, Scalar, ShortWord, StrictModel, Text, Whole
 from coordination.jobs.grids import param_text
 from coordination.jobs.job import JobSpec
 from coordination.jobs.limits import MAX_SCHEDULES
 from coordination.jobs.schedules import Schedule
+from coordination.jobs.series import Series
 from coordination.jobs.training_loops import LoopName, TrainingLoop
+from coordination.jobs.values import name_params
 from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.indexes import PLACEHOLDER
 
@@ -33,14 +37,21 @@ FILE_NAME = "jobs.yaml"
 MAX_APPLIED_BYTES = 256 << 10  # an applied file is one entry of the journal
 MAX_TIMEOUT_SECONDS = 3650 * 86_400  # ten years: effectively unlimited, yet fits a database in ms
 RETRY_FIELDS = ("max_attempts", "retry_backoff_seconds")  # progress overrides their defaults, but no given value
-_PLACEHOLDER = re.compile(r"\{([A-Za-z_][A-Za-z0-9_]*)\}")
+MAX_TRIGGERS = 1_000  # of one kind
+MAX_KEPT = 100_000
+_PLACEHOLDER = name_params.PLACEHOLDER
 _STEP = re.compile(r"\[([0-9]+)\]|([^.\[\]]+)")
 
 
 class Populate(StrictModel):
     """Automatic submission of the jobs of one kind."""
 
-    pending: Whole = Field(..., ge=0, le=100_000, description="number of unfinished jobs to keep in the queue")
+    pending: Whole = Field(0, ge=0, le=100_000, description="number of unfinished jobs to keep in the queue")
+    after: dict[NameTemplate, Annotated[Whole, Field(ge=1, le=MAX_KEPT)]] = Field(
+        default_factory=dict,
+        max_length=100,
+        description="instead of `pending`: submit one job when each of these names has this many unused versions",
+    )
     total: Whole | None = Field(None, ge=0, description="total number of jobs to submit; null: no limit")
     every_seconds: Number = Field(0.0, ge=0, description="minimum interval between two refills of this kind")
     vary: dict[ShortWord, Annotated[list[Scalar], Field(min_length=1)]] = Field(
@@ -48,12 +59,24 @@ class Populate(StrictModel):
     )
     seed_param: ShortWord | None = Field(None, description="param that gets a new integer in each job")
 
+    @model_validator(mode="after")
+    def _has_one_rule(self) -> Populate:
+        if not self.after and "pending" not in self.model_fields_set:
+            raise ValueError("pending: is required, unless there is `after`")
+        if self.after and "pending" in self.model_fields_set:
+            raise ValueError("pending: cannot be combined with `after`, which never has two jobs at a time")
+        combinations = math.prod(len({*map(param_text, values)}) for values in self.vary.values())
+        if self.after and combinations > MAX_TRIGGERS:
+            raise ValueError(f"vary: has {combinations:,} combinations, and the limit with `after` is {MAX_TRIGGERS:,}")
+        return self
+
 
 _defaults: dict[str, Any] = {
     name: (fields.type_if_set(name), Field(default, description=JobSpec.model_fields[name].description))
     for name, default in fields.KIND_DEFAULTS.items()
 }
 _JobDefaults: Any = create_model("JobDefaults", __base__=StrictModel, **_defaults, **kind_programs.declarations())
+_INHERITED = {"working_dir", *kind_programs.FIELDS, *kind_programs.SETTINGS}
 
 
 class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at run time
@@ -77,11 +100,59 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
         None, description="fraction of total usage below which this kind has precedence within its group"
     )
     populate: Populate | None = Field(None, description="automatic submission of this kind; null: off")
+    keep: Annotated[Whole, Field(ge=1, le=MAX_KEPT)] | None = Field(
+        None,
+        description="number of published versions, of completed jobs and of failed jobs to keep, among those of the "
+        "populator, loops and schedules; older ones are deleted; null: all",
+    )
+
+    if TYPE_CHECKING:  # those of the base class's fields that other modules read
+        group: str = Field(default_factory=str)
+        inputs: dict[str, str] = Field(default_factory=dict)
+        outputs: list[str] = Field(default_factory=list)
+        publish: str | None = None
+        publish_if: object = None
+
+    @property
+    def trigger(self) -> Mapping[str, int]:
+        """Its `populate.after`, which may be empty."""
+        return self.populate.after if self.populate is not None else {}
 
     @property
     def placeholders(self) -> set[str]:
-        """The params that its command uses."""
-        return {name for part in self.command or () for name in _PLACEHOLDER.findall(part)}
+        """The params that its command and its names of files use."""
+        in_command = {name for part in self.command or () for name in _PLACEHOLDER.findall(part)}
+        return in_command | self.params_of_names
+
+    @property
+    def params_of_names(self) -> set[str]:
+        names = (*self.inputs.values(), self.publish or "", *self.trigger)
+        return {param for name in names for param in name_params.params_in(name)}
+
+    def param_texts(self, params: Mapping[str, Any]) -> dict[str, str]:
+        """These params and the defaults of the others, as they appear in commands and names."""
+        return {name: param_text(value) for name, value in {**self.params, **params}.items()}
+
+    def combinations(self, only: Collection[str] | None = None) -> list[dict[str, Any]]:
+        """The first `MAX_TRIGGERS` distinct combinations of its `vary`, or of `only` these of its params."""
+        varied = self.populate.vary if self.populate is not None else {}
+        names = sorted(name for name in varied if only is None or name in only)
+        distinct = ({param_text(value): value for value in varied[name]}.values() for name in names)
+        return [dict(zip(names, values, strict=True)) for values in islice(product(*distinct), MAX_TRIGGERS)]
+
+    def series(self, name: str, params: Mapping[str, Any]) -> Series:
+        """The series of a job with these params. `name` is that of the kind."""
+        texts = self.param_texts(params)
+        varied = self.populate.vary if self.populate is not None else {}
+        return Series(name, tuple(sorted((param, texts[param]) for param in varied if param in texts)))
+
+    def trigger_of(self, series: Series) -> dict[str, int]:
+        """Its `trigger`, with the params filled in. Raises InvalidInput."""
+        texts = self.param_texts(dict(series.params))
+        try:
+            return {name_params.filled_name(name, texts): least for name, least in self.trigger.items()}
+        except ValueError as error:
+            raise InvalidInput("populate.after", str(error)) from None
 
 
 class Catalogue(StrictModel):
@@ -122,7 +193,7 @@ class Kinds:
         self.programs = {
             name: program
             for name, kind in self.by_name.items()
-            if (program := kind.model_dump(include={"working_dir", *kind_programs.FIELDS}, exclude_defaults=True))
+            if (program := kind.model_dump(include=_INHERITED, exclude_defaults=True))
         }
         self.text = ""  # of the file, as it was written
         self.path: Path | None = None  # of the file, unless it was applied
@@ -197,7 +268,7 @@ class Kinds:
         if (program := self.programs.get(name)) is None:
             return body
         withheld, own = kind_programs.withheld(body, program, kind_has_command=self.by_name[name].command is not None)
-        if lacking := ", ".join(sorted(withheld - (body.keys() - {"working_dir"}))):
+        if lacking := ", ".join(sorted(withheld - (body.keys() - {"working_dir"}) - {"publish_if"})):
             remedy = f"to run the kind as it is: p2pctl submit --kind {name}"
             warn([f"kind: the job has its own {own}, so it does not get the kind's {lacking}; {remedy}"])
         program = {field: value for field, value in program.items() if field not in withheld}

@@ -113,7 +113,11 @@ class Input(TypedDict):
     """Input files that are placed in a job's folder."""
 
     name: NotRequired[str]
-    version: NotRequired[Annotated[int, says("0 until the jobs in `published_by` have finished")]]
+    version: NotRequired[Annotated[int, says("the newest that the job gets; 0: none, or not chosen yet")]]
+    choice: NotRequired[Annotated[str, says("what follows `@` if it is chosen at the start, such as `last2000`")]]
+    versions: NotRequired[Annotated[str, says("the chosen ones, such as `7` or `51-1200+1202-2050`; empty: none")]]
+    count: NotRequired[Annotated[int, says("the number of `versions`")]]
+    was_newest: NotRequired[Annotated[bool, says("in a job of `populate.after`: the input was a plain name")]]
     published_by: NotRequired[Annotated[list[str], says("the dependencies that publish this name")]]
     root: NotRequired[Annotated[str, says("digest of the file listing")]]
     url: NotRequired[str]

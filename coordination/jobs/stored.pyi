@@ -79,6 +79,7 @@ class SpecFields(TypedDict, total=False):
     git: GitState
     rerun_of: str
     publish: str
+    publish_if: str | dict[str, dict[str, float]]
     output_paths: list[str]
     resume_with: list[str]
     restore: Literal["all", "own"]
@@ -127,6 +128,7 @@ class RecordFields(TypedDict):
     git: GitState | None
     rerun_of: str | None
     publish: str | None
+    publish_if: str | dict[str, dict[str, float]] | None
     output_paths: list[str]
     resume_with: list[str]
     restore: Literal["all", "own"]

@@ -55,6 +55,7 @@ class Hooks:
 
     job_waits: list[Callable[[], None]] = field(default_factory=list)  # see `WaitingJobs.wake_due`
     job_completed: list[Callable[[str], None]] = field(default_factory=list)
+    files_put: list[Callable[[], None]] = field(default_factory=list)  # a user has added a version
     missing_files_changed: list[Callable[[], None]] = field(default_factory=list)
     # Each gets the distinct (user, `notify`) of a submission, and returns more fields for the response.
     describe_notify: list[Callable[[Iterable[tuple[str | None, tuple[str, ...]]]], Mapping[str, Any]]] = field(

@@ -27,6 +27,7 @@ from coordination.leader.files.holders import FileHolders
 from coordination.leader.grants import Grants
 from coordination.leader.hangs import Hangs
 from coordination.leader.heartbeats import Heartbeats
+from coordination.leader.keeper import Keeper
 from coordination.leader.leases import Lease, LeaseTable
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.operator_commands import OperatorCommands
@@ -82,6 +83,7 @@ class Dispatcher(LeaderCore):
         self.files = FileHolders(self.hooks.missing_files_changed)
         self.waiting.components = Admission(self)
         self.following = Following(self)
+        self.keeper = Keeper(self)
         self.grants = Grants(self, self.following.roots)
         self.snapshots = SnapshotRecorder(self, self._note_snapshot)
 

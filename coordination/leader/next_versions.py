@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection
 
+from coordination.jobs.records import Input
+from coordination.jobs.values.choices import LATEST
 from coordination.leader.core import LeaderCore
 from coordination.queue.specs import parsed
 from coordination.reads.reader import QueueReader
@@ -26,7 +28,15 @@ async def next_versions(leader: LeaderCore, worker: str, names: Collection[str])
 
     def count_jobs(reader: QueueReader) -> Counter[str]:
         inputs = (given for spec in reader.pending_specs(numbers) for given in parsed(spec).get("inputs", {}).values())
-        return Counter(given["root"] for given in inputs if given.get("name") in names and given.get("root"))
+        return Counter(filter(None, (_root_of(given, reader) for given in inputs if given.get("name") in names)))
 
     counts = await leader.ask(count_jobs)
     return [root for root, count in counts.items() if count >= LEAST_JOBS][:MOST_VERSIONS]
+
+
+def _root_of(given: Input, reader: QueueReader) -> str:
+    """The tree that a pending job would get now, or "" if that is not a single one."""
+    if given.get("choice") == LATEST and "versions" not in given:
+        newest = reader.files.find(given["name"], 0)
+        return newest.root if newest else ""
+    return given.get("root", "")

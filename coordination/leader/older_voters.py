@@ -23,9 +23,16 @@ def check_jobs(jobs: Sequence[c.NewJob], level: int, voters_below: Callable[[int
     for name in features.beyond(level, needed):
         feature = features.FEATURES[name]
         if feature.all_voters:
-            if voters := voters_below(feature.level):
-                raise Refused(409, features.upgrade_first(name, voters))
-            raise Refused(503, f"it is not known yet whether every voter supports {feature.description}")
+            check_level(feature.level, feature.description, level, voters_below)
+
+
+def check_level(needed: int, what: str, level: int, voters_below: Callable[[int], Sequence[str]]) -> None:
+    """Like `check_jobs`, for anything that needs a level. `what` completes "support for"."""
+    if level >= needed:
+        return
+    if voters := voters_below(needed):
+        raise Refused(409, features.upgrade_first(what, voters))
+    raise Refused(503, f"it is not known yet whether every voter supports {what}")
 
 
 def has_files(item: c.AttemptDone) -> bool:

@@ -805,6 +805,9 @@ def for_worker(job: Claimed, gpus: Iterable[str]) -> dict[str, Any]:
         sent |= {"cuda_devices": "index", "switched_to_indexes": True}
     if job.repeated_for:
         sent |= repetitions.fields_of(job.repeated_for)
+    if job.windows:
+        windows = {path: sent["inputs"][path] | {"window": window} for path, window in job.windows.items()}
+        sent["inputs"] = sent["inputs"] | windows
     if job.saved:
         sent["checkpoints"] = [saved._asdict() for saved in job.saved]
     if job.snapshots:

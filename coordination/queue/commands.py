@@ -63,8 +63,9 @@ OPEN_HOSTS = 29  # `Release.untrusted_code`; a leader of a lower level would als
 KEPT_COUNTS = 30  # `Ruling.keeps_count`
 FLAWS = 30  # `KeepSnapshots.knows_flaws`
 SITE_SNAPSHOTS = 31  # `KeepSnapshots.also_keeps`
+SERIES = 32  # `coordination.queue.versions`
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(SITE_SNAPSHOTS, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(SERIES, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5, "untrusted_code": OPEN_HOSTS},
@@ -78,9 +79,16 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "Expire": {"rulings": RULINGS},
     "Lapse": {"may_return": 2, "may_have_started": UNCONFIRMED},
     "Began": {"checkpoint": 2, "saved": FILES},
-    "Finish": {"inherits": 2, "gang_warnings": 7, "late_outputs": SNAPSHOTS, "rulings": RULINGS, "projects": PROJECTS},
-    "PutFiles": {"user": TEAMS, "only_own": TEAMS},
-    "DropFiles": {"user": TEAMS, "only_own": TEAMS},
+    "Finish": {
+        "inherits": 2,
+        "gang_warnings": 7,
+        "late_outputs": SNAPSHOTS,
+        "rulings": RULINGS,
+        "projects": PROJECTS,
+        "lineage": SERIES,
+    },
+    "PutFiles": {"user": TEAMS, "only_own": TEAMS, "numbers_once": SERIES, "job": SERIES},
+    "DropFiles": {"user": TEAMS, "only_own": TEAMS, "by_hand": SERIES},
     "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
     "KeepSnapshots": {"by_attempt": RESUMING, "ranks": RANKING, "knows_flaws": FLAWS, "also_keeps": SITE_SNAPSHOTS},
     "Ruling": {"switches_snapshot": RANKING, "keeps_count": KEPT_COUNTS},
@@ -377,6 +385,8 @@ class Finish:
     results are rejected. It also publishes those of a preempted attempt.
 
     `projects` publishes the project trees that `AttemptDone.outputs` names.
+
+    `lineage` publishes with `PutFiles.numbers_once` and `PutFiles.job`, and warns if the job's start was stale.
     """
 
     at_ms: int
@@ -386,6 +396,7 @@ class Finish:
     late_outputs: bool = False
     rulings: tuple[Ruling, ...] = ()
     projects: bool = False
+    lineage: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -706,7 +717,10 @@ class PutFiles:
     fields are updated. Versions beyond the newest `keep` are dropped (0 keeps all).
 
     `user` becomes the owner of a new name. With `only_own`, the command is rejected if the name exists and `user` is
-    not its owner."""
+    not its owner.
+
+    With `numbers_once`, a new version never gets the number of a dropped one, and equal content keeps its date. `job`
+    is the job whose outputs the tree is."""
 
     at_ms: int
     name: str
@@ -719,17 +733,32 @@ class PutFiles:
     keep: int
     user: str = ""
     only_own: bool = False
+    numbers_once: bool = False
+    job: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class DropFiles:
-    """Drops one version of a name, or all versions if `version` is 0. `only_own` is as in `PutFiles`."""
+    """Drops one version of a name, or all versions if `version` is 0. `only_own` is as in `PutFiles`. With
+    `by_hand`, the queue remembers their numbers and contents."""
 
     at_ms: int
     name: str
     version: int
     user: str = ""
     only_own: bool = False
+    by_hand: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Trim:
+    """Deletes some of the versions and jobs of a series that are beyond the newest `keep`, and returns their number.
+    `used` has pairs of a name and a version (see `versions.keeping`). Needs the level `SERIES`."""
+
+    at_ms: int
+    series: str
+    keep: int
+    used: tuple[tuple[str, int], ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -819,7 +848,7 @@ Command = (
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
     | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | Bind | ReachRungs
     | SettleNotifications | NoteResume | RetryArray | DropSnapshots | KeepResumeChecks | NoteAttempts | NoteHang
-    | PinImage | NoteWaiting
+    | PinImage | NoteWaiting | Trim
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in get_args(Command)}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {

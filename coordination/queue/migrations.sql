@@ -174,3 +174,36 @@ CREATE INDEX IF NOT EXISTS notifications_of_user ON notifications (user, at_ms, 
 CREATE TRIGGER IF NOT EXISTS notifications_follow_their_job AFTER DELETE ON watched BEGIN
     DELETE FROM notifications WHERE seq = old.seq AND state <> 'pending';
 END;
+-- The versions that were dropped by hand (coordination/queue/tables/files). `n` is the order of the drops.
+CREATE TABLE IF NOT EXISTS dropped_versions (
+    n INTEGER PRIMARY KEY, name TEXT NOT NULL, version INTEGER NOT NULL, root TEXT NOT NULL, UNIQUE (name, version)
+);
+CREATE INDEX IF NOT EXISTS dropped_versions_by_root ON dropped_versions (root, name, version);
+-- The tables of coordination/queue/versions. `made_from` is JSON, and `series` is empty for a user's job.
+CREATE TABLE IF NOT EXISTS lineage (
+    name TEXT NOT NULL, version INTEGER NOT NULL, job TEXT NOT NULL, series TEXT NOT NULL, made_from TEXT NOT NULL,
+    PRIMARY KEY (name, version)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS lineage_of_series ON lineage (series, name, version);
+CREATE TRIGGER IF NOT EXISTS lineage_follows_its_version AFTER DELETE ON files BEGIN
+    DELETE FROM lineage WHERE name = old.name AND version = old.version;
+END;
+CREATE TABLE IF NOT EXISTS tracked_jobs (
+    seq INTEGER PRIMARY KEY, series TEXT NOT NULL, outcome TEXT NOT NULL, at_ms INTEGER NOT NULL
+);
+CREATE INDEX IF NOT EXISTS tracked_jobs_by_outcome ON tracked_jobs (outcome, series, at_ms, seq);
+CREATE TABLE IF NOT EXISTS readings (
+    seq INTEGER NOT NULL, name TEXT NOT NULL, first INTEGER NOT NULL, last INTEGER NOT NULL, held_root TEXT NOT NULL,
+    PRIMARY KEY (seq, name, first, last)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS readings_of_name ON readings (name, first, last);
+-- `populated_ms` is when the populator last submitted a job. `failures` counts its jobs that have failed in a row.
+CREATE TABLE IF NOT EXISTS series (
+    key TEXT PRIMARY KEY, kind TEXT NOT NULL, axes TEXT NOT NULL, populated_ms INTEGER,
+    failures INTEGER NOT NULL DEFAULT 0, failed_ms INTEGER NOT NULL DEFAULT 0, failed_job TEXT NOT NULL DEFAULT ''
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS series_of_kind ON series (kind, populated_ms);
+CREATE TABLE IF NOT EXISTS used_versions (
+    kind TEXT NOT NULL, name TEXT NOT NULL, series TEXT NOT NULL, axes TEXT NOT NULL, version INTEGER NOT NULL,
+    PRIMARY KEY (kind, name, series)
+) WITHOUT ROWID;

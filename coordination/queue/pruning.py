@@ -25,6 +25,7 @@ _OF_JOBS = (
     "jobs", "history", "deps", "members", "outputs", "saved_files", "snapshots", "snapshot_trees", "needed_files",
     "stored_logs", "metrics", "kept_jobs", "deleted_files", "rungs", "warnings",
     "watched", "attempt_snapshots", "attempt_trees", "resume_checks", "attempt_notes", "long_history", "image_pins",
+    "tracked_jobs",
 )  # fmt: skip
 
 
@@ -47,7 +48,7 @@ class Pruning:
     def prune(self, command: c.Prune, now_ms: int) -> tuple[int, list[tuple[str, str, str]]]:
         """Returns how many jobs were selected, and the state, kind and group of each deleted job."""
         old = self._old_jobs(command)
-        gone = self._delete([seq for seq in old if not self._deps.is_awaited(seq)])
+        gone = self.delete(old)
         for (seq,) in self._run(self._q["empty_arrays"], (command.before_ms, command.limit)).fetchall():
             if not self._deps.is_awaited(seq):
                 self._arrays.forget(self._arrays.at(seq))
@@ -83,8 +84,10 @@ class Pruning:
             oldest += [job for job in found if job[0] not in taken]
         return _oldest_first(oldest)[:excess]
 
-    def _delete(self, jobs: list[int]) -> list[tuple[str, str, str]]:
-        """Deletes these jobs with one statement per table. A full queue deletes a job for each one that finishes."""
+    def delete(self, finished: list[int]) -> list[tuple[str, str, str]]:
+        """Deletes those of these jobs that no other job awaits, and returns the state, kind and group of each. It takes
+        one statement per table, because a full queue deletes a job for each one that finishes."""
+        jobs = [seq for seq in finished if not self._deps.is_awaited(seq)]
         numbers, gone = (json.dumps(jobs),), []
         for seq, state, kind, group, shape, end_of_spec in self._run(self._q["forgotten_jobs"], numbers).fetchall():
             self._deps.forget(end_of_spec)

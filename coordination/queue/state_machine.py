@@ -69,6 +69,9 @@ from coordination.queue.tables.files import FileTable, without_project
 from coordination.queue.tables.notifications import NotificationTable
 from coordination.queue.tables.schedules import ScheduleTable
 from coordination.queue.tables.snapshots import SnapshotTable
+from coordination.queue.versions import keeping
+from coordination.queue.versions.choosing import Gone, Window
+from coordination.queue.versions.tracking import NotDue, Tracking, may_be_tracked
 
 S = JobState
 SCHEMA_VERSION = 2
@@ -91,12 +94,12 @@ EDGES: dict[tuple[JobState | None, JobState], str] = {
     (S.WAITING, S.PENDING): "its start time arrived, or its last dependency completed",
     (S.WAITING, S.CANCELLED): "cancelled, or a dependency failed",
     (S.WAITING, S.FAILED): "a job whose files it needs has none, or another of its components failed",
-    (S.PENDING, S.FAILED): "another of its components failed",
+    (S.PENDING, S.FAILED): "a version that it needs is gone, or another of its components failed",
     (
         S.PENDING,
         S.CLAIMED,
     ): "a new attempt was placed on a worker, or an unstarted one was resumed when its worker returned",
-    (S.PENDING, S.CANCELLED): "cancelled",
+    (S.PENDING, S.CANCELLED): "cancelled, or its trigger is no longer due",
     (S.CLAIMED, S.RUNNING): "its process started",
     (S.CLAIMED, S.PENDING): "released, or the attempt failed without backoff",
     (S.CLAIMED, S.WAITING): "the attempt failed, and the retry has a backoff",
@@ -177,7 +180,7 @@ class QueueState:
         self._change_numbers = count(1)  # of lanes; see `PendingLanes`
         self._restore()
         self._schedules = ScheduleTable(self._run, self._q, self._make_scheduled)
-        self._files, self._snapshots = FileTable(self._run), SnapshotTable(self._run)
+        self._snapshots = SnapshotTable(self._run)
         self._handlers: dict[type[Any], Callable[[int, Any], Any]] = {
             c.Submit: self._on_submit,
             c.Claim: self._on_claim,
@@ -203,6 +206,7 @@ class QueueState:
             c.Lay: self._on_lay,
             c.PutFiles: lambda _, command: self._files.put(command, self.now_ms),
             c.DropFiles: lambda _, command: self._files.drop(command),
+            c.Trim: self._on_trim,
             c.KeepSnapshots: self._on_keep_snapshots,
             c.DropSnapshots: lambda _, command: self._snapshots.drop_spare(command),
             c.KeepLogs: lambda index, command: log_table.add(self._db.executemany, command),
@@ -228,6 +232,8 @@ class QueueState:
         self.gates = Gates(self._run, self._deps)
         self._components = Components(self._run, self._arrays, self._deps)
         self.parts = Parts(self._run)
+        self._files = FileTable(self._run)
+        self._tracking = Tracking(self._run)
         self._notifications = NotificationTable(self._run)
         # `applied_index` and `applied_term` are committed. `_index` and `_term` include the current batch.
         self.applied_index = self._index = meta["applied"]
@@ -404,6 +410,11 @@ class QueueState:
         """The bytes of the write-ahead log that await a checkpoint. Thread-safe."""
         return self._file.log_bytes
 
+    @property
+    def trigger_changes(self) -> int:
+        """A number that changes whenever a trigger may have become due. Thread-safe."""
+        return self._files.added + self._tracking.ended
+
     def fold_in(self) -> bool:
         """See `database.fold_in`. Called from other threads."""
         return fold_in(self._path)
@@ -437,6 +448,10 @@ class QueueState:
             self._run(self._q["trim_history"], (row.seq, n - MAX_HISTORY + 10))
         self._recount(row.state, state, row.kind, row.group, row.shape, 1)
         self._arrays.moved(row.seq, row.state, state)
+        if row.state in FINISHED:
+            self._tracking.retried(row.seq)
+        elif new in FINISHED and row.seq in self._tracking.unfinished:
+            self._tracking.finished(row.seq, row.id, row.kind, new, self.now_ms)
         if traits.is_component(lane := self.lanes.requires[row.shape]):
             self._components.moved(row.id, row.seq, lane, row.state, state, self._index + 1)
 
@@ -571,7 +586,7 @@ class QueueState:
 
     def _make(self, jobs: tuple[c.NewJob, ...], needs: dict[int, c.Needs], known: dict[str, Dependency | None]) -> Made:
         """Creates the jobs of a batch, except those whose unique key an unfinished job holds."""
-        if not needs and are_alike(jobs):
+        if not needs and are_alike(jobs) and not may_be_tracked(jobs[0].spec):
             self._components.created(jobs[:1])
             return self._make_alike(jobs)
         self._components.created(jobs)
@@ -719,6 +734,8 @@ class QueueState:
             blockers = self._deps.wait(seq, waits) + gated
         elif job.not_before_ms > self.now_ms:
             state, reason = "waiting", "not before its time"
+        if may_be_tracked(job.spec):
+            self._tracking.created(seq, job, state == "cancelled", self.now_ms)
         self._new[job.id] = (
             seq,
             job.id,
@@ -921,7 +938,8 @@ class QueueState:
     # -- claim, begin, finish ----------------------------------------------------------------------------------------
 
     def _on_claim(self, index: int, command: c.Claim, workers: list[str] | None = None) -> list[Claimed]:
-        worker = command.worker
+        worker, tracked = command.worker, self._tracking.unfinished
+        windows = {seq: self._choose_inputs(seq) for seq, _ in command.picks if seq in tracked} if tracked else {}
         jobs = self._bulk.claim(index, worker, command.picks, self.now_ms)
         if jobs is None:
             return []
@@ -958,12 +976,27 @@ class QueueState:
         given = _rows(
             jobs.id, jobs.kind, jobs.attempt, repeat(index), jobs.timeout_ms, jobs.gpus, jobs.spec, requires,
             jobs.checkpoint, jobs.seq, jobs.priority, jobs.made_way, saved, snapshots, arrays, jobs.needs_gpu_indexes,
-            repeated_for,
+            repeated_for, map(windows.get, jobs.seq),
         )  # fmt: skip
         claimed = rows_as(Claimed, given)
         if command.origins:
             return origins.note_claims(self._run, self._arrays, claimed, workers or [worker])
         return claimed
+
+    def _choose_inputs(self, seq: int) -> dict[str, Window]:
+        """Prepares a tracked job for its claim, and returns its windows. A job that cannot start is ended instead."""
+        row = self._row_by_seq(seq)
+        try:
+            return self._tracking.prepare(seq, row.kind, self.now_ms) if row.state == S.PENDING else {}
+        except NotDue:
+            self._cancel(row, "the versions that triggered it were dropped or used before it started")
+        except Gone as gone:
+            self._fail_without_files(row, str(gone))
+        return {}
+
+    def _fail_without_files(self, row: _Row, problem: str) -> None:
+        self._end(row, S.FAILED, error=problem, failures=row.failures, reason=NO_FILES)
+        self._tell(E.WORK_FAILED, row.id, row.kind, attempt=0, worker="", error=problem, cause=NO_FILES)
 
     def _on_claim_gang(self, index: int, command: c.ClaimGang) -> Claimed | None:
         first = command.members[0]
@@ -1113,6 +1146,7 @@ class QueueState:
             and row.worker == item.worker
             and row.state in IN_PROGRESS
             and row.moves < MAX_HISTORY - 1
+            and row.seq not in self._tracking.unfinished
             and traits.is_ordinary(row.max_attempts, self.lanes.requires[row.shape])
         )
 
@@ -1141,7 +1175,7 @@ class QueueState:
         if item.ok and row.is_service and rank <= 0:
             item = retry.as_failure(item)
         if item.ok and traits.may_publish(self.lanes.requires[row.shape]):
-            item = publishing.publish(self._run, self._files, row.seq, item, self.now_ms)
+            item = publishing.publish(self._run, self._files, row.seq, item, self.now_ms, lineage=command.lineage)
         if not item.ok and item.checkpoint is not None and (rank <= 0 or not command.inherits):
             self._run(self._q["leave_checkpoint"], (item.checkpoint, row.seq))
         if not item.ok and item.saved is not None and rank <= 0:
@@ -1650,8 +1684,7 @@ class QueueState:
         if command.cancel:
             self._cancel(row, problem)
         elif problem:
-            self._end(row, S.FAILED, error=problem, failures=row.failures, reason=NO_FILES)
-            self._tell(E.WORK_FAILED, row.id, row.kind, attempt=0, worker="", error=problem, cause=NO_FILES)
+            self._fail_without_files(row, problem)
         else:
             self._run("UPDATE jobs SET spec = ? WHERE seq = ?", (command.spec, seq))
             self._unblock(row)
@@ -1681,10 +1714,22 @@ class QueueState:
     def _on_prune(self, index: int, command: c.Prune) -> int:
         self._flush()  # pruning reads the counters
         old, gone = self._pruning.prune(command, self.now_ms)
-        self._notifications.refresh()
-        for state_kind_group in gone:
-            self._counts[state_kind_group] -= 1
+        self._note_deleted(gone)
         return old
+
+    def _on_trim(self, index: int, command: c.Trim) -> int:
+        self._flush()  # an array may have finished earlier in this batch
+        surplus = keeping.surplus(self._run, command.series, command.keep, dict(command.used))
+        for name_and_version in surplus.versions:
+            self._run("DELETE FROM files WHERE name = ? AND version = ?", name_and_version)
+        gone = self._pruning.delete(surplus.jobs)
+        self._note_deleted(gone)
+        return len(surplus.versions) + len(gone)
+
+    def _note_deleted(self, jobs: Iterable[tuple[str, str, str]]) -> None:
+        self._notifications.refresh()
+        for state_kind_group in jobs:
+            self._counts[state_kind_group] -= 1
 
     def _on_mark_jobs(self, index: int, command: c.MarkJobs) -> list[str]:
         self._flush()

@@ -19,7 +19,8 @@ _NAMED = "id IN (SELECT value FROM json_each(?1))"
 _TREES = (
     f"WITH own AS (SELECT seq FROM jobs WHERE {_NAMED} UNION SELECT seq FROM arrays WHERE {_NAMED}) "  # noqa: S608 - a constant
     "SELECT root FROM needed_files WHERE seq IN own UNION SELECT root FROM snapshot_trees WHERE seq IN own "
-    "UNION SELECT root FROM saved_files WHERE seq IN own"
+    "UNION SELECT root FROM saved_files WHERE seq IN own UNION SELECT f.root FROM readings r CROSS JOIN files f "
+    "ON f.name = r.name AND f.version BETWEEN r.first AND r.last WHERE r.seq IN own"
 )
 
 

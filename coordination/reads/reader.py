@@ -76,6 +76,7 @@ from coordination.reads.next_attempts import next_attempts, pending_specs
 from coordination.reads.numbers import JobNumbers
 from coordination.reads.owners import OwnedJobs, condition, owners
 from coordination.reads.saved_work import standings
+from coordination.reads.series import SeriesReads
 from coordination.reads.sources import SourceReads, shown_pipeline
 from coordination.reads.specs import StoredJobs
 from coordination.reads.timeline.stored import TimelineReads
@@ -192,6 +193,7 @@ class QueueReader:
         self.by_owner = OwnedJobs(self._execute)
         self.retention = RetentionReads(self._execute)
         self.sources = SourceReads(self._execute)
+        self.series = SeriesReads(self._execute)
         self.list = JobList(self._execute, lambda id: self.job(id, history=False), self.array_row)
         self.runs = RunReads(self._execute, self.array_row)
         self.timelines = TimelineReads(self._execute, self.array_row)

@@ -14,18 +14,19 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from coordination.errors import InvalidInput
-from coordination.jobs import cache_keys, fields, grids
+from coordination.jobs import cache_keys, fields, grids, series
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.lane import ONE_CPU, shown_requires
 from coordination.jobs.limits import IDLE_SECONDS
 from coordination.jobs.provenance import TEMPLATE
 from coordination.jobs.records import Input
-from coordination.jobs.values import components, sources
+from coordination.jobs.values import choices, components, sources
 from coordination.jobs.values.indexes import PLACEHOLDER, parse
 from coordination.queue.commands import NewJob
-from coordination.queue.specs import job_of_template, parsed
+from coordination.queue.specs import changed, job_of_template, parsed
 from coordination.queue.tables import deleted_files
+from coordination.queue.versions.choosing import late_inputs
 from coordination.reads import trace
 from coordination.reads.files.names import FileReads
 from coordination.reads.numbers import JobNumbers
@@ -62,6 +63,9 @@ class StoredJobs:
             job = job._replace(array=row[2], unique_key=None if dot else row[3])
             if dot and not (_INDEX.fullmatch(index) and parse(job.array).position(int(index)) is not None):
                 return None
+            if dot and late_inputs(parsed(job.spec)):  # each member has chosen its own versions
+                for (spec,) in self._run("SELECT spec FROM jobs WHERE id = ?", (id,)).fetchall():
+                    job = job._replace(spec=changed(job.spec, {"inputs": parsed(spec)["inputs"]}))
             return Stored(job, int(index) if dot else None, self._deleted(row[0], job))
         if (row := self._run(_JOB, (id,)).fetchone()) is None:
             return None
@@ -75,9 +79,12 @@ class StoredJobs:
             deletion = self._files.deletion(seq)
             found["working_dir"] = f"its code was {deleted_files.describe(deletion) if deletion else 'deleted'}"
         for path, one in carried.get("inputs", {}).items():
-            if "root" in one:
+            if "versions" in one:
+                if deleted := self._files.deleted_among(one["name"], one["versions"]):
+                    found[f"inputs.{path}"] = f"its input {deleted}"
+            elif "root" in one:
                 version = self._files.find(one["name"], one["version"])
-                if version is None or version.root != one["root"]:  # a dropped name starts again at version 1
+                if version is None or version.root != one["root"]:  # older releases reuse the numbers of dropped ones
                     found[f"inputs.{path}"] = f"its input {one['name']}@{one['version']} was deleted"
         for path, received in carried.get("from", {}).items():
             source = received.get("member", received["job"])
@@ -102,7 +109,7 @@ def body_of(stored: Stored, kinds: Kinds) -> dict[str, Any]:
         "max_attempts": job.max_attempts,
         "retry_backoff_seconds": job.backoff_ms / 1000,
         "no_retry_exit_codes": [int(one) if one.isdigit() else one for one in job.no_retry.split(",") if one],
-        "unique_key": None if cache_keys.step_of(job.unique_key) else job.unique_key and _OWNER.sub("", job.unique_key),
+        "unique_key": _given_key(job.unique_key, is_triggered="after" in carried.get(series.MARK, ())),
         "array": (job.array or None) if stored.member is None else str(stored.member),
         "user": None,
         "env": {name: value for name, value in values["env"].items() if name != trace.VARIABLE},
@@ -137,9 +144,17 @@ def body_of(stored: Stored, kinds: Kinds) -> dict[str, Any]:
     return {name: values[name] for name in JobSpec.model_fields if values.get(name) not in (None, defaults.get(name))}
 
 
+def _given_key(unique_key: str | None, *, is_triggered: bool) -> str | None:
+    if unique_key is None or is_triggered or cache_keys.step_of(unique_key):
+        return None
+    return _OWNER.sub("", unique_key)
+
+
 def _input(stored: Input) -> str:
     if "url" in stored:
         return stored["url"]
+    if "choice" in stored:
+        return str(choices.Choice(stored["name"], stored["choice"], stored.get("versions")))
     return f"{stored['name']}@{stored['version']}" if stored["version"] else stored["name"]
 
 

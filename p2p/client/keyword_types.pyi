@@ -44,6 +44,7 @@ class Fields(TypedDict, total=False):
     setup_depends: Sequence[str] | str
     inputs: Mapping[str, str] | Sequence[str] | str
     publish: str
+    publish_if: str | Mapping[str, float | Mapping[str, float]]
     outputs: Sequence[str | PathLike[str]] | str | PathLike[str]
     resume_with: Sequence[str | float | bool] | str
     restore: str

@@ -20,7 +20,10 @@ class QueuePopulatorLoop(Loop):
         populator.when_ready(self.poke)
 
     async def turn(self) -> None:
-        if not self._populator.enabled or not self._populator.leads:
+        if not self._populator.leads:
+            return
+        if not self._populator.enabled:
+            await self._populator.apply_keep()
             return
         try:
             self.stats["items_added"] += await self._populator.populate_by_itself()

@@ -17,6 +17,7 @@ from pydantic import ValidationError
 
 from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, Refused
+from coordination.jobs import newer_keys
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.schedules import Schedule, ScheduleRecord
 from coordination.jobs.validation import join, validated
@@ -84,6 +85,8 @@ class Scheduler:
         """Checks the job like a submission, and returns the warnings. Raises InvalidInput or Refused."""
         dispatcher, submission = self._dispatcher, await self._submission(name, schedule)
         jobs, _ = submission.finish()
+        if (key := next(newer_keys.in_job(schedule.job), None)) is not None:  # an older leader could not read it
+            older_voters.check_level(c.SERIES, f"this form of job.{key}", dispatcher.level(), dispatcher.voters_below)
         older_voters.check_jobs(jobs, dispatcher.level(), dispatcher.voters_below)  # any voter may lead when it is due
         if submission.steps:
             await dispatcher.ask(submission.steps.check)
@@ -129,6 +132,7 @@ class Scheduler:
             lanes_by_secrets=self._dispatcher.level() >= c.CONFINEMENT,
             user=f"schedule {name}",
             indirect=True,
+            by=self._dispatcher.submitter.as_submitted_by("recurring"),
             publisher=Publisher(schedule.job.user or "", only_own=schedule.job.user is not None),
         )
         await self._aside(lambda: submission.add(schedule.job.model_dump(exclude_unset=True)))
@@ -137,6 +141,7 @@ class Scheduler:
     async def _job(self, name: str, schedule: Schedule) -> c.NewJob:
         submission = await self._submission(name, schedule)
         ((job,), _) = submission.finish(files=await self._dispatcher.submitter.versions_of(submission))
+        older_voters.check_jobs([job], self._dispatcher.level(), self._dispatcher.voters_below)
         if job.unique_key is None and not schedule.overlap:
             job = job._replace(unique_key=f"schedule:{name}")
         return job
@@ -190,20 +195,28 @@ class Scheduler:
         try:
             schedule = await self._aside(partial(Schedule.model_validate_json, body))
             next_ms = schedule.due_after(now)
+            if why := self._dispatcher.keeper.why_kind_waits(self._dispatcher.kinds.canonical(schedule.job.kind)):
+                self._note_problem(name, f"waits, because {why}")
+                return 0  # it stays due
             if now - due_ms >= LATE_MS and not schedule.catch_up:
                 note = f"missed by {span((now - due_ms) / 1000)} and not made up for (catch_up: false)"
             else:
                 jobs = (await self._job(name, schedule),)
                 self._unsubmitted.pop(name, None)
-        except (InvalidInput, ValidationError) as error:
+        except (InvalidInput, ValidationError, Refused) as error:
+            if isinstance(error, Refused) and error.status >= 500:
+                raise  # the run stays due
             # Its kind was removed or changed. The schedule stays active, so that it runs once that is fixed.
             note = f"cannot be submitted: {error}"
             next_ms = next_ms or now + LATE_MS
             log.error("schedule %s %s", name, note)
-            if name in self._dispatcher.kinds.schedules:
-                self._unsubmitted[name] = f"schedule {name} {note}"
+            self._note_problem(name, note)
         submitted = await self._dispatcher.propose(c.RunSchedule(now, name, due_ms, next_ms, jobs, note))
         return int(submitted)
+
+    def _note_problem(self, name: str, problem: str) -> None:
+        if name in self._dispatcher.kinds.schedules:
+            self._unsubmitted[name] = f"schedule {name} {problem}"
 
 
 def _text_of(schedule: Schedule) -> str:

@@ -119,12 +119,17 @@ class TrainingLoopRunner:
             + await self._dispatcher.ask(lambda reader: reader.sources.origin_tags(last.id)),
             copies=0,
             keep=KEPT_VERSIONS,
+            numbers_once=True,
+            job=last.id,
         )
         made = await self._dispatcher.propose(command)
         self._kept[name] = last.id
-        if made["version"] != version + 1 and (made["created"] or made["version"] != version):
+        up_to = made["version"] - made["created"]
+        replaced = await self._dispatcher.ask(lambda reader: reader.files.newest_up_to(name_of(name), up_to))
+        if (replaced.version if replaced else 0) != version:
             # A user dropped or replaced the state in the meantime, and that change takes precedence.
-            await self._dispatcher.propose(c.DropFiles(self._dispatcher.now_ms(), name_of(name), made["version"]))
+            undo = c.DropFiles(self._dispatcher.now_ms(), name_of(name), made["version"], by_hand=True)
+            await self._dispatcher.propose(undo)
         return ""
 
     async def _what_failed(self, record: Mapping[str, Any]) -> str:
@@ -144,6 +149,9 @@ class TrainingLoopRunner:
         self, name: str, loop: TrainingLoop, progress: iterations.Progress, last: iterations.LastJob | None
     ) -> int:
         """Submits the next iteration, after cancelling the rest of an abandoned one."""
+        for job in loop.jobs:
+            if why := self._dispatcher.keeper.why_kind_waits(self._dispatcher.kinds.canonical(job.kind)):
+                raise _Waits(why)
         if last is not None and last.state != "completed":
             keys = iterations.keys_of(MAX_JOBS, last.batch)  # an earlier definition may have had more jobs
             left = await self._dispatcher.ask(lambda reader: reader.holders(keys))
@@ -159,7 +167,12 @@ class TrainingLoopRunner:
         the same iteration and version again."""
         batch = f"{name_of(name)}/{progress.iteration + 1}/{after}"
         answer = await self._dispatcher.submitter.submit(
-            iterations.jobs_of(name, loop, batch, progress), batch=True, key=batch, digest="", user=f"loop {name}"
+            iterations.jobs_of(name, loop, batch, progress),
+            batch=True,
+            key=batch,
+            digest="",
+            user=f"loop {name}",
+            by="recurring",
         )
         newest = self._awaited[name] = answer["ids"][-1]
         if not any(answer["created"]) and not await self._dispatcher.ask(lambda reader: reader.states([newest])):

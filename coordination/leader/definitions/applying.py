@@ -11,13 +11,17 @@ from typing import Annotated
 
 from typing_extensions import TypedDict
 
+from config.typed import join
 from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
+from coordination.jobs import newer_keys
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.values.file_names import split_version
+from coordination.leader import older_voters
 from coordination.leader.auto_submit.schedules import FILE, Scheduler
 from coordination.leader.definitions import changes, checks
 from coordination.leader.definitions.changes import DefinitionChange
+from coordination.leader.definitions.mistakes import Mistake, mistakes_in
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
 from coordination.queue.tables.definition import Applied
@@ -53,8 +57,11 @@ class Applier:
             await self._catch_up()
             if self._dispatcher.level() < c.DEFINITIONS:
                 raise Refused(503, "it is not known yet whether every voter supports definitions; nothing was done")
+            if newer := next(newer_keys.in_definition(kinds), None):
+                what = f"{join(*newer)} as it is written"
+                older_voters.check_level(c.SERIES, what, self._dispatcher.level(), self._dispatcher.voters_below)
             kinds, about_folders = self._with_earlier_folders(kinds)
-            plan = await self._plan(kinds, dry_run=dry_run)
+            plan = await self._plan(kinds, dry_run=dry_run, rejects_mistakes=newer is not None)
             plan["warnings"][:0] = about_folders
             earlier = self._definitions.applied
             if dry_run or (earlier is not None and earlier.text == kinds.text and not plan["changes"]):
@@ -88,7 +95,7 @@ class Applier:
         async with self._changing:
             try:
                 kinds = await asyncio.to_thread(Kinds.load, file)
-                await self._check(kinds)
+                required = await self._check(kinds)
             except InvalidInput as error:
                 log.error("jobs.yaml is not read again: %s", error)
                 return [f"the file is invalid, so nothing has changed: {error}"]
@@ -98,7 +105,7 @@ class Applier:
             if not self._dispatcher.leads:
                 return [f"{file} has no effect while another node leads; p2pctl jobs apply changes the whole cluster"]
             await self._update_schedules()
-            return _missing_folders(kinds)
+            return [*_missing_folders(kinds), *map(str, await self._mistakes(kinds, required))]
 
     async def _catch_up(self) -> None:
         self._dispatcher.check_leads()
@@ -123,8 +130,11 @@ class Applier:
     async def _check(self, kinds: Kinds) -> checks.Requirements:
         return await self._dispatcher.submitter.validator.run(partial(checks.check, kinds, self._dispatcher.now_ms()))
 
-    async def _plan(self, kinds: Kinds, *, dry_run: bool) -> DefinitionPlan:
+    async def _plan(self, kinds: Kinds, *, dry_run: bool, rejects_mistakes: bool = False) -> DefinitionPlan:
         required = await self._check(kinds)
+        mistakes = await self._mistakes(kinds, required)
+        if rejects_mistakes and (certain := next((mistake for mistake in mistakes if mistake.is_certain), None)):
+            raise kinds.error_at(certain.place, certain.field, certain.text)
         compare = partial(changes.between, self._dispatcher.kinds, kinds)
         applied = self._definitions.applied
         return {
@@ -135,10 +145,16 @@ class Applier:
                 *required.warnings,
                 *checks.likely_mistakes(self._dispatcher.kinds, kinds, required),
                 *await self._unmet(required),
+                *map(str, mistakes),
                 *await self._affected_schedules(kinds),
                 *self._populator_warnings(kinds),
             ],
         }
+
+    async def _mistakes(self, kinds: Kinds, required: checks.Requirements) -> list[Mistake]:
+        names = {reading.name for flow in required.flows for reading in flow.readings}
+        existing = await self._dispatcher.ask(lambda reader: {name for name in names if reader.files.find(name, 0)})
+        return await self._dispatcher.submitter.validator.run(partial(mistakes_in, kinds, required.flows, existing))
 
     async def _unmet(self, required: checks.Requirements) -> list[str]:
         """These are no errors, because a job may publish the files later."""

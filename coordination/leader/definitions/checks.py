@@ -5,13 +5,17 @@ from __future__ import annotations
 import difflib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from itertools import filterfalse
 from typing import Any, NamedTuple
 
 from config.typed import Place, join
 from coordination.errors import InvalidInput
 from coordination.jobs.kinds import Kind, Kinds
+from coordination.jobs.series import Submitter
 from coordination.jobs.training_loops import ITERATION, name_of
+from coordination.jobs.values import choices
 from coordination.leader.auto_submit import iterations, population
+from coordination.leader.definitions.flows import Flow, flows_of
 from coordination.leader.submitting.submission import Submission
 
 ANY_ROOT = "0" * 64
@@ -25,12 +29,15 @@ class Requirements:
     files: dict[str, str] = field(default_factory=dict)
     secrets: dict[tuple[str | None, str], str] = field(default_factory=dict)  # see `job_secrets.Wanted`
     warnings: list[str] = field(default_factory=list)  # that a submitter of these jobs would get
+    flows: list[Flow] = field(default_factory=list)
 
 
 class _Sample(NamedTuple):
     place: Place
     jobs: list[dict[str, Any]]
     is_batch: bool = False
+    by: Submitter = "recurring"
+    has_real_names: bool = True  # false if they are filled in with made-up params
 
 
 def check(kinds: Kinds, now_ms: int) -> Requirements:
@@ -39,49 +46,63 @@ def check(kinds: Kinds, now_ms: int) -> Requirements:
     required = Requirements()
     states = {f"{name_of(loop)}@{WITH_STATE.version}" for loop in kinds.loops}
     for sample in _samples(kinds):
-        submission = Submission(kinds, now_ms, batch=sample.is_batch)
+        submission = Submission(kinds, now_ms, batch=sample.is_batch, by=sample.by)
         try:
             submission.add_all(sample.jobs)
             submission.finish()
         except InvalidInput as error:
             raise kinds.error_at(sample.place, error.field, error.detail) from None
         required.warnings += [f"{join(*sample.place)}.{warning}" for warning in submission.warnings]
-        for name in sorted(submission.named_files.keys() - states):
+        pinned = filterfalse(choices.is_late, submission.named_files.keys() - states)
+        for name in sorted(pinned) if sample.has_real_names else ():
             required.files.setdefault(name, join(*sample.place))
         for secret in submission.secrets:
             required.secrets.setdefault(secret, join(*sample.place))
+    required.warnings = list(dict.fromkeys(required.warnings))
+    required.flows = flows_of(kinds)
     return required
 
 
 def likely_mistakes(old: Kinds, new: Kinds, required: Requirements) -> Iterator[str]:
     """Warnings about valid definitions under which the fleet would stay busy in vain."""
-    for name in sorted((_published(old) - _published(new)) & required.files.keys()):
-        yield f"{required.files[name]} uses the files {name!r}, which no job of this definition publishes any more"
+    abandoned = _published(old) - {flow.publishes for flow in required.flows}
+    for flow in required.flows:
+        for name in sorted(abandoned.intersection(reading.name for reading in flow.readings)):
+            abandoned.remove(name)
+            yield f"{join(*flow.place)} uses the files {name!r}, which no job of this definition publishes any more"
     for name, loop in new.loops.items():
         for key in difflib.get_close_matches(ITERATION, loop.until.keys() - {ITERATION}, cutoff=0.8):
             yield f"loops.{name}.until.{key} must be in the last job's result; did you mean `{ITERATION}`?"
 
 
 def _published(kinds: Kinds) -> set[str]:
-    jobs = [schedule.job for schedule in kinds.schedules.values()]
-    jobs += [job for loop in kinds.loops.values() for job in loop.jobs]
-    of_kinds = {program["publish"] for program in kinds.programs.values() if "publish" in program}
-    return of_kinds | {job.publish for job in jobs if job.publish}
+    try:
+        return {flow.publishes for flow in flows_of(kinds)}
+    except (InvalidInput, ValueError):  # a node's own file need not have passed `check`
+        return set()
 
 
 def _samples(kinds: Kinds) -> Iterator[_Sample]:
     for name, kind in kinds.by_name.items():
-        yield _Sample(("kinds", name), [_job_of_kind(name, kind)])
+        by: Submitter = "user" if kind.populate is None else "populator"
+        has_real_names = kind.populate is not None or not kind.params_of_names
+        for job in _jobs_of_kind(name, kind):
+            yield _Sample(("kinds", name), [job], by=by, has_real_names=has_real_names)
     for name, schedule in kinds.schedules.items():
         yield _Sample(("schedules", name, "job"), [schedule.job.model_dump(exclude_unset=True)])
     for name, loop in kinds.loops.items():
         yield _Sample(("loops", name), iterations.jobs_of(name, loop, name, WITH_STATE), is_batch=True)
 
 
-def _job_of_kind(name: str, kind: Kind) -> dict[str, Any]:
-    """The populator's first job, or else one with whatever the kind leaves to its submitter."""
+def _jobs_of_kind(name: str, kind: Kind) -> list[dict[str, Any]]:
+    """The populator's jobs, as far as their names differ, or else one with what the kind leaves to its submitter."""
     if kind.populate is not None:
-        return population.numbered_job(name, kind.populate, 0)
+        return [population.job_of(name, kind, params, 0) for params in _first_and_named(kind)]
     if kind.command is None or name == "command":
-        return {"kind": name, "command": ["true"], "params": kind.params}
-    return {"kind": name, "params": dict.fromkeys(kind.placeholders - kind.params.keys(), 1)}
+        return [{"kind": name, "command": ["true"], "params": dict.fromkeys(kind.params_of_names, 1) | kind.params}]
+    return [{"kind": name, "params": dict.fromkeys(kind.placeholders - kind.params.keys(), 1)}]
+
+
+def _first_and_named(kind: Kind) -> list[dict[str, Any]]:
+    first = {name: values[0] for name, values in kind.populate.vary.items()} if kind.populate else {}
+    return [first | params for params in kind.combinations(only=kind.params_of_names)]

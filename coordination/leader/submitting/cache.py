@@ -184,9 +184,8 @@ def _publication(id: str, spec: StoredSpec, now_ms: int, reader: QueueReader) ->
     kind, copies = (newest.kind, newest.copies) if newest else ("data", 0)
     own = (f"job-{id}", *reader.sources.origin_tags(id))
     tags = tuple(newest.tags.split()) if newest and newest.root == left["root"] else own
-    return c.PutFiles(
-        now_ms, name, left["root"], left["size"], left["files"], kind, tags, copies, 0, **spec["publisher"]
-    )
+    tree = left["root"], left["size"], left["files"]
+    return c.PutFiles(now_ms, name, *tree, kind, tags, copies, 0, **spec["publisher"], numbers_once=True, job=id)
 
 
 def _with_versions(job: c.NewJob, published: Mapping[str, Input], untrusted: set[str]) -> c.NewJob:

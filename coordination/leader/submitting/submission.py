@@ -34,21 +34,20 @@ from coordination.jobs.lane import (
 )
 from coordination.jobs.limits import IDLE_SECONDS, MAX_BATCH_JOBS, MAX_JOB_BYTES
 from coordination.jobs.names import NameIndex
+from coordination.jobs.series import MARK, Submitter
 from coordination.jobs.validation import join, validated
 from coordination.jobs.values import links, output_paths, resume_arguments, services, sources
 from coordination.jobs.values.indexes import MAX_ARRAY_BYTES, PLACEHOLDER, parse
-from coordination.leader.submitting import components
+from coordination.leader.submitting import components, named_files
 from coordination.leader.submitting.grid_jobs import GridJob
+from coordination.leader.submitting.named_files import Found
 from coordination.leader.submitting.similar_jobs import OWN, Pattern, pattern_of
 from coordination.leader.submitting.steps import Publisher, Steps
 from coordination.leader.submitting.user_names import Share
 from coordination.leader.submitting.validator import check_filled, check_size
-from coordination.queue import origins, specs
 from coordination.queue.commands import Needs, NewJob
-from coordination.reads.files.names import Version
 
 LISTED = 10  # a list of at least this many dependencies is stored once for all jobs that share it
-LARGE_BYTES = 64 << 20  # from this size, a job prefers nodes that already have the input
 MOST_TAGGED = 100  # lanes per request that differ only in their tags; further jobs prefer no node
 MOST_WARNINGS = 10
 ID_BYTES = 24  # the size of one id in a JSON list
@@ -77,10 +76,13 @@ class Submission:
         lanes_by_secrets: bool = True,
         publisher: Publisher | None = None,
         indirect: bool = False,
+        by: Submitter = "user",
     ) -> None:
         """`env` and `user` are defaults for jobs that do not set them. `nodes` has the names of the known nodes.
         `lanes_by_user` is whether every voter can read a lane that names a user, and `lanes_by_secrets` likewise.
-        `publisher` is by default the caller. `indirect` is whether a job or a schedule submits."""
+        `publisher` is by default the caller. `indirect` is whether a job or a schedule submits. `by` decides
+        whether the jobs are part of their kinds' series, which every voter must support."""
+        self._by = by
         self._lanes_by_secrets = lanes_by_secrets
         self._user, self._lanes_by_user, self._indirect = user, lanes_by_user, indirect
         self._nodes = nodes
@@ -95,6 +97,7 @@ class Submission:
         self._named: dict[tuple[str, ...], tuple[str, ...]] = {}  # one shared copy of each list of dependencies
         self._ids_ahead: list[str] = []
         self._inputs: dict[int, dict[str, str]] = {}  # position of a job -> its inputs, by path
+        self._triggered: set[int] = set()  # positions
         self.secrets: dict[tuple[str | None, str], str] = {}  # see `job_secrets.Wanted`
         self.notify: dict[tuple[str | None, tuple[str, ...]], None] = {}  # the distinct (user, `notify`)
         self.warnings: dict[str, None] = {}  # an ordered set
@@ -123,7 +126,7 @@ class Submission:
 
     @property
     def _given(self) -> tuple[object, ...]:
-        return self._kinds, self._env, self._user, self._lanes_by_user, self._indirect
+        return self._kinds, self._env, self._user, self._lanes_by_user, self._indirect, self._by
 
     def _new_id(self) -> str:
         """Generates ids in growing batches. One system call per id would be a quarter of the leader's time per job."""
@@ -198,6 +201,9 @@ class Submission:
         kinds = self._kinds
         name = kinds.canonical(spec.kind)
         kind = kinds.by_name[name]
+        if spec.inputs or spec.publish is not None:
+            spec = named_files.with_params(spec, kind)
+            self._warn(named_files.about_rerun(spec, kind))
         grid = GridJob(spec, kinds, name) if spec.grid is not None else None
         spec = spec if grid is None else grid.spec
         if spec.params:
@@ -243,6 +249,11 @@ class Submission:
             carried[provenance.TEMPLATE] = template
         if self._indirect:
             carried[provenance.INDIRECT] = True
+        if mark := named_files.mark_of(spec, name, kind, self._by):
+            carried[MARK] = mark
+            if "after" in mark:
+                values["unique_key"] = kind.series(name, spec.params).unique_key
+                self._triggered.add(len(self._jobs))
         self.steps.add(spec, carried)
         if carried.pop("inputs", None):  # `finish` adds them, with their versions
             self._inputs[len(self._jobs)] = spec.inputs
@@ -345,7 +356,7 @@ class Submission:
         return words
 
     def finish(
-        self, *, lists: bool = False, files: Mapping[str, Version] = MappingProxyType({})
+        self, *, lists: bool = False, files: Mapping[str, Found] = MappingProxyType({})
     ) -> tuple[tuple[NewJob, ...], tuple[Needs, ...]]:
         """The jobs in the order given, with the ids of their dependencies. With `lists`, `LISTED` or more dependencies
         are returned separately, once for all jobs that share them. `files` has the versions of `named_files`. Inputs
@@ -355,7 +366,8 @@ class Submission:
         acyclic graph can be written so, and no cyclic one can. Raises InvalidInput otherwise."""
         jobs = list(self._jobs)
         for n, inputs in self._inputs.items():
-            jobs[n] = _with_inputs(jobs[n], inputs, files, self.steps.awaited.get(n, {}))
+            awaited = self.steps.awaited.get(n, {})
+            jobs[n] = named_files.with_inputs(jobs[n], inputs, files, awaited, is_triggered=n in self._triggered)
         components.link(jobs, self._components)
         self.warnings |= dict.fromkeys(components.warnings(self._components))
         gated = self.steps.gated(jobs)
@@ -427,27 +439,3 @@ def _check_links(spec: JobSpec, outputs: Collection[str]) -> None:
         links.check(spec.links, cwd=spec.own_cwd, inputs=spec.input_paths, outputs=outputs)
     except ValueError as error:
         raise InvalidInput("links", str(error)) from None
-
-
-def _with_inputs(
-    job: NewJob, inputs: Mapping[str, str], files: Mapping[str, Version], awaited: Mapping[str, Any]
-) -> NewJob:
-    """Pins the job's inputs to their current versions, so that every attempt finds the same files. Those that are
-    `awaited` from a dependency are pinned when it has finished."""
-    carried: dict[str, Any] = {}
-    for path, name in inputs.items():
-        if path in awaited:
-            carried[path] = awaited[path]
-        elif "://" in name:
-            carried[path] = {"url": name}
-        elif name in files:
-            found = files[name]
-            carried[path] = {"name": found.name, "version": found.version, "root": found.root}
-    roots = (one["root"] for one in carried.values() if "root" in one)
-    pinned = {path: files[name] for path, name in inputs.items() if name in files and path not in awaited}
-    large = {one.root for one in pinned.values() if one.size >= LARGE_BYTES}
-    requires = beside_files(job.requires, large) if large else job.requires
-    spec = job.spec[:-1] + b',"inputs":' + json.dumps(carried, separators=(",", ":")).encode() + b"}"
-    if untrusted := [path for path, one in pinned.items() if origins.TAG in one.tags.split()]:
-        spec = specs.changed(spec, {origins.INPUT: untrusted[0]})
-    return job._replace(requires=requires, spec=spec, files=tuple(dict.fromkeys((*job.files, *roots))))

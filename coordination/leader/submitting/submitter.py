@@ -8,20 +8,20 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from coordination.errors import InvalidInput, OutcomeUnknown, Refused
-from coordination.jobs.values.file_names import split_version
+from coordination.errors import OutcomeUnknown, Refused
+from coordination.jobs import series
 from coordination.jobs.values.indexes import parse
 from coordination.leader import ended_services, older_voters, quota_rules, trust_rules
 from coordination.leader.core import LeaderCore
 from coordination.leader.proposals import MOST_ITEMS, TOGETHER
-from coordination.leader.submitting import components, image_tags
+from coordination.leader.submitting import components, image_tags, named_files
 from coordination.leader.submitting.batches import laid_out, parts_of
 from coordination.leader.submitting.cache import Reuse, with_rerun_keys
+from coordination.leader.submitting.named_files import Found
 from coordination.leader.submitting.submission import Precedent, Submission
 from coordination.leader.submitting.user_names import check_shares
 from coordination.leader.submitting.validator import Validator, are_quick
 from coordination.queue import commands as c
-from coordination.reads.files.names import Version
 
 LAY_TRIES = 3  # for a large batch whose unique keys keep changing; after that, its entry does all the work
 HAND_OVER_SECONDS = 0.02  # how long the response to a submission lets the job's start go first
@@ -46,6 +46,7 @@ class Submitter:
         user: str | None = None,
         check_quota: bool = False,
         indirect: bool = False,
+        by: series.Submitter = "user",
     ) -> Any:
         """Validates and queues jobs, all or none: ``{"ids", "created"}``. Raises InvalidInput or Refused. With
         `check_quota`, a job that could never start within its quota is rejected instead of queued."""
@@ -64,6 +65,7 @@ class Submitter:
             lanes_by_user=self.lanes_by_user,
             lanes_by_secrets=leader.level() >= c.CONFINEMENT,
             indirect=indirect,
+            by=self.as_submitted_by(by),
         )
         submission.follow(self._precedent)
         await self.validator.run(partial(submission.add_all, bodies), is_quick=is_quick)
@@ -131,20 +133,22 @@ class Submitter:
         some voter is unknown."""
         return bool(self._leader.rounds.planner.quotas) or self._leader.level() >= c.TEAMS
 
+    def as_submitted_by(self, by: series.Submitter) -> series.Submitter:
+        """No job is part of a series while a voter would not track it."""
+        return by if self._leader.level() >= c.SERIES else "user"
+
     async def number_of(self, id: str) -> int | None:
         """The number of a submitted job or array, or None if its record has been deleted."""
         return self._state.recent_numbers.get(id) or await self._leader.ask(lambda reader: reader.numbers.of(id))
 
-    async def versions_of(self, submission: Submission) -> dict[str, Version]:
+    async def versions_of(self, submission: Submission) -> dict[str, Found]:
         """Resolves the named files that these jobs use as inputs. Raises InvalidInput for an unknown name."""
         named = submission.named_files
         if not named:
             return {}
-        found = await self._leader.ask(lambda reader: {name: reader.files.find(*split_version(name)) for name in named})
-        for name, field in named.items():
-            if found[name] is None:
-                raise InvalidInput(field, f"there are no files {name!r}; p2pctl files lists them")
-        return {name: version for name, version in found.items() if version is not None}
+        found, warnings = await self._leader.ask(partial(named_files.look_up, named, self._clock.now_ms()))
+        submission.steps.warnings += warnings
+        return found
 
     async def _submit_small(self, command: c.Submit) -> Any:
         """Submits a batch that fits into one entry.

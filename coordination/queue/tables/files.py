@@ -15,13 +15,26 @@ from typing_extensions import TypedDict
 
 from coordination.errors import Refused, not_owner
 from coordination.queue import commands as c
-from coordination.queue.tables import attempt_snapshots
+from coordination.queue.tables import attempt_snapshots, lineage
 from coordination.responses import says
 
 _ROOT = re.compile(r"[0-9a-f]{64}")
 MAX_VERSIONS = 100_000  # of all names together
+MAX_DROPPED = 100_000  # beyond this many drops, the oldest are forgotten if their names no longer exist
 KEPT = 2  # checkpoints per job, in case the newest is unavailable
 MAX_SAVED_NAME = 1_020  # bytes; undecodable bytes of a name are written as \\x..
+_BEYOND_NEWEST = (
+    "DELETE FROM files WHERE name = ?1 "
+    "AND version <= (SELECT version FROM files WHERE name = ?1 ORDER BY version DESC LIMIT 1 OFFSET ?2)"
+)
+_NOTE_DROPPED = (
+    "INSERT OR REPLACE INTO dropped_versions (name, version, root) "
+    "SELECT name, version, root FROM files WHERE name = ?1 AND (version = ?2 OR ?2 = 0) ORDER BY version"
+)
+_FORGET_DROPPED = (
+    "DELETE FROM dropped_versions AS d WHERE n <= (SELECT max(n) FROM dropped_versions) - ? "
+    "AND NOT EXISTS (SELECT 1 FROM files WHERE name = d.name)"
+)
 
 
 class PutAnswer(TypedDict):
@@ -107,22 +120,26 @@ def owner_of(run: Callable[..., Any], name: str) -> str:
 
 
 class FileTable:
-    """The tables ``files``, ``file_users``, ``outputs``, ``saved_files`` and ``needed_files`` on the state machine's
-    connection."""
+    """The tables ``files``, ``dropped_versions``, ``file_users``, ``outputs``, ``saved_files`` and ``needed_files`` on
+    the state machine's connection. Any thread may read `added`, which counts the new versions."""
 
     def __init__(self, run: Callable[..., Any]) -> None:
         self._run = run
+        self._most_versions = MAX_VERSIONS  # there are no more than this
+        self.added = 0
 
     def put(self, command: c.PutFiles, now_ms: int) -> PutAnswer | Refused:
         """Returns the version, and whether it is a new one."""
         newest = self._run(
-            "SELECT version, root FROM files WHERE name = ? ORDER BY version DESC LIMIT 1", (command.name,)
+            "SELECT version, root, at_ms FROM files WHERE name = ? ORDER BY version DESC LIMIT 1", (command.name,)
         ).fetchone()
         if newest is not None and (refused := self._check_owner(command)):
             return refused
         is_new = newest is None or newest[1] != command.root
         version = (newest[0] if newest is not None else 0) + is_new
-        if is_new and self._run("SELECT count(*) FROM files").fetchone()[0] >= MAX_VERSIONS:
+        if is_new and command.numbers_once:
+            version = max(version, self._last_dropped(command.name) + 1)
+        if is_new and not self._has_room():
             return Refused(409, f"there are {MAX_VERSIONS} versions of files already; drop some first", field="name")
         self._run(
             "INSERT OR REPLACE INTO files VALUES (?,?,?,?,?,?,?,?,?)",
@@ -135,14 +152,31 @@ class FileTable:
                 command.kind,
                 " ".join(command.tags),
                 command.copies,
-                now_ms,
+                now_ms if is_new or not command.numbers_once else newest[2],
             ),
         )
         if newest is None and command.user:
             self._run("INSERT OR REPLACE INTO file_users VALUES (?, ?)", (command.name, command.user))
-        if command.keep:
+        if is_new and command.job:
+            lineage.add(self._run, command.name, version, command.job)
+        if command.keep and command.numbers_once:
+            self._run(_BEYOND_NEWEST, (command.name, command.keep))
+        elif command.keep:
             self._run("DELETE FROM files WHERE name = ? AND version <= ?", (command.name, version - command.keep))
+        self.added += is_new
+        self._most_versions += is_new
         return {"name": command.name, "version": version, "created": is_new}
+
+    def _has_room(self) -> bool:
+        """Counts the versions only near the limit, so that a publication costs the same however many there are."""
+        if self._most_versions >= MAX_VERSIONS:
+            self._most_versions = self._run("SELECT count(*) FROM files").fetchone()[0]
+        return self._most_versions < MAX_VERSIONS
+
+    def _last_dropped(self, name: str) -> int:
+        """Only a drop by hand can remove the newest version of a name, so other deletions need no record."""
+        query = "SELECT coalesce(max(version), 0) FROM dropped_versions WHERE name = ?"
+        return int(self._run(query, (name,)).fetchone()[0])
 
     def drop(self, command: c.DropFiles) -> int | Refused:
         """Returns the number of dropped versions."""
@@ -153,6 +187,9 @@ class FileTable:
             return refused
         if command.version and command.version not in known:
             return Refused(404, f"{command.name} has no version {command.version}", field="version")
+        if command.by_hand:
+            self._run(_NOTE_DROPPED, (command.name, command.version))
+            self._run(_FORGET_DROPPED, (MAX_DROPPED,))
         self._run(
             "DELETE FROM files WHERE name = ? AND (version = ? OR ? = 0)",
             (command.name, command.version, command.version),

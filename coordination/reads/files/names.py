@@ -20,13 +20,16 @@ from coordination.jobs.records import (
     SavedFields,
     SavedFiles,
 )
-from coordination.queue.tables import attempt_snapshots, deleted_files
+from coordination.jobs.values import choices
+from coordination.queue.tables import attempt_snapshots, deleted_files, lineage
 from coordination.queue.tables import logs as log_table
 from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
 from coordination.queue.tables.changed_roots import TABLES
 from coordination.queue.tables.definition import FOLDERS
 from coordination.queue.tables.files import owner_of
+from coordination.queue.tables.lineage import Lineage
 from coordination.queue.tables.snapshots import SET_ASIDE, Recorded, recorded
+from coordination.queue.versions import choosing
 from coordination.reads.files import usage as file_usage
 from coordination.reads.files.live_snapshots import hosts_of, live_trees, oldest_reserves
 from coordination.reads.files.owners import FileOwners
@@ -48,6 +51,7 @@ class FileVersion(TypedDict):
     created_at: At
     user: Annotated[str | None, says("owner of the name; if null, only admins can change it")]
     nodes: Annotated[list[str], says("nodes that store this version")]
+    made_by: NotRequired[Annotated[Lineage, says("only if a job has made it")]]
     missing: NotRequired[Annotated[str, says("why no live node stores it, such as `lost with node n2`")]]
 
 
@@ -120,6 +124,7 @@ class SavedBy(NamedTuple):
         }
 
 
+_ANY_VERSION = 1 << 62
 _COLUMNS = "name, version, root, size, files, kind, tags, copies, at_ms"
 # An unfinished job needs its snapshots, and so does a failed one, whose retry may fall back. A cancelled job needs the
 # first and any newer ones, and a completed job its last checkpoints.
@@ -189,7 +194,7 @@ class FileReads:
         since = record["created_at"] * 1000
         until = ((None if "counts" in record else record["claimed_at"]) or record["finished_at"] or math.inf) * 1000
         for path, one in record["inputs"].items() if record["depends_on"] else ():
-            if "name" in one and "published_by" not in one:
+            if "name" in one and "published_by" not in one and "choice" not in one:
                 rows = self._run(
                     "SELECT version, at_ms FROM files WHERE name = ? AND version > ? ORDER BY version LIMIT 1",
                     (one["name"], one["version"]),
@@ -224,8 +229,26 @@ class FileReads:
 
     def find(self, name: str, version: int) -> Version | None:
         """A version of a name; 0: the newest."""
-        found = self.versions(name)
-        return next((one for one in found if version in (0, one.version)), None)
+        found = self.newest_up_to(name, version or _ANY_VERSION)
+        return found if found is not None and version in (0, found.version) else None
+
+    def newest_up_to(self, name: str, version: int) -> Version | None:
+        query = f"SELECT {_COLUMNS} FROM files WHERE name = ? AND version <= ? ORDER BY version DESC LIMIT 1"  # noqa: S608
+        return next((Version(*row) for row in self._run(query, (name, version)).fetchall()), None)
+
+    def select(self, name: str, form: str, now_ms: int) -> list[int]:
+        """See `choosing.select`."""
+        return choosing.select(self._run, name, form, now_ms)
+
+    def deleted_among(self, name: str, versions: str) -> str:
+        """Such as ``games@3-7 was deleted``, or "" if all of these chosen versions exist."""
+        ranges = choices.ranges_of(versions)
+        return choosing.deleted(name, ranges, (row[0] for row in choosing.rows_in(self._run, name, ranges)))
+
+    def lineage_of(self, versions: Iterable[Version]) -> dict[tuple[str, int], Lineage]:
+        """By name and number, for those of these versions that a job has made."""
+        found = ((one.name, one.version, lineage.of_version(self._run, one.name, one.version)) for one in versions)
+        return {(name, version): made_by for name, version, made_by in found if made_by is not None}
 
     def left_by(self, seq: int) -> list[Left]:
         """The outputs of the attempts of job number `seq`, newest first."""

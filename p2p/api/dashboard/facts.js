@@ -22,6 +22,11 @@ export function facts() {
   };
 }
 
+function version(input) {
+  if (!input.choice) return `${input.name}@${input.version || "next"}`;
+  return `${input.name}@${input.choice}${input.versions === undefined ? "" : ` (${input.versions || "none"})`}`;
+}
+
 function factsOf(job) {
   const required = Object.entries(job.requires ?? {}).map(([key, value]) => `${key} ${typeof value === "object" ? JSON.stringify(value) : value}`);
   const hints = Object.entries(job.placement_hints ?? {}).filter(([, value]) => value && (!Array.isArray(value) || value.length)).map(([key, value]) => `${key} ${JSON.stringify(value)}`);
@@ -66,7 +71,7 @@ function factsOf(job) {
     ["Image", [job.image, job.image_digest].filter(Boolean).join(" ")],
     ["Packages", job.environment ?? ""],
     ["Setup", job.setup ?? ""],
-    ["Inputs", Object.entries(job.inputs ?? {}).map(([path, one]) => `${path}: ${one.url ?? `${one.name}@${one.version || "next"}`}`).join(", ")],
+    ["Inputs", Object.entries(job.inputs ?? {}).map(([path, one]) => `${path}: ${one.url ?? version(one)}`).join(", ")],
     ["From", Object.entries(job.from ?? {}).map(([path, one]) => `${path}: ${one.member ?? one.job}${choiceOf(one)}`).join(", ")],
     ["Publishes", job.published ? `${job.publish}@${job.published}` : (job.publish ?? "")],
     ["Outputs", (job.output_paths ?? []).join(", ")],

@@ -110,7 +110,7 @@ command(app, "usage")(usage)
 
 @command(app, "show")
 def show(call: Call, name: Name) -> Answer:
-    """Show the versions of a named file, with their sizes, tags and nodes."""
+    """Show the versions of a named file, with their sizes, tags and nodes, and the job and versions that made each."""
     response = _versions(call.client(), name)
     rows = [
         (
@@ -122,11 +122,26 @@ def show(call: Call, name: Name) -> Answer:
             " ".join(one["tags"]) or "-",
             {0: "-", -1: "all"}.get(one["copies"], str(one["copies"])),
             _nodes(one),
+            one["made_by"]["job"] if "made_by" in one else "-",
+            _made_from(one),
         )
         for one in response["versions"]
     ]
-    head = ("VERSION", "KIND", "FILES", "SIZE", "AGE", "TAGS", "COPIES", "ON")
-    return Answer(response, [Table(head, rows, wide=("TAGS", "ON"), spare=("KIND", "COPIES", "AGE"))])
+    head = ("VERSION", "KIND", "FILES", "SIZE", "AGE", "TAGS", "COPIES", "ON", "JOB", "FROM")
+    table = Table(head, rows, wide=("TAGS", "ON", "FROM"), spare=("KIND", "COPIES", "AGE"))
+    has_lineage = any("made_by" in one for one in response["versions"])
+    return Answer(response, [table if has_lineage else table.without({"JOB", "FROM"})])
+
+
+def _made_from(version: JsonObject) -> str:
+    """Such as ``games@51-2050, net@7``."""
+    ingredients = version.get("made_by", {}).get("made_from", ())
+    shown = (
+        f"job {read['job']}" if "job" in read else f"{read['name']}@{read['versions']}"
+        for read in ingredients
+        if read.get("job") or read["versions"]
+    )
+    return ", ".join(shown) or "-"
 
 
 def _versions(client: Client, text: str) -> JsonObject:

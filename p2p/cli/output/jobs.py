@@ -416,9 +416,17 @@ def _inputs(inputs: dict[str, Input]) -> str:
     """``data/images@3``, followed by its path if that differs from the name."""
     shown = []
     for path, one in inputs.items():
-        name = one.get("url") or f"{one['name']}@{one['version'] or 'next'}"
+        name = one.get("url") or _version(one)
         shown.append(name if path == one.get("name") else f"{name} at {'.' if is_in_place(path) else path}")
     return ", ".join(shown)
+
+
+def _version(given: Input) -> str:
+    """``net@7``, or for a version that is chosen at the start ``games@last50 (3-52)``."""
+    if "choice" not in given:
+        return f"{given['name']}@{given['version'] or 'next'}"
+    chosen = f" ({given['versions'] or 'none'})" if "versions" in given else ""
+    return f"{given['name']}@{given['choice']}{chosen}"
 
 
 def _source(path: str, source: ReceivedSource) -> str:

@@ -13,7 +13,7 @@ import typer.core
 from coordination.http.connection import new_key
 from coordination.jobs import provenance
 from coordination.jobs.received import as_record, as_submitted
-from coordination.jobs.values import images
+from coordination.jobs.values import choices, images
 from p2p.cli import job_specs
 from p2p.cli.call import Answer, Call, JsonObject, argument, command, with_options
 from p2p.cli.client import Client
@@ -200,6 +200,8 @@ def _differences(earlier: Spec, body: JsonObject, changes: JsonObject) -> Iterat
     for path, name in body.get("inputs", {}).items():
         if "://" in name and path not in changes.get("inputs", {}):
             yield f"the input {path} is a URL, so its content may differ"
+        elif choices.is_late(name) and "=" not in name and path not in changes.get("inputs", {}):
+            yield f"the input {path} is {name}, which is chosen when the job starts, so it may differ"
     if "image" in body and "image" not in changes and not images.is_pinned(image := body["image"]):
         same = f"; for the same one: --image {images.with_digest(image, earlier.image_digest)}"
         yield f"the tag {image} is resolved again, so the image may differ{same * bool(earlier.image_digest)}"

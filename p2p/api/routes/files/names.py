@@ -137,7 +137,10 @@ async def _shown(node_context: Context, found: list[Version]) -> list[FileVersio
     nodes = await holders(node_context, stored_at)
     owners = await node_context.dispatcher.ask(lambda reader: reader.files.users_of({one.name for one in found}))
     shown = [one.as_json(owners.get(one.name), nodes.get(one.root, [])) for one in found]
+    made_by = await node_context.dispatcher.ask(lambda reader: reader.files.lineage_of(found))
     for row in shown:
+        if (row["name"], row["version"]) in made_by:
+            row["made_by"] = made_by[row["name"], row["version"]]
         if (absence := node_context.dispatcher.files.absence(row["root"])) is not None:
             row["missing"] = str(absence)
     return shown
@@ -180,7 +183,9 @@ async def put(request: web.Request, body: NewFiles) -> Json[PutAnswer]:
     if ownership.is_restricted() and await dispatcher.ask(lambda reader: reader.files.find(body.name, 0)) is None:
         await ownership.check_new_name(node_context, body.name)
     fields = {**body.model_dump(), "tags": tuple(body.tags), **_acting()}
-    made: PutAnswer = await dispatcher.propose(c.PutFiles(dispatcher.now_ms(), **fields))
+    made: PutAnswer = await dispatcher.propose(c.PutFiles(dispatcher.now_ms(), **fields, numbers_once=True))
+    for hook in dispatcher.hooks.files_put:
+        hook()
     return answer(request, made, as_of=node_context.as_of())
 
 
@@ -210,7 +215,7 @@ async def drop(request: web.Request, body: Nothing) -> Json[DroppedFiles]:
     name, version = _named(request)
     dispatcher = node_context.dispatcher
     versions = await dispatcher.ask(lambda reader: reader.files.versions(name))
-    dropped = await dispatcher.propose(c.DropFiles(dispatcher.now_ms(), name, version, **_acting()))
+    dropped = await dispatcher.propose(c.DropFiles(dispatcher.now_ms(), name, version, **_acting(), by_hand=True))
     roots = [one.root for one in versions if not version or one.version == version]
     needed = set[str]()
     with suppress(Refused, OutcomeUnknown):  # the name is dropped, so losing the leadership now is not an error

@@ -10,7 +10,8 @@ import pytest
 
 from coordination.errors import Refused
 from coordination.jobs.kinds import Kinds
-from coordination.leader.submitting.submission import LARGE_BYTES, Submission
+from coordination.leader.submitting.named_files import LARGE_BYTES
+from coordination.leader.submitting.submission import Submission
 from coordination.queue import commands as c
 from coordination.queue.tables.files import KEPT, Outputs, Saved
 from coordination.reads.files.names import Version

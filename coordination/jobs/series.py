@@ -1,0 +1,60 @@
+"""A *series* is the jobs that the populator, loops and schedules submit for one kind and one combination of its `vary`.
+
+Each series has its own trigger (`populate.after`), `keep` and count of failures. The leader marks its jobs, and
+`coordination.queue.versions` tracks them. Pure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from hashlib import blake2b
+from typing import Any, Final, Literal, NamedTuple, NotRequired
+
+from typing_extensions import TypedDict
+
+KEY_PREFIX = "after:"  # of the unique key of a triggered job
+MARK: Final = "series"  # its key in a job's spec
+
+# Who has submitted a job: the populator, a loop or a schedule, or anyone else.
+Submitter = Literal["populator", "recurring", "user"]
+
+
+class Series(NamedTuple):
+    kind: str
+    params: tuple[tuple[str, str], ...] = ()  # the texts of the varied params, sorted by name
+
+    @property
+    def key(self) -> str:
+        """Such as ``training size=9``. The queue stores it."""
+        return " ".join(filter(None, [self.kind, self.values]))
+
+    @property
+    def values(self) -> str:
+        return " ".join(f"{name}={text}" for name, text in self.params)
+
+    @property
+    def axes(self) -> str:
+        """The names of the varied params."""
+        return " ".join(name for name, _ in self.params)
+
+    @property
+    def unique_key(self) -> str:
+        return f"{KEY_PREFIX}{self.kind}/{blake2b(self.key.encode(), digest_size=8).hexdigest()}"
+
+
+class Mark(TypedDict):
+    """A job's place in a series. A user's job has one only to read `@new`, and is not part of the series."""
+
+    key: str
+    axes: str
+    by: Submitter
+    after: NotRequired[Mapping[str, int]]  # the trigger that has submitted it
+    # Once its inputs are chosen, by name: the last version that was used before, and the last that its completion uses.
+    uses: NotRequired[Mapping[str, list[int]]]
+    was_stale: NotRequired[bool]  # it has completed from a stale start, and so has used nothing
+
+
+def place_of(spec: Mapping[str, Any]) -> Mark | None:
+    """The mark in a stored spec, if its job is part of a series."""
+    mark: Mark | None = spec.get(MARK)
+    return mark if mark is not None and mark["by"] != "user" else None

@@ -1,0 +1,96 @@
+"""Lists who reads and publishes which names in a definition, for `mistakes`. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+from config.typed import Place
+from coordination.jobs import kind_programs
+from coordination.jobs.job import JobSpec
+from coordination.jobs.kinds import Kind, Kinds
+from coordination.jobs.training_loops import name_of
+from coordination.jobs.values import choices
+from coordination.jobs.values.name_params import PLACEHOLDER
+
+
+class Reading(NamedTuple):
+    """A name that jobs read or wait for."""
+
+    name: str
+    field: str  # inputs or populate.after
+    form: str = ""  # see `choices`; empty for a plain name, a version's number or a trigger
+    versions: int = 1  # how many it needs
+
+    @property
+    def is_required(self) -> bool:
+        """Whether no job starts before the name has a version."""
+        return not self.form or choices.is_tag(self.form)
+
+
+class Flow(NamedTuple):
+    """Jobs that read and publish the same names."""
+
+    place: Place
+    kind: str
+    is_automatic: bool  # false for a kind as users may submit it
+    readings: tuple[Reading, ...]
+    publishes: str  # or "". It has a placeholder for each param that varies freely, such as a seed
+
+    def may_publish(self, name: str) -> bool:
+        if "{" not in self.publishes:
+            return name == self.publishes
+        parts = PLACEHOLDER.split(self.publishes)[::2]
+        return name.startswith(parts[0]) and name.endswith(parts[-1]) and all(part in name for part in parts)
+
+
+def flows_of(kinds: Kinds) -> list[Flow]:
+    """The definition must have passed `checks.check`."""
+    return list(dict.fromkeys(_flows(kinds)))
+
+
+def _flows(kinds: Kinds) -> Iterator[Flow]:
+    for name, kind in kinds.by_name.items():
+        if kind.populate is None:
+            yield _flow(("kinds", name), name, kind.inputs, kind.publish, {}, {})._replace(is_automatic=False)
+            continue
+        for params in kind.combinations(only=kind.params_of_names):
+            texts = kind.param_texts(params)
+            texts.pop(kind.populate.seed_param or "", None)
+            yield _flow(("kinds", name), name, kind.inputs, kind.publish, kind.trigger, texts)
+    for name, schedule in kinds.schedules.items():
+        yield _of_job(("schedules", name, "job"), schedule.job, kinds)
+    for name, loop in kinds.loops.items():
+        yield from (_of_job(("loops", name, "jobs", number), job, kinds) for number, job in enumerate(loop.jobs))
+        yield Flow(("loops", name), "command", True, (), name_of(name))
+
+
+def _of_job(place: Place, job: JobSpec, kinds: Kinds) -> Flow:
+    name = kinds.canonical(job.kind)
+    kind: Kind = kinds.by_name[name]
+    body, program = job.model_dump(exclude_unset=True), kinds.programs.get(name, {})
+    withheld, _ = kind_programs.withheld(body, program, kind_has_command=kind.command is not None)
+    body = kind_programs.inherit(body, {field: value for field, value in program.items() if field not in withheld})
+    return _flow(place, name, body.get("inputs", {}), body.get("publish"), {}, kind.param_texts(job.params))
+
+
+def _flow(
+    place: Place,
+    kind: str,
+    inputs: Mapping[str, str],
+    publish: Any,
+    trigger: Mapping[str, int],
+    texts: Mapping[str, str],
+) -> Flow:
+    """A name that is read with a param that varies freely is left out."""
+
+    def filled(text: str) -> str:
+        return PLACEHOLDER.sub(lambda found: texts.get(found[1], found[0]), text)
+
+    readings = [Reading(filled(name), "populate.after", versions=least) for name, least in trigger.items()]
+    for text in (filled(text) for text in inputs.values() if "://" not in text):
+        choice = None if "{" in text else choices.parse(text)
+        form = choice.form if choice is not None else ""
+        readings.append(Reading(text.partition("@")[0], "inputs", form, choices.window_count(form) or 1))
+    known = tuple(reading for reading in readings if "{" not in reading.name)
+    return Flow(place, kind, True, known, filled(publish or ""))

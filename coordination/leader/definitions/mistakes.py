@@ -1,0 +1,146 @@
+"""Finds the valid definitions under which a fleet would stall, learn nothing or fill its disks. Pure.
+
+A mistake is an error, except in a file that release 0.5.0 accepts (`coordination.jobs.newer_keys`).
+"""
+
+from __future__ import annotations
+
+import difflib
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from config.typed import Place, join
+from coordination.jobs.job import JobSpec
+from coordination.jobs.kinds import Kinds
+from coordination.jobs.values import choices
+from coordination.leader.definitions.flows import Flow
+
+
+class Mistake(NamedTuple):
+    place: Place
+    field: str
+    text: str
+    is_certain: bool = True  # otherwise it is only ever a warning
+
+    def __str__(self) -> str:
+        return f"{join(*self.place)}.{self.field}: {self.text}"
+
+
+class _Publishers:
+    """Finds the flows that may publish a name."""
+
+    def __init__(self, flows: Iterable[Flow] = ()) -> None:
+        self.by_name: defaultdict[str, list[Flow]] = defaultdict(list)
+        self._with_free_params: list[Flow] = []
+        for flow in flows:
+            self.add(flow)
+
+    def add(self, flow: Flow) -> None:
+        if flow.publishes:
+            (self._with_free_params if "{" in flow.publishes else self.by_name[flow.publishes]).append(flow)
+
+    def of(self, name: str) -> list[Flow]:
+        return [*self.by_name.get(name, ()), *(flow for flow in self._with_free_params if flow.may_publish(name))]
+
+
+def mistakes_in(kinds: Kinds, flows: Sequence[Flow], existing: Collection[str]) -> list[Mistake]:
+    """`existing` are those of the names that the flows read which have a version. One mistake for each field."""
+    publishers = _Publishers(flows)
+    found: dict[tuple[Place, str], Mistake] = {}
+    for mistake in (
+        *_unpublished_names(flows, publishers, existing),
+        *_cycles(flows, publishers, existing),
+        *_short_keeps(kinds, flows, publishers),
+        *_missing_keeps(kinds),
+        *_fixed_seeds(kinds),
+    ):
+        earlier = found.get(key := (mistake.place, mistake.field))
+        found[key] = mistake if earlier is None or mistake.is_certain > earlier.is_certain else earlier
+    return list(found.values())
+
+
+def _unpublished_names(flows: Sequence[Flow], publishers: _Publishers, existing: Collection[str]) -> Iterator[Mistake]:
+    """Users may upload what is read through ``@new``, so that is a mistake only if it resembles a published name."""
+    reported = set()
+    for flow in flows:
+        inboxes = {reading.name for reading in flow.readings if reading.form == choices.NEW}
+        fields = {reading.name: reading.field for reading in flow.readings}
+        for name, field in fields.items() if flow.is_automatic else ():
+            if name in existing or publishers.of(name) or flow.place in reported:
+                continue
+            near = difflib.get_close_matches(name, publishers.by_name.keys() - {flow.publishes}, 1, cutoff=0.75)
+            problem = f"nothing publishes {name!r}, and it has no version"
+            remedy = f"if users upload it, put its first version with p2pctl files put PATH {name}"
+            is_certain = bool(near) or name not in inboxes
+            if is_certain:
+                reported.add(flow.place)
+            hint = f"did you mean {near[0]!r}? Otherwise, " if near else ""
+            yield Mistake(flow.place, field, f"{problem}; {hint}{remedy}", is_certain)
+
+
+def _cycles(flows: Sequence[Flow], publishers: _Publishers, existing: Collection[str]) -> Iterator[Mistake]:
+    started = _Publishers()
+
+    def awaited(flow: Flow) -> list[tuple[str, str]]:
+        """A name that nothing publishes is another mistake."""
+        required = ((reading.name, reading.field) for reading in flow.readings if reading.is_required)
+        return [
+            (name, field)
+            for name, field in required
+            if name not in existing and publishers.of(name) and not started.of(name)
+        ]
+
+    waiting = list(flows)
+    while ready := {flow for flow in waiting if not awaited(flow)}:
+        waiting = [flow for flow in waiting if flow not in ready]
+        for flow in ready:
+            started.add(flow)
+    for flow in waiting:
+        if flow.is_automatic:
+            name, field = awaited(flow)[0]
+            makers = ", ".join(sorted({join(*maker.place) for maker in publishers.of(name)}))
+            problem = f"it cannot start before {name!r} has a version, and neither can what publishes that ({makers})"
+            yield Mistake(flow.place, field, f"{problem}; start one kind with `pending` and @latest, or put a version")
+
+
+def _short_keeps(kinds: Kinds, flows: Sequence[Flow], publishers: _Publishers) -> Iterator[Mistake]:
+    for flow in flows:
+        for reading in flow.readings:
+            for maker in publishers.of(reading.name):
+                keep = kinds.by_name[maker.kind].keep
+                if maker.is_automatic and keep is not None and keep < reading.versions:
+                    needs = (
+                        f"{join(*flow.place)}.{reading.field} needs {reading.versions:,} versions of {reading.name!r}"
+                    )
+                    yield Mistake(("kinds", maker.kind), "keep", f"it is {keep:,}, but {needs}")
+
+
+def _missing_keeps(kinds: Kinds) -> Iterator[Mistake]:
+    for name, kind in kinds.by_name.items():
+        rule = kind.populate
+        is_endless = rule is not None and rule.total is None and bool(rule.pending or rule.after)
+        if is_endless and kind.keep is None and (kind.outputs or kind.publish):
+            problem = "its jobs leave outputs and are submitted without end, so they would fill the disks"
+            yield Mistake(("kinds", name), "populate", f"{problem}; add `keep`, the number of them to keep")
+
+
+def _fixed_seeds(kinds: Kinds) -> Iterator[Mistake]:
+    """Only the populator fills a `seed_param`."""
+    for name, loop in kinds.loops.items():
+        for number, job in enumerate(loop.jobs):
+            rule = kinds.by_name[kinds.canonical(job.kind)].populate
+            if rule is not None and rule.seed_param is not None and (missing := _unused_counters(job, rule.seed_param)):
+                example = "{iteration}000{array_index}" if job.is_array else "{iteration}"
+                problem = f"its jobs get the same {rule.seed_param} for each {missing}; only the populator varies it"
+                remedy = f'give it as in params: {{{rule.seed_param}: "{example}"}}'
+                yield Mistake(("loops", name, "jobs", number), "params", f"{problem}; {remedy}")
+
+
+def _unused_counters(job: JobSpec, seed_param: str) -> str:
+    """Those of a loop's counters that a job's seed does not depend on, in words."""
+    if job.command is not None and not any(f"{{{seed_param}}}" in word for word in job.command):
+        return ""
+    seed = str(job.params.get(seed_param, ""))
+    counters = {"iteration": True, "array_index": job.array is not None}
+    return " and ".join(name for name, applies in counters.items() if applies and f"{{{name}}}" not in seed)

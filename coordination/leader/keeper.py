@@ -1,0 +1,108 @@
+"""Applies the `keep` of each kind, and finds the series that must wait because a reader of ``@new`` is behind.
+
+`coordination.queue.versions.keeping` has the rules.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import lru_cache, partial
+from typing import NamedTuple
+
+from coordination.jobs import newer_keys
+from coordination.jobs.kinds import Kinds
+from coordination.jobs.series import Series
+from coordination.jobs.values import choices, name_params
+from coordination.leader.core import LeaderCore
+from coordination.queue import commands as c
+from coordination.queue.versions.keeping import AT_ONCE
+from coordination.reads.reader import QueueReader
+
+LEAST_PAUSE_MS = 1_000  # a look takes longer with a larger `keep`, so it does not follow every publication
+MOST_ENTRIES = 4  # for one series in one run, because triggers wait meanwhile
+
+
+class Held(NamedTuple):
+    """A series that waits."""
+
+    kind: str
+    why: str
+
+
+class _Plan(NamedTuple):
+    trims: list[c.Trim]
+    held: dict[str, Held]
+
+
+class Keeper:
+    """Used only on the event loop."""
+
+    def __init__(self, leader: LeaderCore) -> None:
+        self._leader = leader
+        self._ran_at: int | None = None  # monotonic ms
+        self.held: dict[str, Held] = {}  # by the key of the series
+
+    async def run(self, *, at_once: bool = False) -> None:
+        """Does nothing soon after the previous run, unless `at_once` is set."""
+        leader, now = self._leader, self._leader.mono_ms()
+        if leader.level() < c.SERIES or not any(kind.keep for kind in leader.kinds.by_name.values()):
+            self.held = {}
+            return
+        if not at_once and self._ran_at is not None and now - self._ran_at < LEAST_PAUSE_MS:
+            return
+        self._ran_at = now
+        kinds = leader.kinds
+        trims, self.held = await leader.ask(partial(_plan, kinds, leader.now_ms()))
+        for trim in trims:
+            for _ in range(MOST_ENTRIES):
+                async with leader.forgetting:
+                    # A new definition may have a larger `keep`, or another reader.
+                    if kinds is not leader.kinds or await leader.propose(trim) < AT_ONCE:
+                        break
+
+    def why_kind_waits(self, name: str) -> str:
+        """Why loops and schedules must not submit this kind now, or ""."""
+        held = next((held.why for held in self.held.values() if held.kind == name), "")
+        return self.awaited_upgrade(name) or held
+
+    def awaited_upgrade(self, name: str) -> str:
+        """Why no job of this kind can be submitted automatically yet, or ""."""
+        leader = self._leader
+        kind = leader.kinds.by_name.get(name)
+        if leader.level() >= c.SERIES or kind is None or not newer_keys.needs_series(kind):
+            return ""
+        older = ", ".join(leader.voters_below(c.SERIES)) or "the other voters"
+        return f"after, keep, publish_if and inputs such as @latest need an upgrade of {older}"
+
+
+def _plan(kinds: Kinds, now_ms: int, reader: QueueReader) -> _Plan:
+    slowest: dict[str, tuple[int, str]] = {}  # by name: the last version that all readers have used, and who is behind
+    for series, name in _readers_of_new(kinds):
+        position = (reader.series.last_used(series, name), series.key)
+        slowest[name] = min(slowest.get(name, position), position)
+    used = {name: version for name, (version, _) in slowest.items()}
+    plan = _Plan([], {})
+    keeps = {name: kind.keep for name, kind in kinds.by_name.items() if kind.keep is not None}
+    for name, keep in keeps.items():
+        for key in reader.series.keys(name):
+            surplus = reader.series.surplus(key, keep, used)
+            if surplus.versions or surplus.jobs:
+                plan.trims.append(c.Trim(now_ms, key, keep, tuple(sorted(used.items()))))
+            for files in surplus.unused[:1]:
+                behind = slowest[files][1]
+                why = f"{files} has more versions than `keep` ({keep:,}) that {behind} has not used yet"
+                plan.held[key] = Held(name, why)
+    return plan
+
+
+@lru_cache(maxsize=1)
+def _readers_of_new(kinds: Kinds) -> list[tuple[Series, str]]:
+    """Each series that reads a name through ``@new``, with that name."""
+    readers = []
+    for name, kind in kinds.by_name.items():
+        for params in kind.combinations() if kind.trigger else ():
+            with suppress(ValueError):  # the populator reports that the kind cannot be submitted
+                inputs = name_params.filled_inputs(kind.inputs, kind.param_texts(params))
+                late = filter(None, map(choices.parse, inputs.values()))
+                readers += [(kind.series(name, params), choice.name) for choice in late if choice.form == choices.NEW]
+    return readers

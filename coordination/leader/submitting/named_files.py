@@ -1,0 +1,174 @@
+"""The part of a submission that concerns named files: params in their names, and the versions of inputs.
+
+A plain name is pinned here. The other forms (`coordination.jobs.values.choices`) are only checked, and
+`coordination.queue.versions.choosing` chooses them when the job starts.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from coordination.errors import InvalidInput
+from coordination.job_warnings import MOST_NAMED
+from coordination.jobs.job import JobSpec
+from coordination.jobs.kinds import Kind
+from coordination.jobs.lane import beside_files
+from coordination.jobs.series import Mark, Submitter
+from coordination.jobs.values import choices, name_params
+from coordination.jobs.values.choices import Choice
+from coordination.jobs.values.file_names import split_version
+from coordination.queue import origins, specs
+from coordination.queue.commands import NewJob
+from coordination.reads.files.names import Version
+from coordination.reads.reader import QueueReader
+
+LARGE_BYTES = 64 << 20  # from this size, a job prefers nodes that already have the input
+SAMPLED_VERSIONS = 16  # of a window; a job prefers the node that has most of them
+
+
+class Unchosen(NamedTuple):
+    """An input that is chosen later. Placement prefers the nodes that have these trees."""
+
+    preferred: frozenset[str]
+
+
+Found = Version | Unchosen  # what an input stands for at the submission
+
+
+def with_params(spec: JobSpec, kind: Kind) -> JobSpec:
+    """The job with its params filled into the names that it reads and publishes. Raises InvalidInput."""
+    changes: dict[str, Any] = {}
+    field = "inputs"
+    try:
+        if any(map(name_params.params_in, spec.inputs.values())):
+            changes[field] = name_params.filled_inputs(spec.inputs, kind.param_texts(spec.params))
+        field = "publish"
+        if spec.publish is not None and name_params.params_in(spec.publish):
+            changes[field] = name_params.filled_name(spec.publish, kind.param_texts(spec.params))
+    except ValueError as error:
+        raise InvalidInput(field, str(error)) from None
+    filled = spec.model_copy(update=changes) if changes else spec
+    if filled.cache and (late := next(filter(choices.is_late, filled.inputs.values()), None)):
+        raise InvalidInput("cache", f"cannot know {late[:80]!r} before the job starts; give a plain name or a number")
+    return filled
+
+
+def about_rerun(spec: JobSpec, kind: Kind) -> list[str]:
+    """A rerun keeps the names of its original, even if a param that they were made from has changed."""
+    if spec.rerun_of is None or not kind.params_of_names:
+        return []
+    with suppress(InvalidInput):
+        of_kind = with_params(spec.model_copy(update={"inputs": kind.inputs, "publish": kind.publish}), kind)
+        if kept := sorted(_names(spec) - _names(of_kind)) if _names(of_kind) - _names(spec) else []:
+            return [f"params: they do not change the names in a rerun, which keeps {', '.join(kept[:MOST_NAMED])}"]
+    return []
+
+
+def _names(spec: JobSpec) -> set[str]:
+    texts = (*spec.inputs.values(), spec.publish or "")
+    return {text.partition("@")[0] for text in texts if text and "://" not in text}
+
+
+def mark_of(spec: JobSpec, name: str, kind: Kind, by: Submitter) -> Mark | None:
+    """The job's place in a series of its kind `name`, if it needs one. Raises InvalidInput."""
+    if name == "command" or (spec.command is not None and kind.command is not None):
+        by = "user"  # the job does not run the kind's program
+    unused = [text for text in spec.inputs.values() if _is_unchosen_new(text)]
+    if unused and not kind.trigger:
+        problem = f"{unused[0][:80]!r} is what a kind has not used yet, so it needs a kind with populate.after"
+        raise InvalidInput("inputs", problem)
+    if by == "user" and not unused:
+        return None
+    series = kind.series(name, spec.params)
+    mark = Mark(key=series.key, axes=series.axes, by=by)
+    if by == "populator" and kind.trigger:
+        mark["after"] = kind.trigger_of(series)
+    return mark
+
+
+def _is_unchosen_new(text: str) -> bool:
+    choice = choices.parse(text)
+    return choice is not None and choice.form == choices.NEW and choice.versions is None
+
+
+def look_up(named: Mapping[str, str], now_ms: int, reader: QueueReader) -> tuple[dict[str, Found], list[str]]:
+    """Looks up inputs as they were written, each of which maps to its field. Also returns warnings. Raises
+    InvalidInput."""
+    found: dict[str, Found] = {}
+    warnings = []
+    for text, field in named.items():
+        if (choice := choices.parse(text)) is not None:
+            found[text] = Unchosen(_preferred(reader, choice, now_ms, field))
+            if choice.versions is None and reader.files.find(choice.name, 0) is None:
+                warnings.append(f"{field}: there are no files {choice.name!r} yet, so the job may get an empty folder")
+        elif (version := reader.files.find(*split_version(text))) is not None:
+            found[text] = version
+        else:
+            raise InvalidInput(field, f"there are no files {text!r}; p2pctl files lists them")
+    return found, warnings[:MOST_NAMED]
+
+
+def _preferred(reader: QueueReader, choice: Choice, now_ms: int, field: str) -> frozenset[str]:
+    """Some of the trees that the job would get now. No node is likely to have those of ``@new``."""
+    if choice.versions is not None:
+        if deleted := reader.files.deleted_among(choice.name, choice.versions):
+            raise InvalidInput(field, deleted)
+        numbers = [number for first, last in choices.ranges_of(choice.versions) for number in range(first, last + 1)]
+    elif choice.form == choices.NEW:
+        numbers = []
+    else:
+        numbers = reader.files.select(choice.name, choice.form, now_ms)
+    if not numbers and choices.is_tag(choice.form):
+        hint = f"p2pctl files show {choice.name} lists the tags"
+        raise InvalidInput(field, f"no version of {choice.name!r} has the tag {choice.form!r}; {hint}")
+    sample = numbers[:: len(numbers) // SAMPLED_VERSIONS + 1]
+    versions = filter(None, (reader.files.find(choice.name, number) for number in sample))
+    return frozenset(found.root for found in versions if choices.is_window(choice.form) or found.size >= LARGE_BYTES)
+
+
+def with_inputs(
+    job: NewJob,
+    inputs: Mapping[str, str],
+    files: Mapping[str, Found],
+    awaited: Mapping[str, Any],
+    *,
+    is_triggered: bool,
+) -> NewJob:
+    """Pins the job's plain inputs to their current versions, so that every attempt finds the same files. Those that
+    are `awaited` from a dependency are pinned when it has finished."""
+    carried: dict[str, Any] = {}
+    preferred: set[str] = set()
+    untrusted = []
+    for path, text in inputs.items():
+        if path in awaited:
+            carried[path] = awaited[path]
+        elif "://" in text:
+            carried[path] = {"url": text}
+        elif isinstance(found := files.get(text), Unchosen):
+            carried[path] = _unchosen(text)
+            preferred |= found.preferred
+        elif found is not None:
+            carried[path] = _pinned(found, was_newest=is_triggered and "@" not in text)
+            preferred |= {found.root} if found.size >= LARGE_BYTES else set()
+            untrusted += [path] if origins.TAG in found.tags.split() else []
+    roots = (given["root"] for given in carried.values() if "root" in given)
+    requires = beside_files(job.requires, preferred) if preferred else job.requires
+    spec = job.spec[:-1] + b',"inputs":' + json.dumps(carried, separators=(",", ":")).encode() + b"}"
+    if untrusted:
+        spec = specs.changed(spec, {origins.INPUT: untrusted[0]})
+    return job._replace(requires=requires, spec=spec, files=tuple(dict.fromkeys((*job.files, *roots))))
+
+
+def _pinned(version: Version, *, was_newest: bool) -> dict[str, Any]:
+    pinned = {"name": version.name, "version": version.version, "root": version.root}
+    return pinned | {"was_newest": True} if was_newest else pinned
+
+
+def _unchosen(text: str) -> dict[str, Any]:
+    choice = choices.parse(text)
+    assert choice is not None
+    stored = {"name": choice.name, "version": 0, "choice": choice.form}
+    return stored if choice.versions is None else stored | {"versions": choice.versions}

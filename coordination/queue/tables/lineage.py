@@ -1,0 +1,55 @@
+"""The table ``lineage``: the job that made a version, and what that job read. A row lasts as long as its version, and
+so outlasts the job's record."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Annotated, Any, NotRequired
+
+from typing_extensions import TypedDict
+
+from coordination.jobs.series import place_of
+from coordination.queue import specs
+from coordination.responses import says
+
+Run = Callable[..., Any]  # executes a statement
+
+
+class Ingredient(TypedDict):
+    """Named files that a job has read, or the outputs of another job."""
+
+    path: Annotated[str, says("where the job got them")]
+    name: NotRequired[str]
+    versions: NotRequired[Annotated[str, says("such as `7` or `51-1200+1202-2050`; empty if there was none")]]
+    job: NotRequired[Annotated[str, says("id of the job or array in `from`")]]
+
+
+class Lineage(TypedDict):
+    """Where a version comes from."""
+
+    job: Annotated[str, says("id of the job whose outputs it is; its record may have been deleted")]
+    made_from: list[Ingredient]
+
+
+def add(run: Run, name: str, version: int, job: str) -> None:
+    """Only a version that the job has published itself belongs to its series, and not a loop's state."""
+    for (stored,) in run("SELECT spec FROM jobs WHERE id = ?", (job,)).fetchall():
+        spec = specs.parsed(stored)
+        read: list[Ingredient] = [
+            {"path": path, "name": given["name"], "versions": given.get("versions", str(given["version"]))}
+            for path, given in spec.get("inputs", {}).items()
+            if "name" in given
+        ]
+        read += [
+            {"path": path, "job": source.get("member", source["job"])} for path, source in spec.get("from", {}).items()
+        ]
+        mark = place_of(spec)
+        key = mark["key"] if mark is not None and spec.get("publish") == name else ""
+        run("INSERT OR REPLACE INTO lineage VALUES (?,?,?,?,?)", (name, version, job, key, json.dumps(read)))
+
+
+def of_version(run: Run, name: str, version: int) -> Lineage | None:
+    """None for a version that a user has put, or that is older than this table."""
+    rows = run("SELECT job, made_from FROM lineage WHERE name = ? AND version = ?", (name, version)).fetchall()
+    return {"job": rows[0][0], "made_from": json.loads(rows[0][1])} if rows else None

@@ -1,0 +1,109 @@
+"""Chooses the versions of inputs such as ``games@last2000`` (`coordination.jobs.values.choices`).
+
+The choice is written into the job's spec as ranges of numbers, so every later attempt gets the same versions. While
+the job is unfinished, its rows in ``readings`` protect them from `keeping`. The tree of a single version is also in
+``needed_files`` for that time, so that it outlasts a drop by hand. A finished job holds nothing, or `keep` could not
+free the space.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, NamedTuple
+
+from coordination.jobs.records import Input
+from coordination.jobs.values import choices
+from coordination.queue import origins
+
+Run = Callable[..., Any]  # executes a statement
+Window = list[tuple[int, str]]  # the number and the root of each version, oldest first
+
+MOST_SHOWN_CHARS = 200
+_VERSIONS = "SELECT version FROM files WHERE name = ?"
+_HAS_TAG = "instr(' ' || tags || ' ', ' ' || ? || ' ')"
+_NOTE = (
+    "INSERT INTO readings VALUES (?,?,?,?,?) "
+    "ON CONFLICT (seq, name, first, last) DO UPDATE SET held_root = max(held_root, excluded.held_root)"
+)
+
+
+class Gone(Exception):
+    """An input cannot be given to its job. The message is for the job's author."""
+
+
+class Chosen(NamedTuple):
+    input: Input  # as it is stored
+    window: Window | None  # None if the input is the tree `root`
+    is_untrusted: bool
+
+
+def late_inputs(spec: Mapping[str, Any]) -> dict[str, Input]:
+    """The inputs of a stored spec that are chosen when the job starts, by path."""
+    return {path: given for path, given in spec.get("inputs", {}).items() if "choice" in given}
+
+
+def select(run: Run, name: str, form: str, now_ms: int, used: int = 0) -> list[int]:
+    """The versions that a form stands for now, oldest first. `used` is the last version that ``@new`` leaves out."""
+    if form == choices.NEW:
+        rows = run(f"{_VERSIONS} AND version > ?", (name, used))
+    elif (age_ms := choices.window_ms(form)) is not None:
+        rows = run(f"{_VERSIONS} AND at_ms >= ?", (name, now_ms - age_ms))
+    elif choices.is_tag(form):
+        rows = run(f"{_VERSIONS} AND {_HAS_TAG} ORDER BY version DESC LIMIT 1", (name, form))
+    else:
+        rows = run(f"{_VERSIONS} ORDER BY version DESC LIMIT ?", (name, choices.window_count(form) or 1))
+    return sorted(version for (version,) in rows.fetchall())
+
+
+def choose(run: Run, seq: int, given: Input, now_ms: int, used: int) -> Chosen:
+    """The input for the next attempt of job number `seq`. Raises Gone."""
+    name, form = given["name"], given["choice"]
+    if (
+        "root" in given
+        and run("SELECT 1 FROM needed_files WHERE seq = ? AND root = ?", (seq, given["root"])).fetchall()
+    ):
+        return Chosen(given, None, is_untrusted=False)  # an earlier attempt has left any mark
+    if "versions" in given:
+        ranges = choices.ranges_of(given["versions"])
+    else:
+        ranges = choices.as_ranges(select(run, name, form, now_ms, used))
+    if not ranges and choices.is_tag(form):
+        raise Gone(f"no version of {name} has the tag {form}")
+    rows = rows_in(run, name, ranges)
+    if problem := deleted(name, ranges, (version for version, _, _ in rows)):
+        raise Gone(problem)
+    newest = rows[-1][0] if rows else 0
+    stored = given | {"version": newest, "versions": choices.ranges_text(ranges), "count": len(rows)}
+    is_untrusted = any(origins.TAG in tags.split() for _, _, tags in rows)
+    if rows and not choices.is_window(form):
+        return Chosen(stored | {"root": rows[0][1]}, None, is_untrusted)
+    return Chosen(stored, [(version, root) for version, root, _ in rows], is_untrusted)
+
+
+def rows_in(run: Run, name: str, ranges: Iterable[choices.Range]) -> list[tuple[int, str, str]]:
+    """The number, root and tags of the versions in these ranges that still exist, oldest first."""
+    query = "SELECT version, root, tags FROM files WHERE name = ? AND version BETWEEN ? AND ? ORDER BY version"
+    return [row for first, last in ranges for row in run(query, (name, first, last)).fetchall()]
+
+
+def deleted(name: str, ranges: Iterable[choices.Range], present: Iterable[int]) -> str:
+    """Such as ``games@3-7 was deleted``, or "" if all versions are present."""
+    text = choices.ranges_text(choices.missing(ranges, present))
+    return text and f"{name}@{text[:MOST_SHOWN_CHARS]}{'…' * (len(text) > MOST_SHOWN_CHARS)} was deleted"
+
+
+def protect(run: Run, seq: int, inputs: Iterable[Input], *, with_trees: bool) -> None:
+    """Notes the versions that job number `seq` reads. `with_trees` requires that they were just found."""
+    for given in inputs:
+        held_root = ""
+        if with_trees and "root" in given:  # the job may need the same tree for another reason, and for longer
+            added = run("INSERT OR IGNORE INTO needed_files VALUES (?, ?) RETURNING root", (seq, given["root"]))
+            held_root = given["root"] if added.fetchall() else ""
+        for first, last in choices.ranges_of(given.get("versions", "")):
+            run(_NOTE, (seq, given["name"], first, last, held_root))
+
+
+def release(run: Run, seq: int) -> None:
+    """Undoes `protect`."""
+    run("DELETE FROM needed_files WHERE seq = ?1 AND root IN (SELECT held_root FROM readings WHERE seq = ?1)", (seq,))
+    run("DELETE FROM readings WHERE seq = ?", (seq,))

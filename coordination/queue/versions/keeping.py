@@ -1,0 +1,74 @@
+"""Finds the versions and jobs of a series that are beyond its kind's `keep`.
+
+The leader reads this to see whether there is anything to delete. The state machine reads it again when it applies
+`commands.Trim`, so whatever was claimed, pinned or tagged in between is safe.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+from coordination.queue import origins
+from coordination.queue.tables.kept_jobs import IS_PINNED
+from coordination.queue.versions.series import NO_LIMIT
+from coordination.queue.versions.tracking import COMPLETED, UNSUCCESSFUL
+
+Run = Callable[..., Any]  # executes a statement
+
+AT_ONCE = 500  # versions of a name, and jobs of an outcome
+_NEXT_NAME = "SELECT min(name) FROM lineage WHERE series = ? AND name > ?"
+_NEWEST_BEYOND = "SELECT version FROM lineage WHERE series = ? AND name = ? ORDER BY version DESC LIMIT 1 OFFSET ?"
+_IS_READ = (
+    "EXISTS (SELECT 1 FROM readings r WHERE r.name = f.name AND f.version BETWEEN r.first AND r.last) "
+    "OR EXISTS (SELECT 1 FROM needed_files n WHERE n.root = f.root AND ("
+    "EXISTS (SELECT 1 FROM jobs WHERE seq = n.seq AND finished_ms IS NULL) "
+    "OR EXISTS (SELECT 1 FROM arrays WHERE seq = n.seq AND finished_ms IS NULL)))"
+)
+_OLD_VERSIONS = (
+    "SELECT f.version FROM lineage l CROSS JOIN files f USING (name, version) "  # noqa: S608 - constants
+    "WHERE l.series = ? AND l.name = ? AND l.version <= ? "
+    f"AND f.tags IN ('', 'job-' || l.job, 'job-' || l.job || ' {origins.TAG}') AND NOT ({_IS_READ}) "
+    f"AND NOT EXISTS (SELECT 1 FROM jobs j WHERE j.id = l.job AND {IS_PINNED}) ORDER BY l.version LIMIT ?"
+)
+_NEWEST_JOB_BEYOND = (
+    "SELECT at_ms, seq FROM tracked_jobs WHERE outcome = ? AND series = ? "
+    "ORDER BY at_ms DESC, seq DESC LIMIT 1 OFFSET ?"
+)
+# A loop continues from the records of its newest iteration, which may also be retried.
+_IS_IN_NEWEST_ITERATION = (
+    "coalesce(j.created_ms >= (SELECT created_ms FROM jobs WHERE grp = j.grp AND grp >= 'loops/' AND grp < 'loops0' "
+    "AND unique_key LIKE grp || '/%/last' ORDER BY seq DESC LIMIT 1), 0)"
+)
+_OLD_JOBS = (
+    "SELECT j.seq FROM tracked_jobs t CROSS JOIN jobs j USING (seq) "  # noqa: S608 - constants
+    f"WHERE t.outcome = ? AND t.series = ? AND (t.at_ms, t.seq) <= (?, ?) AND NOT {IS_PINNED} "
+    f"AND NOT {_IS_IN_NEWEST_ITERATION} ORDER BY t.at_ms, t.seq LIMIT ?"
+)
+
+
+class Surplus(NamedTuple):
+    versions: list[tuple[str, int]]  # to delete
+    jobs: list[int]  # likewise, by number
+    unused: list[str]  # the names with versions that stay only because a reader of ``@new`` has not used them
+
+
+def surplus(run: Run, series: str, keep: int, used: Mapping[str, int]) -> Surplus:
+    """`used` has the last version that all readers of ``@new`` have used, for the names that have such readers."""
+    found = Surplus([], [], [])
+    for name in _names(run, series):
+        for (newest,) in run(_NEWEST_BEYOND, (series, name, keep)).fetchall():
+            last = min(newest, used.get(name, NO_LIMIT))
+            found.versions.extend((name, old) for (old,) in run(_OLD_VERSIONS, (series, name, last, AT_ONCE)))
+            if last < newest:
+                found.unused.append(name)
+    for outcome in (COMPLETED, UNSUCCESSFUL):
+        for edge in run(_NEWEST_JOB_BEYOND, (outcome, series, keep)).fetchall():
+            found.jobs.extend(seq for (seq,) in run(_OLD_JOBS, (outcome, series, *edge, AT_ONCE)))
+    return found
+
+
+def _names(run: Run, series: str) -> Iterator[str]:
+    name = ""
+    while name := run(_NEXT_NAME, (series, name)).fetchall()[0][0]:
+        yield name

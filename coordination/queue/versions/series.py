@@ -1,0 +1,82 @@
+"""The tables ``series`` and ``used_versions``: what the jobs of each series (`coordination.jobs.series`) have done.
+
+A series has used all versions of a name up to one number. That number only grows, and no version's number is given
+twice, so no version is skipped or used twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from coordination.jobs.records import Input
+from coordination.jobs.series import Mark
+from coordination.jobs.values import choices
+
+Run = Callable[..., Any]  # executes a statement
+
+NO_LIMIT = 1 << 62
+# When the params of a kind's `vary` change, its new series continue where the earlier ones have stopped.
+_USED = "SELECT coalesce(max(version), 0) FROM used_versions WHERE kind = ? AND name = ? AND (series = ? OR axes <> ?)"
+_UNUSED = "SELECT count(*) FROM (SELECT 1 FROM files WHERE name = ? AND version > ? AND version <= ? LIMIT ?)"
+
+
+def note_submitted(run: Run, kind: str, mark: Mark, now_ms: int) -> None:
+    run("INSERT OR IGNORE INTO series (key, kind, axes) VALUES (?,?,?)", (mark["key"], kind, mark["axes"]))
+    if mark["by"] == "populator":
+        run("UPDATE series SET populated_ms = ? WHERE key = ?", (now_ms, mark["key"]))
+
+
+def note_failed(run: Run, mark: Mark, job: str, now_ms: int) -> None:
+    run(
+        "UPDATE series SET failures = failures + 1, failed_ms = ?, failed_job = ? WHERE key = ?",
+        (now_ms, job, mark["key"]),
+    )
+
+
+def note_completed(run: Run, kind: str, mark: Mark) -> None:
+    """Clears the failures, and uses up the job's trigger."""
+    run("UPDATE series SET failures = 0 WHERE key = ?", (mark["key"],))
+    if mark.get("was_stale") or is_superseded(run, kind, mark):
+        return
+    for name, (_, last) in mark.get("uses", {}).items():
+        run("INSERT OR REPLACE INTO used_versions VALUES (?,?,?,?,?)", (kind, name, mark["key"], mark["axes"], last))
+
+
+def last_used(run: Run, kind: str, key: str, axes: str, name: str) -> int:
+    """The last version of a name that a series has used, or 0."""
+    return int(run(_USED, (kind, name, key, axes)).fetchall()[0][0])
+
+
+def count_unused(run: Run, name: str, used: int, most: int, last: int = NO_LIMIT) -> int:
+    """The number of versions after `used` and up to `last`, counted no further than `most`."""
+    return int(run(_UNUSED, (name, used, last, most)).fetchall()[0][0])
+
+
+def uses_of(run: Run, kind: str, mark: Mark, inputs: Mapping[str, Input]) -> dict[str, list[int]]:
+    """The value of `Mark.uses` for a triggered job whose inputs are chosen now."""
+    names = {*mark["after"], *(given["name"] for given in inputs.values() if given.get("choice") == choices.NEW)}
+    uses = {}
+    for name in sorted(names):
+        used = last_used(run, kind, mark["key"], mark["axes"], name)
+        (newest,) = run("SELECT coalesce(max(version), 0) FROM files WHERE name = ?", (name,)).fetchall()[0]
+        of_name = [given for given in inputs.values() if given.get("name") == name]
+        if of_name and all(given.get("was_newest") for given in of_name):  # a plain name is chosen at submission
+            newest = of_name[0]["version"]
+        uses[name] = [used, max(used, newest)]
+    return uses
+
+
+def is_due(run: Run, mark: Mark) -> bool:
+    """Whether the trigger of a job with `uses` is due for those versions."""
+    uses = mark["uses"]
+    return all(
+        count_unused(run, name, uses[name][0], least, uses[name][1]) >= least for name, least in mark["after"].items()
+    )
+
+
+def is_superseded(run: Run, kind: str, mark: Mark) -> bool:
+    """Whether another job has used this job's trigger, as happens before an old job is retried."""
+    return any(
+        last_used(run, kind, mark["key"], mark["axes"], name) > used for name, (used, _) in mark.get("uses", {}).items()
+    )

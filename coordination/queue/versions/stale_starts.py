@@ -1,0 +1,63 @@
+"""Finds out what has happened to the versions that a job read, while it ran.
+
+A training that started from ``net@7`` must not replace ``net@8``, and a gauntlet must not undo a roll-back that came
+after its start. The texts are stored, so their wording must never change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from coordination.jobs.records import Input
+from coordination.jobs.series import MARK
+from coordination.jobs.values import choices
+from coordination.queue.specs import StoredSpec
+from coordination.queue.versions import series
+
+Run = Callable[..., Any]  # executes a statement
+
+
+def why_stale(run: Run, kind: str, job: StoredSpec, newest: int) -> str:
+    """Why the job must not publish, or "". `newest` is the present version of the name that it publishes, or 0."""
+    name = job["publish"]
+    latest = [given for given in job.get("inputs", {}).values() if given.get("choice") == choices.LATEST]
+    if own := [given for given in latest if given["name"] == name]:
+        if dropped := _first_dropped(run, latest):
+            return f"it has read {dropped}, which was dropped by hand"
+        if own[0]["version"] != newest:
+            return f"it started from {_shown(name, own[0]['version'])}, but the newest is now {_shown(name, newest)}"
+    if MARK in job and series.is_superseded(run, kind, job[MARK]):
+        return "the versions that triggered it have already been used"
+    return ""
+
+
+def doubt(run: Run, job: StoredSpec, newest: int) -> str:
+    """What a job that does publish has missed, or "". `newest` is the version that it replaces."""
+    name = job["publish"]
+    single = [given for given in job.get("inputs", {}).values() if "root" in given]
+    if dropped := _first_dropped(run, [given for given in single if given["name"] == name or "choice" in given]):
+        return f"it has read {dropped}, which was dropped by hand"
+    read = [given["version"] for given in single if given["name"] == name]
+    if read and newest not in read:
+        remedy = f"the input {name}@latest would prevent that"
+        return f"it started from {name}@{max(read)}, and replaces {_shown(name, newest)}; {remedy}"
+    return ""
+
+
+def dropped_version_with(run: Run, name: str, root: str) -> int:
+    """The last version of a name with this content that was dropped by hand, or 0."""
+    query = "SELECT coalesce(max(version), 0) FROM dropped_versions WHERE name = ? AND root = ?"
+    return int(run(query, (name, root)).fetchall()[0][0])
+
+
+def _first_dropped(run: Run, inputs: list[Input]) -> str:
+    for given in inputs:
+        query = "SELECT 1 FROM dropped_versions WHERE name = ? AND version = ?"
+        if run(query, (given["name"], given["version"])).fetchall():
+            return f"{given['name']}@{given['version']}"
+    return ""
+
+
+def _shown(name: str, version: int) -> str:
+    return f"{name}@{version}" if version else f"no version of {name}"

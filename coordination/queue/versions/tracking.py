@@ -1,0 +1,105 @@
+"""Follows the jobs that belong to a series or choose their inputs late, through the table ``tracked_jobs``.
+
+Only a leader whose voters all have the level `commands.SERIES` creates such jobs. Other jobs pay for a search of their
+spec when they are created, and for a lookup in `unfinished` at each transition.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from coordination.jobs.series import MARK, place_of
+from coordination.jobs.states import JobState
+from coordination.queue import origins, specs
+from coordination.queue.commands import NewJob
+from coordination.queue.specs import StoredSpec
+from coordination.queue.versions import choosing, series
+from coordination.queue.versions.choosing import Gone, Window
+
+UNFINISHED, COMPLETED, UNSUCCESSFUL = "", "completed", "unsuccessful"  # the outcomes of ``tracked_jobs``
+
+
+class NotDue(Exception):
+    """The versions that triggered a job were dropped or used before it started."""
+
+
+def may_be_tracked(spec: bytes) -> bool:
+    """Saves parsing the specs of other jobs."""
+    return b'"series":{' in spec or b'"choice":"' in spec
+
+
+class Tracking:
+    """On the state machine's connection. Any thread may read `ended`, which counts the triggered jobs that finish."""
+
+    def __init__(self, run: Callable[..., Any]) -> None:
+        self._run = run
+        self.unfinished = {seq for (seq,) in run("SELECT seq FROM tracked_jobs WHERE outcome = ''").fetchall()}
+        self.ended = 0
+
+    def created(self, seq: int, job: NewJob, is_cancelled: bool, now_ms: int) -> None:
+        spec = specs.parsed(job.spec)
+        if MARK not in spec and not choosing.late_inputs(spec):
+            return
+        mark = place_of(spec)
+        if mark is not None:
+            series.note_submitted(self._run, job.kind, mark, now_ms)
+        row = (seq, mark["key"] if mark else "", UNSUCCESSFUL if is_cancelled else UNFINISHED, now_ms)
+        self._run("INSERT INTO tracked_jobs VALUES (?,?,?,?)", row)
+        if not is_cancelled:
+            self._open(seq, spec)
+
+    def retried(self, seq: int) -> None:
+        """For any finished job that runs again."""
+        if self._run("UPDATE tracked_jobs SET outcome = '' WHERE seq = ? RETURNING seq", (seq,)).fetchall():
+            self._open(seq, specs.parsed(self._spec(seq)))
+
+    def _open(self, seq: int, spec: StoredSpec) -> None:
+        self.unfinished.add(seq)
+        choosing.protect(self._run, seq, choosing.late_inputs(spec).values(), with_trees=False)
+
+    def prepare(self, seq: int, kind: str, now_ms: int) -> dict[str, Window]:
+        """Chooses the inputs of a job that is about to be claimed, unless an earlier attempt has. Returns its windows
+        by path. Raises Gone or NotDue, and then changes nothing."""
+        stored = self._spec(seq)
+        spec = specs.parsed(stored)
+        mark = spec.get(MARK)
+        changes: dict[str, Any] = {}
+        if mark is not None and "after" in mark and "uses" not in mark:
+            changes[MARK] = mark = mark | {"uses": series.uses_of(self._run, kind, mark, spec.get("inputs", {}))}
+            if not series.is_due(self._run, mark):
+                raise NotDue
+        chosen = {}
+        for path, given in choosing.late_inputs(spec).items():
+            used = series.last_used(self._run, kind, mark["key"], mark["axes"], given["name"]) if mark else 0
+            try:
+                chosen[path] = choosing.choose(self._run, seq, given, now_ms, used)
+            except Gone as error:
+                raise Gone(f"there are no files for {path!r}: {error}") from None
+        if chosen:
+            changes["inputs"] = spec["inputs"] | {path: choice.input for path, choice in chosen.items()}
+            untrusted = (path for path, choice in chosen.items() if choice.is_untrusted)
+            changes[origins.INPUT] = spec.get(origins.INPUT) or next(untrusted, None)
+            choosing.protect(self._run, seq, (choice.input for choice in chosen.values()), with_trees=True)
+        if changes:
+            self._run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(stored, changes), seq))
+        return {path: choice.window for path, choice in chosen.items() if choice.window is not None}
+
+    def finished(self, seq: int, id: str, kind: str, state: JobState, now_ms: int) -> None:
+        """For a job in `unfinished`."""
+        self.unfinished.remove(seq)
+        outcome = COMPLETED if state == JobState.COMPLETED else UNSUCCESSFUL
+        self._run("UPDATE tracked_jobs SET outcome = ?, at_ms = ? WHERE seq = ?", (outcome, now_ms, seq))
+        choosing.release(self._run, seq)
+        mark = place_of(specs.parsed(self._spec(seq)))
+        if mark is None or mark["by"] != "populator":
+            return
+        self.ended += "after" in mark
+        if state == JobState.COMPLETED:
+            series.note_completed(self._run, kind, mark)
+        elif state == JobState.FAILED:
+            series.note_failed(self._run, mark, id, now_ms)
+
+    def _spec(self, seq: int) -> bytes:
+        spec: bytes = self._run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchall()[0][0]
+        return spec

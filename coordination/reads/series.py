@@ -1,0 +1,70 @@
+"""Queries about the series of kinds (`coordination.jobs.series`), by which the populator decides."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, NamedTuple
+
+from coordination.jobs.series import KEY_PREFIX, Series
+from coordination.queue.versions import keeping
+from coordination.queue.versions.series import count_unused, last_used
+
+_ROWS = (
+    "SELECT key, populated_ms, failures, failed_ms, failed_job, "
+    "EXISTS (SELECT 1 FROM tracked_jobs WHERE outcome = '' AND series = s.key) "
+    "FROM series s WHERE kind = ? AND failures >= ?"
+)
+_TRIGGERED = (
+    "SELECT s.key, s.axes, j.id FROM jobs j INDEXED BY jobs_unique JOIN tracked_jobs t USING (seq) "
+    "JOIN series s ON s.key = t.series WHERE j.unique_key > ?1 || '/' AND j.unique_key < ?1 || '0' "
+    "AND j.unique_key IS NOT NULL AND j.state IN ('waiting', 'pending', 'claimed', 'running') AND j.kind = ?2"
+)
+
+
+class SeriesRow(NamedTuple):
+    populated_ms: int | None = None  # when the populator last submitted a job
+    failures: int = 0  # of its jobs, in a row
+    failed_ms: int = 0
+    failed_job: str = ""
+    has_unfinished: bool = False
+
+
+class Triggered(NamedTuple):
+    """An unfinished job that a trigger has submitted."""
+
+    series: str
+    axes: str
+    id: str
+
+
+class SeriesReads:
+    """On the connection of a `QueueReader`. `run` executes a statement there."""
+
+    def __init__(self, run: Callable[..., Any]) -> None:
+        self._run = run
+        self.surplus = partial(keeping.surplus, run)
+
+    def keys(self, kind: str) -> list[str]:
+        """Includes the series of earlier definitions."""
+        return [key for (key,) in self._run("SELECT key FROM series WHERE kind = ? ORDER BY key", (kind,))]
+
+    def rows(self, kind: str, *, least_failures: int = 0) -> dict[str, SeriesRow]:
+        return {key: SeriesRow(*row) for key, *row in self._run(_ROWS, (kind, least_failures))}
+
+    def populated_ms(self, kind: str) -> int | None:
+        """When the populator last submitted a job of this kind."""
+        at_ms: int | None = self._run("SELECT max(populated_ms) FROM series WHERE kind = ?", (kind,)).fetchall()[0][0]
+        return at_ms
+
+    def triggered(self, kind: str) -> list[Triggered]:
+        return [Triggered(*row) for row in self._run(_TRIGGERED, (KEY_PREFIX + kind, kind))]
+
+    def last_used(self, series: Series, name: str) -> int:
+        return last_used(self._run, series.kind, series.key, series.axes, name)
+
+    def unused(self, series: Series, trigger: Mapping[str, int]) -> dict[str, int]:
+        """The number of unused versions of each name, counted no further than the trigger needs."""
+        return {
+            name: count_unused(self._run, name, self.last_used(series, name), most) for name, most in trigger.items()
+        }

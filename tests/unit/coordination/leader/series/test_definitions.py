@@ -1,0 +1,116 @@
+"""What `apply` catches in a definition whose jobs feed each other, and how such a file meets older voters."""
+
+import pytest
+
+from coordination.errors import InvalidInput, Refused
+from coordination.queue import commands as c
+from tests.unit.coordination.leader.series.conftest import INFERENCE, LEARNING
+
+OLD = "kinds:\n  play: {command: [./play, '{seed}'], params: {seed: 1}, populate: {pending: 1, seed_param: seed}}\n"
+LOOP = "loops: {main: {jobs: [{kind: play, array: 3}, {command: [./train]}]}}\n"
+
+
+async def test_learning_fleet_is_applied_without_a_warning(fleet):
+    assert (await fleet.define(LEARNING))["warnings"] == []
+
+
+@pytest.mark.parametrize(
+    ("right", "wrong", "message"),
+    [
+        ('"games-{size}@last4"', '"game-{size}@last4"', r"yaml:12: kinds.training.inputs: .* did you mean 'games-9'"),
+        ('{"net-{size}": 1}', "{other: 1}", "kinds.gauntlet.populate.after: nothing publishes 'other'"),
+        ("[9, 9, 13]", "[9]", "nothing publishes 'games-13'"),
+        ('{best: "best-{size}@latest"}', '{best: "best-{size}"}', "cannot start before 'best-9' has a version"),
+        ("pending: 3", 'after: {"best-{size}": 1}', "cannot start before 'best-9' has a version"),
+        ("keep: 6", "keep: 3", "yaml:8: kinds.selfplay.keep: it is 3, but kinds.training.inputs needs 4 versions"),
+        ('{"net-{size}": 1}', '{"net-{size}": 3}', "kinds.training.keep: it is 2, but kinds.gauntlet.populate.after"),
+        ("    keep: 5\n", "", "kinds.gauntlet.populate: .* add `keep`"),
+        ('{"net-{size}": 1}', '{"net-{board}": 1}', "needs it|needs the param 'board'"),
+        ("[9, 9, 13]", "[9, a b]", "'best-a b' is not a valid name"),
+        ("pending: 3", "pending: 3, after: {x: 1}", "cannot be combined with `after`"),
+        ("pending: 3", "total: 3", "pending: is required"),
+        ('"best-{size}@latest"}\n    outputs: [games]', '"best-{size}@new"}\n    outputs: [games]', "populate.after"),
+    ],
+)
+async def test_mistake_is_rejected_with_its_place(fleet, right, wrong, message):
+    assert LEARNING.count(right) == 1
+    with pytest.raises(InvalidInput, match=message):
+        await fleet.define(LEARNING.replace(right, wrong))
+    assert fleet.dispatcher.definitions.applied is None
+
+
+async def test_cycle_can_start_from_an_upload_or_from_a_kind_that_users_submit(fleet):
+    text = LEARNING.replace('{best: "best-{size}@latest"}', '{best: "best-{size}"}')
+    await fleet.define(text + '  first: {command: [./first], publish: "best-{size}"}\n')
+    fleet.put("best-9", 1)
+    fleet.put("best-13", 1)
+    assert (await fleet.define(text))["warnings"] == []
+
+
+async def test_name_that_users_may_yet_upload_is_only_a_warning(fleet):
+    (warning,) = (await fleet.define(INFERENCE))["warnings"]
+    assert "nothing publishes 'uploads'" in warning
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (OLD + LOOP, "the same seed for each iteration and array_index"),
+        (OLD.replace("params", "outputs: [g], params"), "add `keep`"),
+    ],
+)
+async def test_mistake_is_only_a_warning_in_a_file_that_the_last_release_accepts(fleet, text, message):
+    (warning,) = (await fleet.define(text))["warnings"]
+    assert message in warning
+    with pytest.raises(InvalidInput, match=message):
+        await fleet.define(text.replace("kinds:\n", "kinds:\n  other: {command: [x], keep: 1}\n"))
+
+
+async def test_loop_that_varies_its_seed_is_no_mistake(fleet):
+    loop = LOOP.replace("array: 3", 'array: 3, params: {seed: "{iteration}000{array_index}"}')
+    assert (await fleet.define(OLD + loop))["warnings"] == []
+    await fleet.populate()
+    assert {"10001", "10002", "10003"} <= {fleet.start(id)["command"][1] for id in fleet.ids("play")}
+
+
+async def test_jobs_get_the_other_fields_of_their_kind_and_a_trial_stays_trusted(fleet):
+    fields = "group: lab, trusted_only: true, notify: fail, metrics: {loss: 'loss (\\S+)'}, on_hang: restart"
+    fields += ", publish: n, publish_if: {loss: 1}, keep: 1, populate: {pending: 1}"
+    await fleet.define(f"kinds:\n  play: {{command: [x], {fields}}}")
+    populated = fleet.reader.job(await fleet.next("play"))
+    trial = await fleet.submit(kind="play", command=["y"], metrics={"acc": "acc (.)"})
+    for record in (populated, trial):
+        assert [record[name] for name in ("group", "trusted_only", "notify", "on_hang")] == [
+            "lab",
+            True,
+            ["fail"],
+            "restart",
+        ]
+    assert (sorted(trial["metrics"]), trial["publish"], trial["publish_if"]) == (["acc", "loss"], None, None)
+
+
+def with_older_voter(fleet):
+    fleet.dispatcher.level = lambda: c.SERIES - 1
+    fleet.dispatcher.voters_below = lambda level: ["n3"]
+
+
+@pytest.mark.parametrize(
+    "newer",
+    ["keep: 1", "group: g", "inputs: [a@latest]", "publish: 'n-{seed}'", "publish: n, publish_if: has_outputs"],
+)
+async def test_newer_key_is_rejected_while_a_voter_is_older(fleet, newer):
+    with_older_voter(fleet)
+    await fleet.define(OLD)
+    with pytest.raises(Refused, match=r"no support for kinds\.play\.\w+ .* older release: n3"):
+        await fleet.define(OLD.replace("params", f"{newer}, params"))
+
+
+async def test_only_the_kinds_with_newer_keys_wait_in_the_file_of_a_node(fleet):
+    await fleet.elect(LEARNING + OLD.removeprefix("kinds:\n"))
+    with_older_voter(fleet)
+    assert "need an upgrade of n3" in await fleet.why("selfplay")
+    (id,) = fleet.ids("play")
+    assert not fleet.ids("selfplay") and b"series" not in fleet.reader.stored.find(id).job.spec
+    fleet.dispatcher.level = lambda: c.LEVEL
+    await fleet.populate()
+    assert len(fleet.ids("selfplay")) == 3

@@ -1,0 +1,125 @@
+"""What a kind's `keep` deletes, and what it never does."""
+
+import pytest
+
+from coordination.queue import commands as c
+from coordination.queue.tables.kept_jobs import PIN
+from p2p.loops.queue_populator import QueuePopulatorLoop
+from tests.unit.coordination.leader.series.conftest import INFERENCE, root_of
+
+PLAY = "  play: {command: [./play], publish: uploads, keep: 2, populate: {pending: 1}}\n"
+UNPOPULATED = PLAY.replace(", populate: {pending: 1}", "")
+
+
+async def play(fleet, *contents, **end):
+    ids = []
+    for content in contents:
+        ids.append(await fleet.next("play"))
+        fleet.run(ids[-1], content, **end)
+    await fleet.populate()
+    return ids
+
+
+async def test_older_versions_and_jobs_go_and_those_of_users_stay(fleet):
+    await fleet.define(f"kinds:\n{PLAY}")
+    fleet.put("uploads", "by hand")
+    fleet.run(own := await fleet.job(kind="play"), "own")
+    ids = await play(fleet, *"abcd")
+    assert fleet.versions("uploads") == [1, 2, 5, 6]
+    assert fleet.ids("play", "completed") == [own, *ids[2:]]
+    assert fleet.reader.files.needed(map(root_of, "abcd")) == set(map(root_of, "cd"))
+    assert ("completed", "play", "populator", 2) in fleet.reader.counts()
+
+
+async def test_failed_jobs_push_out_only_each_other(fleet):
+    await fleet.define(f"kinds:\n{PLAY}")
+    completed, failed = await play(fleet, *"ab"), await play(fleet, *"cdef", ok=False)
+    assert (fleet.ids("play", "completed"), fleet.ids("play", "failed")) == (completed, failed[2:])
+
+
+async def test_each_combination_has_its_own_keep(fleet):
+    await fleet.define(
+        "kinds:\n" + PLAY.replace("[./play]", "[./play, '{n}']").replace("1}}", "1, vary: {n: [1, 1, 1, 2]}}}")
+    )
+    await play(fleet, *range(11))
+    assert fleet.versions("uploads") == [4, 8, 10, 11]
+
+
+@pytest.mark.parametrize("text", ["uploads", "uploads@latest", "uploads@last1"])
+async def test_version_stays_while_an_unfinished_job_reads_it(fleet, text):
+    await fleet.define(f"kinds:\n{PLAY}")
+    await play(fleet, "a")
+    fleet.start(reader := await fleet.job(inputs={"in": text}))
+    await play(fleet, *"bcd")
+    assert (fleet.versions("uploads"), await fleet.problems()) == ([1, 3, 4], [])
+    fleet.finish(reader)
+    await fleet.populate()
+    assert fleet.versions("uploads") == [3, 4]
+
+
+async def test_tagged_version_and_pinned_job_stay(fleet):
+    await fleet.define(f"kinds:\n{PLAY}")
+    await play(fleet, "a")
+    fleet.put("uploads", "a", tags=("milestone",))
+    (pinned,) = await play(fleet, "b")
+    fleet.apply(c.MarkJobs(fleet.clock.now, (pinned,), PIN))
+    ids = await play(fleet, *"cde")
+    assert (fleet.versions("uploads"), fleet.ids("play", "completed")) == ([1, 2, 4, 5], [pinned, *ids[1:]])
+
+
+async def test_queue_checks_again_what_the_leader_wants_to_delete(fleet):
+    await fleet.define(f"kinds:\n{PLAY}")
+    await play(fleet, *"ab")
+    fleet.run(await fleet.next("play"), "c")
+    assert fleet.reader.series.surplus("play", 2, {}).versions == [("uploads", 1)]
+    fleet.start(await fleet.job(inputs={"in": "uploads@last3"}))
+    fleet.apply(c.Trim(fleet.clock.now, "play", 2, ()))
+    assert fleet.versions("uploads") == [1, 2, 3]
+
+
+async def test_producer_waits_for_a_reader_of_new_versions_and_says_why(fleet):
+    await fleet.define(INFERENCE + PLAY)
+    await play(fleet, *"abc")
+    assert (fleet.versions("uploads"), fleet.ids("play")) == ([1, 2, 3], [])
+    why = "kind play: waits, because uploads has more versions than `keep` (2) that infer has not used yet"
+    assert await fleet.problems() == [why]
+    fleet.run(await fleet.next("infer"))
+    assert await fleet.next("play") and fleet.versions("uploads") == [2, 3]
+    assert await fleet.problems() == []
+
+
+async def test_schedule_is_covered_and_waits_for_a_reader_too(fleet):
+    await fleet.define(f"{INFERENCE}{UNPOPULATED}schedules: {{often: {{cron: '* * * * *', job: {{kind: play}}}}}}")
+    for content in "abc":
+        fleet.clock.advance(60_000)
+        fleet.run(await fleet.next("play"), content)
+    await fleet.populate()
+    fleet.clock.advance(60_000)
+    assert "kind play: waits" in (await fleet.problems())[0] and not fleet.ids("play")
+    fleet.run(await fleet.next("infer"))
+    await fleet.populate()
+    assert await fleet.next("play") and fleet.versions("uploads") == [2, 3]
+
+
+async def test_newest_iteration_of_a_loop_stays_whole(fleet):
+    kind = "  play: {command: [./play], keep: 1}\n"
+    await fleet.define(f"kinds:\n{kind}loops: {{main: {{jobs: [{{kind: play, array: 3}}, {{kind: play}}]}}}}")
+    await fleet.populate()
+    last, *members = fleet.ids("play")[-1], *fleet.ids("play")[:-1]
+    for id in members:
+        fleet.run(id, id)
+    await fleet.populate()
+    assert fleet.ids("play", "completed") == members
+    fleet.run(last, ok=False)
+    await fleet.populator.populate(force=True)
+    await fleet.populate()
+    assert fleet.ids("play", "completed") == members[2:]
+
+
+async def test_keep_applies_while_the_populator_is_switched_off(fleet):
+    await fleet.define(f"kinds:\n{PLAY}")
+    await play(fleet, *"ab")
+    fleet.run(await fleet.next("play"), "c")
+    await fleet.elect(enabled=False)
+    await QueuePopulatorLoop(fleet.populator, 10).turn()
+    assert (fleet.versions("uploads"), fleet.ids("play")) == ([2, 3], [])
