@@ -83,9 +83,12 @@ class Attempts:
         leader.leases.grant(lease)
         leader.rounds.restore(row, leader.steady_ms(), grace_ms, job.get("user") or "")
 
-    def give_up(self, job: str, *, tell: bool) -> None:
+    def give_up(self, job: str, *, tell: bool, is_cancelled: bool = False) -> None:
         """Drops an attempt that the queue considers finished. With `tell`, its workers must still stop it, and the
-        job's next attempt waits until they have, their grace period expires, or they are gone."""
+        job's next attempt waits until they have, their grace period expires, or they are gone.
+
+        A process runs for a moment before its start is reported. A cancelled attempt is therefore awaited even without
+        that report, because its client waits for its last files."""
         leader = self._leader
         now = self._clock.mono_ms()
         for lease in leader.leases.members(job) if tell else ():
@@ -93,7 +96,7 @@ class Attempts:
             until = asked + lease.grace_ms + ENDS_SLACK_MS
             if (
                 lease.seq
-                and lease.started_ms is not None
+                and (lease.started_ms is not None or is_cancelled)
                 and now < until
                 and now - lease.renewed_at < leader.leases.lease_ms
             ):

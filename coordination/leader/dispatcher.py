@@ -177,7 +177,9 @@ class Dispatcher(LeaderCore):
                     if type is E.WORK_RELEASED:
                         self.placement.next_hosts.note_end(job)
                         self.placement.restores.unread.add(job)
-                    self.attempts.give_up(job, tell=type is E.WORK_CANCELLED or not self.leases.take_unconfirmed(job))
+                        self.attempts.give_up(job, tell=not self.leases.take_unconfirmed(job))
+                    else:
+                        self.attempts.give_up(job, tell=True, is_cancelled=True)
                 wake = True
         if wake:
             self.rounds.wake()

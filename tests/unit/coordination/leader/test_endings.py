@@ -184,6 +184,19 @@ async def test_no_wait_for_a_worker_that_is_not_running_the_attempt(leader: Lead
     assert (await first_rank(claims))["attempt"] == 2
 
 
+@pytest.mark.parametrize("how", ["it reports the result", "it does not list the job"])
+async def test_job_cancelled_before_its_start_is_reported_is_stopping_on_its_worker(leader: Leader, how: str) -> None:
+    leader.submit("job")
+    await first_rank(leader.start_claims("w0"))
+    await leader.dispatcher.operator.cancel(["job"], "by hand", key="")
+    record = leader.reader.job("job")
+    assert record is not None
+    await leader.beat("w0", 1)
+    assert leader.dispatcher.rounds.endings.workers(record["number"]) == ["w0"]
+    await (leader.end("w0") if how == "it reports the result" else leader.beat("w0"))
+    assert not leader.dispatcher.rounds.endings
+
+
 def lapses(cause: str) -> Callable[[Queue], object]:
     return lambda queue: queue.apply(c.Expire(queue.now, (c.Lapse("job", 1, cause),)))
 
