@@ -101,6 +101,7 @@ class Attempt:
     killing: bool = False  # the grace period is over
     is_urgent: bool = False  # its result does not wait for processes that survive SIGKILL
     signal_group: bool = False  # SIGTERM goes to all of its processes together
+    deferred_signal: int = 0  # replaces SIGTERM, and was requested before the start was recorded
     main_signalled: bool = False  # the main process has been sent SIGTERM
     signalled: set[int] = field(default_factory=set)  # process groups that have been sent SIGTERM
     strays: set[int] = field(default_factory=set)  # pids of live descendants that were reparented to the runner

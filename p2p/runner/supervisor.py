@@ -148,6 +148,8 @@ class ProcessSupervisor:
                     attempt.env = spec.env
                     self._watch(attempt, spec.timeout_seconds)
                     if attempt.ending is not None:  # it was stopped while it was being started
+                        if attempt.deferred_signal:
+                            self._send_instead_of_sigterm(attempt, attempt.deferred_signal)
                         self._end_within(attempt, attempt.grace_seconds)
                     continue
                 self._on_main_death(outcome.pid, outcome.death.status, outcome.death.usage)
@@ -265,9 +267,15 @@ class ProcessSupervisor:
     def interrupt(self, attempt: Attempt, number: int) -> None:
         """Call it before `stop`. Signals the main process's group, which then gets no SIGTERM. The other processes get
         theirs when they lose their parent."""
-        is_running = attempt.state == RUNNING and attempt.ending is None and not attempt.reaped
-        if not is_running or attempt.pid is None or self._sessions.get(attempt.pid) is not attempt:
+        if attempt.ending is not None or attempt.reaped:
             return
+        if attempt.state == STARTING:  # its process may be running already
+            attempt.deferred_signal = number
+        elif attempt.state == RUNNING and self._sessions.get(attempt.pid or 0) is attempt:
+            self._send_instead_of_sigterm(attempt, number)
+
+    def _send_instead_of_sigterm(self, attempt: Attempt, number: int) -> None:
+        assert attempt.pid is not None
         attempt.signal_group = True
         attempt.signalled.add(attempt.pid)
         if attempt.container:

@@ -80,6 +80,19 @@ async def test_job_stopped_while_starting_is_terminated_within_its_grace(running
     assert (report.reason, report.signal) == ("cancelled", signal.SIGTERM)
 
 
+async def test_job_stopped_before_its_start_is_recorded_gets_the_chosen_signal(node, new_signal):
+    ready, gate = new_signal("ready"), new_signal("gate")
+    with altered(node.directory, FIRST_IS_LATE.format(gate=str(gate.path))):
+        await node.connect()
+        await node.start("job", f"trap 'exit 7' USR1; echo ready > {ready.path}; while :; do sleep 0.05; done")
+        await ready.line()
+        await node.client.stop("job", 1, reason="cancelled", grace_seconds=HUNG, signal=signal.SIGUSR1)
+        await node.client.sample()
+        gate.path.write_text("go on\n")
+        report = await node.exited("job")
+    assert (report.reason, report.exit_code, report.signal) == ("cancelled", 7, None)
+
+
 @pytest.mark.parametrize("way", ["env -i", "setsid"], ids=["known by its session", "known by its environment"])
 async def test_leftovers_are_killed_if_the_job_exits_before_its_start_is_recorded(node, new_signal, way):
     pids, gate, never = new_signal("pids"), new_signal("gate"), new_signal("never")
