@@ -46,8 +46,9 @@ class BulkCopies:
         self._waiting, self._planned = {}, sending.union(roots)
         for root in roots:
             self._waiting.setdefault(targets[root], deque()).append(root)
-        for node in self._waiting.keys() - self._tasks.keys():
-            self._tasks[node] = asyncio.create_task(self._send(node), name=f"bundles-{node}")
+        for node in self._waiting:  # in order of urgency, because only MOST_AT_ONCE of them start immediately
+            if node not in self._tasks:
+                self._tasks[node] = asyncio.create_task(self._send(node), name=f"bundles-{node}")
 
     def __contains__(self, root: str) -> bool:
         """Whether the tree is in a bundle, or waits for one."""

@@ -92,10 +92,11 @@ async def test_many_small_trees_are_copied_in_bundles() -> None:
     assert files.given == [("large", "b")]
 
 
-async def test_bundles_begin_with_the_trees_that_no_staying_node_has() -> None:
-    files = Files(**{f"small{n}": {"a"} for n in range(250)}, without_copy=set())
-    await files.copy(LONG_LIVED)
-    assert any(bundle[0] == "without_copy" for bundle in files.bundles[:2])
+@pytest.mark.parametrize("nodes", [2, 100])
+async def test_bundles_begin_with_the_trees_that_no_staying_node_has(nodes: int) -> None:
+    files = Files(**{f"small{n}": {"n0"} for n in range(250)}, without_copy=set())
+    await files.copy({f"n{number}" for number in range(nodes)})
+    assert files.bundles[0][0] == "without_copy"
     await files.evacuation.stop()
 
 
