@@ -3308,6 +3308,27 @@ FAULTS: dict[str, Fault] = {
         "pass",
         "tests/unit/p2p/filestore/test_file_copies.py::test_new_tree_is_absent_only_when_its_report_is_overdue",
     ),
+    "a job that is cancelled just after its start is not awaited": Fault(
+        "7740f208",
+        "coordination/leader/dispatcher.py",
+        "tell=True, is_cancelled=True",
+        "tell=True",
+        "tests/unit/coordination/leader/test_endings.py::test_job_cancelled_before_its_start_is_reported_is_stopping_on_its_worker",
+    ),
+    "a job that is cancelled just after its start gets SIGTERM": Fault(
+        "0169a568",
+        "p2p/runner/supervisor.py",
+        "attempt.deferred_signal = number",
+        "pass",
+        "tests/unit/p2p/runner/test_starts.py::test_job_stopped_before_its_start_is_recorded_gets_the_chosen_signal",
+    ),
+    "the most urgent bundle waits for the others": Fault(
+        "bb24cadd",
+        "p2p/filestore/copying/bulk_copies.py",
+        "for node in self._waiting:",
+        "for node in reversed(self._waiting):",
+        "tests/unit/p2p/filestore/test_evacuation.py::test_bundles_begin_with_the_trees_that_no_staying_node_has",
+    ),
     "port-forward misses a signal": Fault(
         "d21a9c19",
         "p2p/features/services/commands.py",
