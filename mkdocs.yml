@@ -46,6 +46,7 @@ nav:
       - Scheduling: concepts/scheduling.md
       - Failures: concepts/failures.md
       - Files: concepts/files.md
+      - Versions and triggers: concepts/versions.md
       - Environments and images: concepts/environments.md
       - Experiments: concepts/experiments.md
       - The cluster: concepts/cluster.md
@@ -56,7 +57,7 @@ nav:
       - How fleet uses ssh: concepts/ssh.md
   - Operating:
       - Install over ssh: operating/fleet.md
-      - Keep a fleet busy: operating/self-play.md
+      - Keep a fleet learning: operating/self-play.md
       - Join without ssh: operating/join.md
       - Run on Kubernetes: operating/kubernetes.md
       - Upgrade: operating/upgrade.md
@@ -103,6 +104,7 @@ nav:
           - internals/queue.md
           - internals/runner.md
           - internals/files.md
+          - internals/versions.md
           - internals/snapshots.md
           - internals/components.md
           - internals/followed-folders.md

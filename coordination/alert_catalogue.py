@@ -91,8 +91,8 @@ DAEMON_FAILED = AlertType("daemon_failed:DAEMON", "daemon", 9, CRITICAL, None,
 DAEMON_STOPPED = AlertType("daemon_stopped:DAEMON", "stopped_daemon", 9, INFO, 600,
     "A background loop that jobs depend on was stopped by hand.", "Run `p2pctl nodes daemons start` on that node.")
 POPULATOR_STALLED = AlertType("populator_stalled", "work", 14, INFO, 600,
-    "A kind, loop or schedule is paused or cannot be submitted. Or the leader's populator is stopped, or is switched "
-    "off although the applied definition needs it.",
+    "A kind, loop or schedule is paused, cannot be submitted, or waits for a reader of its versions. Or a series keeps "
+    "failing. Or the leader's populator is stopped, or is switched off although the applied definition needs it.",
     "See [the runbook](../runbooks/WORK_QUEUE_STALLS.md#pattern-4-the-populator-does-not-run).")
 KIND_FAILING = AlertType("kind_failing:KIND", "work", 13, INFO, 600,
     "Within an hour, five jobs in a row have failed of a kind that defines its command. The message has their error.",

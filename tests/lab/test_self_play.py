@@ -1,4 +1,4 @@
-"""Follows the guide to an unattended fleet. The campaign then changes its definition, and stages five stalls."""
+"""Follows the guide to a fleet with a loop. The campaign then changes its definition, and stages five stalls."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ EVALUATE = "command: [python3, evaluate.py]"
 @pytest.fixture(scope="module")
 def after_guide() -> Iterator[Operator]:
     with Page("docs/operating/self-play.md") as page:
-        (jobs,), blocks = page.take("yaml"), page.take("bash")
+        (_, _, jobs), (start, apply, watch, _, first_model) = page.take("yaml"), page.take("bash")
     with Lab() as lab:
         operator = Operator(lab)
         lab.laptop.write({"jobs.yaml": jobs})
-        for block in blocks:
+        for block in (start, apply, first_model, watch):
             operator.type(block)
         yield operator
 

@@ -1,4 +1,4 @@
-"""The jobs of docs/operating/self-play.md, with a GPU each, and with further self-play so that work is always queued.
+"""The loop of docs/operating/self-play.md, with a GPU for each job, and more self-play so that work is always queued.
 
 The kinds of 0.4.0 cannot name inputs or outputs. For such a build, the campaign submits the jobs of `UNFINISHED` at the
 populator's pace. The loop and the jobs themselves are the same for every build.

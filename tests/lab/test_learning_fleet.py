@@ -1,0 +1,47 @@
+"""Follows the guide to a fleet that learns, and rolls its model back."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.lab.checkouts import Operator
+from tests.lab.lab import Lab, eventually
+from tests.support.sources.documents import Page
+
+PROGRAMS = Path(__file__).with_name("learning_programs")
+
+
+def test_guide_makes_both_sizes_learn_and_its_roll_back_lasts():
+    with Page("docs/operating/self-play.md") as page:
+        (jobs, _, _), (start, apply, watch, roll_back, _) = page.take("yaml"), page.take("bash")
+    with Lab() as lab:
+        operator = Operator(lab)
+        lab.laptop.write({"jobs.yaml": jobs, **{f"game/{file.name}": file.read_text() for file in PROGRAMS.iterdir()}})
+        for block in ("chmod +x game/*", start, apply, watch):
+            operator.type(block)
+
+        def versions(name):
+            is_known = name in [found["name"] for found in operator.get("/files")["files"]]
+            return operator.get(f"/files/{name}")["versions"] if is_known else []
+
+        def read_by(version):
+            return {read["name"]: read["versions"] for read in version["made_by"]["made_from"]}
+
+        eventually(lambda: len(versions("best-9")) >= 2 and versions("best-13"))
+        *_, bad, good = versions("best-9")
+        assert read_by(bad)["best-9"] == str(good["version"])
+
+        # The operator stops the nodes from starting jobs only so that the test knows which versions exist.
+        for host in operator.hosts:
+            operator.post(f"/nodes/{host}/cordon")
+        eventually(lambda: not any(operator.get(f"/jobs?state={state}")["jobs"] for state in ("claimed", "running")))
+        (best, *_), (net, earlier_net, *_) = versions("best-9"), versions("net-9")
+        operator.type(roll_back.replace("net-9@7", f"net-9@{net['version']}").replace("@4", f"@{best['version']}"))
+        for host in operator.hosts:
+            operator.post(f"/nodes/{host}/uncordon")
+
+        following = eventually(lambda: [found for found in versions("net-9") if found["version"] > net["version"]])
+        assert read_by(following[-1])["net-9"] == str(earlier_net["version"])
+        assert best["root"] not in [found["root"] for found in versions("best-9")]
+        assert not operator.get("/jobs?state=failed")["jobs"]
+        assert operator.get("/populator")["details"]["problems"] == []
