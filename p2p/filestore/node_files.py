@@ -417,16 +417,20 @@ class NodeFiles:
         for node in self.fastest_first({node for nodes in holders.values() for node in nodes}):
             wanted = [root for root, nodes in holders.items() if node in nodes and not self.store.has(root)]
             if wanted and (addresses := self.addresses([node])):
-                await asyncio.get_running_loop().run_in_executor(
+                new_bytes = await asyncio.get_running_loop().run_in_executor(
                     self._ask_threads, self._fetch_bundle, wanted, addresses[0]
                 )
+                self.fetches.count_pushed(new_bytes)
                 self.on_change()
 
-    def _fetch_bundle(self, roots: Sequence[str], address: Address) -> None:
+    def _fetch_bundle(self, roots: Sequence[str], address: Address) -> int:
+        """Returns the bytes of the trees that it has added."""
+        new_bytes = 0
         with suppress(LinkBroken, LinkRefused), self._asking.to(address) as link:
             bundle = bundles.download(link, roots)
-            bundles.unpack(self.store, bundle, roots, self.make_room)
+            new_bytes = bundles.unpack(self.store, bundle, roots, self.make_room).new_bytes
             self._pace.spend(len(bundle), self._asking)
+        return new_bytes
 
     async def give_bundle(self, roots: Sequence[str], node: str) -> set[str]:
         """Asks a node, possibly this one, to take the small trees among these. Returns those that it then has."""

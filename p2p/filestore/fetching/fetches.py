@@ -124,7 +124,7 @@ class Fetches:
         return self._bytes + sum(fetch.took for fetch in self._under_way.values())
 
     def count_pushed(self, size_bytes: int) -> None:
-        """Counts files that another node has sent without a fetch."""
+        """Counts files that have arrived in a bundle, without a fetch."""
         self._bytes += size_bytes
 
     def begin(self, root: str, hints: Collection[str]) -> Fetch:

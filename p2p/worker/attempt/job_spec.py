@@ -38,12 +38,15 @@ class Gang(TypedDict):
 
 
 class Input(TypedDict, total=False):
-    """An input has a `root` or a `url`. The other keys are those of a source of `from` that the leader has bound."""
+    """An input has a `root`, a `url` or a `window`. A job in its stored form lacks the `window`, and before its
+    first attempt also the `root` of a `choice`."""
 
     name: str
     root: str
     url: str
-    job: str
+    choice: str  # how the leader chose the versions when the job started, such as "latest" or "last2000"
+    window: list[list[Any]]  # a row for each version, the oldest first, which starts with its number and its root
+    job: str  # this and the rest: a source of `from` that the leader has bound
     trees: dict[str, dict[str, str]]  # roots, by subfolder and rank
     rank_folders: bool
     best: str  # this and the rest: the best member of an array

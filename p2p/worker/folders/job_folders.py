@@ -23,9 +23,11 @@ from coordination.responses import says
 from p2p.system import disk_space
 from p2p.transfer.durable import delete
 from p2p.worker.folders import folder_paths
+from p2p.worker.folders.folder_layout import WORK
 
 INPUT_COPIES = ".input-copies"  # not an attempt: see `p2p.worker.agent.inputs.copies`
-_NO_ATTEMPTS = (INPUT_COPIES, folder_paths.OF_CONFINED)
+WINDOW_COPIES = ".window-copies"  # likewise: see `p2p.worker.agent.inputs.window_copies`
+_NO_ATTEMPTS = (INPUT_COPIES, WINDOW_COPIES, folder_paths.OF_CONFINED)
 YOUNGEST_SECONDS = 60.0  # the job of a younger folder may be about to start
 LARGE_BYTES = 1 << 20
 PROTECTED_FAILURES = 20  # newest failed attempts, whose folders are deleted last when the disk is short
@@ -144,6 +146,7 @@ class JobFolders:
                 _delete(self._root / name)
                 freed.add(name)
                 continue
+            _withdraw_work(self._root / name)
             for path in list((self._root / name).iterdir()):
                 if not path.name.startswith(spared[name]):
                     delete(path)
@@ -223,10 +226,17 @@ def _delete(folder: Path) -> None:
             link.unlink()
             if folder.name != link.name:
                 return
+        _withdraw_work(folder)
         with suppress(RecursionError):
             shutil.rmtree(folder, ignore_errors=True)
         if folder.is_dir():  # overlayfs, and some jobs, make directories without permissions
             delete(folder)
+
+
+def _withdraw_work(folder: Path) -> None:
+    """Another job may take over directories of an input by their paths. It must not get one that is being emptied."""
+    with suppress(OSError):
+        (folder / WORK).rename(folder / ".deleted")
 
 
 def _bytes_in(folder: str) -> int:

@@ -82,6 +82,7 @@ class InputCopies:
         self._lock = threading.Lock()
         self._moving: set[str] = set()  # tokens of copies that are in use here and have no record meanwhile
         self._promised_bytes = 0  # that copies in progress have yet to write
+        self.free_others: Callable[[int], None] = lambda free_bytes: None  # `free` for the copies of windows
 
     def can_clone(self, tree: Tree, folder: Path) -> bool:
         """Whether a copy in `folder` would share its blocks with the store."""
@@ -170,6 +171,10 @@ class InputCopies:
         finally:
             wrote(size)
 
+    def detects_writes(self) -> bool:
+        """Whether a copy may pass to another job, because every change to it can be seen."""
+        return self._detects_writes
+
     @cached_property
     def _detects_writes(self) -> bool:
         """Whether a write through mmap changes a file's time on this file system. On tmpfs it does not."""
@@ -227,6 +232,7 @@ class InputCopies:
             if disk_space.usage(self._jobs).free >= free_bytes:
                 break
             self._drop(name)
+        self.free_others(free_bytes)
         return max(free_bytes - disk_space.usage(self._jobs).free, 0) if self._jobs.exists() else 0
 
     def _drop(self, name: str) -> None:

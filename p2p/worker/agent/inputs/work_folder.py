@@ -32,13 +32,15 @@ from p2p.system.job_user import acting
 from p2p.transfer.durable import delete
 from p2p.transfer.sending.omitted import STEP_OUTPUT
 from p2p.transfer.tree import MAX_BYTES, BadTree, Tree
-from p2p.worker.agent.inputs import copies, source_trees
+from p2p.worker.agent.inputs import copies, source_trees, windows
 from p2p.worker.agent.inputs.copies import InputCopies, disk_bytes
 from p2p.worker.agent.inputs.hub_caches import HubCaches
 from p2p.worker.agent.inputs.input_paths import PathBlocked, make_parents, remove_conflicts
 from p2p.worker.agent.inputs.remote import RemoteInputs
+from p2p.worker.agent.inputs.window_copies import Window, WindowCopies
 from p2p.worker.agent.outputs.changes import start_folder
 from p2p.worker.attempt.allocations import Allocations
+from p2p.worker.attempt.job_spec import Input
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders import overlays
 from p2p.worker.hooks import Hooks
@@ -83,6 +85,9 @@ class WorkFolders:
     ) -> None:
         self._files, self.cache, self._allocations, self._hooks = files, cache, allocations, hooks
         self.copies = InputCopies(files.store, allocations.folder, lambda: {job.folder.name for job in self._running()})
+        self._window_copies = WindowCopies(allocations, files.store.has)
+        self._windows = windows.Windows(files, self.copies, self._window_copies)
+        self.copies.free_others = self._window_copies.free
         cache.in_use.append(self._roots_in_use)
         self._remote = remote
         self.hub = hub
@@ -92,27 +97,32 @@ class WorkFolders:
         return [job for job in list(self._allocations.jobs.values()) if not job.ended]
 
     async def input_roots(self, job: LocalJob) -> dict[str, str]:
-        """The trees of the job's inputs, by path. Downloads URLs. Raises NotPrepared and Unavailable."""
+        """The trees of the job's inputs, by path, without its windows. Downloads URLs. Raises NotPrepared and
+        Unavailable."""
         if job.user is not None:
             _check_urls(job)
         brought = await self._remote.brought(job)
-        return {
-            path: await source_trees.root_of(self._files, one) if "trees" in one else one["root"]
-            for path, one in sorted(brought.items())  # a directory before what is inside it
-        }
+        return {path: await self._root_of(one) for path, one in sorted(brought.items()) if windows.is_tree(one)}
+
+    async def _root_of(self, given: Input) -> str:
+        if "trees" in given:
+            return await source_trees.root_of(self._files, given)
+        return given.get("root") or await self._files.run(windows.empty_root, self._files.store)
 
     async def make(self, job: LocalJob) -> None:
         """Builds `job.work` if the job has a working directory or inputs, and sets `job.launch.mounts`."""
+        its_windows = windows.of(job)
         root, inputs = job.spec.working_dir, await self.input_roots(job)
         in_place = {
             one.get("member", one["job"]): await source_trees.root_of(self._files, one)
             for one in job.spec.in_place_sources
         }
-        if root is None and not inputs and not in_place:
+        if root is None and not inputs and not in_place and not its_windows:
             return
         for more_tries in (True, True, False):
             for needed in filter(None, [root, job.spec.project, *inputs.values(), *in_place.values()]):
                 await self._files.ensure(needed)
+            await self._windows.fetch(its_windows.values())
             stop = threading.Event()
             try:
                 await self._files.run(self._lay_out, job, root)
@@ -122,9 +132,9 @@ class WorkFolders:
                 if in_place:
                     async with self._large if self._has_large(in_place) else nullcontext():
                         await self._files.run(self._merge_sources, job, in_place, stop)
-                if inputs:
-                    async with self._large if self._has_large(inputs) else nullcontext():
-                        await self._files.run(self.place_inputs, job, inputs, stop)
+                if inputs or its_windows:
+                    async with self._large if its_windows or self._has_large(inputs) else nullcontext():
+                        await self._files.run(self.place_inputs, job, {**inputs, **its_windows}, stop)
                     await self._show_in_hub_cache(job, inputs)
                 if ignored_files.VARIABLE in job.spec.env and not job.spec.image:
                     async with self._large:
@@ -193,20 +203,27 @@ class WorkFolders:
         with placing(job, f"{ignored_files.VARIABLE} is invalid: ", ValueError, RecursionError):
             job.act(ignored_copies.add, job, stop)
 
-    def place_inputs(self, job: LocalJob, inputs: Mapping[str, str], stop: threading.Event) -> None:
+    def place_inputs(self, job: LocalJob, inputs: Mapping[str, str | Window], stop: threading.Event) -> None:
+        """`inputs` are roots and windows, by path."""
         with acting(job.user):
             notes = input_notes.read(job.folder)
-        for path, root in inputs.items():
-            with placing(job, "", PathBlocked), self._files.store.using(root) as tree:
+        for path, given in sorted(inputs.items()):  # a directory before what is inside it
+            if isinstance(given, Window):
+                self._place_window(job, path, given, notes, stop)
+                continue
+            with placing(job, "", PathBlocked), self._files.store.using(given) as tree:
                 self._place(job, path, tree, notes, stop)
         with acting(job.user):
             input_notes.write(job.folder, notes)
 
+    def _place_window(self, job: LocalJob, path: str, window: Window, notes: InputNotes, stop: threading.Event) -> None:
+        no_room = f"there is not enough disk space for the input {path!r}: "
+        with placing(job, "", PathBlocked), placing(job, no_room, NoRoom):
+            _note_replaced(notes, path, self._windows.place(job, path, window, stop))
+
     def _place(self, job: LocalJob, path: str, tree: Tree, notes: InputNotes, stop: threading.Event) -> None:
         target = job.act(make_parents, job.work, path)
-        conflicts = job.act(remove_conflicts, tree, target)
-        if replaced := [repr(f"{path}/{below}" if below else path) for below in conflicts]:
-            notes.warnings.append(f"{path!r} replaced {job_warnings.first_of(replaced)} in the job's directory")
+        _note_replaced(notes, path, job.act(remove_conflicts, tree, target))
         mode, obstacle = mount_rules.mode_of(job), ""
         large = disk_bytes(tree, self._files.store) >= copies.LARGE_BYTES
         if mode == "overlay" or (mode == "auto" and large and not self.copies.can_clone(tree, job.folder)):
@@ -258,9 +275,15 @@ class WorkFolders:
         for root in self._roots_in_use():
             self._files.store.touch(root)
         try:
+            self._window_copies.tidy()
             self.copies.tidy()
         except OSError as error:
             log.warning("cannot tidy the copies of inputs: %s", error)
+
+
+def _note_replaced(notes: InputNotes, path: str, conflicts: list[str]) -> None:
+    if replaced := [repr(f"{path}/{below}" if below else path) for below in conflicts]:
+        notes.warnings.append(f"{path!r} replaced {job_warnings.first_of(replaced)} in the job's directory")
 
 
 def _make_output_folders(job: LocalJob) -> None:

@@ -1,0 +1,139 @@
+"""Fetches and places the inputs that are windows, such as ``games@last2000``. Each version gets a folder of its own.
+
+The versions stay separate trees, because a combined tree would be a new one for every job. A window is always a private
+copy. Most of it comes from the previous job with that window (`window_copies`), and the rest from the store.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+from p2p.filestore.freeing.keeper import NoRoom, size_text
+from p2p.filestore.many_trees import NotFetched, ensure_all
+from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.storing.store import Missing, Store
+from p2p.transfer.download import Unavailable
+from p2p.transfer.tree import Tree, tree_of
+from p2p.worker.agent.inputs import copies
+from p2p.worker.agent.inputs.copies import InputCopies
+from p2p.worker.agent.inputs.input_paths import make_parents, remove_conflicts
+from p2p.worker.agent.inputs.window_copies import Placed, Version, Window, WindowCopies, fingerprint
+from p2p.worker.attempt.job_spec import Input
+from p2p.worker.attempt.local_job import LocalJob
+
+WRITTEN_TOGETHER = 100  # versions whose trees are in memory at the same time
+EMPTY = tree_of([])
+
+
+def is_tree(given: Input) -> bool:
+    """Whether an input is one known tree. ``NAME@latest`` is the empty tree while the name has no version."""
+    return "root" in given or "trees" in given or (given.get("choice") == "latest" and "window" in given)
+
+
+def of(job: LocalJob) -> dict[str, Window]:
+    """The job's windows, by path. Raises Unavailable for a job in its stored form, which lists no versions."""
+    windows = {}
+    for path, given in job.spec.inputs.items():
+        if is_tree(given) or "url" in given:
+            continue
+        if "window" not in given:
+            raise Unavailable(f"the leader has not sent the versions of the input {path!r}")
+        windows[path] = Window(given["name"], given.get("choice", ""), given["window"])
+    return windows
+
+
+def empty_root(store: Store) -> str:
+    """Blocks."""
+    store.add(EMPTY, {}, link=False)
+    return EMPTY.root
+
+
+class Windows:
+    """Use `fetch` on the event loop. `place` blocks."""
+
+    def __init__(self, files: NodeFiles, copier: InputCopies, earlier: WindowCopies) -> None:
+        self._files, self._store = files, files.store
+        self._copier, self._earlier = copier, earlier
+
+    async def fetch(self, windows: Iterable[Window]) -> None:
+        """Downloads the versions that this node lacks. Raises Unavailable."""
+        for window in windows:
+            lacking = await self._files.run(self._lacking, window)
+            try:
+                await ensure_all(self._files, list(lacking))
+            except NotFetched as error:
+                raise Unavailable(f"{window.name}@{lacking[error.root]} cannot be fetched: {error}") from None
+
+    def _lacking(self, window: Window) -> dict[str, int]:
+        """A version for each root that is not here. The others are marked as used, so no download displaces them."""
+        lacking = {}
+        for number, root, *_ in window.rows:
+            if self._store.has(root):
+                self._store.touch(root)
+            else:
+                lacking[root] = number
+        return lacking
+
+    def place(self, job: LocalJob, path: str, window: Window, stop: threading.Event) -> list[str]:
+        """Writes a window at `path` in the job's directory. Returns the files that it has replaced, relative to `path`.
+        Raises PathBlocked, Missing, NoRoom and Stopped."""
+        target = job.act(make_parents, job.work, path)
+        replaced = job.act(remove_conflicts, EMPTY, target)
+        occupied = job.act(_make_folder, target)
+        versions = [Version(row) for row in window.rows]
+        placed = self._earlier.take_over(job, window, [one for one in versions if one.folder not in occupied], target)
+        rest = [one for one in versions if one.folder not in placed]
+        self._make_room(rest)
+        for at in range(0, len(rest), WRITTEN_TOGETHER):
+            with ExitStack() as stack:
+                trees = [(one, self._use(window, one, stack)) for one in rest[at : at + WRITTEN_TOGETHER]]
+                written, conflicts = job.act(self._write, window, trees, target, stop)
+            placed |= {folder: one for folder, one in written.items() if folder not in occupied}
+            replaced += conflicts
+        self._earlier.record(job, window, target, placed, is_reusable=self._copier.detects_writes())
+        return replaced
+
+    def _make_room(self, versions: Sequence[Version]) -> None:
+        held = filter(None, (self._store.find(one.root) for one in versions))
+        size = sum(one.data_bytes + (one.files + 1) * copies.BLOCK_BYTES for one in held)
+        if size >= copies.REUSED_BYTES and (lacking := self._copier.free(size + copies.RESERVE_BYTES)):
+            raise NoRoom(f"a private copy needs {size_text(size)}, and the disk is {size_text(lacking)} short")
+
+    def _use(self, window: Window, version: Version, stack: ExitStack) -> Tree:
+        try:
+            return stack.enter_context(self._store.using(version.root))
+        except Missing as error:
+            raise Missing(f"{window.name}@{version.number}: {error}") from None
+
+    def _write(
+        self, window: Window, trees: Sequence[tuple[Version, Tree]], target: Path, stop: threading.Event
+    ) -> tuple[Mapping[str, Placed], list[str]]:
+        """Copies versions from the store. Returns them by folder, and the paths that they have replaced."""
+        written, replaced = {}, []
+        for version, tree in trees:
+            folder = target / version.folder
+            laid_out = _in_folder(tree, window.name)
+            replaced += [f"{version.folder}/{below}".rstrip("/") for below in remove_conflicts(laid_out, folder)]
+            try:
+                self._copier.place(laid_out, folder, None, stop)
+            except Missing as error:
+                raise Missing(f"{window.name}@{version.number}: {error}") from None
+            written[version.folder] = Placed(version, fingerprint(str(folder)))
+        return written, replaced
+
+
+def _make_folder(target: Path) -> set[str]:
+    """Returns the names that the job's project, or an input above this one, already has there."""
+    target.mkdir(exist_ok=True)
+    return {path.name for path in target.iterdir()}
+
+
+def _in_folder(tree: Tree, name: str) -> Tree:
+    """A version that is a single file gets the last part of the name."""
+    if not tree.is_single_file:
+        return tree
+    return tree_of([tree.entries[0]._replace(path=os.fsencode(name.rpartition("/")[2]))])
