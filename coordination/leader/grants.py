@@ -20,6 +20,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 REMEMBERED = 10_000  # attempts of one node, and its trees of each kind
+FRESH_MS = 5_000  # a node's readable trees are listed again after this long
 
 
 class Rights(NamedTuple):
@@ -30,6 +31,14 @@ class Rights(NamedTuple):
     has_deposited: bool
 
 
+class _Readable(NamedTuple):
+    """The trees that a node could read while it had these jobs."""
+
+    roots: set[str]
+    jobs: set[str]
+    at_ms: int  # monotonic
+
+
 @dataclass
 class _Given:
     """Each table has the oldest entry first."""
@@ -37,6 +46,7 @@ class _Given:
     places: dict[AttemptId, Place] = field(default_factory=dict)
     offered: dict[str, frozenset[str]] = field(default_factory=dict)  # cached trees, with the tags that matched
     deposited: dict[str, None] = field(default_factory=dict)
+    readable: _Readable | None = None  # as last listed
 
 
 class Grants:
@@ -81,6 +91,15 @@ class Grants:
         cached = {root for root, matched in self._of(node).offered.items() if matched & tags}
         return cached | self._followed(node) | await self._leader.ask(lambda reader: reader.granted.trees(jobs))
 
+    async def readable_among(self, node: str, roots: Collection[str]) -> set[str]:
+        """A window has thousands of trees, and causes a question for each. A recent list therefore confirms a tree,
+        unless one of its jobs has left the node. Only a new list denies a tree."""
+        given, now_ms = self._of(node), self._leader.mono_ms()
+        jobs, listed = set(self._leader.leases.by_worker.get(node, ())), given.readable
+        if not (listed and now_ms - listed.at_ms < FRESH_MS and listed.jobs <= jobs and listed.roots.issuperset(roots)):
+            listed = given.readable = _Readable(await self.readable(node), jobs, now_ms)
+        return listed.roots.intersection(roots)
+
     def cache_offers(self, node: str, key: str, rejected: Collection[str]) -> tuple[CacheOffer, ...]:
         """The entries of this key that trusted nodes have used for jobs like those of the node."""
         tags, files = self._preferred_files(node), self._leader.files
@@ -101,7 +120,7 @@ class Grants:
 
     async def rights(self, node: str, root: str, attempts: Sequence[AttemptId]) -> Rights:
         self._leader.check_leads()
-        may_read, places = root in await self.readable(node), await self.places(node, attempts)
+        may_read, places = root in await self.readable_among(node, [root]), await self.places(node, attempts)
         return Rights(may_read, bool(places), self.has_deposited(node, root))
 
     async def note_deposit(self, node: str, root: str, holder: str) -> None:

@@ -3044,7 +3044,7 @@ FAULTS: dict[str, Fault] = {
     "an untrusted node reads any tree": Fault(
         "01fe080f",
         "coordination/leader/grants.py",
-        "root in await self.readable(node), await",
+        "root in await self.readable_among(node, [root]), await",
         "True, await",
         "tests/unit/p2p/api/routes/test_untrusted_trees.py::test_node_reads_only_the_trees_of_its_own_jobs",
     ),

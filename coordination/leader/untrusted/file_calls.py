@@ -57,7 +57,7 @@ class FileCalls:
         return await self.leader.file_queries.missing(await self._own(roots))
 
     async def _own(self, roots: Sequence[str]) -> list[str]:
-        readable = await self.leader.grants.readable(self.node)
+        readable = await self.leader.grants.readable_among(self.node, roots)
         return [root for root in roots if root in readable or self.leader.grants.has_deposited(self.node, root)]
 
     async def needed_files(self, roots: Sequence[str]) -> set[str]:

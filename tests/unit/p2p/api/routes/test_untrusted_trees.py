@@ -6,12 +6,13 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from coordination.errors import Refused
 from coordination.http.link import Links, address
+from coordination.leader import grants
 from coordination.leader.grants import Rights
 from p2p.filestore.storing.store import Store
 from p2p.filestore.untrusted import readers
@@ -20,6 +21,7 @@ from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.sparse_body import encode
 from p2p.transfer.tree import Tree, tree_of
+from tests.support.patience import HUNG
 from tests.support.sparse_files import sparse_folder
 from tests.unit.p2p.api.boxes import TOKEN
 from tests.unit.p2p.api.rented import CREDENTIAL, Rented, rented  # noqa: F401 - a fixture
@@ -111,3 +113,16 @@ async def test_depositor_sends_sparse_files(rented: Rented, tmp_path: Path) -> N
     depositor = Depositor("rented", store, Mock(), Mock(), Mock(), Mock())
     await asyncio.to_thread(depositor._send, Links(), way, root, f"{rented.own.job}:1", 1)
     assert trusted.files.store.verify(root) and trusted.files.store.used_bytes < 100_000
+
+
+async def test_questions_about_the_trees_of_a_job_share_one_read_of_the_queue(rented: Rented, monkeypatch) -> None:
+    monkeypatch.setattr(grants, "FRESH_MS", HUNG * 1000)
+    grant, root = rented.leader.grants, rented.own.root
+    monkeypatch.setattr(grant, "readable", read := AsyncMock(wraps=grant.readable))
+    for _ in range(3):
+        assert (await grant.rights("rented", root, ())).may_read
+        assert list((await rented.call("holders", {"roots": [root]})).body["holders"]) == [root]
+    assert read.await_count == 1
+    assert not (await grant.rights("rented", rented.other.root, ())).may_read
+    await rented.finish(rented.own)
+    assert not (await grant.rights("rented", root, ())).may_read
