@@ -179,7 +179,7 @@ async def test_parked_copy_is_deleted(node, monkeypatch, reason):
     job = await start(node, 1)
     finish(node, job)
     node.work.tidy()
-    node.allocations.prune(0, 1)
+    assert node.allocations.make_room(1 << 60) == 1
     assert copies_on_disk(node) == ["a1"]
     if reason == "space":
         node.work.copies.free(1 << 60, parked_only=True)
@@ -214,8 +214,9 @@ async def test_version_is_not_taken_from_a_folder_that_is_being_deleted(node, mo
 
 async def test_window_that_does_not_fit_fails_and_leaves_nothing(node, monkeypatch):
     monkeypatch.setattr(copies, "RESERVE_BYTES", 1 << 60)
+    monkeypatch.setattr(copies, "REUSED_BYTES", 3 * copies.BLOCK_BYTES)  # more than one version
     with pytest.raises(NotPrepared, match="not enough disk space for the input 'games'"):
-        await start(node, 1)
+        await start(node, 1, 2)
     assert copies_on_disk(node) == []
 
 
