@@ -31,6 +31,13 @@ class Affects(Enum):
     NOTHING = auto()
 
 
+class InKind(Enum):
+    """Which jobs inherit a field from their kind (`coordination.jobs.kind_programs`)."""
+
+    PROGRAM = auto()  # those without a folder of their own
+    SETTING = auto()  # all
+
+
 @dataclass(frozen=True)
 class Feature:
     """A capability that older releases lack. A job that needs it is placed only on nodes that advertise it."""
@@ -50,6 +57,7 @@ class Declaration:
     route: Route = Route.WORKER
     feature: Feature | None = None  # None means that every release runs a job with this field correctly
     kind_default: Any = None  # if set, kinds have the field too, with this default, and a job's None takes the kind's
+    in_kind: InKind | None = None  # if set, kinds have the field too, and a job that omits it takes the kind's
     stored_as: str | None = None  # its name in the spec, if that differs
     checked: str = ""  # for the API description: the checks that the JSON schema cannot express
     per_request: bool = False  # the meaning depends on the time or the batch, so `similar_jobs` must not reuse it later

@@ -15,7 +15,7 @@ from config import secret_names
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
 from config.units import LATEST, listed
 from coordination.jobs.compound_fields import ComponentField, GitState, SlurmBatch, SourceField, SourcePath
-from coordination.jobs.declaration import Affects, Feature, Route, job_field
+from coordination.jobs.declaration import Affects, Feature, InKind, Route, job_field
 from coordination.jobs.experiments import metric_patterns
 from coordination.jobs.field_types import (
     AS_WRITTEN,
@@ -129,7 +129,9 @@ class DeclaredFields(StrictModel, defer_build=True):
     priority: Annotated[Whole, Field(ge=0, le=100)] | None = job_field(
         "jobs with a higher priority start first", route=Route.QUEUE, kind_default=50, in_shell=True
     )
-    group: ShortWord = job_field("fair-share group of the job", "default", route=Route.QUEUE, in_shell=True)
+    group: ShortWord = job_field(
+        "fair-share group of the job", "default", route=Route.QUEUE, in_shell=True, in_kind=InKind.SETTING
+    )
     timeout_seconds: Annotated[Seconds, Field(gt=0, le=30 * 86_400)] | None = job_field(
         "time limit of one attempt, in seconds or as `2h30m` or `1-12:00:00`", route=Route.QUEUE, checked=_VALID_TIME
     )
@@ -146,6 +148,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         route=Route.RECORD,
         affects=Affects.RUN,
         is_keyword=False,
+        in_kind=InKind.SETTING,
     )
     long_logs: bool = job_field(
         "whether the node keeps 64 times `work.log_cap_mb` of each log, up to 1 GiB; `p2pctl run` sets it",
@@ -205,6 +208,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         ge=1,
         le=1000,
         route=Route.RECORD,
+        in_kind=InKind.SETTING,
     )
     env: dict[str, Argument] = job_field(
         "environment variables",
@@ -228,12 +232,14 @@ class DeclaredFields(StrictModel, defer_build=True):
         per_request=True,
         checked="each secret exists, for the job's user or shared; no variable is in `env` or is set by the node",
         in_shell=True,
+        in_kind=InKind.PROGRAM,
     )
     trusted_only: bool = job_field(
         "whether the job is kept off untrusted nodes, such as rented machines, as it is by a trusted-only secret",
         False,
         feature=Feature("trusted_only", "trusted-only jobs", level=19),
         in_shell=True,
+        in_kind=InKind.SETTING,
     )
     confine: bool = job_field(
         "whether the job is confined for any owner, and cannot use `P2P_TOKEN`; a node that cannot confine "
@@ -243,6 +249,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         feature=Feature("confine_any", "confining any job", level=23),
         in_shell=True,
         is_keyword=False,
+        in_kind=InKind.SETTING,
     )
     cwd: Annotated[Text, Field(min_length=1, max_length=4096)] | None = job_field(
         "where the job starts: an absolute path, ~/… in the home of the node's user, or with `working_dir` a path "
@@ -252,6 +259,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         checked="it begins with / or ~/; with `working_dir` it is a path inside that folder",
         in_shell=True,
         is_keyword=False,
+        in_kind=InKind.PROGRAM,
     )
     grace_seconds: Annotated[Seconds, Field(ge=0, le=3600)] | None = job_field(
         "time between SIGTERM and SIGKILL to all processes of the job",
@@ -267,12 +275,14 @@ class DeclaredFields(StrictModel, defer_build=True):
         checked=_VALID_TIME,
         affects=Affects.RUN,
         about_job="null: derived from the unsaved work",
+        in_kind=InKind.SETTING,
     )
     fence: Literal["attempt", "strict"] = job_field(
         "behaviour of a disconnected node; strict: kill the job before its lease expires; attempt: keep it running",
         "attempt",
         route=Route.WORKER_ALWAYS,
         affects=Affects.RUN,
+        in_kind=InKind.SETTING,
     )
     on_hang: Literal["warn", "restart", "resume"] = job_field(
         "response to a hang; warn: only report it; restart: also start another attempt; resume: restart only if the "
@@ -281,6 +291,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         route=Route.RECORD,
         feature=Feature("hang_restarts", "restarts of hung jobs", level=18),
         affects=Affects.RUN,
+        in_kind=InKind.SETTING,
     )
     # The first release always signals the whole process group, which is acceptable for both values.
     signal: Literal["main", "group"] = job_field(
@@ -289,6 +300,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         "main",
         route=Route.WORKER_ALWAYS,
         affects=Affects.RUN,
+        in_kind=InKind.SETTING,
     )
     cuda_devices: Literal["uuid", "index"] = job_field(
         "how CUDA_VISIBLE_DEVICES names the job's GPUs; index is for programs that expect numbers",
@@ -297,6 +309,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         feature=Feature("gpu_indexes", "cuda_devices: index", level=6),
         affects=Affects.RUN,
         in_shell=True,
+        in_kind=InKind.SETTING,
     )
     working_dir: Root | None = job_field(
         "the root of an uploaded tree; the job runs in a copy of it",
@@ -316,6 +329,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_array=True,
         in_shell=True,
         about_array="container image of each run",
+        in_kind=InKind.PROGRAM,
     )
     image_mode: Literal["plain", "docker", "no-entrypoint"] = job_field(
         "how the `image` is run; docker: as by `docker run`, with its ENTRYPOINT, CMD, WORKDIR and the home of its "
@@ -327,6 +341,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         needs=("image", "says how an image is run, and there is none"),
         in_array=True,
         in_shell=True,
+        in_kind=InKind.PROGRAM,
     )
     environment: InputPath | None = job_field(
         "a file in `working_dir` that defines the job's packages: a requirements file, `environment.yml`, "
@@ -336,6 +351,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_array=True,
         in_shell=True,
         about_array="file in `working_dir` that defines the packages",
+        in_kind=InKind.PROGRAM,
     )
     setup: Annotated[Argument, Field(min_length=1)] | None = job_field(
         "a shell command that prepares `working_dir`; it runs once on each node, and again when a file that it read "
@@ -347,6 +363,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_shell=True,
         about_job=_SETUP,
         about_array=_SETUP,
+        in_kind=InKind.PROGRAM,
     )
     setup_depends: Annotated[list[DependencyPattern], BeforeValidator(one_or_many)] = job_field(
         "the files, directories and inputs that `setup` may read, as paths or patterns; by default the node finds out",
@@ -359,6 +376,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_array=True,
         in_shell=True,
         about_array="files that `setup` depends on, besides those that it opens",
+        in_kind=InKind.PROGRAM,
     )
     links: dict[InputPath, LinkTarget] = job_field(
         "symbolic links to create in `working_dir`: absolute targets on the node, by path; `p2pctl` and `Client` set "
@@ -430,6 +448,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         checked="the named files exist, unless they are `@latest` or a window; the kind of `@new` has `populate.after`",
         in_array=True,
         in_shell=True,
+        in_kind=InKind.PROGRAM,
     )
     # `from` is a keyword of Python. An alias would have to be named wherever a job is dumped or its fields are listed.
     __annotations__["from"] = Annotated[dict[SourcePath, SourceField], BeforeValidator(by_path)]
@@ -456,6 +475,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         per_request=True,
         checked="the name does not belong to another user; the job is neither an array nor a gang",
         affects=Affects.NOTHING,
+        in_kind=InKind.PROGRAM,
     )
     publish_if: _Condition | None = job_field(
         "thresholds on the job's result or metrics that must all hold for `publish`: a number is a minimum, and "
@@ -465,6 +485,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         checked="there is a `publish`; each threshold is a finite number",
         needs=("publish", "decides whether the job publishes, and there is no publish"),
         affects=Affects.NOTHING,
+        in_kind=InKind.PROGRAM,
     )
     outputs: Annotated[list[OutputPath], BeforeValidator(one_or_many)] = job_field(
         "files and directories to keep, relative to where the job runs; they are replicated while it runs and restored "
@@ -480,6 +501,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         about_job="the submitted `outputs`: paths relative to where the job runs",
         about_array="the submitted `outputs`: paths relative to where each job runs",
         about_claim="files and directories to keep, relative to where it runs",
+        in_kind=InKind.PROGRAM,
     )
     resume_with: Annotated[list[Argument], BeforeValidator(resume_arguments.split)] = job_field(
         "arguments to append to the command if the attempt's restored snapshot has the paths in them; a pattern gives "
@@ -491,6 +513,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         checked="the job has a folder, and is not `interactive`; a path is in a declared output; a shell script reads "
         "its arguments",
         in_array=True,
+        in_kind=InKind.PROGRAM,
     )
     restore: Literal["all", "own"] = job_field(
         "the files that each node of a gang gets before a retry; all: those of all nodes; own: only those that its "
@@ -498,6 +521,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         "all",
         feature=Feature("own_restores", "restores of a rank's own files", level=22),
         affects=Affects.RUN,
+        in_kind=InKind.SETTING,
     )
     metrics: Annotated[
         dict[str, Annotated[Text, Field(max_length=metric_patterns.LONGEST_PATTERN)]],
@@ -511,12 +535,14 @@ class DeclaredFields(StrictModel, defer_build=True):
         feature=Feature("metrics", "metrics from a job's output", level=12, when=bool),
         checked=f"there are at most {metric_patterns.MOST_PATTERNS}; each name has only letters, digits and "
         "`_./-@`; each pattern is valid and has a group",
+        in_kind=InKind.SETTING,
     )
     stdin: Annotated[Text, Field(max_length=MAX_STDIN_CHARS)] | None = job_field(
         "text for the job's standard input, which is otherwise empty",
         route=Route.WORKER_ALWAYS,
         feature=Feature("stdin", "standard input", level=6),
         is_keyword=False,
+        in_kind=InKind.PROGRAM,
     )
     slurm: SlurmBatch | None = job_field(
         "a Slurm batch script, which the command `p2p-batch` runs; `p2pctl slurm sbatch` sets it",
@@ -532,6 +558,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         True,
         checked="it is true with `working_dir`, `inputs`, `outputs`, `metrics`, `stdin` or `slurm`",
         about_claim="false if the job needs no folder and no logs",
+        in_kind=InKind.PROGRAM,
     )
     preemptible: bool | None = job_field(
         "whether more urgent jobs may preempt the job", route=Route.RECORD, kind_default=True, affects=Affects.RUN
@@ -599,6 +626,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         checked="each is an event or an e-mail address; with an address there is an event; at most 5 are addresses",
         affects=Affects.NOTHING,
         in_array=True,
+        in_kind=InKind.SETTING,
     )
     name: Annotated[str, Field(min_length=1, max_length=200), AfterValidator(printable)] | None = job_field(
         "a name, which `p2pctl` accepts in place of the id; it need not be unique, except that of a `service`",
@@ -606,6 +634,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         checked="it has printable characters only",
         affects=Affects.NOTHING,
         in_array=True,
+        in_kind=InKind.SETTING,
     )
     user: _UserName | None = job_field(
         "the owner; with a user's token always that user, and otherwise by default the P2P-User header",

@@ -7,21 +7,15 @@ from contextlib import suppress
 from copy import copy
 from typing import Any
 
+from coordination.jobs.declaration import InKind
 from coordination.jobs.experiments import metric_patterns
 from coordination.jobs.field_types import inputs_by_path, secrets_by_variable
+from coordination.jobs.fields import DECLARED
 from coordination.jobs.job import JobSpec
 from coordination.jobs.values.output_paths import is_on_host
 
-# In the order in which they are validated. A job with a folder of its own gets none of these.
-FIELDS = (
-    "environment", "setup", "setup_depends", "image", "image_mode", "cwd", "inputs", "outputs", "publish", "publish_if",
-    "resume_with", "secrets", "stdin", "folder",
-)  # fmt: skip
-# Every job of the kind gets these, whatever it runs.
-SETTINGS = (
-    "group", "name", "nodes", "metrics", "notify", "trusted_only", "confine", "restart_crashes", "lost_after_seconds",
-    "fence", "on_hang", "signal", "cuda_devices", "restore",
-)  # fmt: skip
+FIELDS = tuple(name for name, field in DECLARED.items() if field.in_kind is not None)
+_SETTINGS = {name for name in FIELDS if DECLARED[name].in_kind is InKind.SETTING}
 _MERGED: dict[str, Callable[[Any], Any]] = {
     "inputs": inputs_by_path,
     "secrets": secrets_by_variable,
@@ -29,7 +23,7 @@ _MERGED: dict[str, Callable[[Any], Any]] = {
 }
 
 
-def declarations(names: Iterable[str] = (*FIELDS, *SETTINGS)) -> dict[str, Any]:
+def declarations(names: Iterable[str] = FIELDS) -> dict[str, Any]:
     """These fields as a job declares them, for pydantic's ``create_model``."""
     return {name: (JobSpec.model_fields[name].annotation, copy(JobSpec.model_fields[name])) for name in names}
 
@@ -37,7 +31,7 @@ def declarations(names: Iterable[str] = (*FIELDS, *SETTINGS)) -> dict[str, Any]:
 def withheld(body: Mapping[str, Any], program: Mapping[str, Any], *, kind_has_command: bool) -> tuple[set[str], str]:
     """The fields that a job does not inherit, and what it has of its own. A trial must not publish the model."""
     if body.get("working_dir") is not None or is_on_host(str(body.get("cwd"))):
-        return set(program).difference(SETTINGS), "folder"
+        return program.keys() - _SETTINGS, "folder"
     if kind_has_command and body.get("command") is not None:
         return program.keys() & {"publish", "publish_if"}, "command"
     return set(), ""

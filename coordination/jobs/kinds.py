@@ -62,7 +62,7 @@ class Populate(StrictModel):
     @model_validator(mode="after")
     def _has_one_rule(self) -> Populate:
         if not self.after and "pending" not in self.model_fields_set:
-            raise ValueError("pending: is required, unless there is `after`")
+            raise ValueError("pending: is missing; give it or `after`")
         if self.after and "pending" in self.model_fields_set:
             raise ValueError("pending: cannot be combined with `after`, which never has two jobs at a time")
         combinations = math.prod(len({*map(param_text, values)}) for values in self.vary.values())
@@ -76,7 +76,6 @@ _defaults: dict[str, Any] = {
     for name, default in fields.KIND_DEFAULTS.items()
 }
 _JobDefaults: Any = create_model("JobDefaults", __base__=StrictModel, **_defaults, **kind_programs.declarations())
-_INHERITED = {"working_dir", *kind_programs.FIELDS, *kind_programs.SETTINGS}
 
 
 class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at run time
@@ -193,7 +192,7 @@ class Kinds:
         self.programs = {
             name: program
             for name, kind in self.by_name.items()
-            if (program := kind.model_dump(include=_INHERITED, exclude_defaults=True))
+            if (program := kind.model_dump(include={"working_dir", *kind_programs.FIELDS}, exclude_defaults=True))
         }
         self.text = ""  # of the file, as it was written
         self.path: Path | None = None  # of the file, unless it was applied

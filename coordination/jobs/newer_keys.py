@@ -10,12 +10,12 @@ from collections.abc import Iterator
 
 from config.typed import Place
 from coordination.jobs.job import JobSpec
-from coordination.jobs.kind_programs import FIELDS, SETTINGS
+from coordination.jobs.kind_programs import FIELDS
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.values import choices, name_params
 
 _OF_0_5 = {"environment", "setup", "image", "inputs", "outputs", "publish", "resume_with", "secrets"}
-_NEWER_OF_KINDS = {*FIELDS, *SETTINGS, "keep"} - _OF_0_5
+_NEWER_OF_KINDS = {*FIELDS, "keep"} - _OF_0_5
 
 
 def in_definition(kinds: Kinds) -> Iterator[Place]:

@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from typing import NamedTuple
 
+from coordination.errors import InvalidInput
 from coordination.jobs import newer_keys
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.series import Series
@@ -61,7 +62,9 @@ class Keeper:
                         break
 
     def why_kind_waits(self, name: str) -> str:
-        """Why loops and schedules must not submit this kind now, or ""."""
+        """Why loops and schedules must not submit this kind now, or "". `name` may be an alias, or unknown."""
+        with suppress(InvalidInput):
+            name = self._leader.kinds.canonical(name)
         held = next((held.why for held in self.held.values() if held.kind == name), "")
         return self.awaited_upgrade(name) or held
 

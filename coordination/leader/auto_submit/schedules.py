@@ -195,7 +195,7 @@ class Scheduler:
         try:
             schedule = await self._aside(partial(Schedule.model_validate_json, body))
             next_ms = schedule.due_after(now)
-            if why := self._dispatcher.keeper.why_kind_waits(self._dispatcher.kinds.canonical(schedule.job.kind)):
+            if why := self._dispatcher.keeper.why_kind_waits(schedule.job.kind):
                 self._note_problem(name, f"waits, because {why}")
                 return 0  # it stays due
             if now - due_ms >= LATE_MS and not schedule.catch_up:

@@ -124,9 +124,10 @@ class TrainingLoopRunner:
         )
         made = await self._dispatcher.propose(command)
         self._kept[name] = last.id
-        up_to = made["version"] - made["created"]
-        replaced = await self._dispatcher.ask(lambda reader: reader.files.newest_up_to(name_of(name), up_to))
-        if (replaced.version if replaced else 0) != version:
+        before = await self._dispatcher.ask(
+            lambda reader: reader.files.newest_up_to(name_of(name), made["version"] - 1)
+        )
+        if (before.version if before else 0) != version and (made["created"] or made["version"] != version):
             # A user dropped or replaced the state in the meantime, and that change takes precedence.
             undo = c.DropFiles(self._dispatcher.now_ms(), name_of(name), made["version"], by_hand=True)
             await self._dispatcher.propose(undo)
@@ -150,7 +151,7 @@ class TrainingLoopRunner:
     ) -> int:
         """Submits the next iteration, after cancelling the rest of an abandoned one."""
         for job in loop.jobs:
-            if why := self._dispatcher.keeper.why_kind_waits(self._dispatcher.kinds.canonical(job.kind)):
+            if why := self._dispatcher.keeper.why_kind_waits(job.kind):
                 raise _Waits(why)
         if last is not None and last.state != "completed":
             keys = iterations.keys_of(MAX_JOBS, last.batch)  # an earlier definition may have had more jobs

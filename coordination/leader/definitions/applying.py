@@ -145,7 +145,7 @@ class Applier:
                 *required.warnings,
                 *checks.likely_mistakes(self._dispatcher.kinds, kinds, required),
                 *await self._unmet(required),
-                *map(str, mistakes),
+                *(str(mistake) for mistake in mistakes if mistake.missing_name not in required.files),
                 *await self._affected_schedules(kinds),
                 *self._populator_warnings(kinds),
             ],

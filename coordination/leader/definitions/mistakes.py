@@ -22,6 +22,7 @@ class Mistake(NamedTuple):
     field: str
     text: str
     is_certain: bool = True  # otherwise it is only ever a warning
+    missing_name: str = ""  # if the mistake is that this name has no version
 
     def __str__(self) -> str:
         return f"{join(*self.place)}.{self.field}: {self.text}"
@@ -76,7 +77,7 @@ def _unpublished_names(flows: Sequence[Flow], publishers: _Publishers, existing:
             if is_certain:
                 reported.add(flow.place)
             hint = f"did you mean {near[0]!r}? Otherwise, " if near else ""
-            yield Mistake(flow.place, field, f"{problem}; {hint}{remedy}", is_certain)
+            yield Mistake(flow.place, field, f"{problem}; {hint}{remedy}", is_certain, name)
 
 
 def _cycles(flows: Sequence[Flow], publishers: _Publishers, existing: Collection[str]) -> Iterator[Mistake]:

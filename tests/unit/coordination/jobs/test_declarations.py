@@ -18,6 +18,7 @@ NEEDS_ANOTHER = {
     "setup_depends": ["Makefile"],
     "links": {"data": "/data"},
     "not_sent": {".gitignore": ["out"]},
+    "publish_if": "has_outputs",
     "samples": 2,
     "seed": 0,
     "at_once": 2,

@@ -50,6 +50,8 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "routes": {"requires": {"routes": "require"}},
     "job_sources": {"from": "source"},
     "publish_outputs": {"publish": "models/best"},
+    "publish_if": {"publish": "models/best", "publish_if": "has_outputs"},
+    "late_inputs": {"inputs": ["models/best@latest"]},
     "hang_restarts": {"on_hang": "restart"},
     "own_restores": {"restore": "own"},
     "notify": {"notify": ["end"]},

@@ -28,7 +28,7 @@ async def test_learning_fleet_is_applied_without_a_warning(fleet):
         ('{"net-{size}": 1}', '{"net-{board}": 1}', "needs it|needs the param 'board'"),
         ("[9, 9, 13]", "[9, a b]", "'best-a b' is not a valid name"),
         ("pending: 3", "pending: 3, after: {x: 1}", "cannot be combined with `after`"),
-        ("pending: 3", "total: 3", "pending: is required"),
+        ("pending: 3", "total: 3", "pending: is missing"),
         ('"best-{size}@latest"}\n    outputs: [games]', '"best-{size}@new"}\n    outputs: [games]', "populate.after"),
     ],
 )

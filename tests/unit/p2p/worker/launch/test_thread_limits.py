@@ -20,7 +20,7 @@ KINDS = Kinds({"one": ONE, "any": Kind(), "command": ONE}, {})  # `command` as i
 
 def threads(body: dict[str, Any]) -> str | None:
     (job,) = submit(body, kinds=KINDS)
-    unset = dict.fromkeys(("array_seq", "seq", "attempt", "token", "checkpoint", "saved", "snapshots"))
+    unset = dict.fromkeys(("array_seq", "seq", "attempt", "token", "checkpoint", "saved", "snapshots", "windows"))
     claimed: Any = SimpleNamespace(**job._asdict(), **unset, needs_gpu_indexes=False, repeated_for=())
     return thread_limits(ClaimedSpec(for_worker(claimed, ()))).get("OMP_NUM_THREADS")
 
