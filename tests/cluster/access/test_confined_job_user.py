@@ -19,6 +19,7 @@ from tests.support.platforms import containers, kernels
 from tests.support.secured import TOKEN, log_of, secured_node
 from tests.support.servers import registry
 from tests.support.servers.package_index import Index, make_wheel
+from tests.support.windows import check_two_starts
 
 __all__ = ["public"]
 pytestmark = [needs_root, pytest.mark.campaign("libraries")]
@@ -76,6 +77,11 @@ def test_job_runs_its_setup_resumes_and_brings_its_files_back(site: Site, tmp_pa
     said = site.p2pctl("run", *options, "--", "sh", "-ec", script, cwd=tmp_path)
     assert said.code == 0, said.err
     assert (tmp_path / "out/model").read_text() == f"{site.uid}\nbuilt\n"
+
+
+@pytest.mark.parametrize("place", ["host", "image"])
+def test_window_passes_to_the_next_job_of_the_member(site: Site, tmp_path: Path, place: str) -> None:
+    check_two_starts(site.p2pctl, tmp_path, *(("--image", site.image) if place == "image" else ()))
 
 
 @pytest.mark.parametrize("place", ["host", "image"])

@@ -22,6 +22,7 @@ from tests.support.inside import p2pctl
 from tests.support.nodes import ROOT, NodeProcess, wait_until
 from tests.support.secured import log_of, secured_node
 from tests.support.ssh_client import Ssh
+from tests.support.windows import check_two_starts
 
 USER, PRIVATE = "nobody", "only root may read this"
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
@@ -99,6 +100,11 @@ def test_setup_inputs_and_outputs_belong_to_the_user(node: NodeProcess, tmp_path
     flags = ("--setup", "id -un > who", "--input", "data", "--env", "P2P_INPUT_MODE=overlay")
     job = upload(node, tmp_path / "code", *flags, "--", "sh", "-ec", script)
     assert outputs(node, job, tmp_path / "fetched") == {"all": f"{USER}\nab\nac\n"}, job["error"]
+
+
+@needs_root
+def test_window_belongs_to_the_user(node: NodeProcess, tmp_path: Path) -> None:
+    check_two_starts(lambda *words: p2pctl(*words, **client_of(node)), tmp_path)
 
 
 @needs_root

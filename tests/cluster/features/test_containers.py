@@ -34,6 +34,7 @@ from tests.support.secured import log_of, secured_node
 from tests.support.servers import registry
 from tests.support.sources.documents import Page, run
 from tests.support.ssh_client import Ssh
+from tests.support.windows import check_two_starts
 
 campaign = pytest.mark.campaign("libraries")
 SECRET = "hf_Zq81kT0ps3cr3t"
@@ -238,6 +239,10 @@ def test_inputs_and_outputs_are_in_the_container(site: Site, tmp_path: Path) -> 
     job = site.finish("mkdir -p out; find data -type f -exec cat {} + > out/copy", inputs=["data"], outputs=["out"])
     assert site.p2pctl("fetch", job["id"], tmp_path / "got").code == 0
     assert (tmp_path / "got/out/copy").read_text() == "stored\n"
+
+
+def test_window_is_in_the_container(site: Site, tmp_path: Path) -> None:
+    check_two_starts(site.p2pctl, tmp_path, "--image", site.image)
 
 
 def test_secrets_and_credentials_are_on_no_disk_and_no_command_line(site: Site, registries: Registries) -> None:

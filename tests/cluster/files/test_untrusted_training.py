@@ -15,6 +15,7 @@ from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, NodeProcess, wait_until
 from tests.support.secured import log_of, secured_node
 from tests.support.untrusted_nodes import untrusted_node
+from tests.support.windows import check_two_starts
 
 SETTINGS = {**QUICK, "queue": {"lease_seconds": 4, "heartbeat_seconds": 0.5}, "health": {"interval_seconds": 0.5}}
 # The first attempt saves one step and waits. The next one continues from there.
@@ -135,6 +136,12 @@ def test_gang_runs_on_untrusted_nodes_and_its_results_outlast_the_leaders_restar
     assert {output["root"] for output in record["outputs"]} <= trees_on(own)
     site.p2pctl("fetch", job, tmp_path / "home")
     assert {file.read_text() for file in (tmp_path / "home").rglob("rank?")} == {"0\n", "1\n"}
+
+
+def test_untrusted_node_fetches_a_window(site: Site, tmp_path: Path) -> None:
+    access = {"P2P_TLS_CA": site.own.settings["tls_ca"], "P2P_TOKEN": site.own.token}
+    node = site.rent(1)[0].node_id
+    check_two_starts(lambda *words: p2pctl(*words, via=site.own, **access), tmp_path, "--node", node)
 
 
 def test_files_come_from_a_hidden_trusted_node_and_results_get_two_trusted_copies(site: Site, tmp_path: Path) -> None:
