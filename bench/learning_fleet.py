@@ -287,8 +287,9 @@ def main() -> None:
     if options.versions[1] - options.versions[0] < (added := options.rounds * (NEW + PUBLICATIONS)):
         parser.error(f"the second window must have at least {added} more versions than the first")
     folder = new_folder()
+    (folder / "idle.yaml").write_text("kinds: {}")
     try:
-        with ClusterProcesses(folder, 3, flags=[]) as cluster:
+        with ClusterProcesses(folder, 3, flags=["--jobs-file", str(folder / "idle.yaml")]) as cluster:
             fleet = Fleet(cluster.start(voters=3), folder, options.file_bytes)
             small, large = (measure(fleet, versions, options.rounds) for versions in options.versions)
         measured = targets(small, large)
