@@ -25,6 +25,7 @@ from coordination.queue import commands as c
 from coordination.queue.commands import Command
 from coordination.queue.parts import is_blind
 from coordination.queue.state_machine import QueueState
+from coordination.queue.versions.keeping import Trimmed
 from coordination.reads.reader import QueueReader
 
 T = TypeVar("T")
@@ -56,6 +57,7 @@ class Hooks:
     job_waits: list[Callable[[], None]] = field(default_factory=list)  # see `WaitingJobs.wake_due`
     job_completed: list[Callable[[str], None]] = field(default_factory=list)
     files_put: list[Callable[[], None]] = field(default_factory=list)  # a user has added a version
+    trimmed: list[Callable[[Trimmed], None]] = field(default_factory=list)  # a kind's `keep` has deleted these
     missing_files_changed: list[Callable[[], None]] = field(default_factory=list)
     # Each gets the distinct (user, `notify`) of a submission, and returns more fields for the response.
     describe_notify: list[Callable[[Iterable[tuple[str | None, tuple[str, ...]]]], Mapping[str, Any]]] = field(

@@ -15,7 +15,7 @@ from coordination.jobs.series import Series
 from coordination.jobs.values import choices, name_params
 from coordination.leader.core import LeaderCore
 from coordination.queue import commands as c
-from coordination.queue.versions.keeping import AT_ONCE
+from coordination.queue.versions.keeping import AT_ONCE, Trimmed
 from coordination.reads.reader import QueueReader
 
 LEAST_PAUSE_MS = 1_000  # a look takes longer with a larger `keep`, so it does not follow every publication
@@ -57,8 +57,14 @@ class Keeper:
             for _ in range(MOST_ENTRIES):
                 async with leader.forgetting:
                     # A new definition may have a larger `keep`, or another reader.
-                    if kinds is not leader.kinds or await leader.propose(trim) < AT_ONCE:
+                    if kinds is not leader.kinds or await self._trim(trim) < AT_ONCE:
                         break
+
+    async def _trim(self, command: c.Trim) -> int:
+        trimmed: Trimmed = await self._leader.propose(command)
+        for hook in self._leader.hooks.trimmed if trimmed.deleted else ():
+            hook(trimmed)
+        return trimmed.deleted
 
     def why_kind_waits(self, name: str) -> str:
         """Why loops and schedules must not submit this kind now, or ""."""

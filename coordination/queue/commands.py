@@ -752,7 +752,7 @@ class DropFiles:
 
 @dataclass(frozen=True, slots=True)
 class Trim:
-    """Deletes some of the versions and jobs of a series that are beyond the newest `keep`, and returns their number.
+    """Deletes some of the versions and jobs of a series that are beyond the newest `keep`, and returns `Trimmed`.
     `used` has pairs of a name and a version (see `versions.keeping`). Needs the level `SERIES`."""
 
     at_ms: int

@@ -1717,14 +1717,10 @@ class QueueState:
         self._note_deleted(gone)
         return old
 
-    def _on_trim(self, index: int, command: c.Trim) -> int:
+    def _on_trim(self, index: int, command: c.Trim) -> keeping.Trimmed:
         self._flush()  # an array may have finished earlier in this batch
         surplus = keeping.surplus(self._run, command.series, command.keep, dict(command.used))
-        for name_and_version in surplus.versions:
-            self._run("DELETE FROM files WHERE name = ? AND version = ?", name_and_version)
-        gone = self._pruning.delete(surplus.jobs)
-        self._note_deleted(gone)
-        return len(surplus.versions) + len(gone)
+        return keeping.delete(self._run, surplus, lambda jobs: self._note_deleted(self._pruning.delete(jobs)))
 
     def _note_deleted(self, jobs: Iterable[tuple[str, str, str]]) -> None:
         self._notifications.refresh()

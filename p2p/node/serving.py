@@ -6,11 +6,14 @@ import asyncio
 import math
 import socket
 from collections.abc import Sequence
+from functools import partial
 
 from coordination import live
 from coordination.daemon_types import DaemonType
 from coordination.errors import Refused
 from p2p.api import app as api
+from p2p.api.routes.files import job_space
+from p2p.api.routes.files.trimmed import TrimmedFiles
 from p2p.api.routes.jobs import stacks
 from p2p.api.server.context import Context
 from p2p.api.server.listener import listen
@@ -85,6 +88,7 @@ async def serve_http(node: NodeParts, listener: socket.socket, features: Sequenc
         seconds_in_socket=node.metrics.lag.seconds_in_socket,
     )
     _add_reaper(node, context)
+    node.dispatcher.hooks.trimmed.append(TrimmedFiles(partial(job_space.free_deleted, context), node.files.spawn).add)
     app = api.build(context, [table for feature in features for table in feature.routes])
     for feature in features:
         feature.serve(node, context, app)

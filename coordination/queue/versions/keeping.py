@@ -6,11 +6,13 @@ The leader reads this to see whether there is anything to delete. The state mach
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from coordination.queue import origins
 from coordination.queue.tables.kept_jobs import IS_PINNED
+from coordination.queue.tables.logs import EMPTY
 from coordination.queue.versions.series import NO_LIMIT
 from coordination.queue.versions.tracking import COMPLETED, UNSUCCESSFUL
 
@@ -45,12 +47,27 @@ _OLD_JOBS = (
     f"WHERE t.outcome = ? AND t.series = ? AND (t.at_ms, t.seq) <= (?, ?) AND NOT {IS_PINNED} "
     f"AND NOT {_IS_IN_NEWEST_ITERATION} ORDER BY t.at_ms, t.seq LIMIT ?"
 )
+_OF_JOBS = "seq IN (SELECT value FROM json_each(?1))"
+_ATTEMPTS = f"SELECT id, attempt FROM jobs WHERE {_OF_JOBS}"  # noqa: S608 - a constant
+# A working directory or an input may just have been uploaded again for a new job, so those are left to the nodes.
+_RESULTS = " UNION ".join(
+    f"SELECT root FROM {table} WHERE {_OF_JOBS}"  # noqa: S608 - constants
+    for table in ("outputs", "attempt_trees", "snapshot_trees", "saved_files", "stored_logs")
+)
 
 
 class Surplus(NamedTuple):
     versions: list[tuple[str, int]]  # to delete
     jobs: list[int]  # likewise, by number
     unused: list[str]  # the names with versions that stay only because a reader of ``@new`` has not used them
+
+
+class Trimmed(NamedTuple):
+    """The result of a `commands.Trim`."""
+
+    deleted: int  # versions and jobs
+    attempts: dict[str, int]  # the newest of each deleted job
+    roots: list[str]  # of the versions, and of the jobs' results and logs; something else may still need them
 
 
 def surplus(run: Run, series: str, keep: int, used: Mapping[str, int]) -> Surplus:
@@ -66,6 +83,19 @@ def surplus(run: Run, series: str, keep: int, used: Mapping[str, int]) -> Surplu
         for edge in run(_NEWEST_JOB_BEYOND, (outcome, series, keep)).fetchall():
             found.jobs.extend(seq for (seq,) in run(_OLD_JOBS, (outcome, series, *edge, AT_ONCE)))
     return found
+
+
+def delete(run: Run, found: Surplus, delete_jobs: Callable[[list[int]], None]) -> Trimmed:
+    """`delete_jobs` spares a job that another one awaits."""
+    numbers = (json.dumps(found.jobs),)
+    attempts, roots = dict(run(_ATTEMPTS, numbers).fetchall()), {root for (root,) in run(_RESULTS, numbers)}
+    for version in found.versions:
+        rows = run("DELETE FROM files WHERE name = ? AND version = ? RETURNING root", version)
+        roots.update(root for (root,) in rows)
+    delete_jobs(found.jobs)
+    for spared, _ in run(_ATTEMPTS, numbers).fetchall():
+        del attempts[spared]
+    return Trimmed(len(found.versions) + len(attempts), attempts, sorted(roots - {EMPTY}))
 
 
 def _names(run: Run, series: str) -> Iterator[str]:

@@ -197,6 +197,13 @@ async def free_trees(node_context: Context, roots: Collection[str]) -> Freed:
     return _summary(await _free_everywhere(node_context, _ToFree(attempts={}, roots=sorted(roots))) if roots else {})
 
 
+async def free_deleted(node_context: Context, attempts: Mapping[str, int], roots: Collection[str]) -> bool:
+    """As `free_trees`, and also deletes the folders of jobs up to these attempts. Returns whether the nodes that are
+    alive have finished."""
+    freed = await _free_everywhere(node_context, _ToFree(attempts=dict(attempts), roots=sorted(roots)))
+    return {node_context.settings.node_id, *node_context.files.others()}.isdisjoint(_summary(freed)["later"])
+
+
 def _summary(freed: dict[str, dict[str, Any]]) -> Freed:
     return {
         "freed_bytes": sum(one["bytes"] for one in freed.values()),

@@ -31,6 +31,13 @@ async def test_older_versions_and_jobs_go_and_those_of_users_stay(fleet):
     assert ("completed", "play", "populator", 2) in fleet.reader.counts()
 
 
+async def test_leader_learns_which_folders_and_trees_the_nodes_can_delete(fleet):
+    fleet.dispatcher.hooks.trimmed.append((trimmed := []).append)
+    await fleet.define(f"kinds:\n{PLAY}")
+    ids = await play(fleet, *"abc")
+    assert trimmed == [(2, {ids[0]: 1}, [root_of("a")])]
+
+
 async def test_failed_jobs_push_out_only_each_other(fleet):
     await fleet.define(f"kinds:\n{PLAY}")
     completed, failed = await play(fleet, *"ab"), await play(fleet, *"cdef", ok=False)
