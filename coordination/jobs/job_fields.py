@@ -480,7 +480,6 @@ class DeclaredFields(StrictModel, defer_build=True):
     publish_if: _Condition | None = job_field(
         "thresholds on the job's result or metrics that must all hold for `publish`: a number is a minimum, and "
         "`{max: 0.3}` a maximum; or `has_outputs`, for a job that may leave none",
-        route=Route.RECORD,
         feature=Feature("publish_if", "conditional publishing", level=32),
         checked="there is a `publish`; each threshold is a finite number",
         needs=("publish", "decides whether the job publishes, and there is no publish"),

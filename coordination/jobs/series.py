@@ -14,6 +14,7 @@ from typing_extensions import TypedDict
 
 KEY_PREFIX = "after:"  # of the unique key of a triggered job
 MARK: Final = "series"  # its key in a job's spec
+WAS_STALE: Final = "was_stale"  # likewise: the job has completed from a stale start, and so has used nothing
 
 # Who has submitted a job: the populator, a loop or a schedule, or anyone else.
 Submitter = Literal["populator", "recurring", "user"]
@@ -51,7 +52,6 @@ class Mark(TypedDict):
     after: NotRequired[Mapping[str, int]]  # the trigger that has submitted it
     # Once its inputs are chosen, by name: the last version that was used before, and the last that its completion uses.
     uses: NotRequired[Mapping[str, list[int]]]
-    was_stale: NotRequired[bool]  # it has completed from a stale start, and so has used nothing
 
 
 def place_of(spec: Mapping[str, Any]) -> Mark | None:

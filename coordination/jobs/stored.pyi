@@ -33,6 +33,7 @@ class SentFields:
     not_sent: Mapping[str, Sequence[str]]
     project: str | None
     git: GitState | None
+    publish_if: str | Mapping[str, Mapping[str, float]] | None
     output_paths: Sequence[str]
     resume_with: Sequence[str]
     restore: Literal["all", "own"]
@@ -188,6 +189,7 @@ class ClaimedFields(TypedDict):
     not_sent: NotRequired[dict[str, list[str]]]
     project: NotRequired[str]
     git: NotRequired[GitState]
+    publish_if: NotRequired[str | dict[str, dict[str, float]]]
     output_paths: NotRequired[list[str]]
     resume_with: NotRequired[list[str]]
     restore: NotRequired[Literal["all", "own"]]

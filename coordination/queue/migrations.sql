@@ -189,9 +189,10 @@ CREATE TRIGGER IF NOT EXISTS lineage_follows_its_version AFTER DELETE ON files B
     DELETE FROM lineage WHERE name = old.name AND version = old.version;
 END;
 CREATE TABLE IF NOT EXISTS tracked_jobs (
-    seq INTEGER PRIMARY KEY, series TEXT NOT NULL, outcome TEXT NOT NULL, at_ms INTEGER NOT NULL
+    seq INTEGER PRIMARY KEY, series TEXT NOT NULL, outcome TEXT NOT NULL,
+    place INTEGER NOT NULL                     -- rises with each job of its series and outcome; clocks may go back
 );
-CREATE INDEX IF NOT EXISTS tracked_jobs_by_outcome ON tracked_jobs (outcome, series, at_ms, seq);
+CREATE INDEX IF NOT EXISTS tracked_jobs_by_outcome ON tracked_jobs (outcome, series, place);
 CREATE TABLE IF NOT EXISTS readings (
     seq INTEGER NOT NULL, name TEXT NOT NULL, first INTEGER NOT NULL, last INTEGER NOT NULL, held_root TEXT NOT NULL,
     PRIMARY KEY (seq, name, first, last)

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from coordination import job_warnings
 from coordination.errors import Refused
 from coordination.jobs import error_text
-from coordination.jobs.series import MARK
+from coordination.jobs.series import MARK, WAS_STALE
 from coordination.jobs.values import publish_if
 from coordination.queue import commands as c
 from coordination.queue import origins, specs
@@ -64,11 +64,10 @@ def publish(run: Run, files: FileTable, seq: int, item: c.AttemptDone, now_ms: i
         error = error_text.joined([f"its process succeeded, but {name} was not published: {problem}", item.error])
         return item._replace(ok=False, retryable=False, error=error, cause=CAUSE)
     except _Withheld as withheld:
-        if withheld.reason == "stale" and MARK in job:
-            _change_spec(run, seq, spec, {MARK: job[MARK] | {"was_stale": True}})
+        _note_outcome(run, seq, spec, None, was_stale=withheld.reason == "stale")
         text = f"{name} was not published, because {withheld}"
         return _warned(item, job_warnings.NOT_PUBLISHED(text, name=name, reason=withheld.reason))
-    _change_spec(run, seq, spec, {"published": made["version"]})
+    _note_outcome(run, seq, spec, made["version"], was_stale=False)
     if lineage and made["created"] and (doubt := stale_starts.doubt(run, job, newest.version)):
         text = f"{name}@{made['version']} was published, although {doubt}"
         return _warned(item, job_warnings.STALE_PUBLICATION(text, name=name))
@@ -99,7 +98,7 @@ def _complete_outputs(item: c.AttemptDone, *, are_optional: bool) -> Outputs:
         return left
     lost = (job_warnings.OUTPUTS_DROPPED.code, job_warnings.SOME_OUTPUTS_DROPPED.code)
     if are_optional and not any(warning["code"] in lost for warning in warnings):
-        raise _Withheld("publish_if", problem)
+        raise _Withheld("publish_if", f"{problem}, as `publish_if: {publish_if.HAS_OUTPUTS}` allows")
     raise _Failed(problem)
 
 
@@ -110,7 +109,9 @@ def _tags(job: StoredSpec, item: c.AttemptDone, left: Outputs, newest: _Newest) 
     return (f"job-{item.id}", origins.TAG) if mark and mark["last"] == item.attempt else (f"job-{item.id}",)
 
 
-def _change_spec(run: Run, seq: int, spec: bytes, changes: dict[str, Any]) -> None:
+def _note_outcome(run: Run, seq: int, spec: bytes, version: int | None, *, was_stale: bool) -> None:
+    """Replaces what an earlier run of the job has noted."""
+    changes = {"published": version, WAS_STALE: was_stale or None}
     run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(spec, changes), seq))
 
 

@@ -88,6 +88,7 @@ class StoredSpec(SpecFields, GridFields, _Sources, total=False):
     publisher: Publisher
     published: int
     series: Mark
+    was_stale: bool
     resumed: Resumed  # see `tables.resume_checks`
     template: dict[str, list[str]]  # this and `indirect`: see `coordination.jobs.provenance`
     indirect: bool

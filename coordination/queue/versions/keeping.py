@@ -20,7 +20,7 @@ Run = Callable[..., Any]  # executes a statement
 
 AT_ONCE = 500  # versions of a name, and jobs of an outcome
 _NEXT_NAME = "SELECT min(name) FROM lineage WHERE series = ? AND name > ?"
-_NEWEST_BEYOND = "SELECT version FROM lineage WHERE series = ? AND name = ? ORDER BY version DESC LIMIT 1 OFFSET ?"
+_VERSION_BEYOND = "SELECT version FROM lineage WHERE series = ? AND name = ? ORDER BY version DESC LIMIT 1 OFFSET ?"
 _IS_READ = (
     "EXISTS (SELECT 1 FROM readings r WHERE r.name = f.name AND f.version BETWEEN r.first AND r.last) "
     "OR EXISTS (SELECT 1 FROM needed_files n WHERE n.root = f.root AND ("
@@ -33,10 +33,7 @@ _OLD_VERSIONS = (
     f"AND f.tags IN ('', 'job-' || l.job, 'job-' || l.job || ' {origins.TAG}') AND NOT ({_IS_READ}) "
     f"AND NOT EXISTS (SELECT 1 FROM jobs j WHERE j.id = l.job AND {IS_PINNED}) ORDER BY l.version LIMIT ?"
 )
-_NEWEST_JOB_BEYOND = (
-    "SELECT at_ms, seq FROM tracked_jobs WHERE outcome = ? AND series = ? "
-    "ORDER BY at_ms DESC, seq DESC LIMIT 1 OFFSET ?"
-)
+_JOB_BEYOND = "SELECT place FROM tracked_jobs WHERE outcome = ? AND series = ? ORDER BY place DESC LIMIT 1 OFFSET ?"
 # A loop continues from the records of its newest iteration, which may also be retried.
 _IS_IN_NEWEST_ITERATION = (
     "coalesce(j.created_ms >= (SELECT created_ms FROM jobs WHERE grp = j.grp AND grp >= 'loops/' AND grp < 'loops0' "
@@ -44,8 +41,8 @@ _IS_IN_NEWEST_ITERATION = (
 )
 _OLD_JOBS = (
     "SELECT j.seq FROM tracked_jobs t CROSS JOIN jobs j USING (seq) "  # noqa: S608 - constants
-    f"WHERE t.outcome = ? AND t.series = ? AND (t.at_ms, t.seq) <= (?, ?) AND NOT {IS_PINNED} "
-    f"AND NOT {_IS_IN_NEWEST_ITERATION} ORDER BY t.at_ms, t.seq LIMIT ?"
+    f"WHERE t.outcome = ? AND t.series = ? AND t.place <= ? AND NOT {IS_PINNED} "
+    f"AND NOT {_IS_IN_NEWEST_ITERATION} ORDER BY t.place LIMIT ?"
 )
 _OF_JOBS = "seq IN (SELECT value FROM json_each(?1))"
 _ATTEMPTS = f"SELECT id, attempt FROM jobs WHERE {_OF_JOBS}"  # noqa: S608 - a constant
@@ -74,13 +71,13 @@ def surplus(run: Run, series: str, keep: int, used: Mapping[str, int]) -> Surplu
     """`used` has the last version that all readers of ``@new`` have used, for the names that have such readers."""
     found = Surplus([], [], [])
     for name in _names(run, series):
-        for (newest,) in run(_NEWEST_BEYOND, (series, name, keep)).fetchall():
+        for (newest,) in run(_VERSION_BEYOND, (series, name, keep)).fetchall():
             last = min(newest, used.get(name, NO_LIMIT))
             found.versions.extend((name, old) for (old,) in run(_OLD_VERSIONS, (series, name, last, AT_ONCE)))
             if last < newest:
                 found.unused.append(name)
     for outcome in (COMPLETED, UNSUCCESSFUL):
-        for edge in run(_NEWEST_JOB_BEYOND, (outcome, series, keep)).fetchall():
+        for edge in run(_JOB_BEYOND, (outcome, series, keep)).fetchall():
             found.jobs.extend(seq for (seq,) in run(_OLD_JOBS, (outcome, series, *edge, AT_ONCE)))
     return found
 

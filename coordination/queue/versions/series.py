@@ -34,10 +34,10 @@ def note_failed(run: Run, mark: Mark, job: str, now_ms: int) -> None:
     )
 
 
-def note_completed(run: Run, kind: str, mark: Mark) -> None:
+def note_completed(run: Run, kind: str, mark: Mark, *, was_stale: bool) -> None:
     """Clears the failures, and uses up the job's trigger."""
     run("UPDATE series SET failures = 0 WHERE key = ?", (mark["key"],))
-    if mark.get("was_stale") or is_superseded(run, kind, mark):
+    if was_stale or is_superseded(run, kind, mark):
         return
     for name, (_, last) in mark.get("uses", {}).items():
         run("INSERT OR REPLACE INTO used_versions VALUES (?,?,?,?,?)", (kind, name, mark["key"], mark["axes"], last))

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from coordination.jobs.series import MARK, place_of
+from coordination.jobs.series import MARK, WAS_STALE, place_of
 from coordination.jobs.states import JobState
 from coordination.queue import origins, specs
 from coordination.queue.commands import NewJob
@@ -17,7 +17,13 @@ from coordination.queue.specs import StoredSpec
 from coordination.queue.versions import choosing, series
 from coordination.queue.versions.choosing import Gone, Window
 
-UNFINISHED, COMPLETED, UNSUCCESSFUL = "", "completed", "unsuccessful"  # the outcomes of ``tracked_jobs``
+# The outcomes of ``tracked_jobs``. That of an unfinished job is empty.
+COMPLETED = "completed"
+UNSUCCESSFUL = "unsuccessful"
+_FINISH = (
+    "UPDATE tracked_jobs AS t SET outcome = ?1, place = "
+    "(SELECT coalesce(max(place), 0) + 1 FROM tracked_jobs WHERE outcome = ?1 AND series = t.series) WHERE seq = ?2"
+)
 
 
 class NotDue(Exception):
@@ -44,9 +50,10 @@ class Tracking:
         mark = place_of(spec)
         if mark is not None:
             series.note_submitted(self._run, job.kind, mark, now_ms)
-        row = (seq, mark["key"] if mark else "", UNSUCCESSFUL if is_cancelled else UNFINISHED, now_ms)
-        self._run("INSERT INTO tracked_jobs VALUES (?,?,?,?)", row)
-        if not is_cancelled:
+        self._run("INSERT INTO tracked_jobs VALUES (?, ?, '', 0)", (seq, mark["key"] if mark else ""))
+        if is_cancelled:
+            self._run(_FINISH, (UNSUCCESSFUL, seq))
+        else:
             self._open(seq, spec)
 
     def retried(self, seq: int) -> None:
@@ -88,15 +95,15 @@ class Tracking:
     def finished(self, seq: int, id: str, kind: str, state: JobState, now_ms: int) -> None:
         """For a job in `unfinished`."""
         self.unfinished.remove(seq)
-        outcome = COMPLETED if state == JobState.COMPLETED else UNSUCCESSFUL
-        self._run("UPDATE tracked_jobs SET outcome = ?, at_ms = ? WHERE seq = ?", (outcome, now_ms, seq))
+        self._run(_FINISH, (COMPLETED if state == JobState.COMPLETED else UNSUCCESSFUL, seq))
         choosing.release(self._run, seq)
-        mark = place_of(specs.parsed(self._spec(seq)))
+        spec = specs.parsed(self._spec(seq))
+        mark = place_of(spec)
         if mark is None or mark["by"] != "populator":
             return
         self.ended += "after" in mark
         if state == JobState.COMPLETED:
-            series.note_completed(self._run, kind, mark)
+            series.note_completed(self._run, kind, mark, was_stale=WAS_STALE in spec)
         elif state == JobState.FAILED:
             series.note_failed(self._run, mark, id, now_ms)
 

@@ -324,6 +324,7 @@ def _facts(record: AnyRecord, now: float, numbered: Callable[[str], str]) -> lis
         ("outputs", shlex.join(record.get("output_paths") or ())),
         ("published", f"{record['publish']}@{record['published']}") if "published" in record
         else ("publishes", record.get("publish")),
+        ("publish if", _condition(record.get("publish_if"))),
         ("notify", ",".join(record.get("notify") or ())),
         ("depends on", numbered(" ".join(record.get("depends_on") or ()))),
         ("metrics", _named(record.get("metrics"))),
@@ -419,6 +420,14 @@ def _inputs(inputs: dict[str, Input]) -> str:
         name = one.get("url") or _version(one)
         shown.append(name if path == one.get("name") else f"{name} at {'.' if is_in_place(path) else path}")
     return ", ".join(shown)
+
+
+def _condition(condition: str | dict[str, dict[str, float]] | None) -> str | None:
+    """Such as ``win_rate >= 0.55, loss <= 0.3``."""
+    if not isinstance(condition, dict):
+        return condition
+    signs = {"min": ">=", "max": "<="}
+    return ", ".join(f"{name} {signs[side]} {bound:g}" for name in condition for side, bound in condition[name].items())
 
 
 def _version(given: Input) -> str:

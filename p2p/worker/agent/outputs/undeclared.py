@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination.job_warnings import FILES_NOT_KEPT, MOST_NAMED, SOME_OUTPUTS_DROPPED, JobWarning, first_of
+from coordination.jobs.values.publish_if import HAS_OUTPUTS
 from p2p.filestore.freeing.keeper import size_text
 from p2p.runner.confinement.behalf import by_node, thread_time
 from p2p.transfer.sending.scan import Scanned, scan
@@ -145,10 +146,10 @@ class UndeclaredFiles:
 
 
 def may_fall_back(job: LocalJob) -> bool:
-    """Whether files that the job did not declare can become its outputs. The outputs of a training loop's job become
-    the state of the loop, which a stray log file must not replace."""
+    """Whether files that the job did not declare can become its outputs. A stray log file must not replace the state
+    of a training loop, nor be published for a gate that has lost."""
     group, user = job.spec.group or "", job.spec.user or ""
-    return not (group.startswith("loops/") and user.startswith("loop "))
+    return not (group.startswith("loops/") and user.startswith("loop ")) and job.spec.publish_if != HAS_OUTPUTS
 
 
 def _relative(job: LocalJob, found: list[Change]) -> tuple[Path, list[Change]]:

@@ -130,3 +130,11 @@ async def test_keep_applies_while_the_populator_is_switched_off(fleet):
     await fleet.elect(enabled=False)
     await QueuePopulatorLoop(fleet.populator, 10).turn()
     assert (fleet.versions("uploads"), fleet.ids("play")) == ([2, 3], [])
+
+
+async def test_newest_jobs_stay_after_the_clock_is_set_back(fleet):
+    await fleet.define(f"kinds:\n{PLAY}")
+    await play(fleet, *"ab")
+    fleet.clock.now -= 7_200_000
+    ids = await play(fleet, *"cd")
+    assert fleet.ids("play", "completed") == ids

@@ -177,3 +177,18 @@ async def test_combination_that_always_fails_is_reported_and_paused_alone(fleet)
     fleet.clock.advance(3_600_000)
     assert (await boards()).count("hex") == 1
     assert seeds == list(range(1, 29))
+
+
+async def test_completed_job_that_runs_again_is_judged_anew(fleet):
+    text = INFERENCE.replace("@new}", "@new, from: net@latest}")
+    await fleet.define(f"{text}    publish: net\n    keep: 9")
+    fleet.put("uploads", 1)
+    fleet.start(id := await fleet.next("infer"))
+    fleet.put("net", "by hand")
+    assert not_published(fleet.finish(id, "net")) == "stale"
+    fleet.drop("net")
+    fleet.apply(c.Retry(fleet.clock.now, id, rerun=True))
+    assert fleet.run(id, "net")["published"] == 2
+    assert await fleet.why("infer") == "0 of 1 new versions of uploads"
+    fleet.apply(c.Retry(fleet.clock.now, id, rerun=True))
+    assert not_published(fleet.run(id, "other")) == "stale"

@@ -161,6 +161,12 @@ def test_stray_file_does_not_become_the_state_of_a_training_loop(tmp_path: Path)
     assert kept(job) == []
 
 
+def test_stray_file_is_not_published_for_a_gate_that_has_lost(tmp_path: Path) -> None:
+    job = started(tmp_path, publish_if="has_outputs")
+    write(job.work, "rejected/model.ckpt")
+    assert kept(job) == []
+
+
 @pytest.mark.parametrize("manifest", [None, b"", b"\xc1", b"\x01"])
 def test_start_time_is_used_without_a_valid_manifest(tmp_path: Path, manifest: bytes | None) -> None:
     job = started(tmp_path)
