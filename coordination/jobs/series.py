@@ -38,6 +38,10 @@ class Series(NamedTuple):
         """The names of the varied params."""
         return " ".join(name for name, _ in self.params)
 
+    def continues(self, other: Mapping[str, str]) -> bool:
+        """Whether this series takes over from one of its kind with these params, as after a change of `vary`."""
+        return all(other.get(name, text) == text for name, text in self.params)
+
     @property
     def unique_key(self) -> str:
         return f"{KEY_PREFIX}{self.kind}/{blake2b(self.key.encode(), digest_size=8).hexdigest()}"
@@ -47,7 +51,7 @@ class Mark(TypedDict):
     """A job's place in a series. A user's job has one only to read `@new`, and is not part of the series."""
 
     key: str
-    axes: str
+    params: Mapping[str, str]  # see `Series`
     by: Submitter
     after: NotRequired[Mapping[str, int]]  # the trigger that has submitted it
     # Once its inputs are chosen, by name: the last version that was used before, and the last that its completion uses.
@@ -58,3 +62,7 @@ def place_of(spec: Mapping[str, Any]) -> Mark | None:
     """The mark in a stored spec, if its job is part of a series."""
     mark: Mark | None = spec.get(MARK)
     return mark if mark is not None and mark["by"] != "user" else None
+
+
+def series_of(kind: str, mark: Mark) -> Series:
+    return Series(kind, tuple(sorted(mark["params"].items())))

@@ -67,6 +67,15 @@ class Keeper:
             hook(trimmed)
         return trimmed.deleted
 
+    async def first_unused(self, name: str) -> int:
+        """The first version of a name that a reader of ``@new`` has yet to use, or 0 if it has no such reader."""
+        readers = [series for series, read in _readers_of_new(self._leader.kinds) if read == name]
+        if not readers:
+            return 0
+        return 1 + await self._leader.ask(
+            lambda reader: min(reader.series.last_used(series, name) for series in readers)
+        )
+
     def why_kind_waits(self, name: str) -> str:
         """Why loops and schedules must not submit this kind now, or "". `name` may be an alias, or unknown."""
         with suppress(InvalidInput):

@@ -87,7 +87,7 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
         "projects": PROJECTS,
         "lineage": SERIES,
     },
-    "PutFiles": {"user": TEAMS, "only_own": TEAMS, "numbers_once": SERIES, "job": SERIES},
+    "PutFiles": {"user": TEAMS, "only_own": TEAMS, "numbers_once": SERIES, "job": SERIES, "spares_from": SERIES},
     "DropFiles": {"user": TEAMS, "only_own": TEAMS, "by_hand": SERIES},
     "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
     "KeepSnapshots": {"by_attempt": RESUMING, "ranks": RANKING, "knows_flaws": FLAWS, "also_keeps": SITE_SNAPSHOTS},
@@ -719,7 +719,8 @@ class PutFiles:
     `user` becomes the owner of a new name. With `only_own`, the command is rejected if the name exists and `user` is
     not its owner.
 
-    With `numbers_once`, a new version never gets the number of a dropped one, and equal content keeps its date. `job`
+    With `numbers_once`, a new version never gets the number of a dropped one, and equal content keeps its date. `keep`
+    then spares what unfinished jobs have chosen late, and the versions from `spares_from` on, unless that is 0. `job`
     is the job whose outputs the tree is."""
 
     at_ms: int
@@ -735,6 +736,7 @@ class PutFiles:
     only_own: bool = False
     numbers_once: bool = False
     job: str = ""
+    spares_from: int = 0
 
 
 @dataclass(frozen=True, slots=True)

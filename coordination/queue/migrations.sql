@@ -205,6 +205,7 @@ CREATE TABLE IF NOT EXISTS series (
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS series_of_kind ON series (kind, populated_ms);
 CREATE TABLE IF NOT EXISTS used_versions (
-    kind TEXT NOT NULL, name TEXT NOT NULL, series TEXT NOT NULL, axes TEXT NOT NULL, version INTEGER NOT NULL,
+    kind TEXT NOT NULL, name TEXT NOT NULL, series TEXT NOT NULL, axes TEXT NOT NULL, params TEXT NOT NULL,
+    version INTEGER NOT NULL,
     PRIMARY KEY (kind, name, series)
 ) WITHOUT ROWID;

@@ -43,6 +43,7 @@ class SeriesReads:
 
     def __init__(self, run: Callable[..., Any]) -> None:
         self._run = run
+        self.last_used = partial(last_used, run)
         self.surplus = partial(keeping.surplus, run)
 
     def keys(self, kind: str) -> list[str]:
@@ -59,9 +60,6 @@ class SeriesReads:
 
     def triggered(self, kind: str) -> list[Triggered]:
         return [Triggered(*row) for row in self._run(_TRIGGERED, (KEY_PREFIX + kind, kind))]
-
-    def last_used(self, series: Series, name: str) -> int:
-        return last_used(self._run, series.kind, series.key, series.axes, name)
 
     def unused(self, series: Series, trigger: Mapping[str, int]) -> dict[str, int]:
         """The number of unused versions of each name, counted no further than the trigger needs."""

@@ -121,6 +121,7 @@ class TrainingLoopRunner:
             keep=KEPT_VERSIONS,
             numbers_once=True,
             job=last.id,
+            spares_from=await self._dispatcher.keeper.first_unused(name_of(name)),
         )
         made = await self._dispatcher.propose(command)
         self._kept[name] = last.id

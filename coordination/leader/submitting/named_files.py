@@ -83,7 +83,7 @@ def mark_of(spec: JobSpec, name: str, kind: Kind, by: Submitter) -> Mark | None:
     if by == "user" and not unused:
         return None
     series = kind.series(name, spec.params)
-    mark = Mark(key=series.key, axes=series.axes, by=by)
+    mark = Mark(key=series.key, params=dict(series.params), by=by)
     if by == "populator" and kind.trigger:
         mark["after"] = kind.trigger_of(series)
     return mark

@@ -24,8 +24,9 @@ MAX_DROPPED = 100_000  # beyond this many drops, the oldest are forgotten if the
 KEPT = 2  # checkpoints per job, in case the newest is unavailable
 MAX_SAVED_NAME = 1_020  # bytes; undecodable bytes of a name are written as \\x..
 _BEYOND_NEWEST = (
-    "DELETE FROM files WHERE name = ?1 "
-    "AND version <= (SELECT version FROM files WHERE name = ?1 ORDER BY version DESC LIMIT 1 OFFSET ?2)"
+    "DELETE FROM files AS f WHERE name = ?1 AND (version < ?3 OR ?3 = 0) "
+    "AND version <= (SELECT version FROM files WHERE name = ?1 ORDER BY version DESC LIMIT 1 OFFSET ?2) "
+    "AND NOT EXISTS (SELECT 1 FROM readings r WHERE r.name = ?1 AND f.version BETWEEN r.first AND r.last)"
 )
 _NOTE_DROPPED = (
     "INSERT OR REPLACE INTO dropped_versions (name, version, root) "
@@ -160,7 +161,7 @@ class FileTable:
         if is_new and command.job:
             lineage.add(self._run, command.name, version, command.job)
         if command.keep and command.numbers_once:
-            self._run(_BEYOND_NEWEST, (command.name, command.keep))
+            self._run(_BEYOND_NEWEST, (command.name, command.keep, command.spares_from))
         elif command.keep:
             self._run("DELETE FROM files WHERE name = ? AND version <= ?", (command.name, version - command.keep))
         self.added += is_new

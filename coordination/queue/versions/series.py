@@ -6,23 +6,25 @@ twice, so no version is skipped or used twice.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping
 from typing import Any
 
 from coordination.jobs.records import Input
-from coordination.jobs.series import Mark
+from coordination.jobs.series import Mark, Series, series_of
 from coordination.jobs.values import choices
 
 Run = Callable[..., Any]  # executes a statement
 
 NO_LIMIT = 1 << 62
-# When the params of a kind's `vary` change, its new series continue where the earlier ones have stopped.
-_USED = "SELECT coalesce(max(version), 0) FROM used_versions WHERE kind = ? AND name = ? AND (series = ? OR axes <> ?)"
+_USED = "SELECT params, version FROM used_versions WHERE kind = ? AND name = ? AND (series = ? OR axes <> ?)"
 _UNUSED = "SELECT count(*) FROM (SELECT 1 FROM files WHERE name = ? AND version > ? AND version <= ? LIMIT ?)"
 
 
 def note_submitted(run: Run, kind: str, mark: Mark, now_ms: int) -> None:
-    run("INSERT OR IGNORE INTO series (key, kind, axes) VALUES (?,?,?)", (mark["key"], kind, mark["axes"]))
+    run(
+        "INSERT OR IGNORE INTO series (key, kind, axes) VALUES (?,?,?)", (mark["key"], kind, series_of(kind, mark).axes)
+    )
     if mark["by"] == "populator":
         run("UPDATE series SET populated_ms = ? WHERE key = ?", (now_ms, mark["key"]))
 
@@ -39,13 +41,15 @@ def note_completed(run: Run, kind: str, mark: Mark, *, was_stale: bool) -> None:
     run("UPDATE series SET failures = 0 WHERE key = ?", (mark["key"],))
     if was_stale or is_superseded(run, kind, mark):
         return
+    columns = (mark["key"], series_of(kind, mark).axes, json.dumps(mark["params"]))
     for name, (_, last) in mark.get("uses", {}).items():
-        run("INSERT OR REPLACE INTO used_versions VALUES (?,?,?,?,?)", (kind, name, mark["key"], mark["axes"], last))
+        run("INSERT OR REPLACE INTO used_versions VALUES (?,?,?,?,?,?)", (kind, name, *columns, last))
 
 
-def last_used(run: Run, kind: str, key: str, axes: str, name: str) -> int:
-    """The last version of a name that a series has used, or 0."""
-    return int(run(_USED, (kind, name, key, axes)).fetchall()[0][0])
+def last_used(run: Run, series: Series, name: str) -> int:
+    """The last version of a name that a series has used, or one that it continues. 0 if there is none."""
+    rows = run(_USED, (series.kind, name, series.key, series.axes)).fetchall()
+    return max((int(version) for params, version in rows if series.continues(json.loads(params))), default=0)
 
 
 def count_unused(run: Run, name: str, used: int, most: int, last: int = NO_LIMIT) -> int:
@@ -58,7 +62,7 @@ def uses_of(run: Run, kind: str, mark: Mark, inputs: Mapping[str, Input]) -> dic
     names = {*mark["after"], *(given["name"] for given in inputs.values() if given.get("choice") == choices.NEW)}
     uses = {}
     for name in sorted(names):
-        used = last_used(run, kind, mark["key"], mark["axes"], name)
+        used = last_used(run, series_of(kind, mark), name)
         (newest,) = run("SELECT coalesce(max(version), 0) FROM files WHERE name = ?", (name,)).fetchall()[0]
         of_name = [given for given in inputs.values() if given.get("name") == name]
         if of_name and all(given.get("was_newest") for given in of_name):  # a plain name is chosen at submission
@@ -77,6 +81,4 @@ def is_due(run: Run, mark: Mark) -> bool:
 
 def is_superseded(run: Run, kind: str, mark: Mark) -> bool:
     """Whether another job has used this job's trigger, as happens before an old job is retried."""
-    return any(
-        last_used(run, kind, mark["key"], mark["axes"], name) > used for name, (used, _) in mark.get("uses", {}).items()
-    )
+    return any(last_used(run, series_of(kind, mark), name) > used for name, (used, _) in mark.get("uses", {}).items())

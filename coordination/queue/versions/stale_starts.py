@@ -35,10 +35,10 @@ def why_stale(run: Run, kind: str, job: StoredSpec, newest: int) -> str:
 def doubt(run: Run, job: StoredSpec, newest: int) -> str:
     """What a job that does publish has missed, or "". `newest` is the version that it replaces."""
     name = job["publish"]
-    single = [given for given in job.get("inputs", {}).values() if "root" in given]
-    if dropped := _first_dropped(run, [given for given in single if given["name"] == name or "choice" in given]):
+    named = [given for given in job.get("inputs", {}).values() if "name" in given]
+    if dropped := _first_dropped(run, [given for given in named if given["name"] == name or "choice" in given]):
         return f"it has read {dropped}, which was dropped by hand"
-    read = [given["version"] for given in single if given["name"] == name]
+    read = [given["version"] for given in named if given["name"] == name and "root" in given]
     if read and newest not in read:
         remedy = f"the input {name}@latest would prevent that"
         return f"it started from {name}@{max(read)}, and replaces {_shown(name, newest)}; {remedy}"
@@ -52,10 +52,12 @@ def dropped_version_with(run: Run, name: str, root: str) -> int:
 
 
 def _first_dropped(run: Run, inputs: list[Input]) -> str:
+    query = "SELECT version FROM dropped_versions WHERE name = ? AND version BETWEEN ? AND ? ORDER BY version LIMIT 1"
     for given in inputs:
-        query = "SELECT 1 FROM dropped_versions WHERE name = ? AND version = ?"
-        if run(query, (given["name"], given["version"])).fetchall():
-            return f"{given['name']}@{given['version']}"
+        ranges = choices.ranges_of(given["versions"]) if "versions" in given else [(given["version"], given["version"])]
+        for first, last in ranges:
+            for (version,) in run(query, (given["name"], first, last)).fetchall():
+                return f"{given['name']}@{version}"
     return ""
 
 

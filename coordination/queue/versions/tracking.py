@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from coordination.jobs.series import MARK, WAS_STALE, place_of
+from coordination.jobs.series import MARK, WAS_STALE, place_of, series_of
 from coordination.jobs.states import JobState
 from coordination.queue import origins, specs
 from coordination.queue.commands import NewJob
@@ -78,7 +78,7 @@ class Tracking:
                 raise NotDue
         chosen = {}
         for path, given in choosing.late_inputs(spec).items():
-            used = series.last_used(self._run, kind, mark["key"], mark["axes"], given["name"]) if mark else 0
+            used = series.last_used(self._run, series_of(kind, mark), given["name"]) if mark else 0
             try:
                 chosen[path] = choosing.choose(self._run, seq, given, now_ms, used)
             except Gone as error:

@@ -183,6 +183,7 @@ async def put(request: web.Request, body: NewFiles) -> Json[PutAnswer]:
     if ownership.is_restricted() and await dispatcher.ask(lambda reader: reader.files.find(body.name, 0)) is None:
         await ownership.check_new_name(node_context, body.name)
     fields = {**body.model_dump(), "tags": tuple(body.tags), **_acting()}
+    fields["spares_from"] = await dispatcher.keeper.first_unused(body.name) if body.keep else 0
     made: PutAnswer = await dispatcher.propose(c.PutFiles(dispatcher.now_ms(), **fields, numbers_once=True))
     for hook in dispatcher.hooks.files_put:
         hook()

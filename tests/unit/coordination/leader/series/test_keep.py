@@ -2,6 +2,7 @@
 
 import pytest
 
+from coordination.leader.files.holders import FilesReport
 from coordination.queue import commands as c
 from coordination.queue.tables.kept_jobs import PIN
 from p2p.loops.queue_populator import QueuePopulatorLoop
@@ -138,3 +139,22 @@ async def test_newest_jobs_stay_after_the_clock_is_set_back(fleet):
     fleet.clock.now -= 7_200_000
     ids = await play(fleet, *"cd")
     assert fleet.ids("play", "completed") == ids
+
+
+async def test_state_of_a_loop_stays_until_a_reader_of_new_versions_has_used_it(fleet):
+    await fleet.define(INFERENCE.replace("uploads", "loops/main") + "loops: {main: {jobs: [{command: [./train]}]}}")
+    fleet.dispatcher.files.report(FilesReport("w", "life", 1, tuple(map(root_of, [*range(7), "last"])), whole=True))
+    for iteration in range(7):
+        fleet.run(await fleet.next("command"), iteration)
+    fleet.run(await fleet.next("infer"))
+    assert fleet.versions("loops/main") == [1, 2, 3, 4, 5, 6, 7]
+    fleet.run(await fleet.next("command"), "last")
+    await fleet.populate()
+    assert fleet.versions("loops/main") == [4, 5, 6, 7, 8]
+
+
+async def test_put_with_keep_spares_the_window_of_a_running_job(fleet):
+    fleet.put("data", 1, 2)
+    fleet.start(await fleet.job(inputs={"in": "data@last1"}))
+    fleet.apply(c.PutFiles(fleet.clock.now, "data", root_of(3), 1, 1, "data", (), 0, 1, numbers_once=True))
+    assert fleet.versions("data") == [2, 3]

@@ -91,9 +91,10 @@ async def test_job_with_a_plain_name_publishes_as_before_but_warns(fleet):
     assert record["published"] == 3 and "started from net@1, and replaces net@2" in record["warnings"][0]
 
 
-async def test_games_of_a_dropped_model_are_published_with_a_warning(fleet):
+@pytest.mark.parametrize("form", ["latest", "last3"])
+async def test_games_of_a_dropped_model_are_published_with_a_warning(fleet, form):
     fleet.put("best", "bad")
-    fleet.start(id := await fleet.job(inputs=["best@latest"], publish="games"))
+    fleet.start(id := await fleet.job(inputs=[f"best@{form}"], publish="games"))
     fleet.drop("best", 1)
     assert fleet.finish(id, "games")["warnings"] == [
         "games@1 was published, although it has read best@1, which was dropped by hand"

@@ -192,3 +192,17 @@ async def test_completed_job_that_runs_again_is_judged_anew(fleet):
     assert await fleet.why("infer") == "0 of 1 new versions of uploads"
     fleet.apply(c.Retry(fleet.clock.now, id, rerun=True))
     assert not_published(fleet.run(id, "other")) == "stale"
+
+
+async def test_each_combination_keeps_its_own_position_when_vary_gets_another_param(fleet):
+    text = INFERENCE.replace("[./infer]", "[./infer, '{size}']\n    params: {lr: 1}").replace(
+        "1}}", "1}, vary: {size: [9, 13]}}"
+    )
+    await fleet.define(text)
+    fleet.put("uploads", 1)
+    await fleet.populate()
+    for id, ok in zip(fleet.ids("infer"), (True, False), strict=True):
+        fleet.run(id, ok=ok)
+    await fleet.define(text.replace("vary: {", "vary: {lr: [1], "))
+    job = fleet.start(await fleet.next("infer"))
+    assert (job["params"]["size"], job["inputs"]["batch"]["versions"]) == (13, "1")
